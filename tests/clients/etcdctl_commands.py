@@ -127,7 +127,19 @@ def endpoints(ctl: Transcript) -> None:
     ctl("alarm disarm")
 
 
+def wait_until_members_may_change(ctl: Transcript) -> None:
+    """etcd adds nobody until its members have been connected for five seconds. On a fast machine, that is later."""
+    give_up = time.monotonic() + TIMEOUT_S
+    for name in ctl.cluster.nodes:
+        # The address is taken, so this never adds a member.
+        while "unhealthy cluster" in ctl.complaint(f"member add n4 --peer-urls={ctl.cluster['n1'].peer_url}", at=name):
+            if time.monotonic() > give_up:
+                raise Fault(f"{name} calls its cluster unhealthy for {TIMEOUT_S} s")
+            time.sleep(0.2)
+
+
 def members(ctl: Transcript) -> None:
+    wait_until_members_may_change(ctl)
     ctl("member add n4 --peer-urls=nowhere")
     ctl("member add n4")
     ctl(f"member add n4 --peer-urls={ctl.cluster['n1'].peer_url}")

@@ -64,6 +64,11 @@ class Transcript:
             self.entries.append(Entry(words, self._blur(printed), self._blur(complained), status, why_other))
         return printed
 
+    def complaint(self, words: str, *, at: str = "") -> str:
+        """Run a command that is not part of the comparison, and return its errors."""
+        self(words, at=at)
+        return self.entries.pop().complained
+
     @contextmanager
     def meanwhile(self, words: str) -> Iterator[None]:
         """Run a command that does not end by itself, during the block."""
