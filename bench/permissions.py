@@ -23,7 +23,7 @@ from pathlib import Path
 import coord
 import secured
 import sides
-from rows import BEYOND, ROWS, Row
+from rows import Row, add_arguments
 from side_by_side import FILLING, Sample, load, running, shown, spread
 
 COST_MAX = 0.05
@@ -73,27 +73,15 @@ def line(row: Row, samples: dict[bool, list[Sample]]) -> tuple[str, float]:
     return text, statistics.median(ratios)
 
 
-def parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    rows = {row.name: row for row in (*ROWS, *BEYOND) if not row.is_gap}
-    default = ",".join(row.name for row in ROWS if not row.is_gap and (not row.is_grpc or not sides.missing()))
-    parser.add_argument("--rows", default=default, help=f"comma-separated, of {', '.join(rows)}")
-    parser.add_argument("--pairs", type=int, default=9)
-    parser.add_argument("--seconds", type=float, default=2.0, help="of each load")
-    parser.add_argument("--keys", type=int, default=10_000, help="size of the key space, which is filled first")
-    parser.add_argument("--value-bytes", type=int, default=256)
-    parser.add_argument("--dir", type=Path, default=None, help="where the nodes have their data; default: temporary")
-    parser.add_argument("--check", action="store_true")
-    options = parser.parse_args()
-    if unknown := set(options.rows.split(",")) - rows.keys():
-        parser.error(f"no such row: {', '.join(sorted(unknown))}")
-    options.rows = [rows[name] for name in options.rows.split(",")]
-    return options
-
-
 def main() -> int:
-    options = parse_arguments()
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    add_arguments(parser, seconds=2.0)
+    parser.add_argument("--pairs", type=int, default=9)
+    options = parser.parse_args()
     if any(row.is_grpc for row in options.rows):
+        if missing := sides.missing():
+            print(missing, file=sys.stderr)
+            return 2
         sides.build_load()
     with tempfile.TemporaryDirectory(prefix="coord-bench-", dir=options.dir) as name:
         if problem := sides.no_disk(Path(name)):

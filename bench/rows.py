@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import argparse
+from pathlib import Path
+
 from attrs import frozen
 
 
@@ -65,3 +68,21 @@ BEYOND = (
 )
 """Rows without a target, which run only if they are named. They are serializable gets, and ranges of 10 000 keys. Then
 come 100 puts in one call or transaction (in keys a second), and transactions of a get or a put in turn."""
+
+
+def add_arguments(parser: argparse.ArgumentParser, *, seconds: float) -> None:
+    """Add the options of the benches that measure what a feature costs in each row."""
+    rows = {row.name: row for row in (*ROWS, *BEYOND) if not row.is_gap}
+
+    def chosen(names: str) -> list[Row]:
+        if unknown := set(names.split(",")) - rows.keys():
+            raise argparse.ArgumentTypeError(f"no such row: {', '.join(sorted(unknown))}")
+        return [rows[name] for name in names.split(",")]
+
+    default = [row for row in ROWS if not row.is_gap]
+    parser.add_argument("--rows", type=chosen, default=default, help=f"comma-separated, of {', '.join(rows)}")
+    parser.add_argument("--seconds", type=float, default=seconds, help="of each load")
+    parser.add_argument("--keys", type=int, default=10_000, help="size of the key space, which is filled first")
+    parser.add_argument("--value-bytes", type=int, default=256)
+    parser.add_argument("--dir", type=Path, default=None, help="where the nodes have their data; default: temporary")
+    parser.add_argument("--check", action="store_true")

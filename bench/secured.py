@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import ssl
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -13,12 +15,18 @@ CA, CERTIFICATE, KEY = "BENCH_CA", "BENCH_CERTIFICATE", "BENCH_KEY"
 USER, PASSWORD = "BENCH_USER", "BENCH_PASSWORD"
 
 
-def turn_on(directory: Path) -> None:
-    """Make certificates for this machine, and use them from now on."""
-    from coord.cli.certificates.files import local_files  # only with --tls: it needs a package more
+@contextmanager
+def with_tls(directory: Path) -> Iterator[None]:
+    """Use TLS for all that is started or asked during the block. The first call makes certificates in `directory`."""
+    from coord.cli.certificates.files import local_files  # it needs a package that other benches do without
 
     files = local_files(directory)
     os.environ |= {CA: str(files.authority), CERTIFICATE: str(files.certificate), KEY: str(files.key)}
+    try:
+        yield
+    finally:
+        for name in (CA, CERTIFICATE, KEY):
+            del os.environ[name]
 
 
 def scheme() -> str:

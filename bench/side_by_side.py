@@ -34,7 +34,6 @@ from typing import Any
 
 from attrs import asdict, define, field
 
-import secured
 import sides
 from context import CONTEXTS, Context
 from rows import BEYOND, ROWS, Row
@@ -327,7 +326,6 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--value-bytes", type=int, default=256)
     parser.add_argument("--dir", type=Path, default=None, help="where both sides have their data; default: temporary")
     parser.add_argument("--json", type=Path, default=None, metavar="FILE", help="write all samples there")
-    parser.add_argument("--tls", action="store_true", help="let clients and members of both sides speak TLS")
     parser.add_argument("--no-context", action="store_true", help="leave out Redis and ZooKeeper")
     parser.add_argument("--check", action="store_true")
     options = parser.parse_args()
@@ -358,8 +356,6 @@ def main() -> int:
         if problem := sides.no_disk(directory):
             print(problem, file=sys.stderr)
             return 2
-        if options.tls:
-            secured.turn_on(directory / "certificates")
         about = sides.machine(directory)
         coord, etcd = sides.coord_side(directory), sides.etcd_side(directory)
         with running(etcd, coord):

@@ -1,0 +1,32 @@
+"""The benches that measure what TLS and users cost. Speeds have no limit here, because the machine may be busy."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from pathlib import Path
+from types import ModuleType
+
+from tests.bench.programs import run
+from tests.bench.test_loads import result
+
+
+def test_the_table_of_tls_has_both_ratios_and_what_each_system_keeps(module: Callable[[str], ModuleType]) -> None:
+    side_by_side = module("side_by_side")
+    without = result(side_by_side, "put-100-100", [200.0], [100.0])
+    within = result(side_by_side, "put-100-100", [100.0], [80.0])
+    figures = re.sub(r"\(.*?\)", "", module("tls").line(without, within)).split()
+    assert figures == ["put-100-100", "2.00", "1.25", "1.3", "0.50", "0.80", "BELOW"]
+
+
+def test_only_what_starts_inside_the_block_speaks_tls(module: Callable[[str], ModuleType], tmp_path: Path) -> None:
+    secured = module("secured")
+    with secured.with_tls(tmp_path):
+        assert secured.scheme() == "https"
+        assert "tls" in secured.for_clients()
+    assert (secured.scheme(), secured.node_flags(), secured.for_clients()) == ("http", [], {})
+
+
+def test_a_row_that_does_not_exist_is_named() -> None:
+    for program in ("tls.py", "permissions.py"):
+        assert "no such row: none" in run(program, "--rows=lock,none", statuses=(2,)).stderr
