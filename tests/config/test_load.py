@@ -177,6 +177,22 @@ def test_tls_needs_no_further_word(flags: dict[str, object]) -> None:
     load(flags, {}, no_file)
 
 
+@pytest.mark.parametrize(
+    "option",
+    [
+        "client-cert-allowed-hostname",
+        "client-crl-file",
+        "peer-cert-allowed-cn",
+        "peer-cert-allowed-hostname",
+        "peer-crl-file",
+    ],
+)
+def test_a_setting_that_would_keep_nobody_out_is_refused(option: str) -> None:
+    (told,) = mistakes({option: "x", "auto-tls": True, "peer-auto-tls": True})
+    assert told.startswith(f"--{option} is")
+    assert "trusted-ca-file, the authority that signs" in told
+
+
 def test_the_archive_does_not_go_with_the_data_directory() -> None:
     assert load({"archive-dir": "/backup"}, {"COORD_DATA_DIR": "/data"}, no_file).archive_dir == "/backup"
     assert load({}, {"COORD_ARCHIVE_DIR": "/data2"}, no_file).archive_dir == "/data2"

@@ -17,11 +17,18 @@ from pathlib import Path
 
 import grpc
 import pytest
+import trio
 import trustme
+from attrs import evolve
 
 import coord
 from coord.errors import ConnectionFailed, CoordError
+from coord.protocol.hello import Hello, Purpose, Refusal, Welcome, decode_answer, encode_hello
+from coord.protocol.ops import PEER_SUBPROTOCOL
+from coord.protocol.release import OWN
 from coord.server.certificate_watch import WITHDRAWN
+from coord.transport.link import LinkFailed
+from coord.transport.websocket import open_link
 
 from .certificates import Files
 from .cluster import NodeProcess
@@ -349,6 +356,72 @@ def test_the_certificate_of_one_member_does_not_pass_for_another(make_cluster: M
     n3.spawn(f"--peer-cert-file={certificate}", f"--peer-key-file={key}", f"--peer-trusted-ca-file={files.ca}")
     found = cluster[cluster.leader(besides="n3")].wait_for_event("peer.hello.refused", code="other-name")
     assert "its certificate is for other.example, and member n3 is reached at 127.0.0.1" in found["reason"]
+
+
+def greet(node: NodeProcess, files: Files, pair: tuple[Path, Path], purpose: Purpose) -> Welcome | Refusal:
+    """Say hello as a member that was added lately, and return the answer."""
+    with coord.connect_sync(node.endpoint) as client:
+        header = client.range_response("k").header
+    hello = Hello(0, header.cluster_id, 77, ("http://n7.example:7380",), 1, 1, 1, header.member_id, "n7", (), 0)
+    tls = coord.Tls(ca_file=str(files.ca), cert_file=str(pair[0]), key_file=str(pair[1]))
+
+    async def ask() -> Welcome | Refusal:
+        link = await open_link("127.0.0.1", node.peer_port, subprotocol=PEER_SUBPROTOCOL, timeout=30, tls=tls.context())
+        async with link:
+            link.send(encode_hello(evolve(hello, purpose=purpose, release=OWN)))
+            return decode_answer(await link.recv())
+
+    return trio.run(ask)
+
+
+def test_the_certificate_of_a_client_does_not_pass_for_a_new_member(node: NodeProcess, files: Files) -> None:
+    """One authority often signs both kinds, and each client is told the id of the cluster."""
+    node.start(*files.flags(node.name))
+    for purpose in (Purpose.MESSAGES, Purpose.SNAPSHOT, Purpose.PROBE):
+        answer = greet(node, files, files.issue("alice", "alice@example.org", common_name="alice"), purpose)
+        assert isinstance(answer, Refusal)
+        assert "its certificate is for nobody, and member n7 is reached at n7.example" in answer.text
+    assert isinstance(greet(node, files, files.issue("n7", "n7.example"), Purpose.MESSAGES), Welcome)
+
+
+@pytest.mark.parametrize(
+    ("flag", "told"),
+    [
+        (
+            "--peer-cert-allowed-cn=Member,other",
+            "no certificate with the common name 'alice': see --peer-cert-allowed-cn",
+        ),
+        ("--peer-cert-allowed-hostname=members.example", "for n7.example: see --peer-cert-allowed-hostname"),
+    ],
+)
+def test_only_allowed_names_pass_for_members(node: NodeProcess, files: Files, flag: str, told: str) -> None:
+    """While a cluster moves to TLS, members without it are still taken."""
+    node.start(*files.flags(node.name), flag, "--peer-tls=prefer")
+    with pytest.raises(LinkFailed, match=told):
+        greet(node, files, files.issue("alice", "n7.example", common_name="alice"), Purpose.MESSAGES)
+    assert told in node.events("peer.connection.refused")[-1]["reason"]
+    member = files.issue("n7", "n7.example", "members.example", common_name="Member")
+    assert isinstance(greet(node, files, member, Purpose.MESSAGES), Welcome)
+    with urllib.request.urlopen(f"{node.peer_url}/version", timeout=30) as answer:
+        assert answer.status == 200
+
+
+def test_an_authority_for_clients_is_enough_to_keep_strangers_out(node: NodeProcess, files: Files) -> None:
+    """It is so with etcd. As there, the name in a certificate is a user only with --client-cert-auth."""
+    secured(node, files, f"--trusted-ca-file={files.ca}", "--audit")
+    with pytest.raises(ConnectionFailed, match="this node wants a certificate from each client"):
+        coord.connect_sync(node.endpoint, timeout=2, tls=files.tls).get("k")
+    certificate, key = map(str, files.issue("root", "root.example", common_name="root"))
+    with coord.connect_sync(node.endpoint, tls=evolve(files.tls, cert_file=certificate, key_file=key)) as client:
+        client.put("k", b"v")
+    assert node.wait_for_event("client.change.made")["user"] == ""
+
+
+def test_a_certificate_that_is_not_allowed_names_no_user_where_tls_is_optional(node: NodeProcess, files: Files) -> None:
+    allowed = "--client-cert-allowed-hostname=alice.example"
+    node.start(*files.flags(node.name), f"--trusted-ca-file={files.ca}", "--client-cert-auth", allowed)
+    with pytest.raises(ConnectionFailed, match=r"takes no certificate for bob\.example"):
+        coord.connect_sync(node.endpoint, timeout=2, tls=client_of(files, "bob")).get("k")
 
 
 def test_nodes_make_their_own_certificates(make_cluster: MakeCluster) -> None:

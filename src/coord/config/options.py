@@ -71,6 +71,10 @@ def _name(text: str) -> str:
     return text
 
 
+def _names(text: str) -> tuple[str, ...]:
+    return tuple(item.strip() for item in text.split(",") if item.strip())
+
+
 def _choice(*choices: str) -> Callable[[str], str]:
     def parse(text: str) -> str:
         if text.lower() not in choices:
@@ -271,12 +275,16 @@ _SECURITY: Final = (
     Option("key-file", "Security", "FILE", "none", "Key of that certificate, without a password.", _path),
     Option(
         "trusted-ca-file", "Security", "FILE", "none",
-        f"Authorities that may sign certificates of clients. {_FILES_AGAIN}", _path,
+        "Authorities that may sign certificates of clients. At https:// URLs, each client then needs one. "
+        f"{_FILES_AGAIN}", _path,
     ),
-    Option("client-cert-auth", "Security", "", "false", "Refuse clients without a certificate.", _bool),
+    Option(
+        "client-cert-auth", "Security", "", "false",
+        "Take the common name in a client's certificate for its user. This needs --trusted-ca-file.", _bool,
+    ),
     Option(
         "client-cert-allowed-hostname", "Security", "HOSTS", "none",
-        "With --client-cert-auth, take only certificates for one of these hosts; without it, take all.", parse_hosts,
+        "Take only certificates of clients that are for one of these hosts.", parse_hosts,
     ),
     Option(
         "client-crl-file", "Security", "FILE", "none",
@@ -295,6 +303,15 @@ _SECURITY: Final = (
     Option(
         "peer-client-cert-auth", "Security", "", "true",
         "For files written for etcd. Members always need a certificate here.", _bool,
+    ),
+    Option(
+        "peer-cert-allowed-cn", "Security", "NAMES", "none",
+        "Take only certificates of members that have one of these common names. Set this if their authority also signs "
+        "certificates for other hosts.", _names,
+    ),
+    Option(
+        "peer-cert-allowed-hostname", "Security", "HOSTS", "none",
+        "Take only certificates of members that are for one of these hosts.", parse_hosts,
     ),
     Option("peer-crl-file", "Security", "FILE", "none", "List of revoked certificates of members.", _path),
     Option(

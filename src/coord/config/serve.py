@@ -69,6 +69,8 @@ class ServeConfig:
     peer_key_file: str = ""
     peer_trusted_ca_file: str = ""
     peer_client_cert_auth: bool = True
+    peer_cert_allowed_cn: tuple[str, ...] = ()
+    peer_cert_allowed_hostname: tuple[str, ...] = ()
     peer_crl_file: str = ""
     auto_tls: bool = False
     peer_auto_tls: bool = False

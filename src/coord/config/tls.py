@@ -17,8 +17,6 @@ def check_tls(config: ServeConfig) -> Iterator[tuple[str, str]]:
         yield "listen-client-urls", "https:// needs --cert-file and --key-file, which `coord cert` makes, or --auto-tls"
     if bool(config.cert_file) != bool(config.key_file):
         yield "cert-file", "a certificate needs its key: give both --cert-file and --key-file"
-    if config.client_cert_auth and not config.trusted_ca_file:
-        yield "client-cert-auth", "it needs --trusted-ca-file, the authority that signs the certificates of clients"
     files = (config.peer_cert_file, config.peer_key_file, config.peer_trusted_ca_file)
     if any(files) and not all(files):
         yield (
@@ -32,3 +30,22 @@ def check_tls(config: ServeConfig) -> Iterator[tuple[str, str]]:
             "https:// needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, which `coord cert` makes, or "
             "--peer-auto-tls",
         )
+    yield from _check_authorities(config)
+
+
+def _check_authorities(config: ServeConfig) -> Iterator[tuple[str, str]]:
+    """Without an authority, nobody is asked for a certificate. These settings would then keep nobody out."""
+    for option, is_set in (
+        ("client-cert-auth", config.client_cert_auth),
+        ("client-cert-allowed-hostname", config.client_cert_allowed_hostname),
+        ("client-crl-file", config.client_crl_file),
+    ):
+        if is_set and not config.trusted_ca_file:
+            yield option, "it needs --trusted-ca-file, the authority that signs the certificates of clients"
+    for option, is_set in (
+        ("peer-cert-allowed-cn", config.peer_cert_allowed_cn),
+        ("peer-cert-allowed-hostname", config.peer_cert_allowed_hostname),
+        ("peer-crl-file", config.peer_crl_file),
+    ):
+        if is_set and not config.peer_trusted_ca_file:
+            yield option, "it needs --peer-trusted-ca-file, the authority that signs the certificates of members"

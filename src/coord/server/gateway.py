@@ -35,7 +35,7 @@ from coord.protocol.server_protocol import FrameHeads, hello
 from coord.server.connection import Connection
 from coord.server.http import Pages
 from coord.server.listening import Listeners
-from coord.transport.http import Door
+from coord.transport.http import Allowed, Door
 from coord.transport.http2.server import Http2Server
 from coord.transport.link import CLOSE_INTERNAL, CLOSE_RESTART, CLOSE_TRY_LATER, Link, LinkEnd
 from coord.transport.names import peer_name
@@ -71,6 +71,8 @@ class Gateway:
     """Returns the settings for the next connection with TLS. At `http://` URLs, others are taken too."""
     is_certificate_needed: bool = False
     """True if clients need a certificate at `https://` URLs."""
+    is_certificate_a_user: bool = False
+    """True if the common name in a certificate is that of a user."""
     certificates: Iterable[str] = ()
     """The hosts whose certificates are taken; if empty, all."""
     guests: Guests = field(factory=lambda: Guests(trio.current_time))
@@ -188,7 +190,7 @@ class Gateway:
             tls=self.tls,
             is_plain_taken=not is_tls,
             is_certificate_needed=self.is_certificate_needed and is_tls,
-            certificates=frozenset(self.certificates),
+            allowed=Allowed(self.certificates, flags="--client-cert-allowed"),
             http2=ByteLink,
             api=JsonLink,
             is_api=is_api,
@@ -273,7 +275,7 @@ class Gateway:
         node, metrics = self.node, self.metrics
         message_bytes_max = node.max_request_bytes + _BESIDE_REQUEST_BYTES
         # The name in a certificate is that of a user, unless a password or a token comes.
-        login = Login(link.common_name if self.is_certificate_needed else "", address=link.peer.rpartition(":")[0])
+        login = Login(link.common_name if self.is_certificate_a_user else "", address=link.peer.rpartition(":")[0])
         if isinstance(link, JsonLink):
             speaker = JsonServer(message_bytes_max, link.plain)
             return JsonConnection(link, node, speaker, Json(node), metrics, login)

@@ -165,7 +165,9 @@ class Process:
         gateway = Gateway(node, self.log, self.metrics, names, config.cors, shares.connections, shares.handshakes)
         gateway.guests = node.logins.guests
         gateway.tls = None if tls is None else tls.context
-        gateway.is_certificate_needed = config.client_cert_auth
+        # As with etcd, the authority alone is enough. A configuration from there would else let everybody in.
+        gateway.is_certificate_needed = bool(config.trusted_ca_file)
+        gateway.is_certificate_a_user = config.client_cert_auth
         gateway.certificates = config.client_cert_allowed_hostname
         return gateway
 

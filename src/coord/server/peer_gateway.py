@@ -25,7 +25,7 @@ from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.server.http import version_page
 from coord.server.listening import Listeners
 from coord.transport.certificates import Renewed
-from coord.transport.http import Door, HttpRequest, HttpResponse
+from coord.transport.http import Allowed, Door, HttpRequest, HttpResponse
 from coord.transport.link import CLOSE_RESTART, Link, LinkFailed, Patience
 from coord.transport.names import peer_name
 from coord.transport.websocket import open_link
@@ -49,6 +49,7 @@ class PeerTls:
     dialling: Renewed
     mode: str
     """`accept`: take both, and dial without TLS. `prefer`: take both, and dial with TLS first. `require`: only TLS."""
+    allowed: Allowed = field(factory=Allowed)
     _links: list[Link] = field(factory=list)
     """Those with TLS, in both directions."""
 
@@ -146,6 +147,7 @@ class PeerGateway:
             on_answered=self._on_answered,
             tls=None if self.tls is None else self.tls.accepting.context,
             is_plain_taken=self.tls is None or self.tls.is_plain_taken,
+            allowed=Allowed() if self.tls is None else self.tls.allowed,
         )
         try:
             async with trio.open_nursery() as nursery:

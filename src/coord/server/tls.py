@@ -13,6 +13,7 @@ from coord.server.certificate_watch import Expel, Watched
 from coord.server.own_certificate import OwnCertificate
 from coord.server.peer_gateway import PeerTls
 from coord.transport.certificates import Renewed, ServerTls, Tls, refuse_revoked
+from coord.transport.http import Allowed
 
 
 @frozen
@@ -48,7 +49,7 @@ def open_tls(config: ServeConfig, own: OwnCertificate, log: Log) -> NodeTls:
     clients = settings.get("clients")
     try:
         accepting = None if clients is None else Renewed(clients.context, clients.files, told)
-        members = _for_members(settings.get("members"), config.peer_tls, told)
+        members = _for_members(settings.get("members"), config, told)
     except ValueError as error:
         raise ConfigError(f"TLS cannot be used: {error}") from None
     return NodeTls(accepting, members, own, settings)
@@ -82,7 +83,7 @@ def _settings(config: ServeConfig, own: OwnCertificate) -> dict[str, ServerTls]:
     return found
 
 
-def _for_members(accepting: ServerTls | None, mode: str, told: Callable[[str], None]) -> PeerTls | None:
+def _for_members(accepting: ServerTls | None, config: ServeConfig, told: Callable[[str], None]) -> PeerTls | None:
     if accepting is None:
         return None
     ca_file = accepting.trusted_ca_file
@@ -90,5 +91,6 @@ def _for_members(accepting: ServerTls | None, mode: str, told: Callable[[str], N
     return PeerTls(
         Renewed(accepting.context, accepting.files, told),
         Renewed(lambda: refuse_revoked(dialling.context(), accepting.crl_file), accepting.files, lambda _: None),
-        mode,
+        config.peer_tls,
+        Allowed(config.peer_cert_allowed_hostname, frozenset(config.peer_cert_allowed_cn), "--peer-cert-allowed"),
     )

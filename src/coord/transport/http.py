@@ -96,6 +96,24 @@ def _ignore(*_: object) -> None:
     return
 
 
+@frozen
+class Allowed:
+    """The names that a certificate must have. An empty set allows all. `flags` is how the two settings begin."""
+
+    hosts: frozenset[str] = field(default=frozenset(), converter=_host_names)
+    common_names: frozenset[str] = frozenset()
+    flags: str = ""
+
+    def check(self, hosts: frozenset[str], common_name: str) -> None:
+        """Raise `RefusedError` unless a certificate with these names is taken."""
+        if self.hosts and self.hosts.isdisjoint(_host_names(hosts)):
+            named = ", ".join(sorted(hosts)) or "no host"
+            raise RefusedError(403, f"this node takes no certificate for {named}: see {self.flags}-hostname")
+        if self.common_names and common_name not in self.common_names:
+            text = f"this node takes no certificate with the common name {common_name!r}: see {self.flags}-cn"
+            raise RefusedError(403, text)
+
+
 @define
 class Door:
     """Decides what becomes of a new connection.
@@ -132,8 +150,8 @@ class Door:
     """If False, connections without TLS are refused."""
     is_certificate_needed: bool = False
     """If True, a client without a certificate gets only the pages for health checks."""
-    certificates: frozenset[str] = frozenset()
-    """The hosts whose certificates are taken then; if empty, all."""
+    allowed: Allowed = field(factory=Allowed)
+    """Whose certificates are taken."""
     why_full: Callable[[], str] = str
     """Why no more links are possible, or an empty string. Plain requests are still answered."""
 
@@ -231,14 +249,10 @@ class Door:
         await _finish(sock, _encode(error.response, head))
 
     def _check_certificate(self, sock: socket.socket) -> None:
-        if not self.is_certificate_needed:
-            return
-        names = sock.names() if isinstance(sock, TlsSocket) else None
-        if names is None:
-            raise RefusedError(403, "this node wants a certificate from each client")
-        if self.certificates and self.certificates.isdisjoint(names):
-            allowed = "see --client-cert-allowed-hostname"
-            raise RefusedError(403, f"this node takes no certificate for {', '.join(names) or 'no host'}: {allowed}")
+        if isinstance(sock, TlsSocket) and (names := sock.names()) is not None:
+            self.allowed.check(names, sock.common_name())
+        elif self.is_certificate_needed:
+            raise RefusedError(403, "this node wants a certificate from each client: give one, with --cert and --key")
 
     def _check_names(self, request: HttpRequest, sock: socket.socket) -> None:
         """Refuse requests that a foreign web page sends through the browser of a user.

@@ -2,22 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from ipaddress import ip_address
 from urllib.parse import urlsplit
 
 from coord.protocol.entries import Member
-from coord.protocol.hello import Refusal, RefusalCode
+from coord.protocol.hello import Hello, Refusal, RefusalCode
 
 
-def judge_names(names: Collection[str] | None, member: Member | None) -> Refusal | None:
-    """Return why a link is refused whose certificate has these names, and whose dialler says that it is `member`.
+def judge_names(names: Collection[str] | None, hello: Hello, members: Mapping[int, Member]) -> Refusal | None:
+    """Return why a link is refused whose certificate has these names. A link without TLS has none.
 
     One of the names must be a host of the member's peer URLs. So the certificate of one member does not pass for
-    another. A link without TLS has no names, and a process that is no member yet has no URLs.
+    another.
     """
-    if names is None or member is None:
+    if names is None:
         return None
+    # A member that is not known here may have been added lately, so its own word for its URLs counts. Without this
+    # check, each client of the same authority could speak as such a member.
+    member = members.get(hello.member) or Member(hello.member, hello.name, hello.peer_urls, ())
     hosts = [urlsplit(url).hostname or "" for url in member.peer_urls]
     if any(_fits(name, host) for name in names for host in hosts):
         return None

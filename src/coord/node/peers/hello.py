@@ -243,8 +243,8 @@ def _judge_sender(hello: Hello, local: LocalView, resident: Resident | None) -> 
             f"member {member:x} was removed from the cluster, and its id never returns: stop it; to use the host "
             "again, empty its --data-dir and add it with 'coord member add'",
         )
-    # A member that lags does not know the members that were added since, and one of them may be its leader. Only
-    # members are told the cluster's id, so the id is proof enough.
+    # A member that lags does not know the members that were added since, and one of them may be its leader. The
+    # cluster's id rules out a mistake. Only certificates keep strangers out: see `judge_names`.
     is_vouched_for = bool(hello.cluster_id and hello.cluster_id == local.cluster_id)
     if local.members and member not in local.members and not is_vouched_for:
         return Refusal(

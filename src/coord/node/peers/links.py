@@ -335,7 +335,7 @@ class Peers:
             resident = await self.who_lives_at(hello.member, (claimant_of(hello, link.peer),))
             answer = judge(hello, self.handler.local_view(), resident)
         if isinstance(answer, Welcome):
-            answer = judge_names(link.names, self.handler.local_view().members.get(hello.member)) or answer
+            answer = judge_names(link.names, hello, self.handler.local_view().members) or answer
         if isinstance(answer, Welcome) and resident is not None and resident.life == life_of(hello):
             # S1: the identity of a resident is durable here before the answer. If nobody answers at the registered
             # address, which may be outdated here, the sender is let in but not remembered. It gets no messages, and
