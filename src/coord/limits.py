@@ -209,6 +209,8 @@ PERMISSIONS_MAX: Final = 10_000
 """Of one role."""
 LOGINS_PENDING_MAX: Final = 4_096
 """Passwords that wait to be hashed. One takes 60 ms, but equal ones are hashed only once."""
+LOGIN_PASSWORD_LENGTH_MAX: Final = 1_024
+"""Only 72 bytes count, but an older etcd took longer passwords."""
 LOGIN_FAILURES_KEPT: Final = 10_000
 GUESTS_KEPT: Final = 1_000
 """Clients that have gone, and are remembered for an hour."""

@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from coord.errors import ApiError, FailedPrecondition, PermissionDenied, Unauthenticated
+from coord.limits import LOGINS_PENDING_MAX
 from coord.mvcc.auth import Login
 from coord.node.node import Node
 from coord.protocol.ops import Method, OldPassword, Op
@@ -222,6 +223,79 @@ def test_who_guesses_has_to_wait_and_the_real_user_gets_in_from_elsewhere() -> N
         await trio.sleep(1)
         await guesser.request(Method.AUTHENTICATE, ["ann", "secret"])
         assert "authentication failed" in await refused(guesser, Method.AUTHENTICATE, "nobody", "secret")
+
+    play(scenario, host())
+
+
+async def log_in_at_once(node: Node, address: str, logins: list[tuple[str, str]]) -> list[str]:
+    """Send all logins before the first answer. Return the errors, and an empty string for each success."""
+    client, replies = SimClient(node, login=Login(address=address)), list[list[Any]]()
+    client.answered = replies.append
+    for number, login in enumerate(logins, start=1):
+        node.request(client, number, int(Method.AUTHENTICATE), 0, list(login))
+    await until(lambda: len(replies) == len(logins))
+    return [reply[3][1] if len(reply) > 3 else "" for reply in sorted(replies)]
+
+
+@pytest.fixture
+def checked(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The passwords that were hashed. Only `secret` is right."""
+    passwords: list[str] = []
+
+    def is_password(password: str, hashed: str) -> bool:
+        passwords.append(password)
+        return password == "secret" and hashed == HASH
+
+    monkeypatch.setattr("coord.node.clients.logins.is_password", is_password)
+    return passwords
+
+
+def test_ten_thousand_guesses_at_once_are_five_tries(checked: list[str]) -> None:
+    """A password that was right once is answered without a hash. That must not make guessing fast."""
+
+    async def scenario(machine: SimHost, node: Node) -> None:
+        await secure(SimClient(node))
+        await user(node, "ann")
+        checked.clear()
+        guesses = [("ann", f"guess {number}") for number in range(10_000)]
+        told = await log_in_at_once(node, "10.0.0.9", [*guesses, ("ann", "secret")])
+        assert len(checked) == 5
+        assert all("too many wrong passwords" in text for text in told[5:])
+        await user(node, "ann")
+
+    play(scenario, host())
+
+
+def test_guesses_count_also_if_there_is_no_room_to_hash_them(checked: list[str]) -> None:
+    async def scenario(machine: SimHost, node: Node) -> None:
+        await secure(SimClient(node))
+        await user(node, "ann")
+        others = [(f"user {number}", "x") for number in range(LOGINS_PENDING_MAX)]
+        guesses = [("ann", f"guess {number}") for number in range(5)]
+        told = await log_in_at_once(node, "10.0.0.9", [*others, ("root", "secret"), *guesses, ("ann", "secret")])
+        assert told[-7] == "", "who knows the password gets in, also from this address"
+        assert "too many wrong passwords" in told[-1]
+
+    play(scenario, host())
+
+
+@pytest.mark.parametrize("password", ["secret", "outdated"])
+def test_a_crowd_with_one_password_costs_one_hash(checked: list[str], password: str) -> None:
+    async def scenario(machine: SimHost, node: Node) -> None:
+        await secure(SimClient(node))
+        checked.clear()
+        (told,) = set(await log_in_at_once(node, "10.0.0.9", [("ann", password)] * 2_000))
+        assert (told == "") is (password == "secret")
+        assert checked == [password]
+
+    play(scenario, host())
+
+
+def test_a_stranger_leaves_no_long_name_in_the_memory() -> None:
+    async def scenario(machine: SimHost, node: Node) -> None:
+        for login in (["x" * 257, "secret"], ["ann", "x" * 1_025]):
+            told = await refused(SimClient(node), Method.AUTHENTICATE, *login)
+            assert told == "coord: the user name or the password is too long"
 
     play(scenario, host())
 

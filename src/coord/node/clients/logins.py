@@ -18,7 +18,7 @@ from attrs import Factory, define, field
 from coord import errors
 from coord.codec import encode
 from coord.errors import ApiError, FailedPrecondition, InvalidArgument, ResourceExhausted, Unavailable
-from coord.limits import LOGIN_FAILURES_KEPT, TOKEN_LIFE_S_DEFAULT
+from coord.limits import LOGIN_FAILURES_KEPT, LOGIN_PASSWORD_LENGTH_MAX, TOKEN_LIFE_S_DEFAULT, USER_NAME_BYTES_MAX
 from coord.mvcc.auth import Login, invalid_token
 from coord.mvcc.machine import StateMachine
 from coord.node.clients import tokens
@@ -39,6 +39,18 @@ FREE_FAILURES: Final = 5
 PAUSE_S_MIN: Final = 0.5
 PAUSE_S_MAX: Final = 60.0
 _CLOCK_SKEW_S: Final = 60.0
+
+Who = tuple[str, str]
+"""A user and an address."""
+
+
+@define(eq=False)
+class _Try:
+    """A password that waits for the thread. All logins that give it meanwhile share one hash."""
+
+    logins: int = 0
+    generation: int | None = None
+    """That of the password, or 0 if it is wrong. The thread sets it."""
 
 
 @define(eq=False)
@@ -64,8 +76,10 @@ class Logins:
     """The key of these digests. It is drawn when the first password comes."""
     _known: dict[str, dict[int, bytes]] = field(factory=dict)
     """For each user that has logged in, a digest of each of its passwords, by generation."""
-    _failures: OrderedDict[tuple[str, str], tuple[int, float]] = field(factory=OrderedDict)
+    _failures: OrderedDict[Who, tuple[int, float]] = field(factory=OrderedDict)
     """By user and address: the wrong passwords in a row, and when the next one may be tried."""
+    _tries: dict[Who, dict[bytes, _Try]] = field(factory=dict)
+    """The passwords that have no answer yet."""
     hashes: int = 0
     """The passwords that were hashed, for metrics."""
     _turns: Turns = field(default=Factory(lambda logins: Turns(logins.worker), takes_self=True))
@@ -89,6 +103,9 @@ class Logins:
         The connection belongs to the user from then on.
         """
         name, password, *token = arguments
+        if len(name) > USER_NAME_BYTES_MAX or len(password) > LOGIN_PASSWORD_LENGTH_MAX:
+            # Both are kept for a while, and anybody can send them.
+            raise InvalidArgument("coord: the user name or the password is too long")
         if token:
             login = self.recognize(token[0], sink.login.address)
             if login.name != name:  # or users do not count, and the token proves nothing
@@ -96,10 +113,7 @@ class Logins:
             sink.login = login
             self.outbox.reply(sink, reply_value(request_id, self.machine.revision, self._token(sink.login)))
             return
-        wait_s = self._failures.get((name, sink.login.address), (0, 0.0))[1] - self.clock()
-        if wait_s > 0:
-            text = f"coord: too many wrong passwords for user {name!r}: try again in {ceil(wait_s)} s"
-            raise self._refused(name, sink.login.address, ResourceExhausted(text))
+        self._hold_back((name, sink.login.address))
         read = Read(sink, request_id, deadline, partial(self._look, sink, request_id, name, password))
         read.method = Method.AUTHENTICATE
         if self.reader.is_led:
@@ -108,8 +122,19 @@ class Logins:
             # Whoever looks after a cluster without a leader must be able to log in.
             self.reader.serializable(read)
 
+    def _hold_back(self, who: Who, open_tries: int = 0) -> None:
+        """Refuse who has to wait after wrong passwords. Raises `ApiError`.
+
+        Tries without an answer count as wrong. Else thousands could be sent before the first one fails.
+        """
+        count, until = self._failures.get(who, (0, 0.0))
+        wait_s = until - self.clock()
+        if wait_s > 0 or (open_tries and count + open_tries >= FREE_FAILURES):
+            text = f"coord: too many wrong passwords for user {who[0]!r}: try again in {max(ceil(wait_s), 1)} s"
+            raise self._refused(*who, ResourceExhausted(text))
+
     def _look(self, sink: Sink, request_id: int, name: str, password: str) -> bytes | None:
-        auth = self.machine.auth
+        auth, who = self.machine.auth, (name, sink.login.address)
         user = auth.users.get(name)
         if user is None and not auth.is_on:
             return encode("")  # clients may name their user before there is one
@@ -117,41 +142,67 @@ class Logins:
         digest = hmac.digest(self._secret, password.encode(), "sha256")
         # The time of an answer must not tell whether there is such a user. So a wrong password is always hashed.
         passwords = {0: NOBODYS} if user is None else user.passwords
-
-        def recall() -> int:
-            """Return the generation of this password if it was right once, or 0."""
-            known = self._known.get(name, {})
-            return next((one for one in passwords if hmac.compare_digest(known.get(one, b""), digest)), 0)
-
-        if generation := recall():
+        tries, key = self._tries.get(who, {}), digest + encode(list(passwords))
+        self._hold_back(who, 0 if key in tries else len(tries))
+        if generation := self._recall(name, digest, passwords):
             return self._decide(sink, name, generation)
+        tried = tries.get(key) or _Try()
 
         def check() -> bytes:
-            # Another login of this user may have been checked meanwhile.
-            fitting = (one for one, hashed in passwords.items() if is_password(password, hashed or NOBODYS))
-            found = recall() or next(fitting, 0)
-            if found:
-                known = self._known.get(name, {})
-                self._known[name] = {one: known[one] for one in passwords if one in known} | {found: digest}
-            return b"%d" % found
+            if tried.generation is None:
+                tried.generation = self._check(name, password, digest, passwords)
+            return b"%d" % tried.generation
 
-        self._work(sink, request_id, check, lambda found: self._decide(sink, name, int(found)))
+        def end() -> None:
+            tried.logins -= 1
+            if not tried.logins:
+                del tries[key]
+            if not tries:
+                del self._tries[who]
+
+        try:
+            self._work(sink, request_id, check, lambda found: self._decide(sink, name, int(found)), end)
+        except ResourceExhausted:
+            if name in self._known and key not in tries:
+                # The right password needs no room. So this refusal tells that the password is wrong.
+                self._count_failure(who)
+            raise
+        tried.logins += 1
+        tries[key], self._tries[who] = tried, tries
         return None
+
+    def _recall(self, name: str, digest: bytes, passwords: dict[int, str]) -> int:
+        """Return the generation of a password if it was right once, or 0."""
+        known = self._known.get(name, {})
+        return next((one for one in passwords if hmac.compare_digest(known.get(one, b""), digest)), 0)
+
+    def _check(self, name: str, password: str, digest: bytes, passwords: dict[int, str]) -> int:
+        """Return the generation of a password, or 0 if it is wrong. This runs in the thread."""
+        # A login of this user from another address may have been checked meanwhile.
+        fitting = (one for one, hashed in passwords.items() if is_password(password, hashed or NOBODYS))
+        found = self._recall(name, digest, passwords) or next(fitting, 0)
+        if found:
+            known = self._known.get(name, {})
+            self._known[name] = {one: known[one] for one in passwords if one in known} | {found: digest}
+        return found
 
     def _decide(self, sink: Sink, name: str, generation: int) -> bytes:
         """Let a user in whose password has this generation. With 0, it is wrong."""
         who = name, sink.login.address
         if not generation:
-            count = self._failures.pop(who, (0, 0.0))[0] + 1
-            pause_s = min(PAUSE_S_MIN * 2 ** min(count - FREE_FAILURES, 16), PAUSE_S_MAX)
-            self._failures[who] = count, self.clock() + pause_s if count >= FREE_FAILURES else 0.0
-            if len(self._failures) > LOGIN_FAILURES_KEPT:
-                self._failures.popitem(last=False)
+            self._count_failure(who)
             text = "etcdserver: authentication failed, invalid user ID or password"
             raise self._refused(name, sink.login.address, InvalidArgument(text))
         self._failures.pop(who, None)
         sink.login = Login(name, generation, sink.login.address)
         return encode(self._token(sink.login))
+
+    def _count_failure(self, who: Who) -> None:
+        count = self._failures.pop(who, (0, 0.0))[0] + 1
+        pause_s = min(PAUSE_S_MIN * 2 ** min(count - FREE_FAILURES, 16), PAUSE_S_MAX)
+        self._failures[who] = count, self.clock() + pause_s if count >= FREE_FAILURES else 0.0
+        if len(self._failures) > LOGIN_FAILURES_KEPT:
+            self._failures.popitem(last=False)
 
     def hash(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
         """Answer with the hash of a password, for etcd's clients, which send it as it is."""
@@ -161,11 +212,19 @@ class Logins:
             sink, request_id, lambda: encode(hash_password(arguments[0], self._random(SALT_BYTES))), lambda made: made
         )
 
-    def _work(self, sink: Sink, request_id: int, job: Callable[[], bytes], then: Callable[[bytes], bytes]) -> None:
-        """Run `job` in the thread, and answer with what `then` makes of its result."""
+    def _work(
+        self,
+        sink: Sink,
+        request_id: int,
+        job: Callable[[], bytes],
+        then: Callable[[bytes], bytes],
+        end: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Run `job` in the thread, and answer with what `then` makes of its result. `end` runs also if it fails."""
         made: list[bytes] = []
 
         def done(error: BaseException | None) -> None:
+            end()
             revision = self.machine.revision
             try:
                 if isinstance(error, ApiError):
