@@ -193,6 +193,11 @@ def test_a_setting_that_would_keep_nobody_out_is_refused(option: str) -> None:
     assert "trusted-ca-file, the authority that signs" in told
 
 
+@pytest.mark.parametrize("flags", [PEER_FILES, {"peer-client-key-file": "k"}])
+def test_a_second_certificate_of_a_member_needs_its_key_and_the_first(flags: dict[str, object]) -> None:
+    assert "it goes together with" in mistakes({**flags, "peer-client-cert-file": "c"})[0]
+
+
 def test_the_archive_does_not_go_with_the_data_directory() -> None:
     assert load({"archive-dir": "/backup"}, {"COORD_DATA_DIR": "/data"}, no_file).archive_dir == "/backup"
     assert load({}, {"COORD_ARCHIVE_DIR": "/data2"}, no_file).archive_dir == "/data2"

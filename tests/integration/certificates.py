@@ -37,6 +37,24 @@ class Files:
         made.private_key_pem.write_to_path(key)
         return certificate, key
 
+    def issue_for(self, use: x509.ObjectIdentifier, name: str, ends: datetime) -> tuple[Path, Path]:
+        """Write a certificate for this machine that has only one use, and its key."""
+        certificate, key = self.issue(name, "127.0.0.1")
+        both = x509.load_pem_x509_certificate(certificate.read_bytes())
+        made = x509.CertificateBuilder(
+            both.issuer, both.subject, both.public_key(), both.serial_number, both.not_valid_before_utc, ends
+        )
+        for one in both.extensions:
+            is_use = isinstance(one.value, x509.ExtendedKeyUsage)
+            made = made.add_extension(x509.ExtendedKeyUsage([use]) if is_use else one.value, one.critical)
+        certificate.write_bytes(made.sign(self._key(), hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
+        return certificate, key
+
+    def _key(self) -> ec.EllipticCurvePrivateKey:
+        key = serialization.load_pem_private_key(self.authority.private_key_pem.bytes(), None)
+        assert isinstance(key, ec.EllipticCurvePrivateKey)
+        return key
+
     def flags(self, name: str) -> tuple[str, ...]:
         """Return the flags of a node that has a certificate for clients and members."""
         certificate, key = self.issue(name, "127.0.0.1", "localhost")
@@ -53,9 +71,7 @@ class Files:
         for path in certificates:
             serial = x509.load_pem_x509_certificate(path.read_bytes()).serial_number
             made = made.add_revoked_certificate(x509.RevokedCertificateBuilder(serial, now).build())
-        key = serialization.load_pem_private_key(self.authority.private_key_pem.bytes(), None)
-        assert isinstance(key, ec.EllipticCurvePrivateKey)
-        return made.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+        return made.sign(self._key(), hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
     @property
     def tls(self) -> coord.Tls:

@@ -20,6 +20,7 @@ import pytest
 import trio
 import trustme
 from attrs import evolve
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 import coord
 from coord.errors import ConnectionFailed, CoordError
@@ -246,6 +247,30 @@ def test_new_files_are_used_without_a_restart_and_wrong_ones_change_nothing(node
         until(lambda: is_wrong(node) == "0", 15, "the metric shows that all is well")
         assert open_before.status().errors == []
         assert open_before.counters.connections_lost == 0
+
+
+def test_a_new_certificate_that_has_expired_is_not_used(node: NodeProcess, files: Files) -> None:
+    """Such an update often reaches all nodes at once."""
+    secured(node, files)
+    files.issue("n1", "127.0.0.1", ends=datetime.now(UTC) - timedelta(days=1))
+    with coord.connect_sync(node.endpoint, tls=files.tls, timeout=10) as client:
+        client.put("k", b"v")
+    assert any("n1.crt: it does not count now" in told["reason"] for told in node.events("tls.files.refused"))
+
+
+def test_members_may_call_with_a_second_certificate(make_cluster: MakeCluster, files: Files) -> None:
+    """Public authorities sign certificates for servers only."""
+    cluster, soon = make_cluster(2), datetime.now(UTC) + timedelta(days=6.5)
+    serving = files.issue_for(ExtendedKeyUsageOID.SERVER_AUTH, "serving", soon + timedelta(days=90))
+    calling = files.issue_for(ExtendedKeyUsageOID.CLIENT_AUTH, "calling", soon)
+    for node in cluster.nodes.values():
+        node.spawn(
+            f"--peer-cert-file={serving[0]}", f"--peer-key-file={serving[1]}", f"--peer-trusted-ca-file={files.ca}",
+            f"--peer-client-cert-file={calling[0]}", f"--peer-client-key-file={calling[1]}",
+        )  # fmt: skip
+    for node in cluster.nodes.values():
+        node.wait_ready()
+    assert cluster["n1"].wait_for_event("tls.certificate.ending", file=str(calling[0]))["days"] == 6
 
 
 def is_wrong(node: NodeProcess) -> str:

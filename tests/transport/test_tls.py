@@ -13,7 +13,7 @@ import pytest
 import trio
 import trustme
 
-from coord.transport.certificates import ServerTls, Tls
+from coord.transport.certificates import Renewed, ServerTls, Tls
 from coord.transport.tls import TlsSocket, secure
 
 from .helpers import run
@@ -210,3 +210,31 @@ def test_a_name_that_the_certificate_lacks_is_told(contexts: tuple[ssl.SSLContex
     server, client = words(*contexts, host="10.0.0.1")
     assert "lacks the name that was called" in server
     assert client.startswith("the certificate of the other side is not for 10.0.0.1: ")
+
+
+def test_only_ciphers_without_known_weaknesses_are_spoken(contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
+    for cipher in contexts[0].get_ciphers():
+        assert cipher["aead"], cipher["name"]
+        assert cipher["kea"] in ("kx-any", "kx-ecdhe"), cipher["name"]
+
+
+def test_wrong_files_are_tried_again_though_they_stay_the_same(
+    contexts: tuple[ssl.SSLContext, ssl.SSLContext], tmp_path: Path
+) -> None:
+    """A key becomes readable by `chmod`, and a certificate becomes valid when its first second comes."""
+    file, told, now = tmp_path / "key", list[str](), 0.0
+    made: ssl.SSLContext | None = contexts[0]
+
+    def make() -> ssl.SSLContext:
+        if made is None:
+            raise ValueError("Permission denied")
+        return made
+
+    renewed = Renewed(make, [str(file)], told.append, lambda: now)
+    file.write_text("new")
+    made = None
+    for now in (0.0, 10.0):
+        assert renewed.context() is contexts[0], now
+    made, now = contexts[1], 20.0
+    assert renewed.context() is contexts[1]
+    assert (told, renewed.why_wrong) == (["Permission denied"], "")

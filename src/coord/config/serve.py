@@ -67,6 +67,8 @@ class ServeConfig:
     client_crl_file: str = ""
     peer_cert_file: str = ""
     peer_key_file: str = ""
+    peer_client_cert_file: str = ""
+    peer_client_key_file: str = ""
     peer_trusted_ca_file: str = ""
     peer_client_cert_auth: bool = True
     peer_cert_allowed_cn: tuple[str, ...] = ()

@@ -24,6 +24,9 @@ def check_tls(config: ServeConfig) -> Iterator[tuple[str, str]]:
             "TLS between members needs all of --peer-cert-file, --peer-key-file and --peer-trusted-ca-file; "
             "`coord cert` makes them",
         )
+    second = (config.peer_client_cert_file, config.peer_client_key_file)
+    if any(second) and not (all(second) and config.peer_cert_file):
+        yield "peer-client-cert-file", "it goes together with --peer-client-key-file and --peer-cert-file"
     if not any(files) and not config.peer_auto_tls and any(url.is_tls for url in config.listen_peer_urls):
         yield (
             "listen-peer-urls",

@@ -37,6 +37,8 @@ class Watched:
     settings: ServerTls
     renewed: Renewed
     expel: Expel
+    is_of_caller: bool = False
+    """True for a certificate with which this node only calls."""
     _trust: Trust = field(init=False)
     _context: object = field(init=False)
     _dated_at: float = -_READ_DATES_S
@@ -67,8 +69,10 @@ class Watched:
 
     def _read_date(self, metrics: Metrics, warnings: dict[str, str], log: Log) -> None:
         """Tell when the certificate ends, and warn 30, 7 and 1 days before."""
+        if self.renewed.why_wrong:
+            return  # the certificate in the file is not the one in use
         try:
-            found = read_certificate(self.settings.cert_file, self.settings.key_file)
+            found = read_certificate(self.settings.cert_file, self.settings.key_file, is_of_caller=self.is_of_caller)
         except OSError:
             return  # `Renewed` tells of wrong files
         ends_at = 0.0 if found is None else found.ends_at

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import ssl
+import time
 from collections.abc import Callable
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from coord.config import ServeConfig
 from coord.errors import ConfigError
@@ -13,6 +15,7 @@ from coord.server.certificate_watch import Expel, Watched
 from coord.server.own_certificate import OwnCertificate
 from coord.server.peer_gateway import PeerTls
 from coord.transport.certificates import Renewed, ServerTls, Tls, refuse_revoked
+from coord.transport.expiry import read_certificate
 from coord.transport.http import Allowed
 
 
@@ -32,6 +35,8 @@ class NodeTls:
             found.append(Watched("clients", self.settings["clients"], self.clients, expel_clients))
         if self.members is not None:
             found.append(Watched("members", self.settings["members"], self.members.accepting, self.members.expel))
+            if calling := self.settings.get("calls"):
+                found.append(Watched("calls", calling, self.members.dialling, self.members.expel, is_of_caller=True))
         return found
 
 
@@ -48,15 +53,15 @@ def open_tls(config: ServeConfig, own: OwnCertificate, log: Log) -> NodeTls:
     settings = _settings(config, own)
     clients = settings.get("clients")
     try:
-        accepting = None if clients is None else Renewed(clients.context, clients.files, told)
-        members = _for_members(settings.get("members"), config, told)
+        accepting = None if clients is None else _renewed(clients.context, clients, told)
+        members = _for_members(settings, config, told)
     except ValueError as error:
         raise ConfigError(f"TLS cannot be used: {error}") from None
     return NodeTls(accepting, members, own, settings)
 
 
 def _settings(config: ServeConfig, own: OwnCertificate) -> dict[str, ServerTls]:
-    """Return the settings for clients and for members who call, where there is TLS."""
+    """Return the settings for clients, for members who call, and for this node's calls, where there is TLS."""
     is_only_newest = config.tls_min_version == "tls1.3"
     found = {}
     if config.cert_file or config.has_own_client_certificate:
@@ -80,17 +85,49 @@ def _settings(config: ServeConfig, own: OwnCertificate) -> dict[str, ServerTls]:
             crl_file=config.peer_crl_file,
             is_only_newest=is_only_newest,
         )
+    if config.peer_client_cert_file:
+        cert_file, key_file = config.peer_client_cert_file, config.peer_client_key_file
+        found["calls"] = evolve(found["members"], cert_file=cert_file, key_file=key_file)
     return found
 
 
-def _for_members(accepting: ServerTls | None, config: ServeConfig, told: Callable[[str], None]) -> PeerTls | None:
+def _for_members(settings: dict[str, ServerTls], config: ServeConfig, told: Callable[[str], None]) -> PeerTls | None:
+    accepting = settings.get("members")
     if accepting is None:
         return None
-    ca_file = accepting.trusted_ca_file
-    dialling = Tls(cert_file=accepting.cert_file, key_file=accepting.key_file, ca_file=ca_file, verify=bool(ca_file))
+    calling, has_second = settings.get("calls", accepting), "calls" in settings
+    ca_file = calling.trusted_ca_file
+    dialling = Tls(cert_file=calling.cert_file, key_file=calling.key_file, ca_file=ca_file, verify=bool(ca_file))
+
+    def make() -> ssl.SSLContext:
+        return refuse_revoked(dialling.context(), calling.crl_file)
+
     return PeerTls(
-        Renewed(accepting.context, accepting.files, told),
-        Renewed(lambda: refuse_revoked(dialling.context(), accepting.crl_file), accepting.files, lambda _: None),
+        _renewed(accepting.context, accepting, told),
+        _renewed(make, calling, told if has_second else lambda _: None, is_of_caller=True),
         config.peer_tls,
         Allowed(config.peer_cert_allowed_hostname, frozenset(config.peer_cert_allowed_cn), "--peer-cert-allowed"),
     )
+
+
+def _renewed(
+    make: Callable[[], ssl.SSLContext], settings: ServerTls, told: Callable[[str], None], *, is_of_caller: bool = False
+) -> Renewed:
+    """Return settings that follow their files. A certificate that counts is never replaced by one that does not."""
+    ends_at = 0.0
+
+    def make_checked() -> ssl.SSLContext:
+        nonlocal ends_at
+        context = make()
+        try:
+            found = read_certificate(settings.cert_file, settings.key_file, is_of_caller=is_of_caller)
+        except OSError:
+            found = None
+        if found is None and ends_at > time.time():
+            raise ValueError(
+                f"{settings.cert_file}: it does not count now, by its dates or its uses: 'coord cert show' says why"
+            )
+        ends_at = 0.0 if found is None else found.ends_at
+        return context
+
+    return Renewed(make_checked, settings.files, told)

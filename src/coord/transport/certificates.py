@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, NoReturn
@@ -11,6 +12,9 @@ from attrs import define, field, frozen
 
 _ALPN_OF_SERVERS: Final = ["http/1.1", "h2"]
 """In this order, so that browsers and curl get pages over HTTP/1.1. Clients of gRPC offer only h2."""
+_CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
+"""For TLS 1.2. Python would also take those with CBC, which scanners report as weak."""
+_RETRY_S: Final = 2.0
 
 
 @frozen(kw_only=True)
@@ -72,6 +76,7 @@ class ServerTls:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         # A resumed session would not check the client's certificate again.
         context.num_tickets = 0
+        context.set_ciphers(_CIPHERS)
         context.set_alpn_protocols(_ALPN_OF_SERVERS)
         _show(context, self.cert_file, self.key_file)
         if self.trusted_ca_file:
@@ -97,6 +102,8 @@ class Renewed:
     make: Callable[[], ssl.SSLContext]
     files: Sequence[str]
     on_wrong: Callable[[str], object]
+    clock: Callable[[], float] = time.monotonic
+    _retry_at: float = field(default=0.0, init=False)
     _present: ssl.SSLContext = field(init=False)
     _seen: list[object] = field(init=False)
     why_wrong: str = field(default="", init=False)
@@ -110,14 +117,16 @@ class Renewed:
     def context(self) -> ssl.SSLContext:
         """Return the settings for the next connection."""
         found = self._look()
-        if found != self._seen:
-            self._seen = found
+        # Wrong files can become right without a change of their content: by their mode, or by the date.
+        if found != self._seen or (self.why_wrong and self.clock() >= self._retry_at):
+            self._seen, self._retry_at = found, self.clock() + _RETRY_S
             try:
                 self._present = self.make()
                 self.why_wrong = ""
             except ValueError as error:
-                self.why_wrong = str(error)
-                self.on_wrong(self.why_wrong)
+                if self.why_wrong != str(error):
+                    self.why_wrong = str(error)
+                    self.on_wrong(self.why_wrong)
         return self._present
 
     def _look(self) -> list[object]:

@@ -18,26 +18,31 @@ class Summary:
     hosts: frozenset[str]
 
 
-def read_certificate(cert_file: str, key_file: str) -> Summary | None:
+def read_certificate(cert_file: str, key_file: str, *, is_of_caller: bool = False) -> Summary | None:
     """Return what a certificate says; None if it cannot be used now. Raises `OSError` for wrong files.
 
-    A handshake in memory, with the certificate itself as the authority, takes some milliseconds.
+    A handshake in memory, with the certificate itself as the authority, takes some milliseconds. With `is_of_caller`,
+    the certificate is judged as that of a client.
     """
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(cert_file, key_file)
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     client.check_hostname = False
-    client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    client.load_verify_locations(cert_file)
+    if is_of_caller:
+        client.load_cert_chain(cert_file, key_file)
+        client.verify_mode, server.verify_mode = ssl.CERT_NONE, ssl.CERT_REQUIRED
+    judge = server if is_of_caller else client
+    judge.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    judge.load_verify_locations(cert_file)
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     asking, answering = client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)
     try:
-        for side in (asking, answering, asking):
+        for side in (asking, answering) * 2:
             with suppress(ssl.SSLWantReadError):
                 side.do_handshake()
     except ssl.SSLCertVerificationError:
         return None
-    found: Any = asking.getpeercert()
+    found: Any = (answering if is_of_caller else asking).getpeercert()
     names = found.get("subjectAltName", ())
     return Summary(
         float(ssl.cert_time_to_seconds(found["notAfter"])),
