@@ -111,6 +111,8 @@ def test_variables_that_are_no_option_are_noticed() -> None:
         "COORD_ENDPOINTS": "e",
         "COORD_WATCH_KEY": "k",
         "COORD_NAME": "n",
+        "COORD_USER": "alice",
+        "COORD_PASSWORD": "secret",
         "HOME": "/",
     }
     assert load({}, environ, no_file).unrecognized == ("COORD_DATADIR",)
@@ -196,6 +198,10 @@ def test_a_setting_that_would_keep_nobody_out_is_refused(option: str) -> None:
 @pytest.mark.parametrize("flags", [PEER_FILES, {"peer-client-key-file": "k"}])
 def test_a_second_certificate_of_a_member_needs_its_key_and_the_first(flags: dict[str, object]) -> None:
     assert "it goes together with" in mistakes({**flags, "peer-client-cert-file": "c"})[0]
+
+
+def test_the_level_of_the_log_cannot_hide_the_audit() -> None:
+    assert "it needs --log-level info or debug" in mistakes({"audit": True, "log-level": "warn"})[0]
 
 
 def test_the_archive_does_not_go_with_the_data_directory() -> None:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -17,10 +19,12 @@ import trio
 import coord
 from coord.errors import ApiError, InvalidArgument, PermissionDenied, Unauthenticated
 from coord.etcd.protobuf import read, write
+from coord.protocol.passwords import RESET_FILE
 from tests.cli.players import clean_environ, run_here
 
 from .certificates import Files
 from .cluster import NodeProcess
+from .processes import until
 
 ALICE = {"user": "alice", "password": "secret"}
 DENIED = "etcdserver: permission denied"
@@ -145,19 +149,54 @@ def test_etcd_s_clients_get_a_token_that_outlives_a_restart(node: NodeProcess) -
         assert call(channel, "KV/Range", b"app/1", token=token)[1][0][4] == b"one"
 
 
-def test_json_takes_the_token_too(node: NodeProcess) -> None:
-    def ask(path: str, body: dict[str, str], **headers: str) -> Any:
-        data = json.dumps(body).encode()
-        request = urllib.request.Request(f"http://{node.endpoint}/v3/{path}", data, headers)
+def ask(node: NodeProcess, path: str, body: dict[str, Any], token: str = "") -> tuple[int, Any]:
+    """Make a call in JSON. Return the status, and the first message of the answer."""
+    headers = {"Authorization": token} if token else {}
+    request = urllib.request.Request(f"http://{node.endpoint}/v3/{path}", json.dumps(body).encode(), headers)
+    try:
         with urllib.request.urlopen(request, timeout=30) as answer:
-            return json.load(answer)
+            return answer.status, json.loads(answer.readline())
+    except urllib.error.HTTPError as error:
+        with error:
+            return error.code, json.load(error)
 
-    token = ask("auth/authenticate", {"name": "alice", "password": "secret"})["token"]
-    assert ask("kv/range", {"key": "YXBwLzE="}, Authorization=token)["count"] == "1"
-    with pytest.raises(urllib.error.HTTPError) as caught:
-        ask("kv/range", {"key": "c2VjcmV0"}, Authorization=token)
-    assert caught.value.code == 403
-    caught.value.close()
+
+def token_of_alice(node: NodeProcess) -> str:
+    return str(ask(node, "auth/authenticate", {"name": "alice", "password": "secret"})[1]["token"])
+
+
+def test_json_takes_the_token_too(node: NodeProcess) -> None:
+    token = token_of_alice(node)
+    for header in (token, f"Bearer {token}"):
+        assert ask(node, "kv/range", {"key": "YXBwLzE="}, header)[1].get("count") == "1"
+    assert ask(node, "kv/range", {"key": "c2VjcmV0"}, token)[0] == 403
+
+
+def test_each_call_of_etcd_is_judged(node: NodeProcess) -> None:
+    """JSON and gRPC share the code behind these calls."""
+    token, secret = token_of_alice(node), "c2VjcmV0"
+    with coord.connect_sync(node.endpoint, user="root", password="top") as root:
+        lease = root.lease_grant(60).id
+        root.put("leased", b"x", lease=lease)
+    leader = {"leader": {"name": secret, "key": secret, "rev": 2}}
+    bodies: dict[str, dict[str, Any]] = {
+        "kv/txn": {"success": [{"request_txn": {"failure": [{"request_range": {"key": secret}}]}}]},
+        "kv/put": {"key": "YXBwLzE=", "lease": lease},
+        "watch": {"create_request": {"key": secret}},
+        "lease/timetolive": {"ID": lease, "keys": True},
+        "maintenance/alarm": {"action": 1, "alarm": 1},
+        **{f"lease/{call}": {"ID": lease} for call in ("revoke", "keepalive")},
+        **{path: {"key": secret} for path in ("kv/range", "kv/deleterange", "lock/unlock")},
+        **{f"election/{call}": leader for call in ("proclaim", "resign")},
+        **{
+            path: {"name": secret} for path in ("lock/lock", "election/campaign", "election/leader", "election/observe")
+        },
+        **{path: {} for path in ("lease/leases", "maintenance/snapshot", "maintenance/hash", "auth/disable")},
+        **{f"auth/user/{call}": {"name": "root", "password": "x"} for call in ("add", "changepw")},
+    }
+    for path, body in bodies.items():
+        assert DENIED in str(ask(node, path, body, token)[1]), path
+        assert "user name is empty" in str(ask(node, path, body)[1]), path
 
 
 def test_a_watch_ends_with_the_right_to_it(node: NodeProcess) -> None:
@@ -212,6 +251,20 @@ def test_a_lost_root_password_has_a_way_back_on_the_host(node: NodeProcess) -> N
     assert run(node, "--user=root:top get secret")[0] == 2
     assert run(node, "auth reset-root --data-dir=/nowhere")[0] == 1
     assert run(node, "--user=root:found user passwd root --interactive=false", b"top\n")[0] == 0
+
+
+def test_the_node_can_read_a_new_root_password_that_came_by_sudo(tmp_path: Path) -> None:
+    """Only root can give a file away. For other users, this shows that the command still works."""
+    identity, told = tmp_path / "identity", tmp_path / RESET_FILE
+    identity.touch()
+    os.chown(identity, os.geteuid() or 12_345, -1)
+    with ThreadPoolExecutor(1) as thread:
+        line = ["auth", "reset-root", f"--data-dir={tmp_path}", "--interactive=false"]
+        command = thread.submit(run_here, line, clean_environ(), b"found\n")
+        until(told.exists, 30, "the command leaves the hash")
+        owner = told.stat().st_uid
+        told.unlink()
+    assert (command.result()[0], owner) == (0, identity.stat().st_uid)
 
 
 def test_the_log_says_who_changed_what_and_no_secret(node: NodeProcess) -> None:

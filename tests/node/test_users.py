@@ -308,6 +308,19 @@ def test_a_password_that_is_too_long_gets_its_reason() -> None:
     play(scenario, host())
 
 
+@pytest.mark.parametrize("address", ["127.0.0.1", "10.0.0.1"])
+def test_users_are_not_switched_on_beside_an_open_port_for_members(address: str) -> None:
+    """The member tells others a loopback address. What counts too is where it listens."""
+
+    async def scenario(machine: SimHost, node: Node) -> None:
+        told = "root user does not exist" if address == "127.0.0.1" else "members speak without TLS"
+        with pytest.raises(FailedPrecondition, match=told):
+            await SimClient(node).write(Op.AUTH_ENABLE, [])
+
+    options = {**NEW, "listen_urls": (f"http://{address}:7380",)}
+    play(scenario, SimHost(1, SimSettings("localhost", ("localhost",), options=options)))
+
+
 def test_a_client_may_name_its_user_before_users_count() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         early = await user(node, "ann")

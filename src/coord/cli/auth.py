@@ -93,7 +93,10 @@ def _reset_root(line: Parsed, settings: Settings) -> None:
     hashed = hash_password(new_password(line, "root"), os.urandom(SALT_BYTES))
     told, draft = directory / RESET_FILE, directory / f"{RESET_FILE}.part"
     try:
-        with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
+        draft.unlink(missing_ok=True)
+        with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
+            # After sudo, the node could not read a file of root's.
+            os.fchown(file.fileno(), (directory / "identity").stat().st_uid, -1)
             file.write(hashed)
         draft.replace(told)
     except OSError as error:

@@ -29,6 +29,8 @@ _OF_CLIENTS: Final = frozenset(
         "CACERT",
         "CERT",
         "KEY",
+        "USER",
+        "PASSWORD",
         "INSECURE_SKIP_TLS_VERIFY",
     )
 )

@@ -142,6 +142,8 @@ def check(config: ServeConfig) -> Iterator[tuple[str, str]]:
         yield "archive-dir", f"allowed are directories outside --data-dir {config.data_dir}, which a restore replaces"
     if config.backup_dir and Path(config.backup_dir).absolute().is_relative_to(Path(config.data_dir).absolute()):
         yield "backup-dir", f"allowed are directories outside --data-dir {config.data_dir}, best on another disk"
+    if config.audit and config.log_level not in ("debug", "info"):
+        yield "audit", "it needs --log-level info or debug, because its lines have the level info"
     yield from check_tls(config)
     yield from _check_listening(config)
     yield from _check_advertised(config)

@@ -94,7 +94,7 @@ class EtcdConnection:
 
     def asker_of(self, metadata: Mapping[str, str]) -> Asker:
         """Return who asks the node for the user of a call's token. Raises `ApiError` if the token is not valid."""
-        token = metadata.get("token") or metadata.get("authorization")
+        token = metadata.get("token") or metadata.get("authorization", "").removeprefix("Bearer ")
         if not token:
             self._has_no_token = True
             return self.asker

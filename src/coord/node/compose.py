@@ -37,7 +37,7 @@ from coord.node.writes.consensus import Consensus, Outlets, Settings
 from coord.node.writes.forwarding import Forwarder
 from coord.node.writes.leading import Leadership
 from coord.node.writes.waiters import Waiters
-from coord.protocol.entries import Mark, Member
+from coord.protocol.entries import Mark
 from coord.types import Role
 from coord.wal.archive import ArchiveWriter
 from coord.wal.log import Wal
@@ -350,7 +350,7 @@ def _connect_requests(node: Node) -> None:
         wake=node.loop.wake,
         log=seams.log,
         new_id=seams.new_id,
-        are_members_open=lambda: not options.has_peer_tls and any(map(_is_exposed, machine.members.values())),
+        are_members_open=lambda: not options.has_peer_tls and _is_exposed(node),
         is_beginning=lambda: node.upgrade.is_beginning,
         token_life_s=options.token_life_s,
     )
@@ -373,8 +373,10 @@ def _connect_requests(node: Node) -> None:
     )
 
 
-def _is_exposed(member: Member) -> bool:
-    return not all(parse_url(url).is_loopback for url in member.peer_urls)
+def _is_exposed(node: Node) -> bool:
+    """Return True if other machines can reach a port for members."""
+    told = [url for member in node.machine.members.values() for url in member.peer_urls]
+    return not all(parse_url(url).is_loopback for url in (*told, *node.options.listen_urls))
 
 
 def _connect_leader(node: Node) -> None:

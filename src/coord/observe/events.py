@@ -156,7 +156,8 @@ _warn(
 )
 _warn(
     "config.bind.exposed",
-    "Other machines can reach this address. Whoever does can read and write everything.",
+    "Other machines can reach this address without a certificate. Whoever does can read and write everything, unless "
+    "the address is for clients and users count.",
     url=TEXT,
 )
 _warn("log.lines.dropped", "Nobody read stderr for a while, and this many log lines were lost.", lines=INT)

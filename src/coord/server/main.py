@@ -441,7 +441,8 @@ def _announce(config: ServeConfig, log: Log) -> None:
         log("config.variable.unrecognized", name=name)
     # Between members, only certificates of one authority tell a member from anybody else.
     peer_urls = () if config.peer_cert_file and config.is_peer_tls_required else config.listen_peer_urls
-    for url in (*config.listen_client_urls, *peer_urls):
+    client_urls = [url for url in config.listen_client_urls if not (url.is_tls and config.trusted_ca_file)]
+    for url in (*client_urls, *peer_urls):
         if not url.is_loopback:
             log("config.bind.exposed", url=str(url))
 
