@@ -20,9 +20,11 @@ import pytest
 import trio
 import trustme
 from attrs import evolve
+from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 import coord
+from coord.cli.certificates.making import make_authority
 from coord.errors import ConnectionFailed, CoordError
 from coord.protocol.hello import Hello, Purpose, Refusal, Welcome, decode_answer, encode_hello
 from coord.protocol.ops import PEER_SUBPROTOCOL
@@ -367,6 +369,19 @@ def test_the_end_of_a_certificate_is_announced(node: NodeProcess, files: Files) 
         assert client.status().errors == ["the certificate for clients ends in 6 days"]
     page = node.http("/metrics")[1]
     assert f'coord_server_certificate_ends_at_seconds{{used_for="clients"}} {int(soon.timestamp())}' in page
+
+
+def test_the_end_of_an_authority_is_announced(node: NodeProcess, files: Files) -> None:
+    """All certificates that it has signed end with it."""
+    authority = make_authority(datetime.now(UTC) - timedelta(hours=12), 7)
+    short = files.directory / "short.crt"
+    short.write_bytes(authority.certificate.public_bytes(Encoding.PEM))
+    node.start(*files.flags(node.name), f"--trusted-ca-file={short}")
+    told = node.wait_for_event("tls.certificate.ending", used_for="authority of clients")
+    assert (told["file"], told["days"]) == (str(short), 6)
+    with coord.connect_sync(node.endpoint) as client:
+        assert client.status().errors == ["the authority of clients ends in 6 days"]
+    assert 'coord_server_certificate_ends_at_seconds{used_for="authority of members"}' in node.http("/metrics")[1]
 
 
 def test_the_certificate_of_one_member_does_not_pass_for_another(make_cluster: MakeCluster, files: Files) -> None:

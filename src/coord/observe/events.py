@@ -424,8 +424,8 @@ _error(
 _warn("client.message.refused", "A client sent an invalid message.", limited=True, peer=TEXT, error=TEXT)
 _warn(
     "tls.certificate.ending",
-    "A certificate of this node ends soon, or does not count now (0 days). Replace its files: the node reads them "
-    "again by itself.",
+    "A certificate of this node, or an authority, ends soon or does not count now (0 days). Replace its files: the "
+    "node reads them again by itself.",
     file=TEXT,
     used_for=TEXT,
     days=INT,

@@ -79,9 +79,7 @@ class Metrics:
     server_auth_enabled: int = _gauge("1 if only users are let in, else 0.")
     server_certificate_ends_at_seconds: dict[str, int] = field(
         factory=dict,
-        metadata=_is(
-            "gauge", "When the node's certificate for clients, members or calls ends, in Unix time.", "used_for"
-        ),
+        metadata=_is("gauge", "When a certificate of the node, or an authority, ends, in Unix time.", "used_for"),
     )
     server_certificate_files_wrong: dict[str, int] = field(
         factory=dict,

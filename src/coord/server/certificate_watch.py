@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ssl
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -22,6 +23,7 @@ from coord.transport.trust import Trust, read_trust
 WARN_DAYS: Final = (30, 7, 1)
 LOOK_S: Final = 5.0
 WITHDRAWN: Final = "certificates were withdrawn: connect again"
+_ENDED: Final = "does not count now: 'coord cert show' says why"
 _DAY_S: Final = 86_400.0
 _READ_DATES_S: Final = 600.0
 
@@ -42,7 +44,7 @@ class Watched:
     _trust: Trust = field(init=False)
     _context: object = field(init=False)
     _dated_at: float = -_READ_DATES_S
-    _warned: tuple[float, int] = (0.0, 0)
+    _warned: dict[str, tuple[float, int]] = field(factory=dict)
 
     def __attrs_post_init__(self) -> None:
         self._context, self._trust = self.renewed.context(), self._read_trust()
@@ -68,24 +70,29 @@ class Watched:
         return read_trust(_content(self.settings.trusted_ca_file), _content(self.settings.crl_file))
 
     def _read_date(self, metrics: Metrics, warnings: dict[str, str], log: Log) -> None:
-        """Tell when the certificate ends, and warn 30, 7 and 1 days before."""
+        """Tell when the certificate and the authority of callers end, and warn 30, 7 and 1 days before."""
         if self.renewed.why_wrong:
             return  # the certificate in the file is not the one in use
         try:
             found = read_certificate(self.settings.cert_file, self.settings.key_file, is_of_caller=self.is_of_caller)
         except OSError:
             return  # `Renewed` tells of wrong files
-        ends_at = 0.0 if found is None else found.ends_at
-        metrics.server_certificate_ends_at_seconds[self.used_for] = int(ends_at)
-        left_days = max(ends_at - time.time(), 0.0) / _DAY_S
-        stage = sum(left_days <= days for days in WARN_DAYS)
-        warnings.pop(self.used_for, None)
-        if stage:
-            when = f"ends in {int(left_days)} days" if left_days else "does not count now: 'coord cert show' says why"
-            warnings[self.used_for] = f"the certificate for {self.used_for} {when}"
-        if stage and self._warned != (ends_at, stage):
-            self._warned = ends_at, stage
-            log("tls.certificate.ending", file=self.settings.cert_file, used_for=self.used_for, days=int(left_days))
+        ends = [(self.used_for, "certificate for ", self.settings.cert_file, 0.0 if found is None else found.ends_at)]
+        if not self.is_of_caller and (authorities := self.renewed.context().get_ca_certs()):
+            # The last one counts. A file may well keep an old authority beside its successor.
+            last = max(ssl.cert_time_to_seconds(str(one["notAfter"])) for one in authorities)
+            ends.append((f"authority of {self.used_for}", "", self.settings.trusted_ca_file, last))
+        for used_for, kind, file, ends_at in ends:
+            metrics.server_certificate_ends_at_seconds[used_for] = int(ends_at)
+            left_days = max(ends_at - time.time(), 0.0) / _DAY_S
+            stage = sum(left_days <= days for days in WARN_DAYS)
+            warnings.pop(used_for, None)
+            if stage:
+                when = f"ends in {int(left_days)} days" if left_days else _ENDED
+                warnings[used_for] = f"the {kind}{used_for} {when}"
+            if stage and self._warned.get(used_for) != (ends_at, stage):
+                self._warned[used_for] = ends_at, stage
+                log("tls.certificate.ending", file=file, used_for=used_for, days=int(left_days))
 
 
 async def watch_certificates(
