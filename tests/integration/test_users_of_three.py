@@ -72,6 +72,8 @@ def test_a_lost_root_password_is_set_on_one_host_and_works_at_all(cluster: Proce
         root.user_list()
         reset = f"auth reset-root --data-dir={cluster['n2'].data} --interactive=false"
         assert run(cluster["n2"], reset, b"found\n") == (0, "Password updated\n")
+        # The command waits only for n2. This login is linearizable, so n3 has the new password after it.
+        assert run(cluster["n3"], "--user=root:found user list")[0] == 0
         with pytest.raises(Unauthenticated):
             root.user_list()
     for name in cluster.nodes:

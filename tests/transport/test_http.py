@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -360,3 +361,21 @@ def test_any_bytes_end_the_visit(data: bytes, behind_a_start: bool) -> None:
         assert seen.status >= 200 or seen.refused[0][0] == 505  # the preface of HTTP/2 is answered in HTTP/2
 
     run(main)
+
+
+def test_a_client_that_hangs_up_after_its_refusal_is_refused_once() -> None:
+    """A second line in the log would hide the reason."""
+
+    class HungUp(socket.socket):
+        def shutdown(self, how: int) -> None:
+            raise OSError(errno.ENOTCONN, "Transport endpoint is not connected")
+
+    told: list[str] = []
+    door = Door("x", lambda _: HttpResponse(200, b""), (), on_refused=lambda peer, status, why: told.append(why))
+    door.is_plain_taken = False
+    ours, theirs = socket.socketpair()
+    with theirs, HungUp(fileno=ours.detach()) as sock:
+        sock.setblocking(False)
+        theirs.sendall(b"GET / HTTP/1.1\r\n\r\n")
+        trio.run(door.admit, sock)
+    assert told == ["this port takes only TLS: use https://"]

@@ -297,13 +297,12 @@ _SECURITY: Final = (
     ),
     Option("peer-key-file", "Security", "FILE", "none", "Key of that certificate, without a password.", _path),
     Option(
-        "peer-client-cert-file", "Security", "FILE", "as --peer-cert-file",
+        "peer-client-cert-file", "Security", "FILE", "none",
         "Certificate with which this member calls others, if --peer-cert-file is for servers only. It needs the same "
         f"hosts. {_FILES_AGAIN}", _path,
     ),
     Option(
-        "peer-client-key-file", "Security", "FILE", "as --peer-key-file",
-        "Key of that certificate, without a password.", _path,
+        "peer-client-key-file", "Security", "FILE", "none", "Key of that certificate, without a password.", _path,
     ),
     Option(
         "peer-trusted-ca-file", "Security", "FILE", "none",

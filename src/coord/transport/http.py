@@ -10,6 +10,7 @@ import re
 import socket
 import ssl
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from email.utils import formatdate
 from functools import partial
 from http import HTTPStatus
@@ -357,8 +358,9 @@ def _encode(response: HttpResponse, head: bytes) -> bytes:
 async def _finish(sock: socket.socket, data: bytes) -> None:
     """Send the last data, and wait briefly until the other side has read it. A reset would lose it."""
     await write_all(sock, data)
-    sock.shutdown(socket.SHUT_WR)
-    with trio.move_on_after(CLOSE_TIMEOUT_S):
+    # The other side may have hung up already. That is no second reason for a refusal.
+    with suppress(OSError), trio.move_on_after(CLOSE_TIMEOUT_S):
+        sock.shutdown(socket.SHUT_WR)
         while True:
             await trio.lowlevel.wait_readable(sock)
             try:
