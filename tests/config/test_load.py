@@ -111,6 +111,8 @@ def test_variables_that_are_no_option_are_noticed() -> None:
         "COORD_ENDPOINTS": "e",
         "COORD_WATCH_KEY": "k",
         "COORD_NAME": "n",
+        "COORD_USER": "alice",
+        "COORD_PASSWORD": "secret",
         "HOME": "/",
     }
     assert load({}, environ, no_file).unrecognized == ("COORD_DATADIR",)
@@ -175,6 +177,31 @@ def test_other_machines_are_let_in_without_tls_only_if_it_is_said(flags: dict[st
 )
 def test_tls_needs_no_further_word(flags: dict[str, object]) -> None:
     load(flags, {}, no_file)
+
+
+@pytest.mark.parametrize(
+    "option",
+    [
+        "client-cert-allowed-hostname",
+        "client-crl-file",
+        "peer-cert-allowed-cn",
+        "peer-cert-allowed-hostname",
+        "peer-crl-file",
+    ],
+)
+def test_a_setting_that_would_keep_nobody_out_is_refused(option: str) -> None:
+    (told,) = mistakes({option: "x", "auto-tls": True, "peer-auto-tls": True})
+    assert told.startswith(f"--{option} is")
+    assert "trusted-ca-file, the authority that signs" in told
+
+
+@pytest.mark.parametrize("flags", [PEER_FILES, {"peer-client-key-file": "k"}])
+def test_a_second_certificate_of_a_member_needs_its_key_and_the_first(flags: dict[str, object]) -> None:
+    assert "it goes together with" in mistakes({**flags, "peer-client-cert-file": "c"})[0]
+
+
+def test_the_level_of_the_log_cannot_hide_the_audit() -> None:
+    assert "it needs --log-level info or debug" in mistakes({"audit": True, "log-level": "warn"})[0]
 
 
 def test_the_archive_does_not_go_with_the_data_directory() -> None:

@@ -67,8 +67,12 @@ class ServeConfig:
     client_crl_file: str = ""
     peer_cert_file: str = ""
     peer_key_file: str = ""
+    peer_client_cert_file: str = ""
+    peer_client_key_file: str = ""
     peer_trusted_ca_file: str = ""
     peer_client_cert_auth: bool = True
+    peer_cert_allowed_cn: tuple[str, ...] = ()
+    peer_cert_allowed_hostname: tuple[str, ...] = ()
     peer_crl_file: str = ""
     auto_tls: bool = False
     peer_auto_tls: bool = False
@@ -138,6 +142,8 @@ def check(config: ServeConfig) -> Iterator[tuple[str, str]]:
         yield "archive-dir", f"allowed are directories outside --data-dir {config.data_dir}, which a restore replaces"
     if config.backup_dir and Path(config.backup_dir).absolute().is_relative_to(Path(config.data_dir).absolute()):
         yield "backup-dir", f"allowed are directories outside --data-dir {config.data_dir}, best on another disk"
+    if config.audit and config.log_level not in ("debug", "info"):
+        yield "audit", "it needs --log-level info or debug, because its lines have the level info"
     yield from check_tls(config)
     yield from _check_listening(config)
     yield from _check_advertised(config)

@@ -156,7 +156,8 @@ _warn(
 )
 _warn(
     "config.bind.exposed",
-    "Other machines can reach this address. Whoever does can read and write everything.",
+    "Other machines can reach this address without a certificate. Whoever does can read and write everything, unless "
+    "the address is for clients and users count.",
     url=TEXT,
 )
 _warn("log.lines.dropped", "Nobody read stderr for a while, and this many log lines were lost.", lines=INT)
@@ -423,8 +424,8 @@ _error(
 _warn("client.message.refused", "A client sent an invalid message.", limited=True, peer=TEXT, error=TEXT)
 _warn(
     "tls.certificate.ending",
-    "A certificate of this node ends soon, or does not count now (0 days). Replace its files: the node reads them "
-    "again by itself.",
+    "A certificate of this node, or an authority, ends soon or does not count now (0 days). Replace its files: the "
+    "node reads them again by itself.",
     file=TEXT,
     used_for=TEXT,
     days=INT,

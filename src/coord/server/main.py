@@ -165,7 +165,9 @@ class Process:
         gateway = Gateway(node, self.log, self.metrics, names, config.cors, shares.connections, shares.handshakes)
         gateway.guests = node.logins.guests
         gateway.tls = None if tls is None else tls.context
-        gateway.is_certificate_needed = config.client_cert_auth
+        # As with etcd, the authority alone is enough. A configuration from there would else let everybody in.
+        gateway.is_certificate_needed = bool(config.trusted_ca_file)
+        gateway.is_certificate_a_user = config.client_cert_auth
         gateway.certificates = config.client_cert_allowed_hostname
         return gateway
 
@@ -439,7 +441,8 @@ def _announce(config: ServeConfig, log: Log) -> None:
         log("config.variable.unrecognized", name=name)
     # Between members, only certificates of one authority tell a member from anybody else.
     peer_urls = () if config.peer_cert_file and config.is_peer_tls_required else config.listen_peer_urls
-    for url in (*config.listen_client_urls, *peer_urls):
+    client_urls = [url for url in config.listen_client_urls if not (url.is_tls and config.trusted_ca_file)]
+    for url in (*client_urls, *peer_urls):
         if not url.is_loopback:
             log("config.bind.exposed", url=str(url))
 
