@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import codecs
+import gzip
+import json
 from collections.abc import Sequence
 from typing import Any, cast
 
@@ -9,10 +12,11 @@ import pytest
 from attrs import define, field
 
 from coord.cli.bringing import bring
-from coord.cli.exchange import import_, read_pairs
+from coord.cli.exchange import import_
 from coord.cli.failure import CommandError
 from coord.cli.flags import parse
 from coord.cli.global_flags import settings_of
+from coord.cli.json_lines import read_pairs
 from coord.client.blocking import BlockingClient
 from coord.client.responses import Header, RangeResponse, TxnResponse
 from coord.client.txn import Operation, nested
@@ -25,15 +29,52 @@ from coord.types import KeyValue, LeaseId, Revision
 def test_text_and_bytes_are_read_and_leased_keys_left_out() -> None:
     lines = [b'{"key":"a","value":"\xc3\x9f"}', b"", b'{"key_base64":"/w==","value_base64":"AA=="}']
     leased = b'{"key":"b","value":"","lease":"1f"}'
-    assert read_pairs([*lines, leased], "cfg.jsonl") == ({b"a": "ß".encode(), b"\xff": b"\0"}, 1)
+    assert read_pairs(b"\n".join([*lines, leased]), "cfg.jsonl") == ({b"a": "ß".encode(), b"\xff": b"\0"}, 1)
+
+
+OBJECTS = [{"key": "a", "value": "ß\u2028"}, {"key": "b", "value": "", "lease": "0"}]
+LINES = "".join(json.dumps(item, ensure_ascii=False) + "\n" for item in OBJECTS)
 
 
 @pytest.mark.parametrize(
-    "wrong", [b"x", b"[]", b"1", b'{"key":"a"}', b'{"key":1,"value":""}', b'{"key":"k","value":""}']
+    "data",
+    [
+        pytest.param(LINES.replace("\n", "\r\n").encode("utf-8-sig"), id="Notepad"),
+        pytest.param(LINES.replace("\n", "\r\n").encode("utf-16"), id="PowerShell"),
+        pytest.param(codecs.BOM_UTF16_BE + LINES.encode("utf-16-be"), id="big-endian"),
+        pytest.param(LINES.replace("\n", "\n\ufeff").encode(), id="joined by cat"),
+        pytest.param("\n".join(json.dumps(item, indent=2) for item in OBJECTS).encode(), id="jq ."),
+    ],
 )
-def test_a_wrong_line_is_named(wrong: bytes) -> None:
-    with pytest.raises(CommandError, match=r"cfg.jsonl, line 2 .*nothing was written"):
-        read_pairs([b'{"key":"k","value":"v"}', wrong], "cfg.jsonl")
+def test_text_is_read_as_other_programs_save_it(data: bytes) -> None:
+    assert read_pairs(data, "cfg.jsonl") == ({b"a": "ß\u2028".encode(), b"b": b""}, 0)
+
+
+@pytest.mark.parametrize(
+    ("wrong", "told"),
+    [
+        (b"x", "is no JSON at column 1"),
+        (b'{"key":"a","value":"cut', "is no JSON at column 20"),
+        (b"[]", "is not an object with key and value"),
+        (b"1", "is not an object with key and value"),
+        (b'{"key":"a"}', "has no value"),
+        (b'{"key":1,"value":""}', "has a key that is not in quotes"),
+        (b'{"key":"a","value":{"port":80}}', "has a value that is not in quotes"),
+        (b'{"key":"","value":""}', "has an empty key"),
+        (b'{"key":"a","value_base64":"?"}', "has a value_base64 that is no Base64"),
+        (b'{"key":"a","value":"\\ud800"}', "has a value that is no Unicode"),
+        (b'{"key":"a","value":"\xdf"}', "is not in UTF-8"),
+        (b'{"key":"k","value":""}', "has a key for the second time"),
+    ],
+)
+def test_a_wrong_line_is_named(wrong: bytes, told: str) -> None:
+    with pytest.raises(CommandError, match=f"cfg.jsonl, line 2 {told}: nothing was written"):
+        read_pairs(b'{"key":"k","value":"v"}\r\n' + wrong, "cfg.jsonl")
+
+
+def test_a_compressed_file_is_no_text() -> None:
+    with pytest.raises(CommandError, match=r"cfg\.gz is no text"):
+        read_pairs(gzip.compress(LINES.encode()), "cfg.gz")
 
 
 class Killed(BaseException):

@@ -65,3 +65,13 @@ def test_all_that_etcd_had_comes_along(node: NodeProcess, tmp_path: Path) -> Non
             alice.get("other")
     with pytest.raises(InvalidArgument), coord.connect_sync(node.endpoint, user="alice", password="wrong") as client:
         client.get("app/color")
+
+
+def test_text_comes_from_a_named_pipe_and_from_powershell(node: NodeProcess, tmp_path: Path) -> None:
+    node.start()
+    file = written(tmp_path / "cfg.jsonl", b'{"key":"a","value":"1"}\n')
+    line = f"{sys.executable} -m coord import <(cat {file}) --endpoints={node.endpoint}"
+    done = subprocess.run(["bash", "-c", line], capture_output=True, text=True, timeout=120, check=False)
+    assert done.stdout + done.stderr == "1 keys were written, 0 are the same\n"
+    written(file, file.read_text().encode("utf-16"))
+    assert run(node, "import", str(file)) == (0, "0 keys were written, 1 are the same\n")

@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-import json
 import sys
-from base64 import b64decode
-from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, Final
 
 from attrs import evolve
 
@@ -16,13 +12,10 @@ from coord.cli.command import Command
 from coord.cli.failure import EXIT_INPUT, CommandError, bad_arguments
 from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings, show
+from coord.cli.json_lines import HEAD_BYTES, is_binary, read_pairs
 from coord.cli.kv import GET_FLAGS
 from coord.cli.kv import get as get_command
 from coord.cli.output.printer import Report
-
-_HEAD_BYTES: Final = 16
-_OF_COORD: Final = b"coord-snapshot\r\n"
-"""How a file of `coord snapshot save` begins."""
 
 
 def _export(line: Parsed, settings: Settings) -> None:
@@ -49,13 +42,13 @@ def _import(line: Parsed, settings: Settings) -> None:
         hint = f"to follow a running cluster until you switch: coord mirror {name} {','.join(settings.endpoints)}"
         raise bad_arguments("import takes a file, not a cluster", hint)
     try:
-        if name != "-" and _is_binary(Path(name)):
+        if name != "-" and _is_snapshot(Path(name)):
             from coord.cli.etcd_files import import_etcd  # it loads parts of a node
 
             done = import_etcd(name, settings, is_trial)
         else:
-            lines = sys.stdin.buffer if name == "-" else Path(name).read_bytes().splitlines()
-            found, leased = read_pairs(lines, "standard input" if name == "-" else name)
+            data = sys.stdin.buffer.read() if name == "-" else Path(name).read_bytes()
+            found, leased = read_pairs(data, "standard input" if name == "-" else name)
             with settings.client() as client:
                 items = ((key, value, 0) for key, value in found.items())
                 done = bring(client, items, is_trial)
@@ -71,45 +64,12 @@ def _import(line: Parsed, settings: Settings) -> None:
     show(printer.report(Report("keys", ("change", "key"), done.rows, summary, words)))
 
 
-def _is_binary(path: Path) -> bool:
+def _is_snapshot(path: Path) -> bool:
+    # A look into a pipe would take its first lines away.
+    if not path.is_file():
+        return False
     with path.open("rb") as file:
-        start = file.read(_HEAD_BYTES)
-    return b"\0" in start or start == _OF_COORD
-
-
-def read_pairs(lines: Iterable[bytes], name: str) -> tuple[dict[bytes, bytes], int]:
-    """Return the pairs in lines of `coord export`, and how many were left out because they had a lease.
-
-    Raises `CommandError`, which names the first wrong line. `name` is that of the file.
-    """
-    pairs: dict[bytes, bytes] = {}
-    leased = 0
-    for number, text in enumerate(lines, start=1):
-        if not text.strip():
-            continue
-        try:
-            item = json.loads(text)
-            key, value = _bytes_of(item, "key"), _bytes_of(item, "value")
-        except (ValueError, TypeError, KeyError) as error:
-            raise CommandError(
-                f"{name}, line {number} is not an object with key and value: nothing was written",
-                status=EXIT_INPUT,
-                hint='{"key":"cfg/color","value":"blue"}',
-            ) from error
-        if key in pairs:
-            why = f"{name}, line {number} has a key for the second time: nothing was written"
-            raise CommandError(why, status=EXIT_INPUT)
-        if item.get("lease"):
-            leased += 1
-        else:
-            pairs[key] = value
-    return pairs, leased
-
-
-def _bytes_of(item: dict[str, Any], name: str) -> bytes:
-    if name in item:
-        return str.encode(item[name])
-    return b64decode(item[f"{name}_base64"], validate=True)
+        return is_binary(file.read(HEAD_BYTES))
 
 
 export = Command(
