@@ -115,6 +115,16 @@ def test_finishing_takes_leases_along_and_ends_the_mirror(two: Two) -> None:
     target.call("lease/revoke", ID=lease)
 
 
+def test_a_replaced_key_loses_its_old_lease(two: Two) -> None:
+    source, target = two
+    lease = target.call("lease/grant", TTL="600")["ID"]
+    source.put("same")
+    target.put("same", lease=lease)
+    assert run(source, target, "--finish", "--replace").returncode == 0
+    target.call("lease/revoke", ID=lease)
+    assert target.values() == {"same": "x"}
+
+
 def test_keys_of_others_are_not_touched(two: Two) -> None:
     source, target = two
     source.put("a/1")

@@ -115,11 +115,12 @@ class Mirror:
                 self.keys += 1
                 yield self.route.key(key), value
 
-    def _present(self) -> Iterator[tuple[bytes, bytes]]:
+    def _present(self) -> Iterator[tuple[bytes, bytes | None]]:
         # Not at one revision, which could be compacted: nobody else writes here.
-        for key, value, _ in self.target.pairs(self.route.target):
+        for key, value, lease in self.target.pairs(self.route.target):
             if not key.startswith(MARKS):
-                yield key, value
+                # An old lease would take the copy away when it ends. So such a key is written again.
+                yield key, None if lease else value
 
     # ---- one change after the other
 

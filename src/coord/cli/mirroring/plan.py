@@ -218,7 +218,7 @@ class Backlog:
         return Batch(changes, step.revision, 0)
 
 
-def differences(wanted: Iterable[tuple[bytes, bytes]], found: Iterable[tuple[bytes, bytes]]) -> Iterator[Change]:
+def differences(wanted: Iterable[tuple[bytes, bytes]], found: Iterable[tuple[bytes, bytes | None]]) -> Iterator[Change]:
     """Yield what makes the pairs `found` equal to those `wanted`. Both are in the order of their keys."""
     rest = iter(found)
     pair = next(rest, None)
