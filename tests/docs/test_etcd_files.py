@@ -49,7 +49,7 @@ def test_the_page_moves_the_data_of_an_etcd_and_takes_it_back(shell: Shell) -> N
     shell.run(f"LOGIN=\n{serve.strip()} 2> node.log &\n{ready}")
     would, done = shell.run(bring).split("would be written")
     assert "new, app/color\n" in would
-    assert "The cluster now has 503 keys, 3 users, 1 roles." in done
+    assert "The cluster now has 503 keys, 1 leases, 3 users, 1 roles." in done
     assert everything in (told := shell.run(back))
     assert "coord.snapshot is good: revision" in told
     shell.run("coord put cfg/color blue")

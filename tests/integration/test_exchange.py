@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import subprocess
 import sys
@@ -11,7 +12,9 @@ import pytest
 
 import coord
 from coord.errors import InvalidArgument, PermissionDenied
+from coord.etcd.protobuf import write
 from tests.etcd.files.files import real, written
+from tests.etcd.files.test_moves import etcd_file
 
 from .cluster import NodeProcess
 
@@ -49,7 +52,7 @@ def test_all_that_etcd_had_comes_along(node: NodeProcess, tmp_path: Path) -> Non
         assert (len(rows), rows["app/color"], rows["leased"], rows["alice"]) == (507, "changed", "new", "new user")
         assert len(list(client.range("", prefix=True))) == 1
         status, told = run(node, "import", str(file))
-        both = "503 keys, 3 users, 1 roles"
+        both = "503 keys, 1 leases, 3 users, 1 roles"
         assert (status, f"The file has {both}. The cluster now has {both}." in told) == (0, True)
         assert "0 keys were written, 503 are the same" in run(node, "import", str(file))[1]
         (lease,) = client.leases()
@@ -75,3 +78,16 @@ def test_text_comes_from_a_named_pipe_and_from_powershell(node: NodeProcess, tmp
     assert done.stdout + done.stderr == "1 keys were written, 0 are the same\n"
     written(file, file.read_text().encode("utf-16"))
     assert run(node, "import", str(file)) == (0, "0 keys were written, 1 are the same\n")
+
+
+def test_a_lease_without_keys_comes_along(node: NodeProcess, tmp_path: Path) -> None:
+    """A session that holds no lock at the moment has such a lease."""
+    node.start()
+    file = etcd_file(tmp_path / "etcd.snapshot", lease=[((7).to_bytes(8, "big"), write("Lease", [7, 600, 0]))])
+    written(file, file.read_bytes() + hashlib.sha256(file.read_bytes()).digest())
+    with coord.connect_sync(node.endpoint) as client:
+        assert run(node, "import", str(file), "--dry-run")[0] == 0
+        assert client.leases() == []
+        status, told = run(node, "import", str(file))
+        assert client.lease_time_to_live(7).granted_ttl_s == 600
+        assert (status, "The cluster now has 1 keys, 1 leases, 0 users, 0 roles." in told) == (0, True)

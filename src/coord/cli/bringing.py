@@ -72,6 +72,11 @@ class Leases:
             self.client.lease_grant(self.ttls_s[lease], lease=lease)
             self._existing.add(lease)
 
+    def need_all(self) -> None:
+        """Also grant those without keys. A session that holds no lock at the moment has such a lease."""
+        for lease in self.ttls_s:
+            self.need(lease)
+
 
 @define
 class _Parts:
@@ -135,6 +140,8 @@ def bring(
                     leases.need(lease)
                 parts.put(item)
         parts.finish()
+    if leases is not None and not is_trial:
+        leases.need_all()
     return done
 
 

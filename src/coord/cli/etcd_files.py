@@ -65,27 +65,32 @@ def import_etcd(name: str, settings: Settings, is_trial: bool) -> Done:
             )
         bolt.check()
         view = EtcdView(bolt, 1)
-        auth = view.auth()
+        auth, leases = view.auth(), dict(view.leases())
         with settings.client() as client:
-            done = bring(client, living(bolt), is_trial, Leases(client, dict(view.leases())), existing_keys(client))
+            done = bring(client, living(bolt), is_trial, Leases(client, leases), existing_keys(client))
             bring_users(client, auth, done, is_trial)
-            if not is_trial:
-                _compare_counts(client, done, auth)
-            if auth.is_on and not client.auth_status().enabled:
-                done.words.append("That etcd lets only users in. To do the same here: coord auth enable")
+            if not is_trial and not compare_counts(client, done, "file", done.changes + done.same, len(leases), auth):
+                raise CommandError(f"{done.words[-1]} Leases have ended, or somebody deletes meanwhile: import again")
+            tell_of_auth(client, done, auth)
     return done
 
 
-def _compare_counts(client: BlockingClient, done: Done, auth: StoredAuth) -> None:
-    in_file = {"keys": done.changes + done.same, "users": len(auth.users), "roles": len(auth.roles)}
-    here = {"keys": count(client), "users": 0, "roles": 0}
+def compare_counts(client: BlockingClient, done: Done, origin: str, keys: int, leases: int, auth: StoredAuth) -> bool:
+    """Tell in `done` what the `origin` of an import and the cluster have. Return False if the cluster has less."""
+    there = {"keys": keys, "leases": leases, "users": len(auth.users), "roles": len(auth.roles)}
+    here = {"keys": count(client), "leases": len(client.leases()) if leases else 0, "users": 0, "roles": 0}
     if auth.users or auth.roles:
         here |= {"users": len(client.user_list().names), "roles": len(client.role_list().names)}
-    done.counts = {"file": in_file, "cluster": here}
-    told = [", ".join(f"{number} {what}" for what, number in counts.items()) for counts in (in_file, here)]
-    done.words.append(f"The file has {told[0]}. The cluster now has {told[1]}.")
-    if any(here[what] < number for what, number in in_file.items()):
-        raise CommandError(f"{done.words[-1]} Somebody deletes them meanwhile: import again")
+    done.counts = {origin: there, "cluster": here}
+    told = [", ".join(f"{number} {what}" for what, number in counts.items()) for counts in (there, here)]
+    done.words.append(f"The {origin} has {told[0]}. The cluster now has {told[1]}.")
+    return all(here[what] >= number for what, number in there.items())
+
+
+def tell_of_auth(client: BlockingClient, done: Done, auth: StoredAuth) -> None:
+    """Warn in `done` if everybody can read here what only users could read there."""
+    if auth.is_on and not client.auth_status().enabled:
+        done.words.append("That etcd lets only users in. To do the same here: coord auth enable")
 
 
 def read_etcd(file: BinaryIO, name: str, *, is_checked: bool) -> EtcdSnapshot | None:

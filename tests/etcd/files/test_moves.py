@@ -80,6 +80,16 @@ def test_only_the_last_values_of_living_keys_are_imported(file: Path) -> None:
     assert b"gone" not in found
 
 
+def test_keys_with_a_lease_are_imported_last(tmp_path: Path) -> None:
+    """Else their leases would end during a long import, before any owner can renew them."""
+    rows = [
+        (revision.to_bytes(8, "big") + KEY[8:], write("KeyValue", [key, revision, revision, 1, b"", lease]))
+        for revision, key, lease in ((2, b"leased", 7), (3, b"free", 0))
+    ]
+    file = made(tmp_path / "file", {b"key": rows, b"meta": []})
+    assert list(living(opened(file))) == [(b"free", b"", 0), (b"leased", b"", 7)]
+
+
 def etcd_file(path: Path, **buckets: list[Pair]) -> Path:
     given = {name.encode(): rows for name, rows in buckets.items()}
     return made(path, {b"key": [(KEY, write("KeyValue", [b"a", 2, 2, 1, b"1", 0]))], b"meta": [], **given})
