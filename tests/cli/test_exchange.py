@@ -139,10 +139,15 @@ def test_large_values_are_written_in_parts_that_a_node_takes() -> None:
     assert (len(cluster.keys), cluster.left) == (4, 7)
 
 
-def test_a_running_cluster_is_mirrored_instead() -> None:
+@pytest.mark.parametrize(
+    ("words", "told"),
+    [
+        (["127.0.0.1:1"], "a running etcd needs its scheme: coord import http://127.0.0.1:1"),
+        (["cfg.jsonl", "--replace"], "--replace takes the URL of a running etcd"),
+        (["http://127.0.0.1:1", "--dry-run"], "--dry-run takes a file"),
+    ],
+)
+def test_a_file_and_a_running_cluster_are_not_mixed_up(words: list[str], told: str) -> None:
     with pytest.raises(CommandError) as caught:
-        import_.run(parse(["https://etcd:2379"], import_.flags), settings_of(parse([], []), {}))
-    assert (
-        caught.value.hint
-        == "to follow a running cluster until you switch: coord mirror https://etcd:2379 127.0.0.1:7379"
-    )
+        import_.run(parse(words, import_.flags), settings_of(parse([], []), {}))
+    assert told in f"{caught.value.text} {caught.value.hint}"

@@ -1,11 +1,12 @@
-"""`coord mirror` from a real etcd while coord's nodes are killed in turn, and back again."""
+"""`coord mirror` from a real etcd while coord's nodes are killed in turn, and back again. Then `coord import`."""
 
 from __future__ import annotations
 
 import tempfile
 from pathlib import Path
 
-from tests.integration.mirrors import Side, mirror, run, wait_equal
+from tests.integration import test_following
+from tests.integration.mirrors import Side, emptied, mirror, run, wait_equal
 from tests.integration.processes import ProcessCluster
 
 from . import run_etcdctl
@@ -22,12 +23,14 @@ def check_newest(cluster: ProcessCluster) -> None:
 
 
 def move(etcd: str, cluster: ProcessCluster) -> None:
-    """Follow an etcd until the switch, change something, and go back."""
+    """Follow an etcd until the switch, change something, and go back. Then import it with its users."""
     with tempfile.TemporaryDirectory() as directory:
         real = EtcdCluster(Path(directory), 1, program=etcd)
         try:
             real.start()
-            follow(Side(real), Side(cluster))
+            two = Side(real), Side(cluster)
+            follow(*two)
+            test_following.move(*emptied(two))
         finally:
             real.cleanup()
 
@@ -53,6 +56,8 @@ def follow(etcd: Side, ours: Side) -> None:
         raise Fault("coord mirror --finish has left a lease behind")
     ours.delete("without")
     finish(ours, etcd, "--replace")
+    for side in (etcd, ours):
+        side.call("lease/revoke", ID=lease)
 
 
 def finish(source: Side, target: Side, *flags: str) -> None:

@@ -30,7 +30,7 @@ def test_the_page_moves_keys_from_etcd_and_back(kind: str, tmp_path: Path) -> No
             wait_equal(etcd, ours)
             etcd.put("cfg/size", "9")
             wait_equal(etcd, ours)
-            assert "Both sides have the same keys: 2," in run(finish)
+            assert "The cluster now has 2 keys, 0 leases, 0 users, 0 roles." in run(finish)
             ours.delete("cfg/color")
             assert "Both sides have the same keys: 1," in run(back)
             assert etcd.values() == {"cfg/size": "9"}

@@ -38,6 +38,7 @@ class Side:
     """A cluster. Tests call its node n1."""
 
     cluster: ProcessCluster
+    token: str = ""
 
     @property
     def endpoint(self) -> str:
@@ -45,6 +46,8 @@ class Side:
 
     def call(self, path: str, **body: Any) -> Any:
         request = urllib.request.Request(f"http://{self.endpoint}/v3/{path}", data=json.dumps(body).encode())
+        if self.token:
+            request.add_header("Authorization", self.token)
         with urllib.request.urlopen(request, timeout=TIMEOUT_S) as answer:
             return json.load(answer)
 

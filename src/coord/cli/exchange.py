@@ -1,21 +1,36 @@
-"""`coord export` and `coord import`: keys and values as text, one JSON object a line."""
+"""`coord export` and `coord import`: keys and values as JSON lines, and all that an etcd has."""
 
 from __future__ import annotations
 
+import re
 import sys
 from pathlib import Path
+from typing import Final
 
 from attrs import evolve
 
 from coord.cli.bringing import bring
 from coord.cli.command import Command
 from coord.cli.failure import EXIT_INPUT, CommandError, bad_arguments
-from coord.cli.flags import Flag, Parsed, text_value
+from coord.cli.flags import Flag, Parsed, duration_value, text_value
 from coord.cli.global_flags import Settings, show
 from coord.cli.json_lines import HEAD_BYTES, is_binary, read_pairs
 from coord.cli.kv import GET_FLAGS
 from coord.cli.kv import get as get_command
 from coord.cli.output.printer import Report
+
+_OF_RUNNING: Final = (
+    Flag("finish", "Switch: copy the last changes, the leases, users and roles, compare both sides, and end."),
+    Flag("replace", "Follow although coord has keys. Those that etcd lacks are deleted."),
+    Flag("interval", "How often to show the state while it changes.", 10.0, duration_value, "DURATION"),
+    Flag("source-user", "Who you are in etcd. The user needs the role root.", "", text_value, "NAME[:PASSWORD]"),
+    Flag("source-password", "The password of that user.", "", text_value, "PASSWORD"),
+    Flag("source-cacert", "As --cacert, for etcd.", "", text_value, "FILE"),
+    Flag("source-cert", "As --cert, for etcd.", "", text_value, "FILE"),
+    Flag("source-key", "As --key, for etcd.", "", text_value, "FILE"),
+    Flag("source-insecure-skip-tls-verify", "As --insecure-skip-tls-verify, for etcd."),
+)
+"""The flags for a running etcd."""
 
 
 def _export(line: Parsed, settings: Settings) -> None:
@@ -35,12 +50,18 @@ def _export(line: Parsed, settings: Settings) -> None:
 
 def _import(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 1:
-        raise bad_arguments("import takes one file", "coord import cfg.jsonl, or - for standard input")
+        raise bad_arguments("import takes one file or URL", "coord import cfg.jsonl, or - for standard input")
     printer = settings.printer("report")
     name, is_trial = line.words[0], line.on("dry-run")
     if "://" in name:
-        hint = f"to follow a running cluster until you switch: coord mirror {name} {','.join(settings.endpoints)}"
-        raise bad_arguments("import takes a file, not a cluster", hint)
+        from coord.cli.following import import_running  # it loads parts of a node
+
+        import_running(line, settings)
+        return
+    for flag in _OF_RUNNING:
+        if flag.name in line.given:
+            hint = f"coord import http://127.0.0.1:2379 --{flag.name}{flag.metavar and '='}{flag.metavar}"
+            raise bad_arguments(f"--{flag.name} takes the URL of a running etcd, and {name} is none", hint)
     try:
         if name != "-" and _is_snapshot(Path(name)):
             from coord.cli.etcd_files import import_etcd  # it loads parts of a node
@@ -54,7 +75,8 @@ def _import(line: Parsed, settings: Settings) -> None:
                 done = bring(client, items, is_trial)
             done.left_out = leased
     except OSError as error:
-        raise CommandError(f"{name}: {error.strerror}", status=EXIT_INPUT) from error
+        hint = f"a running etcd needs its scheme: coord import http://{name}" if re.search(r":\d+$", name) else ""
+        raise CommandError(f"{name}: {error.strerror}", status=EXIT_INPUT, hint=hint) from error
     summary = {"changes": done.changes, "same": done.same, "leased": done.left_out, "dry_run": is_trial, **done.counts}
     words = [f"{done.changes} keys {'would be' if is_trial else 'were'} written, {done.same} are the same", *done.words]
     if is_trial and done.changes > len(done.rows):
@@ -92,7 +114,7 @@ export = Command(
 import_ = Command(
     "import",
     _import,
-    usage="<file> [flags]",
+    usage="<file or URL> [flags]",
     text="""
     Put the keys and values that 'coord export' has printed, or all that is in a snapshot file of etcd. Other keys stay.
 
@@ -102,11 +124,16 @@ import_ = Command(
     From a file of etcd, leases, users and roles come along too. Leases have their full TTL again, and their owners can
     renew them here. From lines of text, keys with a lease are left out, because they belong to clients that ran at that
     time.
+
+    With the URL of a running etcd, it copies all keys to a coord that has none, and then each change, as 'coord mirror'
+    does. To switch, stop the programs that write to etcd, and repeat the command with --finish. Leases, users and roles
+    come along then.
     """,
     examples="""
     coord import cfg.jsonl --dry-run         # only shows what would change
     coord import cfg.jsonl
     coord import etcd.snapshot
+    coord import http://127.0.0.1:2379 --finish
     """,
-    flags=(Flag("dry-run", "Write nothing, and show what would change."),),
+    flags=(Flag("dry-run", "Write nothing, and show what a file would change."), *_OF_RUNNING),
 )

@@ -31,7 +31,7 @@ COMMANDS: Final = {
     "export": ("coord.cli.exchange:export", "Print keys and values as JSON lines."),
     "get": ("coord.cli.kv:get", "Get a key or a range of keys."),
     "help": ("coord.cli.shell:help_", "Show the help of a command."),
-    "import": ("coord.cli.exchange:import_", "Put keys and values from JSON lines."),
+    "import": ("coord.cli.exchange:import_", "Put keys from JSON lines, or move from etcd."),
     "lease": ("coord.cli.lease:lease", "Grant, renew, list and revoke leases."),
     "lock": ("coord.cli.lock:lock", "Hold a lock, alone or while a command runs."),
     "member": ("coord.cli.member:member", "List, add, remove, update and promote members."),

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import secrets
 import time
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from typing import Final
 
 from attrs import define, evolve, field
@@ -16,7 +17,7 @@ from coord.cli.global_flags import Settings, settings_of, show
 from coord.cli.holding import tell
 from coord.cli.mirroring.beginning import beginning
 from coord.cli.mirroring.cluster import Cluster
-from coord.cli.mirroring.ending import finish
+from coord.cli.mirroring.ending import Finished, finish
 from coord.cli.mirroring.engine import Mirror, Overtaken
 from coord.cli.mirroring.metrics import served
 from coord.cli.mirroring.plan import Room, Route
@@ -34,48 +35,65 @@ def _mirror(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("report")
     if line.number("max-txn-ops") < 2:
         raise bad_arguments(f"--max-txn-ops={line.number('max-txn-ops')}", "it takes 2 or more")
-    source, target = _clusters(line, settings)
+    source = cluster_of("source", line.words[0], settings)
+    target = cluster_of("target", line.words[1], settings_with("dest-", line, settings))
     prefix = line.text("prefix").encode("utf-8", "surrogateescape")
     other = line.text("dest-prefix").encode("utf-8", "surrogateescape")
     route = Route(prefix, other if "dest-prefix" in line.given else prefix)
     # One operation is the mark.
     room = Room(line.number("max-txn-ops") - 1, MIB)
+    with closing(source), closing(target), begun(source, target, route, room, line, printer) as mirror:
+        if line.on("finish"):
+            _finish(mirror, printer)
+            return
+        with served(line.text("metrics"), mirror):
+            mirror.run()
+
+
+@contextmanager
+def begun(
+    source: Cluster, target: Cluster, route: Route, room: Room, line: Parsed, printer: Printer
+) -> Iterator[Mirror]:
+    """Yield a mirror that has taken over from the one before. `line` has `--replace` and `--interval`."""
     owner = secrets.token_hex(8)
     telling = _Telling(printer, line.seconds("interval"))
     mirror = Mirror(source, target, route, room, owner, telling.take)
     telling.mirror = mirror
-    with closing(source), closing(target):
-        try:
-            mirror.begin(*beginning(source, target, route, owner, is_replacing=line.on("replace")))
-            if line.on("finish"):
-                _finish(mirror, printer)
-                return
-            with served(line.text("metrics"), mirror):
-                mirror.run()
-        except ValueError as error:
-            raise CommandError(str(error)) from None
-
-
-def _clusters(line: Parsed, settings: Settings) -> tuple[Cluster, Cluster]:
-    limits = settings.command_timeout_s, settings.dial_timeout_s
     try:
-        endpoints = [parse_endpoints(word) for word in line.words]
+        mirror.begin(*beginning(source, target, route, owner, is_replacing=line.on("replace")))
+        yield mirror
+    except ValueError as error:
+        raise CommandError(str(error)) from None
+
+
+def settings_with(prefix: str, line: Parsed, settings: Settings) -> Settings:
+    """Return the settings of the other side, whose flags are the global ones with a prefix. Time limits are shared."""
+    given = {name.removeprefix(prefix): value for name, value in line.given.items() if name.startswith(prefix)}
+    other = settings_of(evolve(line, given=given), {})
+    return evolve(other, command_timeout_s=settings.command_timeout_s, dial_timeout_s=settings.dial_timeout_s)
+
+
+def cluster_of(role: str, endpoints: str, settings: Settings) -> Cluster:
+    """Return one side of a mirror."""
+    try:
+        parsed = parse_endpoints(endpoints)
     except ValueError as error:
         raise bad_arguments(str(error)) from None
-    # The flags of the target are the global ones with another name.
-    given = {name.removeprefix("dest-"): value for name, value in line.given.items() if name.startswith("dest-")}
-    other = settings_of(evolve(line, given=given), {})
-    source = Cluster("source", endpoints[0], *limits, settings.tls, *settings.credentials)
-    return source, Cluster("target", endpoints[1], *limits, other.tls, *other.credentials)
+    limits = settings.command_timeout_s, settings.dial_timeout_s
+    return Cluster(role, parsed, *limits, settings.tls, *settings.credentials)
+
+
+def finished(mirror: Mirror, *, with_idle_leases: bool = False) -> Finished:
+    """End a mirror as `finish` does, also if answers get lost."""
+    while True:
+        try:
+            return finish(mirror, with_idle_leases=with_idle_leases)
+        except Overtaken:
+            mirror.resume()
 
 
 def _finish(mirror: Mirror, printer: Printer) -> None:
-    while True:
-        try:
-            done = finish(mirror)
-            break
-        except Overtaken:
-            mirror.resume()
+    done = finished(mirror)
     summary = {"revision": done.revision, "keys": done.keys, "leases": done.leases}
     words = [
         f"Both sides have the same keys: {done.keys}, at the source's revision {done.revision}. "

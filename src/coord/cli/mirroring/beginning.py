@@ -43,7 +43,8 @@ def beginning(source: Cluster, target: Cluster, route: Route, owner: str, *, is_
 def _foreign(route: Route, why: str) -> CommandError:
     return CommandError(
         f"the target's keys with the prefix {shown(route.target)} {why}",
-        hint="--replace makes them as in the source, and deletes all others. --dest-prefix chooses another place",
+        hint="--replace makes them as in the source, and deletes all others. "
+        "'coord mirror --dest-prefix' chooses another place",
     )
 
 

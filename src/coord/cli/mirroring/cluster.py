@@ -9,7 +9,7 @@ import ssl
 import threading
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection, RemoteDisconnected
 from typing import Any, Final, TypeVar
 
@@ -42,6 +42,7 @@ _CODES: Final[Mapping[int, Code]] = dict(zip([1, 2, 3, 4, 5, *range(7, 17)], Cod
 """gRPC's numbers."""
 _NO_USERS: Final = "etcdserver: authentication is not enabled"
 _PASSING: Final = ("etcdserver: too many requests", "etcdserver: mvcc: database space exceeded")
+_CLOSED: Final = "the connection was closed"
 _TOLD_BYTES: Final = 100
 _PAGE_KEYS_FIRST: Final = 16
 _PAGE_KEYS_MAX: Final = 1_000
@@ -121,11 +122,18 @@ class Cluster:
         # This finds a node that serves, and a login that is still valid.
         self.revision(prefix)
         create = {**interval(prefix), "start_revision": str(since), "fragment": True, "progress_notify": True}
-        stream = self._tried(lambda: self._open(create))
+        stream = self._tried(lambda: self._open("watch", {"create_request": create}))
         try:
             yield stream
         finally:
             stream.close()
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Yield the pieces of a snapshot file of etcd. The caller has to check that it is whole."""
+        # After this read, the node that is called has all acknowledged changes.
+        self.revision(b"")
+        with closing(self._tried(lambda: self._open("maintenance/snapshot", {}))) as stream:
+            yield from stream.blobs()
 
     def close(self) -> None:
         """Close the connection. The next call opens another one."""
@@ -228,12 +236,15 @@ class Cluster:
             self.id = int(header["cluster_id"])
         return answer
 
-    def _open(self, create: Json) -> Stream:
+    def _open(self, path: str, body: Json) -> Stream:
         connection = self._connect()
         # `getresponse` takes the socket away where the server wants to close afterwards.
         sock = connection.sock
         try:
-            response = self._post(connection, "watch", {"create_request": create})
+            if path != "watch":
+                # A node of coord first makes the whole file.
+                sock.settimeout(_SILENCE_S)
+            response = self._post(connection, path, body)
             if response.status != 200:
                 self._read(response, response.read())
             for option, value in _ALIVE:
@@ -258,7 +269,7 @@ _ALIVE: Final = _keep_alive()
 
 
 class Stream:
-    """The messages of one watch. A thread reads them, because reading cannot be interrupted and taken up again."""
+    """The messages of a watch or a snapshot. A thread reads them, because a read cannot be interrupted and go on."""
 
     def __init__(self, role: str, endpoint: Endpoint, sock: socket.socket, response: HTTPResponse) -> None:
         self.endpoint = endpoint
@@ -292,8 +303,16 @@ class Stream:
             raise Trouble(f"the {self._role} refuses the watch: {reason}", is_passing="permission" not in reason)
         return result
 
+    def blobs(self) -> Iterator[bytes]:
+        """Yield the pieces of a snapshot. Raises `Trouble` if it breaks off."""
+        while (message := self._messages.get()) != _CLOSED:
+            if isinstance(message, str) or "error" in message:
+                why = message if isinstance(message, str) else _error(message["error"]).text
+                raise Trouble(f"the {self._role} has not sent its snapshot, which has the users: {why}")
+            yield b64decode(message["result"].get("blob", ""))
+
     def close(self) -> None:
-        """End the watch."""
+        """End the call."""
         self._is_closed = True
         with suppress(OSError):
             self._sock.shutdown(socket.SHUT_RDWR)
@@ -305,7 +324,7 @@ class Stream:
         self._sock.close()
 
     def _read(self) -> None:
-        why = "the connection was closed"
+        why = _CLOSED
         try:
             while not self._is_closed and (line := self._response.readline()):
                 self._messages.put(json.loads(line))

@@ -22,8 +22,11 @@ class Finished:
     """The revision of the source."""
 
 
-def finish(mirror: Mirror) -> Finished:
-    """Make both sides equal, with leases, and forget the mirror. Raises `CommandError` if the source is written."""
+def finish(mirror: Mirror, *, with_idle_leases: bool) -> Finished:
+    """Make both sides equal, with leases, and forget the mirror. Raises `CommandError` if the source is written.
+
+    Leases without a copied key only come along `with_idle_leases`.
+    """
     for _ in range(_ROUNDS):
         changes = mirror.compare()
         if not changes:
@@ -34,12 +37,12 @@ def finish(mirror: Mirror) -> Finished:
             hint="stop the programs that write there, then repeat this",
         )
     revision, keys = mirror.mark.revision, mirror.keys
-    leases = _take_leases(mirror)
+    leases = _take_leases(mirror, with_idle_leases)
     mirror.forget()
     return Finished(keys, leases, revision)
 
 
-def _take_leases(mirror: Mirror) -> int:
+def _take_leases(mirror: Mirror, with_idle_leases: bool) -> int:
     """Attach the keys to leases with the ids and TTLs of the source. Their owners can renew them in the target.
 
     Until now, the source alone decided when they ended.
@@ -49,6 +52,9 @@ def _take_leases(mirror: Mirror) -> int:
     for key, _, lease in mirror.source.pairs(mirror.route.source, mirror.mark.revision):
         if lease and not key.startswith(MARKS):
             leases.setdefault(lease, []).append(Change(mirror.route.key(key), None))
+    if with_idle_leases:
+        for found in mirror.source.ask("lease/leases", {}).get("leases", ()):
+            leases.setdefault(int(found["ID"]), [])
     for lease, changes in leases.items():
         ttl_s = int(mirror.source.ask("lease/timetolive", {"ID": str(lease)}).get("grantedTTL", 0))
         try:

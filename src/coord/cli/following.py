@@ -1,0 +1,81 @@
+"""What `coord import` does with a running etcd: it mirrors all keys, and takes the rest at the switch."""
+
+from __future__ import annotations
+
+import tempfile
+from contextlib import closing
+
+from attrs import evolve
+
+from coord.cli.backup_files import telling
+from coord.cli.bringing import Done
+from coord.cli.bringing_users import bring_users
+from coord.cli.etcd_files import compare_counts, tell_of_auth
+from coord.cli.failure import CommandError, bad_arguments
+from coord.cli.flags import Parsed
+from coord.cli.global_flags import Settings, show
+from coord.cli.holding import tell
+from coord.cli.mirror import begun, cluster_of, finished, settings_with
+from coord.cli.mirroring.cluster import Cluster
+from coord.cli.mirroring.engine import Mirror
+from coord.cli.mirroring.plan import Room, Route
+from coord.cli.output.printer import Report
+from coord.etcd.files.bolt import open_bolt
+from coord.etcd.files.incoming import EtcdView
+from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
+from coord.mvcc.auth_rows import StoredAuth
+
+
+def import_running(line: Parsed, settings: Settings) -> None:
+    """Follow the cluster that the line names, or end that with `--finish`."""
+    if line.on("dry-run"):
+        raise bad_arguments("--dry-run takes a file", "save one with 'etcdctl snapshot save', and import that")
+    printer = settings.printer("report")
+    # The password is asked for once, though two connections need it.
+    settings = evolve(settings, password=settings.credentials[1])
+    source = cluster_of("source", line.words[0], settings_with("source-", line, settings))
+    target = cluster_of("target", ",".join(settings.endpoints), settings)
+    with closing(source), closing(target):
+        # Also long before the switch, so that what would fail then fails while the programs still run.
+        auth = _users_of(source)
+        with begun(source, target, Route(b"", b""), Room(MAX_TXN_OPS_DEFAULT - 1, MIB), line, printer) as mirror:
+            if line.on("finish"):
+                show(printer.report(_switch(mirror, auth, settings)))
+                return
+            tell("To switch, stop the programs that write to the source, and repeat this with --finish.")
+            if auth.is_on:
+                tell("That etcd lets only users in. They come along then. Who may connect here can read the copies.")
+            mirror.run()
+
+
+def _users_of(source: Cluster) -> StoredAuth:
+    """Return the users and roles of a cluster. Only its snapshot has the hashes of the passwords."""
+    if not source.ask("auth/user/list", {}).get("users") and not source.ask("auth/role/list", {}).get("roles"):
+        return StoredAuth()
+    # The file has no name, so that no kill leaves the secrets on the disk.
+    with telling(), tempfile.TemporaryFile() as file:
+        file.writelines(source.snapshot())
+        file.flush()
+        bolt = open_bolt(file, "the snapshot of the source")
+        if bolt is None:
+            raise CommandError("the source has sent no snapshot of etcd")
+        bolt.check()
+        return EtcdView(bolt, 1).auth()
+
+
+def _switch(mirror: Mirror, auth: StoredAuth, settings: Settings) -> Report:
+    """Copy all that is missing, and compare.
+
+    Users come only now, because an import never takes a right or a password away that the source has dropped since.
+    They come before the end of the mirror, so that a command that was killed can be repeated.
+    """
+    done = Done(is_trial=False)
+    with settings.client() as client:
+        bring_users(client, auth, done, is_trial=False)
+        ended = finished(mirror, with_idle_leases=True)
+        done.words.append(f"Both sides have the same keys and values, at the source's revision {ended.revision}.")
+        if not compare_counts(client, done, "source", ended.keys, ended.leases, auth):
+            done.words.append("Leases have ended since, or somebody has deleted here.")
+        tell_of_auth(client, done, auth)
+    done.words.append("The import has ended. Start your programs with the endpoints of coord.")
+    return Report("import", (), (), {"revision": ended.revision, **done.counts}, done.words)
