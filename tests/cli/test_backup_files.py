@@ -8,6 +8,9 @@ from pathlib import Path
 import pytest
 
 from coord.cli.main import main
+from coord.disk import ReadOnlyDisk
+from coord.mvcc.restored import JUMP
+from coord.store.survivor import open_survivor
 from tests.store.survivors import make_directory
 from tests.store.test_restore import make_snapshot
 
@@ -44,3 +47,29 @@ def test_a_backup_is_restored_and_not_imported(tmp_path: Path, capfd: pytest.Cap
     file, _ = make_snapshot(tmp_path)
     assert main(["import", str(file)]) == 3
     assert "makes a new cluster: coord snapshot restore" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(("bump", "jump"), [(5, JUMP), (JUMP, JUMP), (3 * JUMP, 3 * JUMP)])
+def test_the_flags_of_etcd_make_the_jump_larger_and_never_smaller(
+    bump: int, jump: int, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    file, rig = make_snapshot(tmp_path)
+    flags = [f"--bump-revision={bump}", "--mark-compacted", "--initial-memory-map-size=1024"]
+    assert main(["snapshot", "restore", str(file), f"--data-dir={tmp_path / 'data'}", *flags]) == 0
+    revision = rig.machine.revision + jump
+    assert f"The revision is now {revision}." in capfd.readouterr().out
+    with open_survivor(ReadOnlyDisk(), tmp_path / "data") as survivor:
+        assert (survivor.machine.revision, survivor.machine.compact_revision) == (revision, revision)
+
+
+@pytest.mark.parametrize(
+    ("flag", "told"),
+    [("--wal-dir=wal", "keeps its log in the data directory"), (f"--bump-revision={2**63 - 1}", "at most")],
+)
+def test_a_flag_of_etcd_that_cannot_be_followed_changes_nothing(
+    flag: str, told: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    file, _ = make_snapshot(tmp_path)
+    assert main(["snapshot", "restore", str(file), f"--data-dir={tmp_path / 'data'}", flag])
+    assert told in capfd.readouterr().err
+    assert not (tmp_path / "data").exists()

@@ -5,15 +5,15 @@ from __future__ import annotations
 import os
 import random
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from attrs import evolve
 
 from coord.cli.backup_files import file_of, reading, telling
 from coord.cli.command import Command
 from coord.cli.etcd_files import compare
-from coord.cli.failure import CommandError
-from coord.cli.flags import Flag, Parsed, list_value, text_value
+from coord.cli.failure import CommandError, bad_arguments
+from coord.cli.flags import Flag, Parsed, int_value, list_value, text_value
 from coord.cli.global_flags import Settings, show
 from coord.cli.output.printer import Report
 from coord.cli.replaying import REPLAY_FLAGS, moved_on
@@ -33,10 +33,17 @@ _OPTIONS = (
     "initial-advertise-peer-urls",
     "initial-cluster-token",
 )
+_JUMP_MAX: Final = 10**12
+"""Clients that read JSON numbers as floats still get exact revisions after thousands of such restores."""
 
 
 def _restore(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("report")
+    jump = max(line.number("bump-revision"), JUMP)
+    if jump > _JUMP_MAX:
+        raise bad_arguments(f"--bump-revision={jump}", f"it takes at most {_JUMP_MAX}")
+    if line.text("wal-dir"):
+        raise bad_arguments("coord keeps its log in the data directory", "leave out --wal-dir")
     given = {name: line.given[name] for name in _OPTIONS if name in line.given}
     try:
         # The same options as of `coord serve`, so that both agree on who this member is.
@@ -49,7 +56,7 @@ def _restore(line: Parsed, settings: Settings) -> None:
     flags = flags_of(config)
     own = next(member for member in flags.members if member.id == flags.member_id)
     others = [member for member in flags.members if member.id != own.id]
-    founders = Founders(flags.token, evolve(own, client_urls=flags.client_urls), others)
+    founders = Founders(flags.token, evolve(own, client_urls=flags.client_urls), others, jump)
     chance = random.SystemRandom()
     path = Path(config.data_dir)
     with (
@@ -59,7 +66,7 @@ def _restore(line: Parsed, settings: Settings) -> None:
     ):
         contents = restore_snapshot(RealDisk(), read, name, path, founders, lambda: chance.randrange(1, 2**64))
         compared = compare(read, path)
-    revision = contents.meta.revision + JUMP
+    revision = contents.meta.revision + jump
     words = [f"Restored {contents.keys} keys into {path}. The revision is now {revision}.", *told, *compared]
     if others:
         names = ", ".join(member.name for member in others)
@@ -96,5 +103,9 @@ restore = Command(
         Flag("initial-cluster-token", "The token of the new cluster.", "", text_value, "TOKEN"),
         *REPLAY_FLAGS,
         Flag("skip-hash-check", "Take a file of etcd without a SHA-256: one copied from a data directory."),
+        Flag("bump-revision", "How far the revision jumps, if that is more than 10⁹.", 0, int_value, "N"),
+        Flag("mark-compacted", "For scripts of etcd. All before the new revision always counts as compacted."),
+        Flag("initial-memory-map-size", "For scripts of etcd. It changes nothing.", 0, int_value, "BYTES"),
+        Flag("wal-dir", "For scripts of etcd. It has to be empty: the log is in --data-dir.", "", text_value, "DIR"),
     ),
 )

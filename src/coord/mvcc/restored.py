@@ -40,13 +40,13 @@ def foreign_meta(meta: Meta) -> bytes:
     return encode([1, 1, meta.revision, meta.revision, meta.cluster_id, meta.cluster_version, CLIENT_RECORDS_MAX])
 
 
-def restored_meta(row: bytes, chance: int) -> bytes:
+def restored_meta(row: bytes, chance: int, jump: int = JUMP) -> bytes:
     """Return the row for the new cluster, whose id follows from `chance`.
 
-    S27: the revision jumps ahead, and all before it counts as compacted.
+    S27: the revision goes ahead by `jump`, and all before it counts as compacted.
     """
     index, term, revision, _, cluster_id, *rest = decode_trusted(row)
-    return encode([index + JUMP, term, revision + JUMP, revision + JUMP, restored_id(cluster_id, chance), *rest])
+    return encode([index + JUMP, term, revision + jump, revision + jump, restored_id(cluster_id, chance), *rest])
 
 
 def restored_lease(row: bytes) -> bytes:

@@ -52,11 +52,15 @@ _MADE: Final = frozenset((RESTORED_PART, LOCK_NAME, LOG_NAME, STORE_NAME))
 
 @frozen
 class Founders:
-    """The new cluster: the member whose directory is made, and those that join it with empty ones."""
+    """The new cluster: the member whose directory is made, and those that join it with empty ones.
+
+    `jump` is what its revision is ahead of the backup's.
+    """
 
     token: str
     own: Member
     others: Sequence[Member] = ()
+    jump: int = JUMP
 
     def roster(self, incarnation: int) -> Roster:
         """Return the members. Only `own` votes at first. The others get a vote when they have caught up (S1)."""
@@ -74,18 +78,19 @@ class Renewal:
     stage: Stage
     chance: int
     token_key: bytes
+    jump: int = JUMP
 
     @classmethod
-    def begin(cls, stage: Stage, random64: Callable[[], int]) -> Renewal:
+    def begin(cls, stage: Stage, random64: Callable[[], int], jump: int = JUMP) -> Renewal:
         """Return one that has drawn its random numbers."""
-        return cls(stage, random64(), b"".join(random64().to_bytes(8, "big") for _ in range(4)))
+        return cls(stage, random64(), b"".join(random64().to_bytes(8, "big") for _ in range(4)), jump)
 
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
         """See `Taker`."""
         if name in _LEFT_OUT:
             return
         if name == Table.META:
-            values = [restored_meta(value[CHECKSUM_BYTES:], self.chance) for value in values]
+            values = [restored_meta(value[CHECKSUM_BYTES:], self.chance, self.jump) for value in values]
         elif name == Table.LEASES:
             values = [restored_lease(value[CHECKSUM_BYTES:]) for value in values]
         elif name == Table.AUTH:
@@ -179,7 +184,7 @@ def _fill(
     try:
         stage = engine.stage()
         try:
-            renewal = Renewal.begin(stage, random64)
+            renewal = Renewal.begin(stage, random64, founders.jump)
             counter = Counter(name, renewal)
             head = scan_snapshot(read, name, counter)
             contents = counter.result(head)
