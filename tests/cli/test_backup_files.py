@@ -7,10 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from coord.cli.fetching import to_file
 from coord.cli.main import main
 from coord.disk import ReadOnlyDisk
 from coord.mvcc.restored import JUMP
 from coord.store.survivor import open_survivor
+from tests.cli.players import clean_environ, run_here
+from tests.etcd.files.files import real
+from tests.killing import kill_at_every_step
 from tests.store.survivors import make_directory
 from tests.store.test_restore import make_snapshot
 
@@ -73,3 +77,36 @@ def test_a_flag_of_etcd_that_cannot_be_followed_changes_nothing(
     assert main(["snapshot", "restore", str(file), f"--data-dir={tmp_path / 'data'}", flag])
     assert told in capfd.readouterr().err
     assert not (tmp_path / "data").exists()
+
+
+def test_a_pipe_brings_a_file_of_etcd_too_and_names_a_foreign_one(tmp_path: Path) -> None:
+    words = ["snapshot", "restore", "-", f"--data-dir={tmp_path / 'data'}"]
+    for data, told in ((gzip.compress(real("3.5")), b"it is compressed"), (real("3.5")[:50_000], b"is cut off")):
+        status, _, error = run_here(words, clean_environ(), data)
+        assert (status, told in error) == (1, True)
+    assert b"Restored 503 keys" in run_here(words, clean_environ(), real("3.5"))[1]
+
+
+@pytest.mark.parametrize(
+    ("name", "told"), [("missing/file", "No such file or directory"), ("-", "cannot go to a pipe")]
+)
+def test_an_export_names_a_place_that_it_cannot_write(
+    name: str, told: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    file, _ = make_snapshot(tmp_path)
+    monkeypatch.setattr("coord.cli.etcd_files.fetch", lambda *_, **__: iter([file.read_bytes()]))
+    monkeypatch.chdir(tmp_path)
+    assert main(["export", f"--etcd={name}"])
+    assert told in capfd.readouterr().err
+
+
+def test_a_killed_save_leaves_the_file_before_or_a_whole_one(tmp_path: Path) -> None:
+    data = make_snapshot(tmp_path)[0].read_bytes()
+    path = tmp_path / "saved"
+    path.write_bytes(b"before")
+    found = set()
+    for _ in kill_at_every_step(lambda: to_file(iter([data[:100], data[100:]]), path)):
+        found.add(path.read_bytes())
+        path.write_bytes(b"before")
+    assert found == {b"before", data}
+    assert not list(tmp_path.glob(".saved*")), "the next save takes what a killed one has left"

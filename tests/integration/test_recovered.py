@@ -9,7 +9,9 @@ from pathlib import Path
 import coord
 from coord.mvcc.restored import JUMP
 
+from .conftest import MakeCluster
 from .processes import ProcessCluster, until
+from .releases import FIRST, TODAY, unpack
 from .test_restored import add_user, run
 
 
@@ -75,3 +77,25 @@ def test_a_lost_majority(cluster: ProcessCluster, tmp_path: Path) -> None:
     assert cluster.put("a member that had joined goes on too") > last + 2 * JUMP
     n2.spawn()
     assert "are two clusters" in n2.wait_for_event("peer.link.refused")["reason"], "an old member does not come back"
+
+
+def test_a_directory_of_the_first_release_is_recovered(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    first, cluster = unpack(FIRST, tmp_path / "first"), make_cluster()
+    for node in cluster.nodes.values():
+        first.put_on(node)
+    cluster.start()
+    last = cluster.put("kept", b"x")
+    until(lambda: cluster.status("n3").header.revision >= last, 60, "n3 has the write")  # type: ignore[union-attr]
+    for node in cluster.running:
+        node.kill()
+    run("recover", "--yes", f"--data-dir={cluster['n3'].data}")
+    for name in ("n3", "n1", "n2"):
+        if name != "n3":
+            cluster.wipe(name)
+        TODAY.put_on(cluster[name])
+        cluster[name].spawn()
+        cluster[name].wait_ready()
+    with coord.connect_sync(cluster.endpoints, timeout=120) as client:
+        assert client.get("kept").value == b"x"  # type: ignore[union-attr]
+        until(lambda: all(not member.is_learner for member in client.member_list().members), 60, "all vote")
+    cluster.check_agreement()

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import io
+import shutil
 import sys
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from coord.cli.etcd_files import read_etcd
 from coord.cli.failure import CommandError, bad_arguments
 from coord.cli.flags import Parsed
 from coord.errors import NodeError
+from coord.etcd.files.pages import is_like_meta
 from coord.store.snapshot import Read
 
 PIPE: Final = "-"
@@ -55,18 +59,43 @@ def reading(name: str, *, is_checked: bool = True) -> Iterator[tuple[Read, str]]
     A file of etcd is read as if coord had made it. Its SHA-256 counts if `is_checked`.
     """
     if name == PIPE:
-        yield sys.stdin.buffer.read, "standard input"
+        with _piped(sys.stdin.buffer, "standard input", is_checked) as read:
+            yield read, "standard input"
         return
     if Path(name).is_dir():
         raise CommandError(f"{name} is a directory, and a snapshot is a file", hint="coord recover --show " + name)
     with Path(name).open("rb") as file:
-        if file.seekable():
-            _refuse_foreign(name, file.read(_TEXT_BYTES))
-            file.seek(0)
+        if not file.seekable():
+            with _piped(file, name, is_checked) as read:
+                yield read, name
+            return
+        _refuse_foreign(name, file.read(_TEXT_BYTES), name)
+        file.seek(0)
         yield read_etcd(file, name, is_checked=is_checked) or file.read, name
 
 
-def _refuse_foreign(name: str, start: bytes) -> None:
+@contextmanager
+def _piped(pipe: BinaryIO, name: str, is_checked: bool) -> Iterator[Read]:
+    """Yield how to read a snapshot from a pipe. One of etcd goes to a file without a name: it is not read in order."""
+    start = pipe.read(_TEXT_BYTES)
+    _refuse_foreign(name, start, "FILE")
+    if not is_like_meta(start):
+        first = io.BytesIO(start)
+
+        def read(length: int) -> bytes:
+            data = first.read(length)
+            return data + pipe.read(length - len(data))
+
+        yield read
+        return
+    with tempfile.TemporaryFile() as file:
+        file.write(start)
+        shutil.copyfileobj(pipe, file)
+        file.seek(0)
+        yield read_etcd(file, name, is_checked=is_checked) or file.read
+
+
+def _refuse_foreign(name: str, start: bytes, file: str) -> None:
     for offset, mark, what, remedy in _FOREIGN:
         if start.startswith(mark, offset):
-            raise CommandError(f"{name} is no snapshot: {what}", hint=remedy.format(name))
+            raise CommandError(f"{name} is no snapshot: {what}", hint=remedy.format(file))

@@ -37,9 +37,13 @@ def _export(line: Parsed, settings: Settings) -> None:
     if file := line.text("etcd"):
         if line.words or line.given.keys() & {"prefix", "from-key", "rev", "consistency"}:
             raise bad_arguments("a file of etcd always holds everything", "coord export --etcd=etcd.snapshot")
-        from coord.cli.etcd_files import export_etcd  # it loads parts of a node
+        if file == "-":
+            raise bad_arguments("a file of etcd cannot go to a pipe", "coord export --etcd=etcd.snapshot")
+        from coord.cli.backup_files import telling  # both load parts of a node
+        from coord.cli.etcd_files import export_etcd
 
-        export_etcd(Path(file), settings)
+        with telling():
+            export_etcd(Path(file), settings)
         return
     given = {**line.given, "prefix": True} if not line.words else line.given
     asked = evolve(

@@ -56,7 +56,7 @@ def read_pairs(data: bytes, name: str) -> tuple[dict[bytes, bytes], int]:
 
 def _decoded(data: bytes, name: str) -> str:
     if is_binary(data):
-        hint = "unpack a compressed file first. A snapshot of etcd has to be a file, and cannot come through a pipe"
+        hint = "unpack a compressed file first. A snapshot of etcd cannot be imported from a pipe"
         raise CommandError(f"{name} is no text: nothing was written", status=EXIT_INPUT, hint=hint)
     encoding = "UTF-16" if data.startswith(_OF_UTF16) else "UTF-8"
     try:
