@@ -49,6 +49,7 @@ RUNNING_NODES = {
     "cli.restore",
     "cli.etcd_files",
     "cli.bringing_users",
+    "cli.following",
 }
 """Commands that run nodes or work on their files, and so may load more than a client."""
 

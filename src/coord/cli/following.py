@@ -33,7 +33,7 @@ def import_running(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("report")
     # The password is asked for once, though two connections need it.
     settings = evolve(settings, password=settings.credentials[1])
-    source = cluster_of("source", line.words[0], settings_with("source-", line, settings))
+    source = cluster_of("source", line.words[0], settings_with("source-", line, settings), "source-")
     target = cluster_of("target", ",".join(settings.endpoints), settings)
     with closing(source), closing(target):
         # Also long before the switch, so that what would fail then fails while the programs still run.

@@ -36,7 +36,7 @@ def _mirror(line: Parsed, settings: Settings) -> None:
     if line.number("max-txn-ops") < 2:
         raise bad_arguments(f"--max-txn-ops={line.number('max-txn-ops')}", "it takes 2 or more")
     source = cluster_of("source", line.words[0], settings)
-    target = cluster_of("target", line.words[1], settings_with("dest-", line, settings))
+    target = cluster_of("target", line.words[1], settings_with("dest-", line, settings), "dest-")
     prefix = line.text("prefix").encode("utf-8", "surrogateescape")
     other = line.text("dest-prefix").encode("utf-8", "surrogateescape")
     route = Route(prefix, other if "dest-prefix" in line.given else prefix)
@@ -73,14 +73,14 @@ def settings_with(prefix: str, line: Parsed, settings: Settings) -> Settings:
     return evolve(other, command_timeout_s=settings.command_timeout_s, dial_timeout_s=settings.dial_timeout_s)
 
 
-def cluster_of(role: str, endpoints: str, settings: Settings) -> Cluster:
+def cluster_of(role: str, endpoints: str, settings: Settings, flag_prefix: str = "") -> Cluster:
     """Return one side of a mirror."""
     try:
         parsed = parse_endpoints(endpoints)
     except ValueError as error:
         raise bad_arguments(str(error)) from None
     limits = settings.command_timeout_s, settings.dial_timeout_s
-    return Cluster(role, parsed, *limits, settings.tls, *settings.credentials)
+    return Cluster(role, parsed, *limits, settings.tls, *settings.credentials, flag_prefix=flag_prefix)
 
 
 def finished(mirror: Mirror, *, with_idle_leases: bool = False) -> Finished:

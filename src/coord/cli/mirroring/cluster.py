@@ -71,6 +71,8 @@ class Cluster:
     tls: Tls | None = None
     user: str = ""
     password: str = field(default="", repr=False)
+    flag_prefix: str = ""
+    """What the flags for this side begin with, if they are not the global ones."""
     id: int = 0
     """The cluster's id, known after the first answer."""
     _next: int = 0
@@ -187,6 +189,8 @@ class Cluster:
 
     def _trouble(self, error: ApiError) -> Trouble:
         told, hint = explain(error)
+        if self.flag_prefix:
+            hint = hint.replace(", or COORD_USER", "").replace("--user", f"--{self.flag_prefix}user")
         return Trouble(f"the {self.role} refuses: {told}", hint, is_passing=error.text in _PASSING)
 
     def _ask(self, path: str, body: Json) -> Json:
