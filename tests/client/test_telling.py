@@ -40,6 +40,23 @@ def test_an_outage_and_its_end_are_told_once(caplog: pytest.LogCaptureFixture) -
     assert end == f"connected to {ONE}"
 
 
+def test_a_call_that_is_sent_again_is_told_with_its_reason(caplog: pytest.LogCaptureFixture) -> None:
+    async def test(nursery: trio.Nursery) -> None:
+        network = a_network(nursery, ONE)
+        async with a_client(network) as client, trio.open_nursery() as callers:
+            network.stop(ONE)
+            callers.start_soon(client.get, "k")
+            await trio.sleep(0.1)
+            network.stopped.clear()
+            network.cut(ONE, is_down=False)
+
+    with caplog.at_level(logging.DEBUG, "coord.client"):
+        run(test)
+    (retry,) = [record.getMessage() for record in caplog.records if record.levelno == logging.DEBUG]
+    assert retry.startswith("a call is sent again: ")
+    assert ONE in retry
+
+
 def test_a_session_in_danger_and_its_loss_are_told(caplog: pytest.LogCaptureFixture) -> None:
     async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session(ttl=9):

@@ -1,4 +1,4 @@
-"""The core of the async client: which call waits for what, over all connections. Pure.
+"""The core of all clients: which call waits for what, over all connections. Pure.
 
 Callers submit calls to the outbox. The driver takes frames for each connection, hands in the messages that arrive, and
 reports a lost connection. The waiters of finished calls collect in `wakes`. So an event loop adds only sockets, a clock
@@ -32,6 +32,7 @@ from coord.client.failing import (
 )
 from coord.client.numbering import Numbering
 from coord.client.once import Once
+from coord.client.telling import LOG, SENT_AGAIN
 from coord.client.watches import Watches
 from coord.errors import OutcomeUnknown, ProtocolViolation, Unauthenticated
 from coord.limits import REQUEST_TIMEOUT_MS_DEFAULT, REQUESTS_OPEN_PER_CONNECTION
@@ -124,6 +125,7 @@ class ClientCore:
             self._finish(call, timed_out(call.timeout, call.is_in_doubt, call.refusal, call.doubt))
             return
         self.counters.retries += 1
+        LOG.debug(SENT_AGAIN, call.refusal or "its watch has moved")
         _shorten(call, due)
         if call.is_register:
             # The first write that needed the registration may have had little time left. Others wait for it too, so
@@ -278,6 +280,7 @@ class ClientCore:
 
     def _send_again(self, call: Call, now: float, why: str) -> None:
         self.counters.retries += 1
+        LOG.debug(SENT_AGAIN, why)
         call.connection = None
         if call.is_write:
             call.doubt = why

@@ -10,3 +10,5 @@ from typing import Final
 
 LOG: Final = logging.getLogger("coord.client")
 LOG.addHandler(logging.NullHandler())
+
+SENT_AGAIN: Final = "a call is sent again: %s"
