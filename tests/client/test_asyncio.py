@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from random import Random
 
+import anyio
 import pytest
 
 import coord
 from coord import Client
-from coord.errors import LockLost
+from coord.errors import ClientClosed, LockLost
 from tests.client.other_loops import ASYNCIO
 
 from .recipes.machine_node import MachineNode
@@ -138,3 +141,83 @@ def test_a_run_ends_though_a_client_was_never_closed() -> None:
             nursery.cancel_scope.cancel()
 
     ASYNCIO.run(main)
+
+
+@pytest.mark.parametrize("is_connected", [True, False])
+@pytest.mark.parametrize("seed", range(6))
+def test_a_holder_ends_when_all_tasks_are_cancelled_as_at_the_end_of_a_run(
+    seed: int, is_connected: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def hold(network: Network) -> None:
+        async with (
+            coord.connect(ONE, dial=network.dial, clock=ASYNCIO.current_time) as client,
+            client.session() as session,
+            session.register("api", "h:1"),
+            session.lock("a"),
+        ):
+            await asyncio.sleep(100)
+
+    async def main() -> None:
+        async with ASYNCIO.open_nursery() as nursery:
+            network = Network(nursery, {ONE: MachineNode()})  # type: ignore[arg-type]
+            holder = asyncio.create_task(hold(network))
+            await asyncio.sleep(1)
+            if not is_connected:
+                network.cut(ONE)
+                await asyncio.sleep(1)
+            caplog.clear()
+            tasks = sorted(asyncio.all_tasks() - {asyncio.current_task(), *nursery.child_tasks}, key=repr)
+            Random(seed).shuffle(tasks)
+            for task in tasks:
+                task.cancel()
+            _, left = await asyncio.wait(tasks, timeout=0.1)
+            assert not left
+            assert holder.cancelled()
+            nursery.cancel_scope.cancel()
+
+    with caplog.at_level(logging.WARNING):
+        ASYNCIO.run(main)
+    assert not caplog.records
+
+
+def test_a_client_whose_tasks_were_cancelled_is_closed() -> None:
+    async def story(client: Client, node: MachineNode) -> None:
+        for task in asyncio.all_tasks() - {asyncio.current_task()}:
+            task.cancel()
+        with pytest.raises(ClientClosed):
+            await client.put("k", b"v")
+
+    told(story)
+
+
+def test_settings_end_though_their_client_was_closed_before_their_task_began() -> None:
+    @dataclass
+    class Limits:
+        rate: int = 1
+
+    async def main() -> None:
+        async with ASYNCIO.open_nursery() as nursery:
+            opening = coord.connect(ONE, dial=Network(nursery, {ONE: MachineNode()}).dial)  # type: ignore[arg-type]
+            client = await opening.__aenter__()
+            async with client.settings("limits", Limits):
+                await opening.__aexit__(None, None, None)
+            nursery.cancel_scope.cancel()
+
+    ASYNCIO.run(main)
+
+
+def test_cleanup_that_anyio_shields_is_not_cancelled_after_a_lock() -> None:
+    async def story(client: Client, node: MachineNode) -> None:
+        with anyio.move_on_after(1) as scope:
+            try:
+                async with client.session() as session, session.lock("a"):
+                    await anyio.sleep(100)
+            finally:
+                with anyio.CancelScope(shield=True):
+                    await anyio.sleep(1)
+                    await client.put("cleaned/up", b"")
+        assert scope.cancelled_caught
+        assert node.keys_below(b"a/") == []
+        assert node.keys_below(b"cleaned/") == [b"cleaned/up"]
+
+    told(story)

@@ -352,6 +352,9 @@ class Driver(forks.OfOneProcess):
             why = str(await link.deliver(partial(self._take, line)))
         except ProtocolViolation as error:
             line.violation = error
+        except self.loop.cancelled:
+            self.close()  # the client ends, so this is no outage
+            raise
         finally:
             self._arrivals.take_held(line)
             why = str(line.violation or why)

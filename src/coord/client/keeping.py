@@ -79,12 +79,18 @@ class Keeping:
 
     async def _keep_active(self) -> None:
         core = self.driver.core
-        while True:
-            active = core.active
-            if active is not None and not active.is_leaving:
-                await self.driver.changed.park()
-                continue
-            await self._race(active)
+        try:
+            while True:
+                active = core.active
+                if active is not None and not active.is_leaving:
+                    await self.driver.changed.park()
+                    continue
+                await self._race(active)
+        except self.driver.loop.cancelled:
+            # `asyncio.run` cancels all tasks at its end. Then no task sends calls or ends them at their deadlines, and
+            # the release of a lock would wait for ever.
+            self.driver.close()
+            raise
 
     async def _race(self, leaving: Connection | None) -> None:
         """Open a connection to the endpoint that says hello first, so that a silent one delays nobody."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from asyncio import CancelledError, Task
 from collections.abc import Awaitable, Callable, Coroutine
+from inspect import CORO_CREATED, getcoroutinestate, iscoroutine
 from types import TracebackType
 from typing import Any, Self, cast
 
@@ -22,9 +23,21 @@ class _ScopeOfTasks(Scope):
 
     def cancel(self) -> None:
         """Cancel the block and its tasks."""
-        for task in self.tasks:
-            task.cancel()
+        self.cancel_tasks()
         super().cancel()
+
+    def cancel_tasks(self) -> None:
+        """Cancel the tasks. A new one first runs up to its first wait, or its `finally` would never run."""
+        for task in self.tasks:
+            if _has_begun(task):
+                task.cancel()
+            else:
+                task.get_loop().call_soon(task.cancel)
+
+
+def _has_begun(task: Task[Any]) -> bool:
+    coroutine = task.get_coro()  # None if an eager task has ended at once
+    return not iscoroutine(coroutine) or getcoroutinestate(coroutine) != CORO_CREATED
 
 
 class Nursery:
@@ -69,8 +82,7 @@ class Nursery:
         left, scope, self._parent = error, self.cancel_scope, current_task()
         while scope.tasks:
             if left is not None:
-                for task in scope.tasks:
-                    task.cancel()
+                scope.cancel_tasks()
             try:
                 await wait(lambda _: GONE)
             except CancelledError as cancelled:

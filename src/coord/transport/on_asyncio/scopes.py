@@ -50,12 +50,12 @@ async def wait(abort: Callable[[Any], Any]) -> None:
             parked = _parked[task] = _Parked(task.get_loop().create_future())
             try:
                 await parked.future
-            except CancelledError:
+            except CancelledError as error:
                 shield = _shield_of(task)
                 if shield is not None:
-                    shield.owes = True
+                    shield.owes |= _comes_once(error)
                 elif abort(None) is STAYS:
-                    is_owed = True
+                    is_owed |= _comes_once(error)
                 else:
                     raise
                 if not parked.is_woken:
@@ -65,6 +65,14 @@ async def wait(abort: Callable[[Any], Any]) -> None:
         _parked.pop(task, None)
         if is_owed:
             _hand_on(task)
+
+
+def _comes_once(error: CancelledError) -> bool:
+    """Return False for a cancellation by anyio, which Starlette and FastAPI use. anyio knows its own by this text.
+
+    anyio cancels again at each wait. If the client delivered it too, it would break into what anyio shields.
+    """
+    return not str(error).startswith("Cancelled via cancel scope ")
 
 
 def wake(task: Task[Any]) -> None:
