@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import subprocess
+import sys
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from random import Random
@@ -221,3 +223,25 @@ def test_cleanup_that_anyio_shields_is_not_cancelled_after_a_lock() -> None:
         assert node.keys_below(b"cleaned/") == [b"cleaned/up"]
 
     told(story)
+
+
+def test_a_loop_that_is_closed_by_hand_does_not_complain_of_the_timer_of_links() -> None:
+    program = """
+import asyncio
+from coord.transport.keeper import current_keeper
+
+class Link:
+    def on_tick(self, tick): ...
+
+async def main():
+    link = Link()
+    current_keeper().add(link)
+    await asyncio.sleep(0)
+    current_keeper().remove(link)
+
+loop = asyncio.new_event_loop()
+loop.run_until_complete(main())
+loop.close()
+"""
+    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert ended.stderr == ""

@@ -33,6 +33,8 @@ class BusyError(RuntimeError):
 def spawn(function: Callable[..., Coroutine[Any, Any, object]], *args: Any, name: str | None = None) -> None:
     """Start a task in the background."""
     task = asyncio.get_running_loop().create_task(function(*args), name=name)
+    # Such a task may outlive its client by a moment. A program that closes its loop by hand has made no mistake then.
+    task._log_destroy_pending = False  # type: ignore[attr-defined]  # asyncio has no public way
     _spawned.add(task)
     task.add_done_callback(_spawned.discard)
 
