@@ -80,17 +80,22 @@ async def fill(options: argparse.Namespace) -> Cycles:
 async def closed_loop(options: argparse.Namespace, call: Callable[[coord.Client, bytes], Awaitable[object]]) -> Cycles:
     clock, chance, keys = time.perf_counter, random.Random(1).random, options.keys
     async with connected(options, options.conns) as clients:
-        cycles = Cycles()
-        took_s, ends = cycles.took_s, cycles.began + options.seconds
 
-        async def run(client: coord.Client) -> None:
-            while (began := clock()) < ends:
-                await call(client, key(int(chance() * keys)))
-                took_s.append(clock() - began)
+        async def measure(seconds: float) -> Cycles:
+            cycles = Cycles()
+            took_s, ends = cycles.took_s, cycles.began + seconds
 
-        await callers(clients, options.clients, run)
-        cycles.elapsed_s = clock() - cycles.began
-    return cycles
+            async def run(client: coord.Client) -> None:
+                while (began := clock()) < ends:
+                    await call(client, key(int(chance() * keys)))
+                    took_s.append(clock() - began)
+
+            await callers(clients, options.clients, run)
+            cycles.elapsed_s = clock() - cycles.began
+            return cycles
+
+        await measure(options.warm_up)
+        return await measure(options.seconds)
 
 
 async def puts(options: argparse.Namespace) -> Cycles:

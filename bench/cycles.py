@@ -61,6 +61,7 @@ def arguments(description: str | None, modes: Iterable[str]) -> argparse.Argumen
     parser.add_argument("--conns", type=int, default=1, help="connections")
     parser.add_argument("--clients", type=int, default=1, help="callers, contenders or watchers")
     parser.add_argument("--seconds", type=float, default=5.0, help="how long to run")
+    parser.add_argument("--warm-up", type=float, default=0.0, help="seconds before those, which do not count")
     parser.add_argument("--total", type=int, default=5_000, help="puts of watch")
     parser.add_argument("--keys", type=int, default=100_000, help="size of the key space")
     parser.add_argument("--value-bytes", type=int, default=256, help="size of a value")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 
 @frozen
@@ -23,6 +23,8 @@ class Row:
     """For the longest gap between two acknowledged writes: the limit for its 95th percentile, and the goal."""
     is_grpc: bool = False
     """etcd's client loads coord too."""
+    warm_up_s: float = 0.0
+    """How long callers of puts and gets run before they are measured."""
 
     @property
     def is_gap(self) -> bool:
@@ -72,14 +74,15 @@ come 100 puts in one call or transaction (in keys a second), and transactions of
 
 def add_arguments(parser: argparse.ArgumentParser, *, seconds: float) -> None:
     """Add the options of the benches that measure what a feature costs in each row."""
-    rows = {row.name: row for row in (*ROWS, *BEYOND) if not row.is_gap}
+    # Clients make some connections at their first call, or in the background. With TLS or a login, that takes long.
+    rows = {row.name: evolve(row, warm_up_s=0.2 + row.conns / 200) for row in (*ROWS, *BEYOND) if not row.is_gap}
 
     def chosen(names: str) -> list[Row]:
         if unknown := set(names.split(",")) - rows.keys():
             raise argparse.ArgumentTypeError(f"no such row: {', '.join(sorted(unknown))}")
         return [rows[name] for name in names.split(",")]
 
-    default = [row for row in ROWS if not row.is_gap]
+    default = [rows[row.name] for row in ROWS if not row.is_gap]
     parser.add_argument("--rows", type=chosen, default=default, help=f"comma-separated, of {', '.join(rows)}")
     parser.add_argument("--seconds", type=float, default=seconds, help="of each load")
     parser.add_argument("--keys", type=int, default=10_000, help="size of the key space, which is filled first")

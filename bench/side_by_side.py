@@ -126,6 +126,7 @@ def command_of(side: ClusterSide, row: Row, options: argparse.Namespace, seconds
         *("--conns", str(row.conns)),
         *("--clients", str(row.clients)),
         *("--seconds", str(seconds)),
+        *("--warm-up", str(row.warm_up_s)),
         *("--total", str(max(1, int(options.seconds * PUTS_PER_S)))),
         *("--keys", str(options.keys)),
         *("--value-bytes", str(options.value_bytes)),

@@ -140,14 +140,18 @@ func mixed(length time.Duration) report {
 // closedLoop has callers send their next request when they have the answer to the last.
 func closedLoop(length time.Duration, call func(*clientv3.Client, string) error) report {
 	connections := connect(*conns)
-	ends := time.Now().Add(length)
-	return summary(each(*clients, func(number int, own *load) {
-		client := connections[number%len(connections)]
-		chance := rand.New(rand.NewSource(int64(number)))
-		for began := time.Now(); began.Before(ends); began = time.Now() {
-			own.done(began, call(client, key(chance.Intn(*keys))))
-		}
-	}))
+	run := func(length time.Duration) ([]load, cost) {
+		ends := time.Now().Add(length)
+		return each(*clients, func(number int, own *load) {
+			client := connections[number%len(connections)]
+			chance := rand.New(rand.NewSource(int64(number)))
+			for began := time.Now(); began.Before(ends); began = time.Now() {
+				own.done(began, call(client, key(chance.Intn(*keys))))
+			}
+		})
+	}
+	run(time.Duration(*warmUp * float64(time.Second)))
+	return summary(run(length))
 }
 
 // acknowledgements tells the longest time between two acknowledged writes.

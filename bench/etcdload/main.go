@@ -25,6 +25,7 @@ var (
 	conns      = flag.Int("conns", 1, "connections")
 	clients    = flag.Int("clients", 1, "callers, contenders or watchers, which share the connections")
 	seconds    = flag.Float64("seconds", 5, "how long to run")
+	warmUp     = flag.Float64("warm-up", 0, "seconds before those, which do not count")
 	total      = flag.Int("total", 5000, "puts of watch")
 	keys       = flag.Int("keys", 100000, "size of the key space")
 	valueBytes = flag.Int("value-bytes", 256, "size of a value")
