@@ -162,8 +162,9 @@ def test_each_wrong_certificate_is_named_with_its_remedy(node: NodeProcess, file
     ca = str(files.ca)
 
     def why_not(tls: coord.Tls | None) -> str:
-        with pytest.raises(ConnectionFailed) as caught:
-            coord.connect_sync(f"https://{node.endpoint}", timeout=2, tls=tls).get("k")
+        # The text would name the timeout if the client had waited for it.
+        with pytest.raises(ConnectionFailed, match=r"^no endpoint reached: ") as caught:
+            coord.connect_sync(f"https://{node.endpoint}", timeout=30, tls=tls).get("k")
         return str(caught.value)
 
     assert "does not come from an authority that is trusted here" in why_not(None)
@@ -184,6 +185,26 @@ def test_each_wrong_certificate_is_named_with_its_remedy(node: NodeProcess, file
     with coord.connect_sync(
         node.endpoint, tls=coord.Tls(ca_file=ca, cert_file=str(certificate), key_file=str(key))
     ) as client:
+        assert client.put("k", b"v") == 2
+
+
+def test_a_client_that_was_refused_at_first_goes_on_with_new_files(node: NodeProcess, files: Files) -> None:
+    secured(node, files)
+    trusted = node.directory / "trusted.crt"
+    trustme.CA().cert_pem.write_to_path(trusted)
+    tls = coord.Tls(ca_file=str(trusted))
+
+    async def connect() -> None:
+        async with coord.connect(node.endpoint, tls=tls, timeout=30):
+            pytest.fail("the client took a certificate of another authority")
+
+    with pytest.raises(ConnectionFailed, match=r"^no endpoint reached: .*trusted here"):
+        trio.run(connect)
+    with coord.connect_sync(node.endpoint, tls=tls, timeout=30) as client:
+        with pytest.raises(ConnectionFailed, match=r"^no endpoint reached: "):
+            client.get("k")
+        trusted.write_bytes(files.ca.read_bytes())
+        until(lambda: client.counters.connections, 30, "the client has read the new file")
         assert client.put("k", b"v") == 2
 
 

@@ -71,7 +71,7 @@ class ClientCore:
     credentials: Credentials = field(factory=Credentials)
     """Each connection begins with these."""
     refusal: Exception | None = None
-    """Why the last login was refused."""
+    """Why the last login, or the first connection, was refused."""
     watches: Watches = field(init=False)
     once: Once = field(init=False)
     next_id: Callable[[], int] = field(factory=lambda: count(1).__next__)
@@ -327,8 +327,8 @@ class ClientCore:
             else:
                 self._send_again(call, now, unanswered(connection.endpoint, why))
 
-    def login_refused(self, error: Exception) -> None:
-        """End all open calls, because the nodes do not let this user in."""
+    def refused(self, error: Exception) -> None:
+        """End all open calls, because the nodes do not let this client in."""
         self.refusal = error
         for call in list(self._open_calls()):
             self._finish(call, error)

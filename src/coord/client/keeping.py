@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
-from attrs import define
+from attrs import define, field
 
 from coord.client.calls import Connection
 from coord.client.driver import Driver
 from coord.client.endpoints import STAGGER_S, Endpoint
 from coord.client.failing import error_of, is_clear_refusal, other_cluster
-from coord.errors import ApiError, CoordError, ProtocolViolation, Unauthenticated, Unimplemented
+from coord.errors import ApiError, ConnectionFailed, CoordError, ProtocolViolation, Unauthenticated, Unimplemented
 from coord.limits import HANDSHAKE_TIMEOUT_S, SERVER_MESSAGE_BYTES_MAX, TOKEN_LIFE_S_DEFAULT
 from coord.protocol import client_protocol as protocol
 from coord.protocol.cluster_ids import is_successor
@@ -29,6 +29,7 @@ Dial = Callable[[Endpoint, float], Awaitable[Link]]
 STANDBY_DIAL_TIMEOUT_S: Final = 1.0
 """Short, because there are other endpoints: one that loses packets must not delay them."""
 STANDBY_RETRY_S: Final = 2.0
+_FORBIDDEN: Final = 403
 _AUTHENTICATE: Final = int(Method.AUTHENTICATE)
 
 
@@ -65,7 +66,9 @@ class Keeping:
     name: str
     dial: Dial
     connected: Event
-    """Set by the first connection."""
+    """Set by the first connection, or when it is refused."""
+    _mistrusting: set[Endpoint] = field(factory=set)
+    """The endpoints with which a certificate was wrong or missing."""
 
     def start(self) -> None:
         """Start all tasks of the client."""
@@ -139,10 +142,14 @@ class Keeping:
     async def _open(self, endpoint: Endpoint, timeout: float, *, is_standby: bool) -> bool:
         core, rotation = self.driver.core, self.driver.core.rotation
         rotation.begun(endpoint)
+        if isinstance(core.refusal, ConnectionFailed):
+            core.refusal = None  # the files may be new, so later calls wait for this try
         try:
             link = await self.dial(endpoint, timeout)
         except LinkFailed as error:
             rotation.failed(endpoint, str(error).removeprefix(f"{endpoint}: "), is_standby=is_standby)
+            if error.is_mistrust or error.status == _FORBIDDEN:
+                self._mistrusted(endpoint)
             return False
         is_kept = False
         try:
@@ -156,14 +163,24 @@ class Keeping:
             if is_clear_refusal(refused.error):
                 rotation.turned_away(endpoint, refused.error.text)
             elif not is_standby:
-                core.login_refused(refused.error)
-                self.driver.settle()
-                self.driver.changed.unpark_all()
-                self.connected.set()
+                self._refuse(refused.error)
         finally:
             if not is_kept:
                 link.abort()
         return is_kept
+
+    def _mistrusted(self, endpoint: Endpoint) -> None:
+        """Tell a new client at once if its settings fit no endpoint. One that has worked waits for new certificates."""
+        rotation = self.driver.core.rotation
+        self._mistrusting.add(endpoint)
+        if len(self._mistrusting) == len(rotation.endpoints) and not self.connected.is_set():
+            self._refuse(ConnectionFailed(f"no endpoint reached: {rotation.explain()}"))
+
+    def _refuse(self, error: CoordError) -> None:
+        self.driver.core.refused(error)
+        self.driver.settle()
+        self.driver.changed.unpark_all()
+        self.connected.set()
 
     async def _greet(self, connection: Connection, link: Link, timeout: float) -> bool:
         """Exchange hellos; return whether the connection is used. Raises `LinkClosed`, `ProtocolViolation`."""

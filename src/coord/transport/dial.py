@@ -13,7 +13,7 @@ from websockets.uri import WebSocketURI
 
 from coord.limits import HTTP_HEAD_BYTES_MAX
 from coord.transport.connecting import connect
-from coord.transport.link import Link, LinkFailed
+from coord.transport.link import CertificateRefused, Link, LinkFailed
 from coord.transport.loop import current_loop
 from coord.transport.socket_link import SILENT_LOGGER, SocketLink
 
@@ -57,7 +57,8 @@ async def open_link(
         is_refused, text = isinstance(error, ConnectionRefusedError), error.strerror or str(error)
         if tls is not None and tls.cert_file:
             text = text.replace("this side's certificate", f"the certificate in {tls.cert_file}")
-        raise LinkFailed(f"{where}: {text}", is_refused=is_refused) from error
+        is_mistrust = isinstance(error, CertificateRefused)
+        raise LinkFailed(f"{where}: {text}", is_refused=is_refused, is_mistrust=is_mistrust) from error
     finally:
         if sock is not None:
             sock.close()
@@ -70,7 +71,7 @@ async def _secure(sock: socket.socket, host: str, tls: Tls) -> socket.socket:
         context = tls.context()
     except ValueError as error:
         sock.close()
-        raise OSError(str(error)) from None
+        raise CertificateRefused(str(error)) from None
     return (await secure(sock, context, host))[0]
 
 

@@ -59,15 +59,20 @@ class LinkClosed(CoordError):
         self.end = end
 
 
+class CertificateRefused(ConnectionError):
+    """A certificate is wrong, or its files cannot be read."""
+
+
 class LinkFailed(CoordError):
     """A link could not be opened. The message has the address and the reason.
 
     `is_refused` is True if the host answered, but nobody listens there (S10). `status` is the HTTP status of a refused
-    handshake, or 0.
+    handshake, or 0. `is_mistrust` is True if a certificate is wrong or missing, which no further try mends.
     """
 
-    def __init__(self, text: str, *, is_refused: bool = False, status: int = 0) -> None:
+    def __init__(self, text: str, *, is_refused: bool = False, status: int = 0, is_mistrust: bool = False) -> None:
         super().__init__(text)
+        self.is_mistrust = is_mistrust
         self.is_refused = is_refused
         self.status = status
 

@@ -8,6 +8,7 @@ import time
 from contextlib import suppress
 from typing import Any, Final
 
+from coord.transport.link import CertificateRefused
 from coord.transport.loop import current_loop
 
 _READ_BYTES: Final = 64 * 1024
@@ -67,6 +68,12 @@ def explain(error: ssl.SSLError, host: str | None = None) -> str:
     return next((words for end, words in _WORDS.items() if reason.endswith(end)), f"TLS failed: {reason or error}")
 
 
+def _failure(error: ssl.SSLError, host: str | None = None) -> ConnectionError:
+    reason = error.reason or ""
+    kind = CertificateRefused if "CERTIFICATE" in reason or reason.endswith("UNKNOWN_CA") else ConnectionError
+    return kind(explain(error, host))
+
+
 class TlsSocket(socket.socket):
     """A non-blocking socket whose bytes are encrypted. Links use it like any other socket.
 
@@ -100,7 +107,7 @@ class TlsSocket(socket.socket):
             except ssl.SSLError as error:
                 # An alert tells the other side why.
                 self._push()
-                raise ConnectionError(explain(error, self._host)) from error
+                raise _failure(error, self._host) from error
             else:
                 self._push()
                 self._check_date()
@@ -117,7 +124,7 @@ class TlsSocket(socket.socket):
         """Refuse a certificate that has ended. OpenSSL does not check it again when a client resumes its session."""
         certificate: Any = self._tls.getpeercert()
         if certificate and ssl.cert_time_to_seconds(certificate["notAfter"]) < time.time():
-            raise ConnectionError(f"the certificate of the other side {_FAULTS[10]}")
+            raise CertificateRefused(f"the certificate of the other side {_FAULTS[10]}")
 
     def names(self) -> frozenset[str] | None:
         """Return the hosts and addresses in the other side's certificate; None if it has shown none."""
@@ -146,7 +153,7 @@ class TlsSocket(socket.socket):
         try:
             opened = self._open()
         except ssl.SSLError as error:
-            raise ConnectionError(explain(error)) from error
+            raise _failure(error) from error
         if self._outgoing.pending:
             self._push()
         if opened is None:
