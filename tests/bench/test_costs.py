@@ -30,3 +30,10 @@ def test_only_what_starts_inside_the_block_speaks_tls(module: Callable[[str], Mo
 def test_a_row_that_does_not_exist_is_named() -> None:
     for program in ("tls.py", "permissions.py"):
         assert "no such row: none" in run(program, "--rows=lock,none", statuses=(2,)).stderr
+
+
+def test_every_login_of_a_crowd_is_answered() -> None:
+    printed = run("logins.py", "--part=0.01", "--pairs=1", "--seconds=0.5", "--rate=100", "--clients=4").stdout
+    outcomes = re.findall(r"^(\w+) +p99 .*; (.*) in [\d.]+ s$", printed, re.MULTILINE)
+    assert outcomes == [("right", "20 let in"), ("wrong", "100 refused"), ("strangers", "1 refused")]
+    assert "\n0 writes failed\n" in printed

@@ -6,7 +6,7 @@ import pytest
 
 from coord.errors import ResourceExhausted
 from coord.limits import LOGINS_PENDING_MAX
-from coord.node.clients.turns import Turns
+from coord.node.clients.turns import WRONG_PER_S, Turns
 from tests.node.held_worker import HeldWorker
 
 
@@ -46,3 +46,17 @@ def test_one_address_cannot_take_all_places() -> None:
     while worker.jobs:
         worker.work()
     assert fill("d") == taken[0]
+
+
+def test_an_address_with_wrong_passwords_waits_for_the_next_second_and_others_do_not() -> None:
+    worker, order = HeldWorker(), list[str]()
+    turns = Turns(worker)
+    for _ in range(3 * WRONG_PER_S):
+        turns.submit("guesser", lambda: order.append("guesser"), lambda error: turns.blame("guesser"))
+    for second in (1, 2):
+        for _ in range(10):
+            turns.submit("user", lambda: order.append("user"), lambda error: None)
+        while worker.jobs:
+            worker.work()
+        assert (order.count("guesser"), order.count("user")) == (second * WRONG_PER_S, second * 10)
+        turns.check(second)

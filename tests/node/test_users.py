@@ -10,6 +10,7 @@ import trio
 from coord.errors import ApiError, FailedPrecondition, PermissionDenied, Unauthenticated
 from coord.limits import LOGINS_PENDING_MAX
 from coord.mvcc.auth import Login
+from coord.node.clients.turns import WRONG_PER_S
 from coord.node.node import Node
 from coord.protocol.ops import Method, OldPassword, Op
 from coord.protocol.passwords import SALT_BYTES, hash_password
@@ -275,6 +276,31 @@ def test_guesses_count_also_if_there_is_no_room_to_hash_them(checked: list[str])
         told = await log_in_at_once(node, "10.0.0.9", [*others, ("root", "secret"), *guesses, ("ann", "secret")])
         assert told[-7] == "", "who knows the password gets in, also from this address"
         assert "too many wrong passwords" in told[-1]
+
+    play(scenario, host())
+
+
+def test_thousands_of_strangers_cost_few_hashes_and_leave_no_queue_behind(checked: list[str]) -> None:
+    async def scenario(machine: SimHost, node: Node) -> None:
+        await secure(SimClient(node))
+        checked.clear()
+        began = trio.current_time()
+        told = await log_in_at_once(node, "10.0.0.7", [(f"user {number}", "x") for number in range(2_000)])
+        assert WRONG_PER_S < len(checked) <= WRONG_PER_S * (trio.current_time() - began + 2)
+        assert told[-1] == "coord: too many passwords from this address wait to be checked: try again"
+        await user(node, "ann")
+
+    play(scenario, host())
+
+
+def test_guesses_count_also_if_their_turn_never_comes(checked: list[str]) -> None:
+    async def scenario(machine: SimHost, node: Node) -> None:
+        await secure(SimClient(node))
+        await user(node, "ann")
+        others = [(f"user {number}", "x") for number in range(1_000)]
+        await log_in_at_once(node, "10.0.0.9", [*others, *(("ann", f"guess {number}") for number in range(5))])
+        (told,) = await log_in_at_once(node, "10.0.0.9", [("ann", "secret")])
+        assert "too many wrong passwords" in told
 
     play(scenario, host())
 

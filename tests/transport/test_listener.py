@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import errno
 import socket
+import sys
+from collections import Counter
+from contextlib import ExitStack
 
 import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from coord.transport.listener import accept_all, listen
+from coord.transport.listener import accept_all, due, listen, rest_s
 
 from .helpers import run
 
@@ -45,6 +48,9 @@ class Exhausted:
     def fileno(self) -> int:
         return self.real.fileno()
 
+    def getsockopt(self, *arguments: int) -> object:
+        return self.real.getsockopt(*arguments)
+
     def accept(self) -> tuple[socket.socket, object]:
         if self.errors:
             code = self.errors.pop(0)
@@ -78,3 +84,46 @@ def test_goes_on_when_descriptors_are_back() -> None:
         taken[0].close()
 
     run(main, clock)
+
+
+def taken_at(count: int) -> list[float]:
+    """Let so many connections wait. Return when each was taken, if nothing else takes time."""
+    times: list[float] = []
+
+    async def main() -> None:
+        [listener] = listen("127.0.0.1", 0)
+        with listener, ExitStack() as stack, trio.CancelScope() as scope:
+
+            def take(sock: socket.socket) -> None:
+                sock.close()
+                times.append(trio.current_time())
+                if len(times) == count:
+                    scope.cancel()
+
+            for _ in range(count):
+                stack.enter_context(socket.create_connection(listener.getsockname()))
+            await accept_all(listener, take, lambda why, pause_s: pytest.fail(why))
+
+    run(main, MockClock(autojump_threshold=0))
+    return times
+
+
+def test_a_crowd_comes_in_with_rests_and_a_few_come_at_once() -> None:
+    assert set(taken_at(10)) == {0}
+    together = Counter(taken_at(100))
+    # Only Linux tells how many wait.
+    assert len(together) > 80 if sys.platform == "linux" else len(together) == 1
+
+
+@pytest.mark.parametrize("pass_s", [0.001, 0.005])
+def test_the_last_of_a_large_crowd_is_in_before_a_client_gives_up(pass_s: float) -> None:
+    waiting, waited_s = 2_000, 0.0
+    while waiting > 0:
+        passed_s = max(pass_s, rest_s(waiting))
+        waited_s += passed_s
+        waiting -= due(waiting, passed_s)
+    assert waited_s < 5
+
+
+def test_a_busy_loop_takes_several_connections_in_a_pass_but_not_all() -> None:
+    assert [due(20, passed_s) for passed_s in (0.001, 0.05, 10)] == [1, 5, 16]

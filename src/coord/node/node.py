@@ -325,6 +325,7 @@ class Node:
         self.state_check.check()
         self.watches.sweep()
         self.backups.check()
+        self.logins.turns.check(now)
         self.schedule.check()
         # Every member takes samples, so that a new leader need not wait for a whole window.
         revision = self.auto_compaction.due(now)

@@ -1,16 +1,31 @@
-"""Opens listening sockets and accepts connections."""
+"""Opens listening sockets and accepts connections.
+
+A new connection costs the loop about a millisecond, as much as a hundred requests. So a crowd waits in the kernel's
+queue, and comes in one by one, with rests for the clients that are there.
+"""
 
 from __future__ import annotations
 
 import errno
 import socket
+import struct
+import sys
 from collections.abc import Callable
 from typing import Final
 
 import trio
 
-_BACKLOG: Final = 1024
-_TAKEN_PER_PASS: Final = 64
+_BACKLOG: Final = 4096
+_CROWD: Final = 16
+"""If fewer wait, there are no rests. A program that connects for each request keeps its speed."""
+_REST_S: Final = 0.003
+_RATE_MIN: Final = 100
+"""So many connections a second come in at least, however long the loop takes for its other work."""
+_WAIT_S: Final = 1.5
+"""A long queue moves so fast that a newcomer waits this long. Clients give up after five seconds."""
+_TAKEN_PER_PASS: Final = 16
+_QUEUE_LENGTH: Final = struct.Struct("24xI")
+"""In Linux's `tcp_info` of a listening socket."""
 _PAUSE_S: Final = 0.1
 _PAUSE_MAX_S: Final = 1.0
 _EXHAUSTED: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.ENOSPC))
@@ -69,12 +84,7 @@ async def accept_all(
     while True:
         try:
             await trio.lowlevel.wait_readable(listener)
-            for _ in range(_TAKEN_PER_PASS):
-                sock, _ = listener.accept()
-                if _prepare(sock):
-                    take(sock)
-            pause_s = _PAUSE_S
-        except BlockingIOError:
+            await _empty_queue(listener, take)
             pause_s = _PAUSE_S
         except OSError as error:
             if error.errno in _EXHAUSTED:
@@ -84,6 +94,40 @@ async def accept_all(
             elif listener.fileno() < 0:
                 raise
             # Any other error concerns one connection, which was closed before it was accepted.
+
+
+async def _empty_queue(listener: socket.socket, take: Callable[[socket.socket], None]) -> None:
+    """Take connections until none waits. Raises `OSError`."""
+    count = 1
+    while True:
+        for _ in range(count):
+            try:
+                sock, _ = listener.accept()
+            except BlockingIOError:
+                return
+            if _prepare(sock):
+                take(sock)
+        began, waiting = trio.current_time(), _waiting(listener)
+        await trio.sleep(rest_s(waiting))
+        count = due(waiting, trio.current_time() - began)
+
+
+def rest_s(waiting: int) -> float:
+    """Return how long to leave the loop to others, if so many connections wait."""
+    return 0.0 if waiting < _CROWD else min(_REST_S, _WAIT_S / waiting)
+
+
+def due(waiting: int, passed_s: float) -> int:
+    """Return how many connections to take, so long after the last one."""
+    return max(1, min(round(passed_s * max(_RATE_MIN, waiting / _WAIT_S)), _TAKEN_PER_PASS))
+
+
+def _waiting(listener: socket.socket) -> int:
+    """Return how many connections wait, or 0 if the system does not tell."""
+    if sys.platform != "linux":
+        return 0
+    (waiting,) = _QUEUE_LENGTH.unpack(listener.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _QUEUE_LENGTH.size))
+    return int(waiting)
 
 
 def _prepare(sock: socket.socket) -> bool:

@@ -51,6 +51,7 @@ class _Try:
     logins: int = 0
     generation: int | None = None
     """That of the password, or 0 if it is wrong. The thread sets it."""
+    is_blamed: bool = False
 
 
 @define(eq=False)
@@ -82,7 +83,7 @@ class Logins:
     """The passwords that have no answer yet."""
     hashes: int = 0
     """The passwords that were hashed, for metrics."""
-    _turns: Turns = field(default=Factory(lambda logins: Turns(logins.worker), takes_self=True))
+    turns: Turns = field(default=Factory(lambda logins: Turns(logins.worker), takes_self=True))
 
     def admits(self, sink: Sink, ids: Ids) -> bool:
         """Return whether a client may write while users count. If not, refuse its writes."""
@@ -114,7 +115,7 @@ class Logins:
             self.outbox.reply(sink, reply_value(request_id, self.machine.revision, self._token(sink.login)))
             return
         self._hold_back((name, sink.login.address))
-        read = Read(sink, request_id, deadline, partial(self._look, sink, request_id, name, password))
+        read = Read(sink, request_id, deadline, partial(self._look, sink, request_id, deadline, name, password))
         read.method = Method.AUTHENTICATE
         if self.reader.is_led:
             self.reader.linearizable(read)
@@ -133,7 +134,7 @@ class Logins:
             text = f"coord: too many wrong passwords for user {who[0]!r}: try again in {max(ceil(wait_s), 1)} s"
             raise self._refused(*who, ResourceExhausted(text))
 
-    def _look(self, sink: Sink, request_id: int, name: str, password: str) -> bytes | None:
+    def _look(self, sink: Sink, request_id: int, deadline: float, name: str, password: str) -> bytes | None:
         auth, who = self.machine.auth, (name, sink.login.address)
         user = auth.users.get(name)
         if user is None and not auth.is_on:
@@ -154,18 +155,22 @@ class Logins:
             return b"%d" % tried.generation
 
         def end() -> None:
+            if tried.generation == 0 and not tried.is_blamed:
+                tried.is_blamed = True
+                self.turns.blame(sink.login.address)
             tried.logins -= 1
             if not tried.logins:
                 del tries[key]
+                if tried.generation is None:
+                    self._count_unhashed(who)
             if not tries:
                 del self._tries[who]
 
         try:
-            self._work(sink, request_id, check, lambda found: self._decide(sink, name, int(found)), end)
+            self._work(sink, request_id, deadline, check, lambda found: self._decide(sink, name, int(found)), end)
         except ResourceExhausted:
-            if name in self._known and key not in tries:
-                # The right password needs no room. So this refusal tells that the password is wrong.
-                self._count_failure(who)
+            if key not in tries:
+                self._count_unhashed(who)
             raise
         tried.logins += 1
         tries[key], self._tries[who] = tried, tries
@@ -197,6 +202,11 @@ class Logins:
         sink.login = Login(name, generation, sink.login.address)
         return encode(self._token(sink.login))
 
+    def _count_unhashed(self, who: Who) -> None:
+        """Count a password that found no room or turn. A known one needs neither, so the refusal calls it wrong."""
+        if who[0] in self._known:
+            self._count_failure(who)
+
     def _count_failure(self, who: Who) -> None:
         count = self._failures.pop(who, (0, 0.0))[0] + 1
         pause_s = min(PAUSE_S_MIN * 2 ** min(count - FREE_FAILURES, 16), PAUSE_S_MAX)
@@ -208,14 +218,14 @@ class Logins:
         """Answer with the hash of a password, for etcd's clients, which send it as it is."""
         if self.machine.auth.is_on:
             self.machine.auth.check(sink.login.name, Method.PASSWORD_HASH, arguments)
-        self._work(
-            sink, request_id, lambda: encode(hash_password(arguments[0], self._random(SALT_BYTES))), lambda made: made
-        )
+        salt = self._random(SALT_BYTES)
+        self._work(sink, request_id, deadline, lambda: encode(hash_password(arguments[0], salt)), lambda made: made)
 
     def _work(
         self,
         sink: Sink,
         request_id: int,
+        deadline: float,
         job: Callable[[], bytes],
         then: Callable[[bytes], bytes],
         end: Callable[[], None] = lambda: None,
@@ -237,7 +247,7 @@ class Logins:
             self.outbox.reply(sink, reply)
             self.wake()
 
-        self._turns.submit(sink.login.address, lambda: made.append(job()), done)
+        self.turns.submit(sink.login.address, lambda: made.append(job()), done, deadline)
         self.hashes += 1
 
     def list_clients(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:

@@ -1,20 +1,24 @@
 """Lets addresses take turns at the thread that hashes passwords.
 
 A hash takes 60 ms. So whoever tries thousands of passwords, for as many users, would keep all others from logging in.
-With turns, they wait for one of these.
+With turns, they wait for one of these. And an address gets few wrong passwords a second hashed, because the thread
+would take a processor from the node.
 """
 
 from __future__ import annotations
 
-from collections import deque
+import math
+from collections import Counter, deque
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from attrs import define, field
 
 from coord import errors
 from coord.limits import LOGINS_PENDING_MAX
 from coord.node.ports import Worker
+
+WRONG_PER_S: Final = 2
 
 Job = Callable[[], Any]
 Done = Callable[[BaseException | None], None]
@@ -25,29 +29,47 @@ class Turns:
     """Owned by the node's loop."""
 
     worker: Worker
-    _waiting: dict[str, deque[tuple[Job, Done]]] = field(factory=dict)
+    _waiting: dict[str, deque[tuple[Job, Done, float]]] = field(factory=dict)
     """By address, the next one first."""
+    _wrong: Counter[str] = field(factory=Counter)
+    """The wrong passwords of this second, by address."""
     _count: int = 0
     _is_busy: bool = False
 
-    def submit(self, address: str, job: Job, done: Done) -> None:
+    def submit(self, address: str, job: Job, done: Done, deadline: float = math.inf) -> None:
         """Run `job` on the worker when it is this address's turn, then `done` on the loop.
 
+        If the turn has not come by the deadline, `done` gets an `ApiError`.
         Raises `ApiError` if the address has taken half of the places that others leave it.
         """
         jobs = self._waiting.get(address, ())
         if len(jobs) >= LOGINS_PENDING_MAX - self._count:
             raise errors.too_many_requests()
-        self._waiting.setdefault(address, deque()).append((job, done))
+        self._waiting.setdefault(address, deque()).append((job, done, deadline))
         self._count += 1
         self._go_on()
 
+    def blame(self, address: str) -> None:
+        """Note that a job of this address has found a wrong password."""
+        self._wrong[address] += 1
+
+    def check(self, now: float) -> None:
+        """Refuse jobs that are late, and let those go on who waited after wrong passwords. Call it every second."""
+        late = [done for jobs in self._waiting.values() for _, done, deadline in jobs if deadline <= now]
+        left = ((address, deque(one for one in jobs if one[2] > now)) for address, jobs in self._waiting.items())
+        self._waiting = {address: jobs for address, jobs in left if jobs}
+        self._count -= len(late)
+        for done in late:
+            done(errors.Unavailable("coord: too many passwords from this address wait to be checked: try again"))
+        self._wrong.clear()
+        self._go_on()
+
     def _go_on(self) -> None:
-        if self._is_busy or not self._waiting:
+        address = next((one for one in self._waiting if self._wrong[one] < WRONG_PER_S), None)
+        if self._is_busy or address is None:
             return
-        address = next(iter(self._waiting))
         jobs = self._waiting.pop(address)
-        job, done = jobs.popleft()
+        job, done, _ = jobs.popleft()
         if jobs:
             self._waiting[address] = jobs
         self._is_busy = True

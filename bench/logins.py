@@ -1,0 +1,160 @@
+"""Compares the waits of writes with and without a crowd that logs in at the leader.
+
+    python bench/logins.py --check                 the exit status is 1 if a p99 doubles, or the leader changes
+    python bench/logins.py --part 0.05 --pairs 1   a try
+
+Three nodes get writes at a steady rate. Again and again, a stretch without logins is followed by one with a crowd. The
+result is the median of the pairs' ratios. Each login has a connection of its own. The crowd stands for other
+machines. So it sends prepared bytes, and its process runs only while a processor is free.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import resource
+import selectors
+import socket
+import sys
+import time
+from collections import Counter
+from concurrent.futures import Executor, ProcessPoolExecutor
+from multiprocessing import get_context
+from statistics import median
+
+import trio
+from attrs import frozen
+
+import secured
+from cluster import Cluster, running
+from coord.protocol.client_protocol import requests_frame
+from coord.protocol.ops import SUBPROTOCOL, Method
+from coord.transport.frames import masked_binary_frame
+from coordload import connected
+from permissions import PASSWORD, USER, add_users, turn
+from steady import Load
+
+RATIO_MAX = 2.0
+SETTLE_S = 2.0
+SILENCE_S = 60.0
+HEAD = (
+    "GET / HTTP/1.1\r\nHost: 127.0.0.1\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n"
+    f"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Protocol: {SUBPROTOCOL}\r\n\r\n"
+).encode()
+REPLIES = b"\x86\x01"
+"""How a message with replies begins."""
+
+
+@frozen
+class Crowd:
+    """Who logs in. In `user` and `password`, `{}` stands for the number of the login."""
+
+    name: str
+    logins: int
+    at_once: int
+    user: str
+    password: str
+
+
+CROWDS = (
+    Crowd("right", 2_000, 2_000, USER, PASSWORD),
+    Crowd("wrong", 10_000, 100, USER, "guess {}"),
+    Crowd("strangers", 30, 10, "user {}", "guess"),
+)
+"""The node has to hash the password of each stranger. More of them only take longer."""
+
+
+def log_in(endpoint: str, crowd: Crowd, part: float) -> Counter[str]:
+    """Let a crowd log in, and count the outcomes."""
+    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+    host, _, port = endpoint.partition(":")
+    numbers = list(range(max(1, int(crowd.logins * part))))
+    outcomes: Counter[str] = Counter()
+    with selectors.DefaultSelector() as waiting:
+        while numbers or waiting.get_map():
+            while numbers and len(waiting.get_map()) < crowd.at_once:
+                number = numbers.pop()
+                login = [crowd.user.format(number), crowd.password.format(number)]
+                sock = socket.create_connection((host, int(port)), SILENCE_S)
+                sock.sendall(HEAD + masked_binary_frame(requests_frame([(1, int(Method.AUTHENTICATE), 60_000, login)])))
+                waiting.register(sock, selectors.EVENT_READ, (sock, bytearray()))
+            if not (ready := waiting.select(SILENCE_S)):
+                raise TimeoutError(f"no login was answered for {SILENCE_S:g} s")
+            for key, _ in ready:
+                sock, received = key.data
+                if outcome := read(sock, received):
+                    outcomes[outcome] += 1
+                    waiting.unregister(sock)
+                    sock.close()
+    return outcomes
+
+
+def read(sock: socket.socket, received: bytearray) -> str:
+    """Read on, and return the outcome of a login if it is there."""
+    try:
+        more = sock.recv(4096)
+    except ConnectionError:
+        more = b""
+    received += more
+    if REPLIES not in received:
+        return "" if more else "turned away"
+    return "refused" if b"password" in received else "let in"
+
+
+async def measure(cluster: Cluster, elsewhere: Executor, options: argparse.Namespace) -> dict[str, list[float]]:
+    """Return the ratios of each crowd."""
+    options.endpoints, options.conns = cluster.endpoints, len(cluster.nodes)
+    ratios: dict[str, list[float]] = {crowd.name: [] for crowd in CROWDS}
+    leader = cluster.leader().endpoint
+    async with connected(options, options.conns) as clients, trio.open_nursery() as nursery:
+        load = Load(options, clients)
+        nursery.start_soon(load.run)
+        nursery.start_soon(load.pace, options.rate)
+        for crowd in (crowd for crowd in CROWDS for _ in range(options.pairs)):
+            await trio.sleep(SETTLE_S)
+            async with load.stretch() as without:
+                await trio.sleep(options.seconds)
+            began = time.monotonic()
+            async with load.stretch(tail_s=0.1) as beside:
+                outcomes = await trio.to_thread.run_sync(elsewhere.submit(log_in, leader, crowd, options.part).result)
+            calm_ms, busy_ms = (stretch.since_sent.percentile_ms(0.99) for stretch in (without, beside))
+            ratios[crowd.name].append(busy_ms / calm_ms)
+            told = ", ".join(f"{count} {outcome}" for outcome, count in sorted(outcomes.items()))
+            took_s = time.monotonic() - began
+            print(
+                f"{crowd.name:10} p99 {calm_ms:5.1f} ms, then {busy_ms:5.1f} ms; {told} in {took_s:.1f} s", flush=True
+            )
+        print(f"{load.failed} writes failed")
+        nursery.cancel_scope.cancel()
+    return ratios
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--part", type=float, default=1.0, help="of each crowd that comes")
+    parser.add_argument("--pairs", type=int, default=5)
+    parser.add_argument("--seconds", type=float, default=4.0, help="of a stretch without logins")
+    parser.add_argument("--rate", type=float, default=1_000.0, help="writes a second")
+    parser.add_argument("--clients", type=int, default=50)
+    parser.add_argument("--keys", type=int, default=10_000)
+    parser.add_argument("--value-bytes", type=int, default=256)
+    parser.add_argument("--check", action="store_true")
+    options = parser.parse_args()
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(files_max, 10_000), files_max))
+    with running(3) as cluster, ProcessPoolExecutor(1, get_context("spawn")) as elsewhere:
+        add_users(cluster.nodes[0].endpoint)
+        turn(cluster.nodes[0].endpoint, is_on=True)
+        os.environ |= {secured.USER: USER, secured.PASSWORD: PASSWORD}
+        elsewhere.submit(log_in, cluster.leader().endpoint, CROWDS[0], 0).result()  # its start is not measured
+        changes = -cluster.metrics()["coord_server_leader_changes_seen_total"]
+        ratios = {name: median(some) for name, some in trio.run(measure, cluster, elsewhere, options).items()}
+        changes += cluster.metrics()["coord_server_leader_changes_seen_total"]
+    print(f"{changes:g} changes of the leader")
+    for name, ratio in ratios.items():
+        print(f"{name:10} median ratio of the p99: {ratio:.2f}, wanted is less than {RATIO_MAX:g}")
+    return int(options.check and bool(changes or max(ratios.values()) >= RATIO_MAX))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
