@@ -16,6 +16,7 @@ from typing import ClassVar, Final
 from attrs import define, field
 
 from coord.client import op, verbs
+from coord.client.recipes.claimant import remove_key
 from coord.client.recipes.contending import contender_key, is_contender
 from coord.client.recipes.steps import AwaitChange, Steps, ask, ask_under, read_patiently
 from coord.client.recipes.tenure import Tenure
@@ -104,9 +105,9 @@ class Party:
 
     def leave(self) -> Steps[None]:
         """Remove its key, without waiting for the others."""
-        yield from ask(verbs.delete(self.key, False, None, False))
-        _, present, last_round = yield from self._look()
-        yield from self._clear(present, last_round)
+        if (yield from remove_key(self.key, self.tenure.lease)):
+            _, present, last_round = yield from self._look()
+            yield from self._clear(present, last_round)
 
     def await_others(self) -> Steps[None]:
         """Return once all parties of its round have left, or are gone."""

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from coord.client.recipes.steps import Steps
+from coord.client import verbs
+from coord.client.recipes.steps import Steps, ask
+from coord.errors import PermissionDenied
 
 
 class Claimant(Protocol):
@@ -24,6 +26,20 @@ class Claimant(Protocol):
 
     def leave(self) -> Steps[None]:
         """Remove the key."""
+
+
+def remove_key(key: bytes, lease: int) -> Steps[bool]:
+    """Remove a claimant's key. Return False if there is none, because the user may not write it."""
+    try:
+        yield from ask(verbs.delete(key, False, None, False))
+    except PermissionDenied:
+        # S26: the right may have been taken away after the put, and then the key is still owed. Only the lease can
+        # tell, because the key may not be read either.
+        reply = yield from ask(verbs.lease_time_to_live(lease, True))
+        if key in reply.answer.keys:
+            raise
+        return False
+    return True
 
 
 class Dependent(Protocol):

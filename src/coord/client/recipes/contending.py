@@ -18,7 +18,8 @@ from typing import ClassVar, Final
 from attrs import define, field
 
 from coord.client import op, verbs
-from coord.client.recipes.steps import AwaitChange, Reply, Steps, ask, ask_under
+from coord.client.recipes.claimant import remove_key
+from coord.client.recipes.steps import AwaitChange, Reply, Steps, ask_under
 from coord.client.recipes.tenure import Tenure
 from coord.client.responses import PutResponse, RangeResponse, TxnResponse
 from coord.client.txn import Key, Operation, integer, key_bytes, value_bytes
@@ -119,7 +120,7 @@ class Contender:
 
     def leave(self) -> Steps[None]:
         """Remove the key. If its put is still under way, that is applied before this delete, or never."""
-        yield from ask(verbs.delete(self.key, False, None, False))
+        yield from remove_key(self.key, self.tenure.lease)
 
     def watch_over(self) -> Steps[None]:
         """Return once the key of an owner is deleted or replaced (S25)."""

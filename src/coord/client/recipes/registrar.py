@@ -8,6 +8,7 @@ from typing import Any, ClassVar, Final
 from attrs import define, field, frozen
 
 from coord.client import verbs
+from coord.client.recipes.claimant import remove_key
 from coord.client.recipes.instances import encode_document, instance_key
 from coord.client.recipes.steps import Steps, ask
 from coord.client.txn import Key, key_bytes
@@ -23,18 +24,19 @@ class Place:
     """The key of an instance under the session that it was registered with."""
 
     key: bytes
+    lease: int
     name: str
     remedy: ClassVar[str] = "a session registers one instance of a service, so use a session for each task"
 
     def leave(self) -> Steps[None]:
         """Remove the key."""
-        yield from ask(verbs.delete(self.key, False, None, False))
+        yield from remove_key(self.key, self.lease)
 
 
 def place_of(service: Key, lease: int) -> Place:
     """Return the place of an instance of `service` under a lease."""
     shown = key_bytes(service).decode(errors="backslashreplace")
-    return Place(instance_key(service, lease), f"registration of {shown}")
+    return Place(instance_key(service, lease), lease, f"registration of {shown}")
 
 
 @define(eq=False)
