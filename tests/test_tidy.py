@@ -77,7 +77,13 @@ HOMES = {
 
 FILE_LINES_MAX = 500
 FUNCTION_LINES_MAX = 60
-CATALOGUES = ("observe.events", "observe.peer_events", "observe.raft_events", "observe.upgrade_events")
+CATALOGUES = (
+    "observe.events",
+    "observe.peer_events",
+    "observe.raft_events",
+    "observe.security_events",
+    "observe.upgrade_events",
+)
 EVENT_NAME = re.compile(r"[a-z]+\.[a-z_]+\.[a-z_]+")
 
 RULES = ROOT / "docs" / "internals" / "rules.md"

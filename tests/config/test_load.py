@@ -202,6 +202,7 @@ def test_a_second_certificate_of_a_member_needs_its_key_and_the_first(flags: dic
 
 def test_the_level_of_the_log_cannot_hide_the_audit() -> None:
     assert "it needs --log-level info or debug" in mistakes({"audit": True, "log-level": "warn"})[0]
+    assert "it needs --audit" in mistakes({"audit-strict": True})[0]
 
 
 def test_the_archive_does_not_go_with_the_data_directory() -> None:

@@ -63,11 +63,11 @@ class Files:
             f"--peer-key-file={key}", f"--peer-trusted-ca-file={self.ca}",
         )  # fmt: skip
 
-    def revoking(self, *certificates: Path) -> bytes:
+    def revoking(self, *certificates: Path, days: float = 2) -> bytes:
         """Return the authority's list of revoked certificates."""
         authority = x509.load_pem_x509_certificate(self.authority.cert_pem.bytes())
         now = datetime.now(UTC)
-        made = x509.CertificateRevocationListBuilder(authority.subject, now, now + timedelta(days=1))
+        made = x509.CertificateRevocationListBuilder(authority.subject, now, now + timedelta(days=days))
         for path in certificates:
             serial = x509.load_pem_x509_certificate(path.read_bytes()).serial_number
             made = made.add_revoked_certificate(x509.RevokedCertificateBuilder(serial, now).build())

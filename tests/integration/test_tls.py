@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import signal
 import socket
 import ssl
 import subprocess
@@ -82,14 +83,14 @@ def restart_in_turn(cluster: ProcessCluster, files: Files, *flags: str) -> None:
         node.start(*files.flags(node.name), f"--listen-client-urls={scheme}://{node.endpoint}", *flags)
 
 
-def test_a_running_cluster_moves_to_tls_while_clients_write(cluster: ProcessCluster, files: Files) -> None:
-    """On the way back, the same pairs of settings meet."""
+def test_a_running_cluster_moves_to_tls_and_back_while_clients_write(cluster: ProcessCluster, files: Files) -> None:
     with writing(cluster.endpoints, None):
         restart_in_turn(cluster, files, "--peer-tls=accept")
         with writing(cluster.endpoints, files.tls):
             # Members still call without TLS, and so does the first writer.
             plain = [coord.connect_sync(node.endpoint, tls=files.tls).status() for node in cluster.nodes.values()]
             assert sum(status.plain_links for status in plain) > 2
+            cluster["n1"].wait_for_event("tls.setting.weak")
             restart_in_turn(cluster, files, "--peer-tls=prefer")
     with writing(cluster.endpoints, files.tls):
         restart_in_turn(cluster, files, "--peer-tls=require")
@@ -99,6 +100,13 @@ def test_a_running_cluster_moves_to_tls_while_clients_write(cluster: ProcessClus
             with socket.create_connection(("127.0.0.1", node.peer_port), 5) as stranger:
                 stranger.sendall(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n")
                 assert b"takes only TLS" in stranger.recv(10_000)
+        restart_in_turn(cluster, files, "--peer-tls=prefer")
+    with writing(cluster.endpoints, None):
+        restart_in_turn(cluster, files, "--peer-tls=accept")
+        for node in cluster.nodes.values():
+            assert node.terminate() == 0
+            node.start()
+    cluster.check_agreement()
 
 
 def test_a_new_cluster_speaks_only_tls(make_cluster: MakeCluster, tmp_path: Path) -> None:
@@ -403,6 +411,22 @@ def test_the_end_of_an_authority_is_announced(node: NodeProcess, files: Files) -
     with coord.connect_sync(node.endpoint) as client:
         assert client.status().errors == ["the authority of clients ends in 6 days"]
     assert 'coord_server_certificate_ends_at_seconds{used_for="authority of members"}' in node.http("/metrics")[1]
+
+
+def test_the_end_of_a_list_of_revocations_is_announced_and_sighup_reads_a_new_one(
+    node: NodeProcess, files: Files
+) -> None:
+    """An outdated list refuses everybody."""
+    revoked = files.directory / "revoked.crl"
+    revoked.write_bytes(files.revoking(days=0.5))
+    node.start(*files.flags(node.name), f"--peer-crl-file={revoked}")
+    assert node.wait_for_event("tls.certificate.ending", used_for="list of revoked members")["file"] == str(revoked)
+    with coord.connect_sync(node.endpoint) as client:
+        assert client.status().errors == ["the list of revoked members ends in 0 days"]
+        revoked.write_bytes(files.revoking(days=7))
+        node.send(signal.SIGHUP)
+        until(lambda: not client.status().errors, 30, "the new list is read")
+    assert node.terminate() == 0
 
 
 def test_the_certificate_of_one_member_does_not_pass_for_another(make_cluster: MakeCluster, files: Files) -> None:

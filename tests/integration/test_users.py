@@ -9,6 +9,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,7 @@ import pytest
 import trio
 
 import coord
-from coord.errors import ApiError, InvalidArgument, PermissionDenied, Unauthenticated
+from coord.errors import ApiError, InvalidArgument, PermissionDenied, PutsFailed, Unauthenticated
 from coord.etcd.protobuf import read, write
 from coord.protocol.passwords import RESET_FILE
 from tests.cli.players import clean_environ, run_here
@@ -320,6 +321,66 @@ def test_a_full_disk_for_the_log_stops_nobody_and_is_counted(tmp_path: Path) -> 
         assert int(lost.split()[1]) > 0
     finally:
         node.cleanup()
+
+
+def test_a_strict_audit_refuses_writes_while_nobody_reads_the_log(tmp_path: Path) -> None:
+    pipe = tmp_path / "pipe"
+    os.mkfifo(pipe)
+    node = NodeProcess(tmp_path, flags=("--audit", "--audit-strict"), wrapper=("sh", "-c", f'exec "$@" 2>{pipe}', "sh"))
+    reader, lines = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK), bytearray()
+
+    def write_much() -> None:
+        for round_ in range(200):
+            client.put_many({f"{round_}/{number}": b"" for number in range(100)})
+
+    def has_all_lines() -> bool:
+        with suppress(BlockingIOError):
+            lines.extend(os.read(reader, 1 << 20))
+        return lines.count(b'"operation":"put"') == written
+
+    try:
+        node.start()
+        with coord.connect_sync(node.endpoint, timeout=5) as client:
+            with pytest.raises(PutsFailed, match="cannot write its audit log"):
+                write_much()
+            assert client.get("0/0") is not None
+            written = client.range_response("", prefix=True, count_only=True).count
+            until(has_all_lines, 60, "the log has a line for each key")
+            assert client.put("afterwards", b"") == written + 2
+    finally:
+        node.cleanup()
+        os.close(reader)
+
+
+@pytest.mark.limit(90)
+def test_each_recipe_without_the_right_is_refused_every_time(node: NodeProcess) -> None:
+    """The removal of its key is refused too. The next try must not wait for that."""
+    with coord.connect_sync(node.endpoint, **ALICE) as client, client.session() as session:
+        with session.lead("app/chief"), session.register("app/api", "a:80"), client.discover("app/api") as api:
+            assert api.pick().address == "a:80"
+        for begin in 2 * [
+            lambda: session.lock("chief"),
+            lambda: session.lead("chief"),
+            lambda: session.double_barrier("step", 1),
+            lambda: session.register("api", "a:80"),
+            lambda: client.discover("api"),
+        ]:
+            with pytest.raises(PermissionDenied, match="user 'alice'"), begin():
+                pytest.fail("alice has no right to this name")
+
+
+def test_a_lock_that_could_not_be_released_is_free_when_the_right_is_back(node: NodeProcess) -> None:
+    with (
+        coord.connect_sync(node.endpoint, user="root", password="top") as root,
+        coord.connect_sync(node.endpoint, **ALICE) as client,
+        client.session(ttl=600) as session,
+    ):
+        try:
+            with session.lock("app/owed"):
+                root.user_revoke("alice", "app")
+        finally:
+            root.user_grant("alice", "app")
+        until(lambda: not root.range_response("app/owed/", prefix=True).kvs, 30, "the key is removed")
 
 
 def test_the_name_in_a_certificate_is_a_user(tmp_path: Path) -> None:

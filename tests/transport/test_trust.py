@@ -10,16 +10,16 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from coord.transport.trust import read_trust
+from coord.transport.trust import read_trust, revocations_end_at
 
 ONE = b"-----BEGIN CERTIFICATE-----\nAAEC\n-----END CERTIFICATE-----\n"
 OTHER = b"words\r\n-----BEGIN CERTIFICATE-----\r\nAwQF\r\n-----END CERTIFICATE-----\r\n"
 
 
-def revoking(*serials: int) -> bytes:
+def revoking(*serials: int, ends: datetime | None = None) -> bytes:
     now = datetime.now(UTC)
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "authority")])
-    made = x509.CertificateRevocationListBuilder(name, now, now + timedelta(days=1))
+    made = x509.CertificateRevocationListBuilder(name, now, ends or now + timedelta(days=1))
     for serial in serials:
         made = made.add_revoked_certificate(x509.RevokedCertificateBuilder(serial, now).build())
     return made.sign(ec.generate_private_key(ec.SECP256R1()), hashes.SHA256()).public_bytes(Encoding.PEM)
@@ -44,3 +44,16 @@ def test_a_serial_number_is_found_in_a_list_of_revocations(serial: int) -> None:
     assert now.withdraws(serial, before)
     assert not now.withdraws(serial + 1, before)
     assert not before.withdraws(serial, before)
+
+
+def test_the_list_of_revocations_that_ends_first_counts() -> None:
+    """From 2050 on, a time has another form. Many serial numbers make lengths of several bytes."""
+    early, late = datetime(2049, 3, 4, 5, 6, 7, tzinfo=UTC), datetime(2071, 1, 2, tzinfo=UTC)
+    long = revoking(*range(1, 5_000), ends=late)
+    assert revocations_end_at(long) == late.timestamp()
+    assert revocations_end_at(long + ONE + revoking(ends=early)) == early.timestamp()
+
+
+@pytest.mark.parametrize("content", [b"", b"MA==", b"MAA=", b"MAIwAA==", b"MIT/////", b"MAgwBhcBeBcBeA=="])
+def test_what_is_no_list_of_revocations_has_no_end(content: bytes) -> None:
+    assert revocations_end_at(b"-----BEGIN X509 CRL-----\n%s\n-----END X509 CRL-----\n" % content) is None

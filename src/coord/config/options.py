@@ -363,6 +363,10 @@ _OTHERS: Final = (
         _bool,
     ),
     Option(
+        "audit-strict", "Security", "", "false",
+        "Refuse writes at this node while its log takes no lines. Without it, lost lines are only counted.", _bool,
+    ),
+    Option(
         "host-whitelist", "Security", "HOSTS", "none",
         "More names that a request may have in its Host header. Those of the advertised URLs, localhost and the "
         "address that was connected to are always allowed. * allows any name, and with it DNS rebinding.", parse_hosts,

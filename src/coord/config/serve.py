@@ -83,6 +83,7 @@ class ServeConfig:
     insecure: bool = False
     auth_token_ttl_ms: int = int(TOKEN_LIFE_S_DEFAULT * 1000)
     audit: bool = False
+    audit_strict: bool = False
     host_whitelist: tuple[str, ...] = ()
     cors: tuple[str, ...] = ()
     log_level: str = "info"
@@ -144,6 +145,8 @@ def check(config: ServeConfig) -> Iterator[tuple[str, str]]:
         yield "backup-dir", f"allowed are directories outside --data-dir {config.data_dir}, best on another disk"
     if config.audit and config.log_level not in ("debug", "info"):
         yield "audit", "it needs --log-level info or debug, because its lines have the level info"
+    if config.audit_strict and not config.audit:
+        yield "audit-strict", "it needs --audit"
     yield from check_tls(config)
     yield from _check_listening(config)
     yield from _check_advertised(config)

@@ -128,11 +128,23 @@ def turns(node: Node) -> Sequence[Turn]:
     )
 
 
+def _audit_of(node: Node) -> Audit:
+    options, seams = node.options, node.seams
+    return Audit(
+        seams.log,
+        options.is_audited,
+        options.member_id,
+        node.raft.log.committed,
+        lambda: node.leadership.is_leading,
+        node.outbox,
+        node.loop.wake,
+        seams.is_log_stuck if options.is_audit_strict else None,
+    )
+
+
 def _connect_waiting(node: Node) -> None:
     options, seams, raft, machine = node.options, node.seams, node.raft, node.machine
-    node.audit = Audit(
-        seams.log, options.is_audited, options.member_id, raft.log.committed, lambda: node.leadership.is_leading
-    )
+    node.audit = _audit_of(node)
     node.standing = Standing(
         name=options.name,
         leader_id=lambda: raft.leader_id,

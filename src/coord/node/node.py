@@ -224,7 +224,7 @@ class Node:
 
     def writes(self, sink: Sink, client: int, low: int, ids: Ids, body: bytes, decoded: list[Any]) -> None:
         """See `NodePort.writes`."""
-        if not self.machine.auth.is_on or self.logins.admits(sink, ids):
+        if (not self.machine.auth.is_on or self.logins.admits(sink, ids)) and self.audit.admits(sink, ids):
             self.consensus.writes(sink, client, low, ids, body, decoded)
 
     def request(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:

@@ -76,6 +76,8 @@ class Options:
     """How long a login lasts for connections that begin later."""
     is_audited: bool = False
     """Each change of a client is logged."""
+    is_audit_strict: bool = False
+    """Writes are refused while the log takes no lines."""
     founds_newest: bool = False
     """A new cluster begins with the newest cluster version that all its first members know."""
     state_check_interval_s: float = STATE_CHECK_INTERVAL_S_DEFAULT
@@ -139,6 +141,7 @@ class Seams:
     """Makes backups that etcd can restore."""
     backup_worker: Worker = field(default=Factory(lambda seams: seams.snapshot_worker, takes_self=True))
     """Writes backups by schedule, perhaps to a slow or dead network disk."""
+    is_log_stuck: Callable[[], bool] = lambda: False
     wall_clock: Callable[[], float] = time
     owed_s: Callable[[], float] = lambda: 0.0
     """How long to rest after a piece of long work on the loop: see `Courtesy`."""

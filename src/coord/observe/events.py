@@ -17,6 +17,7 @@ from typing import Any, Final
 from coord.observe.kinds import Collector, EventSpec, Kind
 from coord.observe.peer_events import PEER_EVENTS
 from coord.observe.raft_events import RAFT_EVENTS
+from coord.observe.security_events import SECURITY_EVENTS
 from coord.observe.upgrade_events import UPGRADE_EVENTS
 
 INT, FLOAT, BOOL, TEXT, TEXTS, ID, IDS, KEY = Kind
@@ -422,19 +423,6 @@ _error(
     error=TEXT,
 )
 _warn("client.message.refused", "A client sent an invalid message.", limited=True, peer=TEXT, error=TEXT)
-_warn(
-    "tls.certificate.ending",
-    "A certificate of this node, or an authority, ends soon or does not count now (0 days). Replace its files: the "
-    "node reads them again by itself.",
-    file=TEXT,
-    used_for=TEXT,
-    days=INT,
-)
-_warn(
-    "tls.files.refused",
-    "New files for TLS cannot be used, or not be made. The node goes on with what it read before.",
-    reason=TEXT,
-)
 _debug("http.request.served", "The node answered a plain HTTP request.", peer=TEXT, path=TEXT, status=INT)
 _warn("http.check.failed", "A health check failed.", limited=True, check=TEXT, reason=TEXT)
 
@@ -453,7 +441,7 @@ _error(
     reason=TEXT,
 )
 
-_ALL: Final = [*_COLLECTED.specs, *RAFT_EVENTS.specs, *PEER_EVENTS.specs, *UPGRADE_EVENTS.specs]
+_ALL: Final = [*_COLLECTED.specs, *RAFT_EVENTS.specs, *PEER_EVENTS.specs, *SECURITY_EVENTS.specs, *UPGRADE_EVENTS.specs]
 CATALOGUE: Final[dict[str, EventSpec]] = {spec.name: spec for spec in _ALL}
 """Every event by its name."""
 assert len(CATALOGUE) == len(_ALL)

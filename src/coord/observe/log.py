@@ -92,6 +92,11 @@ class Log:
         """How many lines were lost since the start."""
         return self._told_lost + self._output.dropped
 
+    @property
+    def is_stuck(self) -> bool:
+        """True if lines are lost now, or will be soon. A later line that is written ends this."""
+        return self._output.dropped > 0 or self._output.is_nearly_full
+
     def pump(self, timeout_s: float = 0.0) -> None:
         """Write lines that stderr did not take at once; to be called at each tick.
 

@@ -18,6 +18,10 @@ class Output(Protocol):
     dropped: int
     """Lines lost since someone last set this to 0."""
 
+    @property
+    def is_nearly_full(self) -> bool:
+        """True if so many lines wait that some will soon be dropped."""
+
     def write(self, line: bytes | str) -> None:
         """Write a line, now or later, or count it as dropped."""
 
@@ -43,6 +47,11 @@ class DescriptorOutput:
         self._poll.register(descriptor, select.POLLOUT)
         self._is_within_line = False
         """The last that was written was a part of a line."""
+
+    @property
+    def is_nearly_full(self) -> bool:
+        """See `Output`."""
+        return len(self._backlog) > self._backlog_bytes_max // 2
 
     @property
     def has_reader(self) -> bool:
@@ -88,6 +97,8 @@ class DescriptorOutput:
 
 class MemoryOutput:
     """Lines kept in a list, for tests."""
+
+    is_nearly_full = False
 
     def __init__(self) -> None:
         self.dropped = 0

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import signal
 import ssl
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Final
 
@@ -18,9 +19,11 @@ from coord.server.own_certificate import OwnCertificate
 from coord.transport.certificates import Renewed, ServerTls
 from coord.transport.expiry import read_certificate
 from coord.transport.link import Link
-from coord.transport.trust import Trust, read_trust
+from coord.transport.trust import Trust, read_trust, revocations_end_at
 
 WARN_DAYS: Final = (30, 7, 1)
+_WARN_DAYS_OF_LISTS: Final = (1,)
+"""A list of revoked certificates often lasts only a week."""
 LOOK_S: Final = 5.0
 WITHDRAWN: Final = "certificates were withdrawn: connect again"
 _ENDED: Final = "does not count now: 'coord cert show' says why"
@@ -70,22 +73,26 @@ class Watched:
         return read_trust(_content(self.settings.trusted_ca_file), _content(self.settings.crl_file))
 
     def _read_date(self, metrics: Metrics, warnings: dict[str, str], log: Log) -> None:
-        """Tell when the certificate and the authority of callers end, and warn 30, 7 and 1 days before."""
+        """Tell when the certificate, the authority of callers and its list of revoked ones end, and warn before."""
         if self.renewed.why_wrong:
             return  # the certificate in the file is not the one in use
         try:
             found = read_certificate(self.settings.cert_file, self.settings.key_file, is_of_caller=self.is_of_caller)
         except OSError:
             return  # `Renewed` tells of wrong files
-        ends = [(self.used_for, "certificate for ", self.settings.cert_file, 0.0 if found is None else found.ends_at)]
+        own = 0.0 if found is None else found.ends_at
+        ends: list[tuple[str, str, str, float, tuple[int, ...]]]
+        ends = [(self.used_for, "certificate for ", self.settings.cert_file, own, WARN_DAYS)]
         if not self.is_of_caller and (authorities := self.renewed.context().get_ca_certs()):
             # The last one counts. A file may well keep an old authority beside its successor.
             last = max(ssl.cert_time_to_seconds(str(one["notAfter"])) for one in authorities)
-            ends.append((f"authority of {self.used_for}", "", self.settings.trusted_ca_file, last))
-        for used_for, kind, file, ends_at in ends:
+            ends.append((f"authority of {self.used_for}", "", self.settings.trusted_ca_file, last, WARN_DAYS))
+        if not self.is_of_caller and (outdated := revocations_end_at(_content(self.settings.crl_file))):
+            ends.append((f"list of revoked {self.used_for}", "", self.settings.crl_file, outdated, _WARN_DAYS_OF_LISTS))
+        for used_for, kind, file, ends_at, warn_days in ends:
             metrics.server_certificate_ends_at_seconds[used_for] = int(ends_at)
             left_days = max(ends_at - time.time(), 0.0) / _DAY_S
-            stage = sum(left_days <= days for days in WARN_DAYS)
+            stage = sum(left_days <= days for days in warn_days)
             warnings.pop(used_for, None)
             if stage:
                 when = f"ends in {int(left_days)} days" if left_days else _ENDED
@@ -99,6 +106,21 @@ async def watch_certificates(
     watched: list[Watched], own: OwnCertificate, metrics: Metrics, warnings: dict[str, str], log: Log
 ) -> None:
     """Look at the files again and again, and renew the node's own certificate. `warnings` are for `endpoint status`."""
+    if not watched:
+        return
+    # Operators and tools send SIGHUP after they have replaced certificates. It ends a node without any.
+    with trio.open_signal_receiver(signal.SIGHUP) as signals:
+        await _keep_looking(watched, own, signals, metrics, warnings, log)
+
+
+async def _keep_looking(
+    watched: list[Watched],
+    own: OwnCertificate,
+    signals: AsyncIterator[int],
+    metrics: Metrics,
+    warnings: dict[str, str],
+    log: Log,
+) -> None:
     renew_at = 0.0
     while True:
         if own.is_used and trio.current_time() >= renew_at:
@@ -110,7 +132,8 @@ async def watch_certificates(
                 log("tls.files.refused", reason=str(error))
         for one in watched:
             await one.look(metrics, warnings, log)
-        await trio.sleep(LOOK_S)
+        with trio.move_on_after(LOOK_S):
+            await anext(signals)
 
 
 def _content(file: str) -> bytes:

@@ -43,6 +43,7 @@ from coord.server.gateway import Gateway
 from coord.server.health import Watchdog
 from coord.server.own_certificate import Make, OwnCertificate, make_none
 from coord.server.peer_gateway import PeerGateway, SocketNetwork
+from coord.server.reminders import remind
 from coord.server.reset import watch_for_reset
 from coord.server.tls import NodeTls, open_tls
 from coord.store.courtesy import Courtesy
@@ -135,6 +136,7 @@ class Process:
                 nursery.start_soon(watch_certificates, watched, self.tls.own, self.metrics, node.warnings, log)
                 nursery.start_soon(watch_for_reset, config.data_dir, node, self.metrics, log)
                 await node.ready.wait()
+                nursery.start_soon(remind, config, lambda: node.members().values(), log)
                 await nursery.start(gateway.serve)
                 self.notifier.ready(watchdog.status())
                 log(
@@ -177,6 +179,7 @@ class Process:
             clock=time.monotonic,
             new_id=_new_id,
             log=self.log,
+            is_log_stuck=lambda: self.log.is_stuck,
             log_worker=workers[0],
             store_worker=workers[1],
             prepare_worker=workers[2],
@@ -414,6 +417,7 @@ def _options(config: ServeConfig, flags: Flags, directory: DataDirectory, member
         has_peer_tls=bool(config.peer_cert_file) and config.peer_tls == "require",
         token_life_s=config.auth_token_ttl_ms / 1000,
         is_audited=config.audit,
+        is_audit_strict=config.audit_strict,
         archive=Path(config.archive_dir).absolute() if config.archive_dir else None,
         founds_newest=True,
     )

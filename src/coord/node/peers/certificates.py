@@ -21,7 +21,7 @@ def judge_names(names: Collection[str] | None, hello: Hello, members: Mapping[in
     # A member that is not known here may have been added lately, so its own word for its URLs counts. Without this
     # check, each client of the same authority could speak as such a member.
     member = members.get(hello.member) or Member(hello.member, hello.name, hello.peer_urls, ())
-    hosts = [urlsplit(url).hostname or "" for url in member.peer_urls]
+    hosts = _hosts(member)
     if any(_fits(name, host) for name in names for host in hosts):
         return None
     return Refusal(
@@ -29,6 +29,19 @@ def judge_names(names: Collection[str] | None, hello: Hello, members: Mapping[in
         f"its certificate is for {', '.join(sorted(names)) or 'nobody'}, and member {member.name or hex(member.id)} is "
         f"reached at {', '.join(hosts)}: give it a certificate for that host",
     )
+
+
+def shared_wildcards(names: Collection[str], members: Collection[Member]) -> list[str]:
+    """Return the wildcards among a certificate's names with which it passes for several members."""
+    return [
+        name
+        for name in sorted(names)
+        if name.startswith("*.") and sum(any(_fits(name, host) for host in _hosts(one)) for one in members) > 1
+    ]
+
+
+def _hosts(member: Member) -> list[str]:
+    return [urlsplit(url).hostname or "" for url in member.peer_urls]
 
 
 def _fits(name: str, host: str) -> bool:

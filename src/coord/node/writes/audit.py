@@ -8,13 +8,15 @@ from typing import Any, Final
 from attrs import define
 
 from coord.codec import decode_trusted
-from coord.errors import ApiError, Code
+from coord.errors import ApiError, Code, Unavailable
 from coord.mvcc.applied import Answer, Applied, RawEvent
 from coord.mvcc.auth import Login, is_about_login
-from coord.node.ports import Log
+from coord.node.clients.outbox import Outbox
+from coord.node.ports import Log, Sink
 from coord.node.writes.waiters import Waiter
 from coord.protocol.bodies import writes_of
 from coord.protocol.entries import Frame, decode_entry, read_writes
+from coord.protocol.id_run import Ids
 from coord.protocol.ops import AUTH_CHANGES, EntryKind, Method, Op
 from coord.protocol.requests import SHAPES, accessed
 
@@ -36,6 +38,20 @@ class Audit:
     replay_to: int
     """Entries up to this index were applied before the node started, and logged then."""
     is_leader: Callable[[], bool]
+    outbox: Outbox
+    wake: Callable[[], None]
+    is_stuck: Callable[[], bool] | None = None
+    """Tells whether the log loses lines. With None, writes go on then."""
+
+    def admits(self, sink: Sink, ids: Ids) -> bool:
+        """Return whether writes may be made. Refuse them if a strict audit could not log them."""
+        if self.is_stuck is None or not self.is_stuck():
+            return True
+        # This line also finds out whether the log takes lines again.
+        self.log("client.write.postponed", peer=sink.login.address)
+        self.outbox.refuse(sink, ids, Unavailable("coord: this node cannot write its audit log: use another node"))
+        self.wake()
+        return False
 
     def applied(self, applied: Applied, data: bytes, waiters: Sequence[Waiter] | None) -> None:
         """Log what the writes of an entry did. `waiters` are this member's clients that made it, if they are known."""
