@@ -10,6 +10,7 @@ from attrs import define
 
 from coord.protocol.ops import Op
 from simulators.loops.cluster import Mood
+from simulators.loops.forking import fork_and_look
 from simulators.loops.world import Owner, World
 
 LOCKS: Final = ("a", "b")
@@ -117,9 +118,10 @@ FAULTS: Final[dict[str, Fault]] = {
 
 
 async def strike(world: World, chance: Random, names: tuple[str, ...], until: float) -> None:
-    """Cause one fault after the other."""
+    """Cause one fault after the other. The process forks before each."""
     while world.loop.now() < until:
         await world.loop.sleep(chance.expovariate(3.0))
+        fork_and_look(world)
         name = chance.choice(names)
         world.trace("fault", name=name)
         world.happened[name] += 1

@@ -117,9 +117,11 @@ class Program:
                     name=self.name,
                     random=fork(self.chance),
                     dial=world.network.dial,
-                    clock=world.loop.now,
+                    clock=world.loop.clock(),
                 ) as client:
+                    world.drivers.append(client._driver)
                     await self._use(client, f"{self.name}.{run}", world.loop.now() + lasts_s)
+                    world.drivers.remove(client._driver)
             except ConnectionFailed:
                 world.happened["connects in vain"] += 1
 

@@ -10,6 +10,7 @@ A run fails in these cases:
 - a watch has a gap, or an event twice
 - an item of a queue is lost or taken twice
 - a call fails, or a session is lost, though there was no fault for a while
+- a forked child writes as its parent, or believes that it owns a lock
 - a key, a lease, a watch, a connection or a task is left at the end
 """
 
@@ -44,6 +45,7 @@ MUST_HAPPEN: Final = (
     *FAULTS,
     *(f"writes {fate.value}" for fate in Fate),
     "cancelled writes that happened",
+    "forks of an owner",
     "items taken",
     "leases that ended during a pause",
     "locks owned",

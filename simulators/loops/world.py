@@ -8,6 +8,7 @@ from typing import Protocol
 
 from attrs import define, field
 
+from coord.client.driver import Driver
 from coord.testing.deterministic import Trace
 from coord.transport.loop import Event, Loop, current_loop
 from simulators.loops.cluster import Cluster
@@ -60,6 +61,8 @@ class World:
     revoked: set[int] = field(factory=set)
     """Leases that were ended early. Their owners cannot know it at once."""
     owners: list[Owner] = field(factory=list)
+    drivers: list[Driver] = field(factory=list)
+    """Those of the clients that are open."""
     wrong: list[str] = field(factory=list)
     happened: Counter[str] = field(factory=Counter)
 

@@ -69,6 +69,22 @@ _CORE: Final = (
             "",
         ),
     ),
+    _mutant(
+        "threads",
+        "send a lone call of a forked child",
+        (
+            "coord.client.driver",
+            "line.link.buffered_bytes or self._forks != forks.count():",
+            "line.link.buffered_bytes:",
+        ),
+        rule="S21",
+    ),
+    _mutant(
+        "threads",
+        "let a forked child keep the locks of its parent",
+        ("coord.client.recipes.tenure", "self._forks != forks.count()", "False"),
+        rule="S21",
+    ),
 )
 
 _ON_ASYNCIO: Final = (

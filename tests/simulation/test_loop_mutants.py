@@ -7,7 +7,13 @@ import pytest
 from simulators.mutants.hunt import Mutant, check, run_apart
 from simulators.mutants.loops import MUTANTS
 
-QUICK = ("shield nothing on asyncio", "shield nothing for threads", "use the number of a cancelled write again")
+QUICK = (
+    "shield nothing on asyncio",
+    "shield nothing for threads",
+    "use the number of a cancelled write again",
+    "send a lone call of a forked child",
+    "let a forked child keep the locks of its parent",
+)
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
