@@ -40,11 +40,13 @@ PAGES = (
 )
 PROGRAMS = examples("python", *PAGES)
 IMPORTS = re.compile(r"^import coord(?:, |\nimport )trio\n", re.MULTILINE)
+START_SOON = re.compile(r"nursery\.start_soon\((\w+), (.*)\)")
 
 
 def on_asyncio(code: str) -> str:
     """Return a program for Trio as asyncio runs it."""
     code = IMPORTS.sub("import asyncio\nimport coord\n", code).replace("trio.run(main)", "asyncio.run(main())")
+    code = START_SOON.sub(r"nursery.create_task(\1(\2))", code).replace("trio.open_nursery", "asyncio.TaskGroup")
     return code.replace("trio.sleep(", "asyncio.sleep(")
 
 
@@ -52,6 +54,11 @@ def on_threads(code: str) -> str:
     """Return a program for Trio as the blocking client runs it."""
     code = IMPORTS.sub("import time\nimport coord\n" if "trio.sleep(" in code else "import coord\n", code)
     code = re.sub(r"\b(?:async|await) ", "", code).replace("coord.connect(", "coord.connect_sync(")
+    if "trio.open_nursery" in code:
+        # A pool keeps the errors of its jobs. The callback prints them.
+        code = START_SOON.sub(r"nursery.submit(\1, \2).add_done_callback(Future.result)", code)
+        code = code.replace("trio.open_nursery", "ThreadPoolExecutor")
+        code = f"from concurrent.futures import Future, ThreadPoolExecutor\n{code}"
     return code.replace("trio.run(main)", "main()").replace("trio.sleep(", "time.sleep(")
 
 
@@ -59,8 +66,6 @@ ON_TRIO = [(where, code) for where, code in PROGRAMS if "trio.run(main)" in code
 TRANSLATED = [
     pytest.param(translate(code), id=f"{where} {translate.__name__}")
     for where, code in ON_TRIO
-    # A nursery is Trio's own. asyncio and threads start tasks in ways that no replaced word can show.
-    if "trio.open_nursery" not in code
     for translate in (on_asyncio, on_threads)
 ]
 README_COMMANDS = [
@@ -95,10 +100,6 @@ def test_a_program_for_trio_runs_on_asyncio_and_threads(code: str, endpoint: str
     assert "trio" not in code
     ended = run([sys.executable, "-c", code.replace(DEFAULT_ENDPOINT, endpoint)], endpoint)
     assert (ended.returncode, ended.stderr) == (0, "")
-
-
-def test_only_two_programs_are_for_trio_alone() -> None:
-    assert len(TRANSLATED) == 2 * (len(ON_TRIO) - 2)
 
 
 def test_the_first_program_of_the_client_differs_only_by_what_its_page_says() -> None:
