@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import traceback
 from collections.abc import Callable
 from pathlib import Path
 
@@ -73,9 +74,12 @@ def check(name: str, *, is_etcd: bool) -> bool:
         cluster = make(Path(directory))
         try:
             cluster.start()
+            if not is_etcd:
+                cluster.wait_for_version()
             client.check(cluster)
         except (Fault, AssertionError, OSError, subprocess.SubprocessError) as fault:
-            print(f"{name}: NOT as with etcd: {fault}", flush=True)
+            # Outside pytest, a plain `assert` has no text.
+            print(f"{name}: NOT as with etcd: {fault if fault.args else traceback.format_exc()}", flush=True)
             return False
         finally:
             cluster.cleanup()

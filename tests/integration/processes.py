@@ -91,6 +91,14 @@ class ProcessCluster:
         for node in stopped:
             node.wait_ready()
 
+    def wait_for_version(self) -> None:
+        """Wait until a new cluster has raised its version, which takes up to a second.
+
+        A member that misses this entry stands for no election. After a restart of all, only an operator raises it.
+        """
+        for node in self.nodes.values():
+            node.wait_for_event("cluster.version.changed")
+
     def stop(self) -> None:
         """Stop all nodes cleanly, one after the other."""
         for node in self.running:

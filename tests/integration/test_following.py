@@ -50,8 +50,8 @@ def move(etcd: Side, ours: Side) -> None:
     root.call("auth/user/changepw", name="alice", password="second")
     status, told, error = run_here([*words, "--finish"], clean_environ(), b"")
     both = "2 keys, 2 leases, 2 users, 1 roles"
-    assert (status, error) == (0, b"")
-    assert f"The source has {both}. The cluster now has {both}.\n" in told.decode()
+    assert (status, error) == (0, b""), error
+    assert f"The source has {both}. The cluster now has {both}.\n" in told.decode(), told
     assert b"coord auth enable" in told
     with coord.connect_sync(ours.endpoint, timeout=TIMEOUT_S) as client:
         assert [client.lease_time_to_live(lease, keys=True).keys for lease in leases] == [[b"app/leased"], []]

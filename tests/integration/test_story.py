@@ -24,9 +24,7 @@ MakeCluster = Callable[..., ProcessCluster]
 def cluster(make_cluster: MakeCluster) -> ProcessCluster:
     cluster = make_cluster(3, has_proxies=True)
     cluster.start()
-    # A new cluster writes its version within a second. A member that misses this entry would stand for no election.
-    for node in cluster.nodes.values():
-        node.wait_for_event("cluster.version.changed")
+    cluster.wait_for_version()
     return cluster
 
 
