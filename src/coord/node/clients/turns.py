@@ -65,8 +65,10 @@ class Turns:
         self._go_on()
 
     def _go_on(self) -> None:
+        if self._is_busy:
+            return
         address = next((one for one in self._waiting if self._wrong[one] < WRONG_PER_S), None)
-        if self._is_busy or address is None:
+        if address is None:
             return
         jobs = self._waiting.pop(address)
         job, done, _ = jobs.popleft()
