@@ -92,7 +92,7 @@ class ProcessCluster:
             node.wait_ready()
 
     def wait_for_version(self) -> None:
-        """Wait until a new cluster has raised its version, which takes up to a second.
+        """Wait until a new cluster has raised its version, which it does when all members are linked.
 
         A member that misses this entry stands for no election. After a restart of all, only an operator raises it.
         """

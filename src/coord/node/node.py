@@ -432,8 +432,7 @@ class Node:
         """Start what only a leader does."""
         self.leases.lead()
         self.space.lead()
-        if self.upgrade.is_new:
-            self.upgrade.check()
+        self.upgrade.begin()
 
     def on_unlead(self) -> None:
         """Stop what only a leader does."""

@@ -104,3 +104,24 @@ def test_a_member_ends_that_alone_has_what_the_others_lost() -> None:
     assert isinstance(error, DataDirError)
     assert "the others went on without it" in str(error)
     assert "Keep a copy of its --data-dir" in str(error)
+
+
+def test_a_hello_that_is_overtaken_by_acknowledgements_is_no_sign_of_a_lost_disk() -> None:
+    """The hello tells where the log ended when it was sent. Meanwhile its sender has taken more from the leader."""
+
+    async def story(trial: Trial) -> None:
+        leader = await trial.leader()
+        slow, judge = trial.followers()
+        trial.network.reset(slow, judge)
+        trial.network.slow(slow, judge, 0.15)
+        before = trial.nodes[slow].returning.incarnation
+        for number in range(100):
+            await trial.client(leader).put(b"k", b"%d" % number)
+            trial.nodes[judge].returning.heard(trial.nodes[leader].member_id, trial.nodes[leader].returning.knowledge())
+            await trio.sleep(0.02)
+        await until(lambda: trial.nodes[slow].peers.is_linked(trial.nodes[judge].member_id))
+        assert not trial.hosts[slow].log.of("node.past.lost")
+        assert trial.nodes[slow].returning.incarnation == before
+        assert not trial.nodes[judge].returning.blank()
+
+    play_three(story)

@@ -66,6 +66,20 @@ def test_users_are_added_as_soon_as_all_members_of_a_new_cluster_have_come() -> 
     play_three(story, start=("n1", "n2"), options={"founds_newest": True})
 
 
+@pytest.mark.parametrize("late_s", [0.1, 0.35, 0.6, 0.85])
+def test_a_new_cluster_has_its_version_by_the_time_that_its_last_member_has_joined(late_s: float) -> None:
+    """A restart of all members before that would leave the cluster at the first version."""
+
+    async def story(trial: Trial) -> None:
+        await trial.leader()
+        await trio.sleep(late_s)
+        await trial.start("n3")
+        await trial.joined()
+        await until(lambda: versions(trial) == {(NEWEST, NEWEST)}, within_s=0.05)
+
+    play_three(story, start=("n1", "n2"), options={"founds_newest": True})
+
+
 def test_a_cluster_of_the_release_before_is_not_new_though_only_its_log_was_written() -> None:
     async def write(machine: SimHost, node: Node) -> None:
         await SimClient(node).put(b"k", b"v")

@@ -72,10 +72,11 @@ class Returning:
         last = log.last_term, log.last_index
         return Knowledge(self.raft.committed_place, last, self.is_away, past.former, rows)
 
-    def may_end_at(self, member: int, last_index: int) -> bool:
-        """Tell whether a member's log may end there. It may not end below what the member acknowledged."""
-        incarnation, index = self._past().acknowledged.get(member, (0, 0))
-        return incarnation != self._incarnation_of(member) or last_index >= index
+    def log_check(self) -> Callable[[int, int], bool]:
+        """Return a check whether a member's log may end at an index: not below what it is known now to have had."""
+        rows = self._past().acknowledged.items()
+        least = {member: index for member, (incarnation, index) in rows if incarnation == self._incarnation_of(member)}
+        return lambda member, last_index: last_index >= least.get(member, 0)
 
     def heard(self, member: int, knowledge: Knowledge | None) -> None:
         """Take what another member said at a hello. It is None if that member's release says nothing."""

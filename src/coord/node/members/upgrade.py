@@ -185,13 +185,17 @@ class Upgrade:
             # Before this sync, a restart would go on from data that the older release cannot read.
             self._is_lowering = True
             self.sync(self._lowered)
-        if self.is_new and self.is_leading() and not self._is_rising and self._next() != version:
-            # Nothing older has written here, so there is nothing to compare or to go back to.
-            self._is_rising = True
-            self._propose(self.release.knows, self._risen)
+        self.begin()
         if self.rises_in_s() == 0 and not self._is_rising:
             self._is_rising = True
             self.change(self.release.knows, self._risen)
+
+    def begin(self) -> None:
+        """Raise the version of a new cluster, if this member leads it and all others have come."""
+        if self.is_new and self.is_leading() and not self._is_rising and self._next() != self.machine.version:
+            # Nothing older has written here, so there is nothing to compare or to go back to.
+            self._is_rising = True
+            self._propose(self.release.knows, self._risen)
 
     def _risen(self, result: Any) -> None:
         self._is_rising = False

@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Mapping, Sequence
 
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
 from coord.protocol.entries import Member
 from coord.protocol.features import RELEASES
@@ -35,7 +35,7 @@ class LocalView:
     `bootstrap_id` is 0 if this node joined an existing cluster. `cluster_id` is 0 while it has no cluster, and
     `member_id` is 0 until it is told its id. `members` are the applied ones; before there are any, they come from the
     flags or from other members. `peers` are the triples on this node's disk. `check_last_index(member, last_index)` is
-    false if the member is known to have acknowledged a committed entry above that index.
+    false if the member was known, when this view was made, to have acknowledged a committed entry above that index.
     """
 
     cluster_id: int
@@ -83,6 +83,8 @@ class Resident:
 
     url: str
     life: Triple
+    last_index: int = 0
+    """Where its log ended when it answered. 0 if its release does not say."""
 
 
 def life_of(hello: Hello) -> Triple:
@@ -147,11 +149,36 @@ def is_in_question(hello: Hello, answer: Welcome | Refusal, local: LocalView) ->
 
     A copy of a member's data directory has the same boot number as the member, or a newer one. A node that believed the
     copy would take the member itself for the copy, and end it. The sender of a probe is not checked like this: two
-    nodes that start together would wait for each other.
+    nodes that start together would wait for each other. A log that seems too short is asked for again: see `rejudge`.
     """
-    if not hello.member or hello.purpose is Purpose.PROBE or life_of(hello) == local.peers.get(hello.member):
+    if not hello.member or hello.purpose is Purpose.PROBE:
         return False
+    if life_of(hello) == local.peers.get(hello.member):
+        return _has_lost_entries(answer)
     return isinstance(answer, Welcome) or answer.code in ABOUT_A_LIFE
+
+
+def renewed(hello: Hello, resident: Resident | None) -> Hello:
+    """Return the hello with the last index that its sender has told since, as the resident."""
+    if resident is None or resident.life != life_of(hello):
+        return hello
+    return evolve(hello, last_index=max(hello.last_index, resident.last_index))
+
+
+def rejudge(hello: Hello, before: LocalView, local: LocalView, resident: Resident | None) -> Welcome | Refusal:
+    """Return the answer to a `renewed` hello. `before` is what this node knew before it asked for the resident.
+
+    S1: a member goes on taking entries while its words are under way. So only an acknowledgement that was known before
+    it spoke proves that it has lost entries. A member that is wrongly told so leaves the quorum.
+    """
+    answer = judge(hello, local, resident)
+    if _has_lost_entries(answer) and before.check_last_index(hello.member, hello.last_index):
+        return Refusal(RefusalCode.NOT_READY, "this hello is older than the member's last acknowledgement: try again")
+    return answer
+
+
+def _has_lost_entries(answer: Welcome | Refusal) -> bool:
+    return isinstance(answer, Refusal) and answer.code is RefusalCode.LOST_ENTRIES
 
 
 def claimant_of(hello: Hello, peer: str) -> Claimant:

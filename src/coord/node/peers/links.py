@@ -27,6 +27,8 @@ from coord.node.peers.hello import (
     is_in_question,
     judge,
     life_of,
+    rejudge,
+    renewed,
 )
 from coord.node.peers.residence import who_answers
 from coord.node.ports import Log, Network, PeerHandler, SnapshotTaker
@@ -333,7 +335,8 @@ class Peers:
         answer, resident = judge(hello, view := self.handler.local_view()), None
         if is_in_question(hello, answer, view):
             resident = await self.who_lives_at(hello.member, (claimant_of(hello, link.peer),))
-            answer = judge(hello, self.handler.local_view(), resident)
+            hello = renewed(hello, resident)
+            answer = rejudge(hello, view, self.handler.local_view(), resident)
         if isinstance(answer, Welcome):
             answer = judge_names(link.names, hello, self.handler.local_view().members) or answer
         if isinstance(answer, Welcome) and resident is not None and resident.life == life_of(hello):

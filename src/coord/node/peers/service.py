@@ -51,7 +51,7 @@ class PeerSide:
             removed=machine.removed,
             peers=node.seams.memory.peers,
             leader_id=node.raft.leader_id,
-            check_last_index=node.returning.may_end_at,
+            check_last_index=node.returning.log_check(),
             knowledge=node.returning.knowledge(),
             gone_back=node.seams.memory.past.gone_back,
             went_on_without=node.raft.log.went_on_without,
@@ -106,12 +106,13 @@ class PeerSide:
     def introduced(self, peer: Introduction) -> None:
         """See `PeerHandler`."""
         node = self.node
-        if not node.returning.may_end_at(peer.member, peer.last_index):
+        if not node.returning.log_check()(peer.member, peer.last_index):
             node.consensus.soon(node.raft.forget, peer.member)
         node.meet(Member(peer.member, peer.name, peer.peer_urls, peer.client_urls))
         node.state_check.introduced(peer.member, peer.incarnation, peer.boot)
         node.membership.introduced(peer.member, peer.incarnation, peer.name, peer.client_urls)
         node.upgrade.introduced(peer.member, peer.release)
+        node.consensus.soon(node.upgrade.begin)
         node.consensus.soon(node.forwarder.introduced, peer.member)
 
     def informed(self, member: int, knowledge: Knowledge | None) -> None:
@@ -141,6 +142,7 @@ class PeerSide:
         # What was sent on an earlier link may not have arrived.
         node.consensus.soon(node.forwarder.link_lost, member)
         node.consensus.soon(node.raft.link_up, member)
+        node.consensus.soon(node.upgrade.begin)
 
     def link_broken(self, member: int, is_refused: bool) -> None:
         """See `PeerHandler`."""
