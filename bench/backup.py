@@ -3,20 +3,22 @@
     python bench/backup.py --size-gb 4 --check     the exit status is 1 if the p99 rises by a quarter or more
     python bench/backup.py --size-gb 0.1           a try, some minutes
 
-Three nodes hold the data, and get writes at a steady rate. Again and again, a stretch without a backup is followed by
-one with `coord snapshot save`, from the leader or from a follower. So other work on the machine hits both. The result
-is the median of the pairs' ratios. The command reads the file back, on the processors of the nodes.
+Three nodes hold the data, and get writes at a steady rate. `coord snapshot save` fetches a backup from the leader or
+from a follower, and reads it back, on the processors of the nodes. A backup takes minutes, and the speed of a shared
+machine drifts in that time. So the command is stopped and continued each second. The node makes a piece only when it
+is asked, so the backup rests meanwhile. The result compares the writes beside the backup with those in its rests. The
+writes before and after the backup are shown too.
 """
 
 from __future__ import annotations
 
 import argparse
+import random
+import signal
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
-from functools import partial
 from pathlib import Path
 from statistics import median
 
@@ -26,13 +28,13 @@ import coord
 from cluster import Cluster, running
 from coord.limits import GIB, KIB
 from coordload import connected
-from steady import Load, Stretch
+from steady import Load, Waits
 
 RATIO_MAX = 1.25
 """While a store of 4 GB is backed up, the p99 of writes may rise by less than a quarter."""
 WRITES_AT_ONCE = 64
 SETTLE_S = 5.0
-CALM_S_MAX = 60.0
+RUN_S, TAIL_S, REST_S = 0.7, 0.03, 0.27
 
 
 async def fill(client: coord.Client, size_bytes: int, value_bytes: int) -> None:
@@ -49,14 +51,34 @@ async def fill(client: coord.Client, size_bytes: int, value_bytes: int) -> None:
             nursery.start_soon(write)
 
 
-def save(endpoint: str, file: Path) -> None:
-    """Make a backup, as an operator would."""
+async def save(load: Load, endpoint: str, file: Path) -> tuple[Waits, Waits, float]:
+    """Make a backup, as an operator would. Return the waits in its rests and beside it, and how long it ran."""
     command = [sys.executable, "-m", "coord", "snapshot", "save", str(file), f"--endpoints={endpoint}"]
-    subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+    resting, beside, ran_s = Waits(), Waits(), 0.0
+    process = await trio.lowlevel.open_process(command, stdout=subprocess.DEVNULL)
+    try:
+        while process.poll() is None:
+            # With equal lengths, the nodes' regular flushes could keep falling into the rests.
+            run_s = RUN_S * random.uniform(0.5, 1.5)
+            # Writes that are under way at a change count for the backup.
+            async with load.stretch(tail_s=TAIL_S) as stretch:
+                process.send_signal(signal.SIGCONT)
+                await trio.sleep(run_s)
+                process.send_signal(signal.SIGSTOP)
+            beside.buckets.update(stretch.since_sent.buckets)
+            ran_s += run_s
+            async with load.stretch() as stretch:
+                await trio.sleep(REST_S)
+            resting.buckets.update(stretch.since_sent.buckets)
+    finally:
+        process.kill()
+    if process.returncode:
+        raise subprocess.CalledProcessError(process.returncode, command)
+    return resting, beside, ran_s
 
 
 async def measure(cluster: Cluster, options: argparse.Namespace) -> list[float]:
-    """Return the ratio of each pair."""
+    """Return the ratio of each backup."""
     options.endpoints, options.conns = cluster.endpoints, len(cluster.nodes)
     ratios = []
     with tempfile.TemporaryDirectory(prefix="coord-backup-", dir=options.to) as directory:
@@ -67,31 +89,27 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> list[float]:
             load = Load(options, clients)
             nursery.start_soon(load.run)
             nursery.start_soon(load.pace, options.rate)
-            calm_s = options.seconds
-            for _ in range(options.pairs):
+            for number in range(options.pairs):
                 leader = await trio.to_thread.run_sync(cluster.leader)
                 source = next(node for node in cluster.nodes if (node is leader) == (options.source == "leader"))
                 await trio.sleep(SETTLE_S)
-                async with load.stretch() as without:
-                    await trio.sleep(calm_s)
-                async with load.stretch() as beside:
-                    await trio.to_thread.run_sync(partial(save, source.endpoint, Path(directory, "backup")))
-                calm_s = min(max(options.seconds, beside.ended - beside.began), CALM_S_MAX)
-                ratios.append(beside.since_sent.percentile_ms(0.99) / without.since_sent.percentile_ms(0.99))
-                print("\n".join(lines(without, beside, ratios[-1])), flush=True)
+                async with load.stretch() as before:
+                    await trio.sleep(options.seconds)
+                resting, beside, ran_s = await save(load, source.endpoint, Path(directory, f"backup-{number}"))
+                async with load.stretch() as after:
+                    await trio.sleep(options.seconds)
+                ratios.append(beside.percentile_ms(0.99) / resting.percentile_ms(0.99))
+                print(line("before", before.since_sent), line("in its rests", resting), sep="\n")
+                print(line("beside a backup", beside), line("after", after.since_sent), sep="\n")
+                print(f"{'ratio of the p99':16} {ratios[-1]:.2f}; the backup ran for {ran_s:.0f} s", flush=True)
             print(f"{load.failed} writes failed")
             nursery.cancel_scope.cancel()
     return ratios
 
 
-def lines(without: Stretch, beside: Stretch, ratio: float) -> Iterator[str]:
-    """Describe a pair."""
-    for name, stretch in (("without", without), ("beside a backup", beside)):
-        waits = stretch.since_sent
-        shown = " ".join(f"p{part * 100:g} {waits.percentile_ms(part):7.1f}" for part in (0.5, 0.99, 0.999))
-        rate = f"{stretch.a_second:5.0f} writes/s, {stretch.ended - stretch.began:4.0f} s"
-        yield f"{name:16} {shown} longest {waits.longest_ms:7.1f} ms, {rate}"
-    yield f"{'ratio of the p99':16} {ratio:.2f}"
+def line(name: str, waits: Waits) -> str:
+    shown = " ".join(f"p{part * 100:g} {waits.percentile_ms(part):7.1f}" for part in (0.5, 0.99, 0.999))
+    return f"{name:16} {shown} longest {waits.longest_ms:7.1f} ms, {waits.buckets.total()} writes"
 
 
 def main() -> int:
@@ -102,8 +120,8 @@ def main() -> int:
     parser.add_argument("--keys", type=int, default=10_000, help="how many keys are written meanwhile")
     parser.add_argument("--clients", type=int, default=50)
     parser.add_argument("--rate", type=float, default=1_000.0, help="writes a second")
-    parser.add_argument("--pairs", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=10.0, help="least length of a stretch without a backup")
+    parser.add_argument("--pairs", type=int, default=1, help="how many backups")
+    parser.add_argument("--seconds", type=float, default=10.0, help="length of the stretches before and after a backup")
     parser.add_argument("--source", choices=("leader", "follower"), default="leader", help="who sends the backup")
     parser.add_argument("--to", help="directory for the backup, best on another disk")
     parser.add_argument("--check", action="store_true", help="end with status 1 if the ratio is too large")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from attrs import define, field
+from attrs import define, evolve, field
 
 from coord.store.courtesy import REST_S_MAX, Courtesy
 
@@ -69,3 +69,14 @@ def test_what_came_before_the_first_piece_owes_nothing() -> None:
     machine = Machine(now=1_000.0)
     machine.courtesy().rest()
     assert not machine.rests
+
+
+def test_work_in_no_hurry_rests_long_only_while_others_get_on() -> None:
+    machine, written = Machine(), 0
+    courtesy = evolve(machine.courtesy(1 / 2), busy_share=1 / 20, progress=lambda: written)
+    courtesy.rest()
+    for writes in (0, 3, 1, 0):
+        written += writes
+        machine.work(0.001, share=1.0)
+        courtesy.rest()
+    assert machine.rests == [0.001, 0.019, 0.019, 0.001]

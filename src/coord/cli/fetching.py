@@ -18,18 +18,20 @@ from coord.cli.failure import CommandError
 from coord.cli.global_flags import Settings
 from coord.cli.output.rows import human_bytes
 from coord.errors import CoordError
-from coord.limits import MIB
+from coord.limits import KIB, MIB
 from coord.store.contents import Contents, inspect
 
 STALL_S: Final = 30.0
 """A piece may take this long. The whole backup has no time limit."""
-_SYNC_BYTES: Final = 1 * MIB
+_SYNC_BYTES: Final = 512 * KIB
 _LOOK_S: Final = 0.1
 _SHOW_S: Final = 0.2
 
 
 def fetch(settings: Settings, *, is_local: bool) -> Iterator[bytes]:
     """Yield the pieces of a new backup, all from the first endpoint that can begin one."""
+    # Once glibc has freed a block this large, it keeps smaller ones. To get each anew took a third of the time.
+    bytes(8 * MIB)
     failures: list[str] = []
     for endpoint in settings.endpoints:
         pieces = _fetch(evolve(settings, endpoints=(endpoint,)), is_local)
@@ -53,7 +55,7 @@ def _fetch(settings: Settings, is_local: bool) -> Iterator[bytes]:
         while not size or offset < size:
             answer = client.snapshot(backup, offset, timeout=STALL_S)
             size = answer.size
-            if not size:
+            if not answer.piece:
                 time.sleep(_LOOK_S)
                 continue
             offset += len(answer.piece)
@@ -73,7 +75,7 @@ class _Progress:
     def show(self, done: int, size: int) -> None:
         if sys.stderr.isatty() and time.monotonic() >= self._next:
             self._next = time.monotonic() + _SHOW_S
-            print(f"\r\033[K{human_bytes(done)} of {human_bytes(size)}", end="", file=sys.stderr, flush=True)
+            print(f"\r\033[K{human_bytes(done)} of about {human_bytes(size)}", end="", file=sys.stderr, flush=True)
 
     def end(self) -> None:
         if self._next:
@@ -98,21 +100,25 @@ def to_pipe(pieces: Iterator[bytes], out: BinaryIO) -> Contents:
 
 
 def to_file(pieces: Iterator[bytes], path: Path) -> Contents:
-    """Write the pieces to a file, and check them."""
+    """Write the pieces to a file, read them back, and check them.
+
+    They are synced and checked as they come. To do it all at the end would hold up a node on this machine.
+    """
     with new_file(path) as file:
-        unsynced = 0
-        for piece in pieces:
-            file.write(piece)
-            unsynced += len(piece)
-            if unsynced >= _SYNC_BYTES:
-                # A node on this disk would have to wait for one large sync at the end.
+        checked = 0
+
+        def read(length: int) -> bytes:
+            nonlocal checked
+            if file.tell() < checked + length:
+                while file.tell() < checked + length + _SYNC_BYTES and (piece := next(pieces, b"")):
+                    file.write(piece)
                 file.flush()
                 os.fsync(file.fileno())
-                unsynced = 0
-        file.flush()
-        os.fsync(file.fileno())
-        file.seek(0)
-        return inspect(file.read, str(path))
+            data = os.pread(file.fileno(), length, checked)
+            checked += len(data)
+            return data
+
+        return inspect(read, str(path))
 
 
 @contextmanager

@@ -95,7 +95,7 @@ snapshot = Group(
             text="""
             Save the state of the cluster at one moment to a file, while clients go on.
 
-            The first endpoint that answers sends it, and needs free disk space for two copies of its store meanwhile.
+            The first endpoint that answers sends it. While clients write, it sends slowly, so as not to hold them up.
             The file is checked before it gets its name. With '-' it goes to standard output. It holds all keys and
             values in the clear.
             """,

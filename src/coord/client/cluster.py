@@ -80,8 +80,8 @@ class ClusterVerbs(UserVerbs):
     ) -> r.SnapshotResponse:
         """Begin a backup of the whole state, or return its piece at `offset`. `coord snapshot save` uses this.
 
-        `backup` is 0 at first, and then the id in the answer. Ask a single node, until `offset` is the size. With
-        `serializable`, the backup has what that node has, even if there is no leader.
+        `backup` is 0 at first, and then the id in the answer. Ask a single node for the pieces in order, until
+        `offset` is the size. With `serializable`, the backup has what that node has, even without a leader.
         """
         return await self._run(verbs.snapshot(backup, offset, serializable), timeout)
 

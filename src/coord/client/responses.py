@@ -116,7 +116,10 @@ class LeaseTimeToLiveResponse:
 
 @frozen
 class SnapshotResponse:
-    """A piece of a backup. `size` is that of the whole file, or 0 while the node is still writing it."""
+    """A piece of a backup. It is empty if the node has not made it yet: ask again.
+
+    `size` is that of the whole file. It is 0 at first, then an estimate, and exact with the last piece.
+    """
 
     header: Header
     id: int

@@ -46,7 +46,7 @@ from coord.server.peer_gateway import PeerGateway, SocketNetwork
 from coord.server.reminders import remind
 from coord.server.reset import watch_for_reset
 from coord.server.tls import NodeTls, open_tls
-from coord.store.courtesy import Courtesy
+from coord.store.courtesy import Courtesy, backup_rest, snapshot_rest
 from coord.store.identity import LOG_NAME, DataDirectory, open_data_directory
 from coord.store.mapped import StoreMap
 from coord.store.store import open_store
@@ -289,7 +289,7 @@ def _recovered(config: ServeConfig, own: OwnCertificate, log: Log, notifier: Not
             ms=round((time.monotonic() - recovering) * 1000, 1),
         )
         opening = time.monotonic()
-        store = open_store(disk, directory.store, recovery.marker, new_rest=lambda: Courtesy(SNAPSHOT_SHARE).rest)
+        store = open_store(disk, directory.store, recovery.marker, new_rest=snapshot_rest, new_backup_rest=backup_rest)
         cleanup.callback(store.close)
         log(
             "store.environment.opened",

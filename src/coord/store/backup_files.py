@@ -12,6 +12,7 @@ from attrs import define, field, frozen
 
 from coord.disk import Disk, remove_if_there
 from coord.errors import DamageError, DiskError, NodeError
+from coord.limits import BACKUP_CHUNK_BYTES
 from coord.mvcc.backend import Table
 from coord.mvcc.restored import Meta, read_meta
 from coord.store.discreet import Discreet
@@ -111,7 +112,7 @@ class BackupJob:
         check_directory(disk, series.directory)
         remove_if_there(disk, series.part)
         with self.engine.view() as view:
-            head = write_snapshot(disk, series.part, Discreet(view), self._pause)
+            head = write_snapshot(disk, series.part, Discreet(view), self._pause, BACKUP_CHUNK_BYTES)
         reader = _MetaReader()
         try:
             if read_snapshot(disk, series.part, reader, self._pause) != head or reader.meta is None:

@@ -10,6 +10,8 @@ from collections.abc import Callable
 
 from attrs import define, field
 
+from coord.limits import BACKUP_SHARE, SNAPSHOT_SHARE
+
 REST_S_MAX = 0.1
 """The longest rest, so that the work also ends on a very busy machine."""
 _WAIT_MAX = 2.0
@@ -23,26 +25,42 @@ class Courtesy:
 
     While a piece waited, others used the processor, the interpreter or the disk. The work then rests for as long again,
     up to a bound. On an idle machine, it rests so that it uses only a `share` of the time.
+
+    Work that is in no hurry has a `busy_share`. That holds instead if `progress` has changed since the piece before.
     """
 
     share: float
     clock: Callable[[], float] = time.monotonic
     processor_clock: Callable[[], float] = time.thread_time
     sleep: Callable[[float], None] = time.sleep
+    busy_share: float = 0.0
+    progress: Callable[[], int] = lambda: 0
+    _seen: int = field(init=False, default=0)
     _began: tuple[float, float] | None = field(init=False, default=None)
 
     def owed_s(self) -> float:
         """Return how long to rest after the piece that ends now, or 0 at the first call. The next piece begins."""
         before, now = self._began, (self.clock(), self.processor_clock())
-        self._began = now
+        self._began, seen, self._seen = now, self._seen, self.progress()
         if before is None:
             return 0.0
         took_s, used_s = now[0] - before[0], now[1] - before[1]
         waited_s = min(max(0.0, took_s - used_s), _WAIT_MAX * used_s)
-        return min(waited_s + used_s * (1 / self.share - 1), REST_S_MAX)
+        share = self.share if self._seen == seen else self.busy_share
+        return min(waited_s + used_s * (1 / share - 1), REST_S_MAX)
 
     def rest(self) -> None:
         """Sleep for the time that the piece that ends now requires."""
         if owed_s := self.owed_s():
             self.sleep(owed_s)
-            self.owed_s()
+            self._began = self.clock(), self.processor_clock()
+
+
+def snapshot_rest() -> Callable[[], None]:
+    """Return the rest for work on a snapshot. A member waits for that, so it gets a large share."""
+    return Courtesy(SNAPSHOT_SHARE).rest
+
+
+def backup_rest(progress: Callable[[], int]) -> Callable[[], None]:
+    """Return the rest for work on a backup. `progress` changes while clients write, and they come first."""
+    return Courtesy(SNAPSHOT_SHARE, busy_share=BACKUP_SHARE, progress=progress).rest

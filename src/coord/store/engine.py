@@ -24,6 +24,14 @@ class View(Protocol):
         """Yield the stored pairs of the database `name` in key order. `check_values` checks them."""
 
 
+class StoreView(View, Protocol):
+    """A view of a store, which knows its length."""
+
+    @property
+    def pair_count(self) -> int:
+        """How many pairs there are in all databases."""
+
+
 class Stage(Protocol):
     """A new store that is built beside the one in use."""
 
@@ -76,8 +84,11 @@ class Engine(Protocol):
     def restore_reserve(self) -> None:
         """Keep the reserve free again."""
 
-    def view(self) -> AbstractContextManager[View]:
-        """Return the data that is committed at this moment. Later commits do not change it."""
+    def view(self) -> AbstractContextManager[StoreView]:
+        """Return the data that is committed at this moment. Later commits do not change it.
+
+        To read it raises `DiskFullError` after the store was closed or replaced.
+        """
 
     def stage(self) -> Stage:
         """Begin a new store beside this one. An earlier stage is dropped."""
@@ -85,8 +96,8 @@ class Engine(Protocol):
     def switch(self) -> None:
         """Replace this store by the finished stage."""
 
-    def end_copy(self) -> None:
-        """Let a `view` that is still being made fail soon."""
+    def end_views(self) -> None:
+        """Let the views that are open fail soon, because the node ends."""
 
     def close(self) -> None:
         """Close the files."""

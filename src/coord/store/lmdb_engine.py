@@ -13,8 +13,7 @@ from __future__ import annotations
 import mmap
 import threading
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
-from functools import partial
+from contextlib import contextmanager
 from itertools import islice
 from pathlib import Path
 from typing import Any, Final
@@ -27,8 +26,6 @@ from coord.disk import Disk, remove_if_there, write_zeros
 from coord.errors import DamageError, DataDirError, DiskError, DiskFullError
 from coord.limits import MIB, SPACE_RESERVE_BYTES
 from coord.mvcc.backend import Table
-from coord.store.copying import copy_in_pieces, free_in_pieces
-from coord.store.engine import Pair
 from coord.store.layout import (
     APPLIED_KEY,
     CHECKSUM,
@@ -63,6 +60,7 @@ from coord.store.lmdb_env import (
     translated,
 )
 from coord.store.lmdb_pages import MalformedPage, check_pages
+from coord.store.lmdb_view import LmdbView
 from coord.store.overlay import Segment
 
 _SLICE_RECORDS: Final = 1_000
@@ -73,24 +71,6 @@ DATA_FILE: Final = "data.mdb"
 STAGED_FILE: Final = "data.new"
 _COPY: Final = "data.copy"
 _PROBE: Final = "probe.part"
-
-
-@define
-class LmdbView:
-    """A compact copy of the store at one moment."""
-
-    _txn: Any
-    _databases: dict[str, Any]
-
-    @property
-    def applied(self) -> tuple[int, int]:
-        """S6: read from the copy itself. The state in memory is newer."""
-        return unpack_applied(self._txn.get(APPLIED_KEY, db=self._databases[OWN]))
-
-    def pairs(self, name: str) -> Iterator[Pair]:
-        """See `View`."""
-        pairs: Iterator[Pair] = self._txn.cursor(self._databases[name]).iternext()
-        return pairs
 
 
 @define
@@ -137,11 +117,10 @@ class LmdbEngine:
     _env: Any = None
     _databases: dict[str, Any] = field(factory=dict)
     _records: Any = None
-    _copying: threading.Lock = field(factory=threading.Lock)
-    """Held while LMDB copies itself. Closing it then would crash the process."""
+    _views: set[LmdbView] = field(factory=set)
+    _viewing: threading.Lock = field(factory=threading.Lock)
+    """Keeps a view from beginning while LMDB is closed, which would crash the process."""
     _copies: int = 0
-    _lives: int = 0
-    """Rises when a copy that is under way has to end."""
     _is_reserve_used: bool = False
 
     def open(self) -> None:
@@ -261,6 +240,8 @@ class LmdbEngine:
             if not self._has_disk_room(needed + MIB):
                 raise DiskFullError(f"{error}; the disk is full: free space on its file system") from error
             raise
+        for view in tuple(self._views):
+            view.committed(self.size())
 
     def _has_disk_room(self, size: int) -> bool:
         """Return True if `size` bytes can be written.
@@ -334,39 +315,18 @@ class LmdbEngine:
 
     @contextmanager
     def view(self) -> Iterator[LmdbView]:
-        """See `Engine`. LMDB copies itself, because a backup can take long, and old pages are held until then (S6)."""
-        self._copies += 1
-        path = self.directory / f"{_COPY}.{self._copies}"
+        """See `Engine`."""
+        with self._viewing, translated("snapshot"):
+            self._copies += 1
+            path = self.directory / f"{_COPY}.{self._copies}"
+            view = LmdbView(self._env, self._databases, self.disk, path, self.size())
+            self._views.add(view)
         try:
-            with translated("snapshot"):
-                env = self._copy_out(path)
-                try:
-                    databases = open_databases(env, create=False)
-                    with env.begin() as txn:
-                        yield LmdbView(txn, databases)
-                finally:
-                    env.close()
+            yield view
         finally:
-            with suppress(DiskError):
-                free_in_pieces(self.disk.open(path))
-            path.unlink(missing_ok=True)
-
-    def _copy_out(self, path: Path) -> Any:
-        with self._copying:
-            life = self._lives
-            file = self.disk.create(path)
-            try:
-                copy_in_pieces(partial(self._env.copyfd, compact=True), file, lambda: self._lives == life)
-            finally:
-                file.close()
-        return lmdb.open(
-            str(path),
-            map_size=path.stat().st_size + MIB,
-            max_dbs=len(DATABASES),
-            subdir=False,
-            readonly=True,
-            lock=False,
-        )
+            view.end()
+            self._views.discard(view)
+            view.remove_copy()
 
     def stage(self) -> LmdbStage:
         """See `Engine`."""
@@ -377,21 +337,25 @@ class LmdbEngine:
 
     def switch(self) -> None:
         """See `Engine`. It is one rename, so there is a store at any moment."""
-        self.end_copy()
-        with self._copying:
-            self._env.close()
+        with self._viewing:
+            self._close()
             switch_files(self.disk, self.directory)
             self.open()
 
-    def end_copy(self) -> None:
+    def end_views(self) -> None:
         """See `Engine`."""
-        self._lives += 1
+        for view in tuple(self._views):
+            view.give_up("the node ends")
 
     def close(self) -> None:
         """See `Engine`."""
-        self.end_copy()
-        with self._copying:
-            self._env.close()
+        with self._viewing:
+            self._close()
+
+    def _close(self) -> None:
+        for view in tuple(self._views):
+            view.end()
+        self._env.close()
 
 
 def open_engine(

@@ -16,6 +16,7 @@ from attrs import frozen
 
 from coord.mvcc.backend import Backend, Table
 from coord.store.backup_files import BackupJob, Series
+from coord.store.backup_stream import BackupStream
 from coord.store.snapshot_jobs import Translate
 
 REVISION_MAX = 2**63 - 1
@@ -134,6 +135,9 @@ class StorePort(Backend, Protocol):
 
     def backup_job(self, series: Series, made_at: int, keep: int, step: Callable[[], None]) -> BackupJob:
         """Return a job that adds a backup of the committed data to a series."""
+
+    def backup_stream(self) -> BackupStream:
+        """Return a backup of the committed data that is made piece by piece."""
 
     def install_job(self, path: Path, index: int, term: int) -> JobPort | None:
         """Return a job that checks a snapshot file and builds a synced store from it, beside this one.

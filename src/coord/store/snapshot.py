@@ -75,46 +75,51 @@ def no_rest() -> None:
 
 @define
 class Packing:
-    """Makes the bytes of a snapshot file from a view, chunk by chunk. `head` is there after the last one."""
+    """Makes the bytes of a snapshot file from a view, chunk by chunk. `head` comes with the last one."""
 
     view: View
     rest: Rest
+    chunk_bytes: int | None = None
     head: SnapshotHead | None = None
-    _size_bytes: int = 0
+    pairs: int = 0
+    size_bytes: int = 0
+    """Of the chunks so far."""
     _digest: Any = field(factory=hashlib.sha256)
 
     def chunks(self) -> Iterator[tuple[bytes, ...]]:
         """Yield the buffers of each chunk."""
         index, term = self.view.applied
-        count = 0
         yield self._counted(MAGIC)
         yield self._chunk(encode(["head", SNAPSHOT_FORMAT, index, term]))
         for name in CONTENT:
-            for keys, values in batches(self.view.pairs(name)):
+            for keys, values in batches(self.view.pairs(name), self.chunk_bytes):
                 # Without this check, damage could spread to other members.
                 check_values(name, keys, values)
-                count += len(keys)
+                self.pairs += len(keys)
                 yield self._chunk(_pack_pairs(name, keys, values))
                 self.rest()
         sha256 = self._digest.digest()
-        yield self._chunk(encode(["tail", count, sha256]))
-        self.head = SnapshotHead(index, term, count, self._size_bytes, sha256)
+        tail = self._chunk(encode(["tail", self.pairs, sha256]))
+        self.head = SnapshotHead(index, term, self.pairs, self.size_bytes, sha256)
+        yield tail
 
     def _chunk(self, payload: bytes) -> tuple[bytes, ...]:
         return self._counted(_FRAME.pack(len(payload), crc32c(payload)), payload)
 
     def _counted(self, *buffers: bytes) -> tuple[bytes, ...]:
         for data in buffers:
-            self._size_bytes += len(data)
+            self.size_bytes += len(data)
             self._digest.update(data)
         return buffers
 
 
-def write_snapshot(disk: Disk, path: Path, view: View, rest: Rest = no_rest) -> SnapshotHead:
+def write_snapshot(
+    disk: Disk, path: Path, view: View, rest: Rest = no_rest, chunk_bytes: int | None = None
+) -> SnapshotHead:
     """Write a view into a new file and sync it. An unfinished file is removed."""
     file = disk.create(path)
     try:
-        packing, offset = Packing(view, rest), 0
+        packing, offset = Packing(view, rest, chunk_bytes), 0
         for buffers in packing.chunks():
             # Each chunk is synced. The log would have to wait for one large sync at the end.
             file.write_synced(offset, buffers)
@@ -136,8 +141,9 @@ def hand_over(view: View, taker: Taker) -> None:
             taker.put(name, keys, values)
 
 
-def batches(pairs: Iterator[Pair]) -> Iterator[tuple[list[bytes], list[bytes]]]:
-    """Group keys and values into chunks of about `SNAPSHOT_CHUNK_BYTES`. The last pair may exceed that."""
+def batches(pairs: Iterator[Pair], chunk_bytes: int | None = None) -> Iterator[tuple[list[bytes], list[bytes]]]:
+    """Group keys and values into chunks, by default of `SNAPSHOT_CHUNK_BYTES`. The last pair may exceed that size."""
+    chunk_bytes = chunk_bytes or SNAPSHOT_CHUNK_BYTES
     while True:
         keys: list[bytes] = []
         values: list[bytes] = []
@@ -147,7 +153,7 @@ def batches(pairs: Iterator[Pair]) -> Iterator[tuple[list[bytes], list[bytes]]]:
             keys.append(key)
             values.append(value)
             size += len(key) + len(value)
-            if size >= SNAPSHOT_CHUNK_BYTES:
+            if size >= chunk_bytes:
                 break
         if not keys:
             return

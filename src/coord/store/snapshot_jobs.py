@@ -51,7 +51,7 @@ class SnapshotJob:
         return self._directory / file_name(self.head.index, self.head.term)
 
     def run(self) -> None:
-        """Copy the store at once (S6). Then write, check and rename the file, with rests between the chunks."""
+        """Write the store as it is now (S6). Then check and rename the file. It rests between the chunks."""
         rest = self._new_rest()
         self._disk.make_directory(self._directory)
         part = self._directory / f"snapshot{PART_SUFFIX}"

@@ -12,6 +12,7 @@ from coord.errors import DiskFullError
 from coord.limits import FLUSH_BYTES, SPACE_RESERVE_BYTES, VALUE_CACHE_BYTES
 from coord.mvcc.backend import Position, Table
 from coord.store.backup_files import BackupJob, Series
+from coord.store.backup_stream import BackupStream
 from coord.store.engine import Engine
 from coord.store.layout import missing
 from coord.store.lmdb_engine import open_engine
@@ -98,6 +99,8 @@ class Store:
     reserve: Reserve
     new_rest: Callable[[], Rest] = lambda: no_rest
     """Returns the function that snapshot jobs call between two chunks, on their thread."""
+    new_backup_rest: Callable[[Callable[[], int]], Rest] = lambda _: no_rest
+    """The same for backups. It is given a function that returns the index of the last applied entry."""
     _overlay: Overlay = field(init=False)
     _cache: ValueCache = field(init=False)
     _layers: tuple[dict[int, bytes], ...] = field(init=False)
@@ -272,7 +275,11 @@ class Store:
 
     def backup_job(self, series: Series, made_at: int, keep: int, step: Callable[[], None]) -> BackupJob:
         """See `StorePort`."""
-        return BackupJob(self.engine, self.disk, series, made_at, keep, self._new_rest(), step)
+        return BackupJob(self.engine, self.disk, series, made_at, keep, self._new_backup_rest(), step)
+
+    def backup_stream(self) -> BackupStream:
+        """See `StorePort`."""
+        return BackupStream(self.engine, self._new_backup_rest())
 
     def install_job(self, path: Path, index: int, term: int) -> InstallJob | None:
         """See `StorePort`."""
@@ -296,15 +303,19 @@ class Store:
     def end_jobs(self) -> None:
         """See `StorePort`."""
         self._is_ending = True
-        self.engine.end_copy()
+        self.engine.end_views()
 
     def close(self) -> None:
         """See `StorePort`."""
         self.engine.close()
 
     def _new_rest(self) -> Rest:
-        rest = self.new_rest()
+        return self._until_the_end(self.new_rest())
 
+    def _new_backup_rest(self) -> Rest:
+        return self._until_the_end(self.new_backup_rest(lambda: self._overlay.index))
+
+    def _until_the_end(self, rest: Rest) -> Rest:
         def pause() -> None:
             if self._is_ending:
                 raise DiskFullError("the node ends; take it again")
@@ -321,6 +332,7 @@ def open_store(
     map_bytes: int = MAP_BYTES,
     reserve_bytes: int = SPACE_RESERVE_BYTES,
     new_rest: Callable[[], Rest] = lambda: no_rest,
+    new_backup_rest: Callable[[Callable[[], int]], Rest] = lambda _: no_rest,
 ) -> Store:
     """Open the store in `directory`, and create it if needed. This blocks.
 
@@ -334,4 +346,4 @@ def open_store(
     except BaseException:
         engine.close()
         raise
-    return Store(engine, disk, directory, reserve, new_rest)
+    return Store(engine, disk, directory, reserve, new_rest, new_backup_rest)

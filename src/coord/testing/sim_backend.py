@@ -130,6 +130,11 @@ class SimView:
         """See `View`."""
         return self._state.applied
 
+    @property
+    def pair_count(self) -> int:
+        """See `StoreView`."""
+        return len(self._state.records) + sum(map(len, self._state.rows.values()))
+
     def pairs(self, name: str) -> Iterator[Pair]:
         """See `View`."""
         if name == RECORDS:
@@ -251,8 +256,8 @@ class SimEngine:
         self._live()
         self._medium.switch()
 
-    def end_copy(self) -> None:
-        """See `Engine`. A copy takes no time here."""
+    def end_views(self) -> None:
+        """See `Engine`. A view is a copy here, and holds nothing."""
 
     def close(self) -> None:
         """See `Engine`."""

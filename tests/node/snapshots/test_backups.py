@@ -11,11 +11,12 @@ from attrs import define, field
 
 from coord.codec import decode
 from coord.disk import File, RealDisk
-from coord.errors import DiskFullError, FailedPrecondition, NodeError, ResourceExhausted
+from coord.errors import DiskFullError, FailedPrecondition, InvalidArgument, NodeError, ResourceExhausted
 from coord.limits import BACKUP_IDLE_S, BACKUP_PIECE_BYTES, BACKUPS_MAX
 from coord.node.clients.outbox import Outbox
-from coord.node.snapshots.backups import Backups
+from coord.node.snapshots.backups import WAIT_S, Backups
 from coord.store.engine import View
+from coord.store.lmdb_engine import LmdbEngine
 from coord.store.snapshot import scan_snapshot
 from coord.store.store import Store, open_store
 
@@ -109,6 +110,14 @@ class Bench:
         _, size, piece = self.client.last[2]
         return size, piece
 
+    def fetch(self, backup: int) -> bytes:
+        data, size = b"", 1
+        while len(data) < size:
+            size, piece = self.ask(backup, len(data))
+            assert len(piece) <= BACKUP_PIECE_BYTES
+            data += piece
+        return data
+
 
 @pytest.fixture
 def bench(tmp_path: Path) -> Bench:
@@ -122,16 +131,80 @@ def test_a_backup_has_all_that_was_applied_when_it_began(bench: Bench) -> None:
     bench.flush()
     bench.put(2, 10)
     bench.flush()
-    data = b""
-    while len(data) < (size := bench.ask(backup, len(data))[0]):
-        piece = bench.ask(backup, len(data))[1]
-        assert 0 < len(piece) <= BACKUP_PIECE_BYTES
-        data += piece
+    data = bench.fetch(backup)
     left = [data]
     head = scan_snapshot(lambda length: _take(left, length), "backup")
-    assert (head.index, head.size_bytes) == (1, size)
+    assert (head.index, head.size_bytes) == (1, len(data))
+    assert bench.ask(backup, len(data)) == (len(data), b"")
     with pytest.raises(FailedPrecondition, match="begin a new one"):
-        bench.ask(backup, size)
+        bench.ask(backup, len(data))
+
+
+def test_a_backup_takes_no_space_on_the_node(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    def create(path: Path) -> Any:
+        raise DiskFullError(f"create {path}: no space")
+
+    bench.put(1, 3 * BACKUP_PIECE_BYTES)
+    backup = bench.begin()
+    bench.flush()
+    monkeypatch.setattr(bench.store.disk, "create", create)
+    assert len(bench.fetch(backup)) > 3 * BACKUP_PIECE_BYTES
+
+
+def test_the_size_is_estimated_early_and_the_last_piece_can_be_asked_for_again(bench: Bench) -> None:
+    for index in range(1, 201):
+        bench.put(index, 10_000)
+    backup = bench.begin()
+    bench.flush()
+    offsets = [0]
+    for _ in range(4):
+        size, piece = bench.ask(backup, offsets[-1])
+        assert bench.ask(backup, offsets[-1]) == (size, piece), "its answer was lost"
+        offsets.append(offsets[-1] + len(piece))
+    assert size == pytest.approx(2_000_000, rel=0.05)
+    for offset in (offsets[1], offsets[-1] + 1):
+        with pytest.raises(InvalidArgument, match=f"next piece is at offset {offsets[-1]}"):
+            bench.ask(backup, offset)
+    assert bench.ask(backup, offsets[-1])[1], "a mistake does not end it"
+
+
+def test_a_client_is_told_to_ask_again_while_the_worker_is_busy(bench: Bench) -> None:
+    bench.put(1, 10)
+    backup = bench.begin()
+    bench.flush()
+    size, first = bench.ask(backup)
+    copier, later = bench.backups.copier, LaterWorker()
+    bench.backups.copier, bench.client.last = later, []
+    bench.backups.take(bench.client, 1, backup, len(first))
+    bench.backups.check()
+    assert not bench.client.last
+    bench.now += WAIT_S
+    bench.backups.check()
+    assert bench.client.last[2] == [backup, size, b""]
+    assert bench.ask(backup, len(first)) == (size, b"")
+    ((job, done),) = later.jobs
+    copier.submit(job, done)
+    assert b"head" in bench.ask(backup, len(first))[1]
+
+
+def test_a_backup_that_is_dropped_lets_go_of_the_store(bench: Bench) -> None:
+    bench.put(1, 10)
+    bench.begin()
+    bench.flush()
+    assert isinstance(bench.store.engine, LmdbEngine)
+    assert bench.store.engine._views
+    bench.now += BACKUP_IDLE_S + 1
+    bench.backups.check()
+    assert not bench.store.engine._views
+
+
+def test_a_store_that_was_closed_meanwhile_is_told(bench: Bench) -> None:
+    bench.put(1, 10)
+    backup = bench.begin()
+    bench.flush()
+    bench.store.close()
+    with pytest.raises(FailedPrecondition, match=r"no backup: .*take it again"):
+        bench.fetch(backup)
 
 
 def _take(left: list[bytes], length: int) -> bytes:
@@ -150,7 +223,6 @@ def test_few_backups_are_open_and_none_for_long(bench: Bench) -> None:
     bench.backups.check()
     assert bench.ask(first)[0] > 0, "somebody still asks for it"
     bench.begin()
-    assert not list((bench.store.directory / "backups").iterdir()), "a crash leaves no file behind"
 
 
 def test_a_store_that_takes_nothing_is_told(bench: Bench) -> None:
@@ -161,14 +233,15 @@ def test_a_store_that_takes_nothing_is_told(bench: Bench) -> None:
     with pytest.raises(FailedPrecondition, match="takes no changes"):
         bench.ask(backup)
     bench.flush()
-    assert not (bench.store.directory / "backups").exists(), "nothing is copied for nobody"
+    assert isinstance(bench.store.engine, LmdbEngine)
+    assert not bench.store.engine._views, "nothing is read for nobody"
 
 
 def test_a_full_disk_is_told(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     def create(path: Path) -> Any:
         raise DiskFullError(f"create {path}: no space")
 
-    backup = bench.begin()
+    backup = decode(bench.backups.begin(is_for_etcd=True))[0]
     monkeypatch.setattr(bench.store.disk, "create", create)
     bench.flush()
     with pytest.raises(FailedPrecondition, match=r"no backup: .*no space"):

@@ -1,7 +1,8 @@
 """Hands out backups: the whole state at one moment, as a snapshot file that a client fetches piece by piece.
 
-The client asks for each piece, so a slow one costs nothing and holds up nobody. The file has no name on the disk. So
-it is gone when nobody asks any more, or when the process ends.
+The client asks for each piece, so a slow one holds up nobody. A piece is made when it is asked for. Only a file for
+etcd is written first, because its first pages depend on its last. That file has no name on the disk. So it is gone when
+nobody asks any more, or when the process ends.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 from attrs import Factory, define, field
 
@@ -20,23 +22,34 @@ from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_value
 from coord.node.ports import Log, Sink, Worker
 from coord.node.storage.worker import ignore
+from coord.store.backup_stream import BackupStream
 from coord.store.copying import free_in_pieces
 from coord.store.engine import View
 from coord.store.port import StorePort
 from coord.store.snapshot import Rest
 from coord.store.snapshot_jobs import Translate, clean_snapshots
 
+WAIT_S: Final = 1.0
+"""After this time, a client that waits for a piece is told to ask again. The worker may be busy for minutes."""
+
+Asker = tuple[Sink, int]
+"""A connection and the id of its request."""
+
 
 @define(eq=False)
 class _Backup:
-    """A backup that a client fetches. `file` is None while it is made."""
+    """A backup that a client fetches: a `stream`, or for etcd a `file`. Both are None at first."""
 
     id: int
     begun_at: float
     is_for_etcd: bool
     asked_at: float = field(default=Factory(lambda self: self.begun_at, takes_self=True))
-    is_copied: bool = False
-    """True when the store has all that the backup needs, and is being copied."""
+    is_flushed: bool = False
+    """True when the store has all that the backup needs."""
+    stream: BackupStream | None = None
+    is_advancing: bool = False
+    """True while the worker has the stream."""
+    waiting: Asker | None = None
     file: File | None = None
     size_bytes: int = 0
     failure: str = ""
@@ -44,7 +57,7 @@ class _Backup:
 
 @define(eq=False)
 class Backups:
-    """Owns the backups of this node. `copier` writes the files, which takes long, and `reader` reads pieces."""
+    """Owns the backups of this node. `copier` reads the store, which takes long, and `reader` reads from files."""
 
     store: StorePort
     disk: Disk
@@ -71,13 +84,13 @@ class Backups:
             raise ResourceExhausted(f"coord: this node serves {BACKUPS_MAX} backups already: ask another one, or later")
         backup = _Backup(self.new_id(), self.clock(), is_for_etcd)
         self._backups[backup.id] = backup
-        self.flush(partial(self._copy, backup))
+        self.flush(partial(self._flushed, backup))
         return encode([backup.id, 0, b""])
 
     def take(self, sink: Sink, request_id: int, backup_id: int, offset: int) -> None:
-        """Answer with the piece at `offset`. It is empty while the file is made, and at the end, which drops it.
+        """Answer with the piece at `offset`. It is empty if it is not made yet, and at the end, which drops the backup.
 
-        An offset in a file that is still made also drops it: nobody waits for it any more.
+        An offset beyond the size that was told also drops it: nobody waits for it any more.
         """
         backup = self._backups.get(backup_id)
         if backup is None:
@@ -85,47 +98,142 @@ class Backups:
         if offset < 0:
             raise InvalidArgument(f"coord: snapshot: offset {offset} is negative")
         backup.asked_at = self.clock()
-        if not backup.is_copied and self.clock() - backup.begun_at > BACKUP_IDLE_S:
+        if not backup.is_flushed and self.clock() - backup.begun_at > BACKUP_IDLE_S:
             backup.failure = "this node's store takes no changes, see 'coord alarm list'; ask another node"
         if backup.failure:
             self._drop(backup)
             raise FailedPrecondition(f"coord: no backup: {backup.failure}")
-        file = backup.file
-        if file is None or offset >= backup.size_bytes:
-            if file is not None or offset:
-                self._drop(backup)
-            self.outbox.reply(sink, reply_value(request_id, self.revision(), [backup_id, backup.size_bytes, b""]))
-            return
-        pieces: list[bytes] = []
-
-        def done(error: BaseException | None) -> None:
-            if error is None:
-                reply = reply_value(request_id, self.revision(), [backup_id, backup.size_bytes, pieces[0]])
-            else:
-                reply = reply_error(request_id, self.revision(), FailedPrecondition(f"coord: no backup: {error}"))
-            self.outbox.reply(sink, reply)
-            self.wake()
-
-        self.reader.submit(lambda: pieces.append(file.read(offset, BACKUP_PIECE_BYTES)), done)
+        asker = sink, request_id
+        if offset and offset >= backup.size_bytes:
+            self._drop(backup)
+            self._answer(asker, backup)
+        elif backup.stream is not None:
+            self._take_from_stream(asker, backup, backup.stream, offset)
+        elif backup.file is not None:
+            self._take_from_file(asker, backup, backup.file, offset)
+        else:
+            self._answer(asker, backup)
 
     def check(self) -> None:
-        """Drop the backups that nobody has asked for in a while. Call it every second."""
+        """Answer those who wait, and drop the backups that nobody has asked for in a while. Call it every second."""
         now = self.clock()
         for backup in list(self._backups.values()):
             if now - backup.asked_at > BACKUP_IDLE_S:
                 self._drop(backup)
+            elif now - backup.asked_at >= WAIT_S:
+                self._answer_waiting(backup)
+
+    def _flushed(self, backup: _Backup) -> None:
+        if backup.id not in self._backups:
+            return  # nobody has asked for it in the meantime
+        backup.is_flushed = True
+        self.log("snapshot.file.started")
+        if backup.is_for_etcd:
+            self._write_file(backup)
+        else:
+            backup.stream = self.store.backup_stream()
+            self._advance(backup, backup.stream)
+
+    def _answer(self, asker: Asker, backup: _Backup, piece: bytes = b"") -> None:
+        sink, request_id = asker
+        self.outbox.reply(sink, reply_value(request_id, self.revision(), [backup.id, backup.size_bytes, piece]))
+        self.wake()
+
+    def _answer_waiting(self, backup: _Backup, piece: bytes = b"") -> None:
+        asker, backup.waiting = backup.waiting, None
+        if asker is not None:
+            self._answer(asker, backup, piece)
 
     def _drop(self, backup: _Backup) -> None:
         del self._backups[backup.id]
+        self._answer_waiting(backup)
+        if backup.stream is not None:
+            self.copier.submit(backup.stream.close, ignore)
         if backup.file is not None:
             free = partial(self._free, backup.file)
             # Behind the pieces that are being read.
             self.reader.submit(lambda: None, lambda _: free())
 
-    def _free(self, file: File) -> None:
-        self.copier.submit(partial(free_in_pieces, file), ignore)
+    def _has_failed(self, backup: _Backup, error: BaseException | None) -> bool:
+        if error is None:
+            return False
+        if not isinstance(error, NodeError):
+            raise error
+        # Only the backup is concerned. If the store is damaged, its own reads find that too.
+        self.log("snapshot.file.failed", error=error)
+        backup.failure = str(error)
+        return True
 
-    def _write_for_etcd(self, backup: _Backup, view: View, file: File, rest: Rest) -> None:
+    def _log_end(self, backup: _Backup, index: int, term: int) -> None:
+        took_ms = round((self.clock() - backup.begun_at) * 1000, 1)
+        self.log("snapshot.file.finished", index=index, log_term=term, bytes=backup.size_bytes, ms=took_ms)
+
+    # Streams.
+
+    def _take_from_stream(self, asker: Asker, backup: _Backup, stream: BackupStream, offset: int) -> None:
+        if backup.is_advancing:
+            # Which piece this asks for can be judged only when the worker is done.
+            self._answer(asker, backup)
+        elif stream.offset <= offset < stream.end:
+            # A client asks for the last piece again if its answer was lost.
+            self._answer(asker, backup, stream.piece[offset - stream.offset :])
+        elif offset == stream.end:
+            backup.waiting = asker
+            self._advance(backup, stream)
+        else:
+            raise InvalidArgument(f"coord: snapshot: the next piece is at offset {stream.end}: ask for them in order")
+
+    def _advance(self, backup: _Backup, stream: BackupStream) -> None:
+        def done(error: BaseException | None) -> None:
+            backup.is_advancing = False
+            if self._has_failed(backup, error):
+                self._answer_waiting(backup)
+                return
+            backup.size_bytes = stream.size_bytes
+            self._answer_waiting(backup, stream.piece)
+            if stream.head is not None:
+                self._log_end(backup, stream.head.index, stream.head.term)
+
+        backup.is_advancing = True
+        self.copier.submit(stream.advance, done)
+
+    # Files for etcd.
+
+    def _take_from_file(self, asker: Asker, backup: _Backup, file: File, offset: int) -> None:
+        pieces: list[bytes] = []
+
+        def done(error: BaseException | None) -> None:
+            if error is None:
+                self._answer(asker, backup, pieces[0])
+                return
+            sink, request_id = asker
+            refusal = FailedPrecondition(f"coord: no backup: {error}")
+            self.outbox.reply(sink, reply_error(request_id, self.revision(), refusal))
+            self.wake()
+
+        self.reader.submit(lambda: pieces.append(file.read(offset, BACKUP_PIECE_BYTES)), done)
+
+    def _write_file(self, backup: _Backup) -> None:
+        job = self.store.export_job(self.directory, partial(self._translate, backup))
+        files: list[File] = []
+
+        def run() -> None:
+            clean_snapshots(self.disk, self.directory, keep=0)
+            job.run()
+            files.append(self.disk.open(job.path))
+            self.disk.remove(job.path)
+
+        def done(error: BaseException | None) -> None:
+            if self._has_failed(backup, error):
+                return
+            backup.file, backup.size_bytes = files[0], files[0].size()
+            self._log_end(backup, job.index, job.term)
+            if backup.id not in self._backups:
+                self._free(files[0])
+
+        self.copier.submit(run, done)
+
+    def _translate(self, backup: _Backup, view: View, file: File, rest: Rest) -> None:
         """Write the file on the worker. End when its client has gone, because others may wait for the worker."""
 
         def go_on() -> None:
@@ -137,36 +245,5 @@ class Backups:
             raise NodeError("this node cannot write files for etcd")
         self.write_for_etcd(view, file, go_on)
 
-    def _copy(self, backup: _Backup) -> None:
-        if backup.id not in self._backups:
-            return  # nobody has asked for it in the meantime
-        backup.is_copied = True
-        if backup.is_for_etcd:
-            job = self.store.export_job(self.directory, partial(self._write_for_etcd, backup))
-        else:
-            job = self.store.snapshot_job(self.directory, is_backup=True)
-        began = self.clock()
-        self.log("snapshot.file.started")
-        files: list[File] = []
-
-        def run() -> None:
-            clean_snapshots(self.disk, self.directory, keep=0)
-            job.run()
-            files.append(self.disk.open(job.path))
-            self.disk.remove(job.path)
-
-        def done(error: BaseException | None) -> None:
-            if isinstance(error, NodeError):
-                # Only the copy is concerned. If the store is damaged, its own reads find that too.
-                self.log("snapshot.file.failed", error=error)
-                backup.failure = str(error)
-                return
-            if error is not None:
-                raise error
-            backup.file, backup.size_bytes = files[0], files[0].size()
-            took_ms = round((self.clock() - began) * 1000, 1)
-            self.log("snapshot.file.finished", index=job.index, log_term=job.term, bytes=backup.size_bytes, ms=took_ms)
-            if backup.id not in self._backups:
-                self._free(files[0])
-
-        self.copier.submit(run, done)
+    def _free(self, file: File) -> None:
+        self.copier.submit(partial(free_in_pieces, file), ignore)
