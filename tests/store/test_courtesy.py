@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import define, evolve, field
 
-from coord.store.courtesy import REST_S_MAX, Courtesy
+from coord.store.courtesy import BUSY_S, REST_S_MAX, Courtesy
 
 
 @define
@@ -75,8 +75,9 @@ def test_work_in_no_hurry_rests_long_only_while_others_get_on() -> None:
     machine, written = Machine(), 0
     courtesy = evolve(machine.courtesy(1 / 2), busy_share=1 / 20, progress=lambda: written)
     courtesy.rest()
-    for writes in (0, 3, 1, 0):
+    for writes, later_s in ((0, 0), (3, 0), (0, 0), (0, BUSY_S)):
         written += writes
+        machine.now += later_s
         machine.work(0.001, share=1.0)
         courtesy.rest()
-    assert machine.rests == [0.001, 0.019, 0.019, 0.001]
+    assert machine.rests == [0.001, 0.019, 0.019, 0.003]

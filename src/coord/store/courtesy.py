@@ -14,6 +14,8 @@ from coord.limits import BACKUP_SHARE, SNAPSHOT_SHARE
 
 REST_S_MAX = 0.1
 """The longest rest, so that the work also ends on a very busy machine."""
+BUSY_S = 0.1
+"""Others count as busy for this long after their last progress."""
 _WAIT_MAX = 2.0
 """Waiting counts up to this many times the work's own processor time. Without the bound, a busy machine would slow the
 work down so much that a late follower could never catch up."""
@@ -26,7 +28,7 @@ class Courtesy:
     While a piece waited, others used the processor, the interpreter or the disk. The work then rests for as long again,
     up to a bound. On an idle machine, it rests so that it uses only a `share` of the time.
 
-    Work that is in no hurry has a `busy_share`. That holds instead if `progress` has changed since the piece before.
+    Work that is in no hurry has a `busy_share`. That holds instead while `progress` keeps changing.
     """
 
     share: float
@@ -36,6 +38,7 @@ class Courtesy:
     busy_share: float = 0.0
     progress: Callable[[], int] = lambda: 0
     _seen: int = field(init=False, default=0)
+    _busy_until: float = field(init=False, default=float("-inf"))
     _began: tuple[float, float] | None = field(init=False, default=None)
 
     def owed_s(self) -> float:
@@ -44,9 +47,11 @@ class Courtesy:
         self._began, seen, self._seen = now, self._seen, self.progress()
         if before is None:
             return 0.0
+        if self._seen != seen:
+            self._busy_until = now[0] + BUSY_S
         took_s, used_s = now[0] - before[0], now[1] - before[1]
         waited_s = min(max(0.0, took_s - used_s), _WAIT_MAX * used_s)
-        share = self.share if self._seen == seen else self.busy_share
+        share = self.busy_share if now[0] < self._busy_until else self.share
         return min(waited_s + used_s * (1 / share - 1), REST_S_MAX)
 
     def rest(self) -> None:
