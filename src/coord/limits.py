@@ -161,6 +161,11 @@ SNAPSHOT_BYTES_PER_S: Final = 64 * MIB
 SNAPSHOT_SHARE: Final = 1 / 2
 """The share of one processor for writing, checking and loading a snapshot. It is less if others need the processor."""
 
+# Imports.
+IMPORT_BYTES_MAX: Final = 1 * GIB
+"""Each member holds the parts of imports in memory until they are applied."""
+IMPORT_PART_WRITES_MAX: Final = 1_024
+
 # Backups that clients fetch from a node.
 BACKUP_PIECE_BYTES: Final = 256 * KIB
 """Other clients wait for less than a millisecond while a piece is sent."""

@@ -5,25 +5,30 @@ from __future__ import annotations
 import codecs
 import gzip
 import json
-from collections.abc import Sequence
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any, cast
 
 import pytest
 from attrs import define, field
 
-from coord.cli.bringing import bring
+from coord.cli.batch import batch
 from coord.cli.exchange import import_
 from coord.cli.failure import CommandError
 from coord.cli.flags import parse
 from coord.cli.global_flags import settings_of
 from coord.cli.json_lines import read_pairs
 from coord.client.blocking import BlockingClient
-from coord.client.responses import Header, RangeResponse, TxnResponse
 from coord.client.txn import Operation, nested
-from coord.limits import MAX_TXN_OPS_DEFAULT
-from coord.protocol.check import check_write
+from coord.client.verbs import Verb
+from coord.codec import encode
+from coord.limits import MAX_REQUEST_BYTES_DEFAULT
+from coord.protocol.entries import encode_import_step, encode_version
+from coord.protocol.features import NEWEST
 from coord.protocol.ops import Op
-from coord.types import KeyValue, LeaseId, Revision
+from tests.mvcc.rig import Rig
 
 
 def test_text_and_bytes_are_read_and_leased_keys_left_out() -> None:
@@ -83,60 +88,88 @@ class Killed(BaseException):
 
 @define
 class Cluster:
-    """The keys of a cluster. It kills its client before it takes more than `left` writes."""
+    """A state machine, as a client sees it. It kills the client before it takes more than `left` writes."""
 
     left: int
-    keys: dict[bytes, bytes] = field(factory=dict)
+    rig: Rig = field(factory=Rig)
+    lease: int = 77
+    largest_bytes: int = 0
+    _one_at_a_time: threading.Lock = field(factory=threading.Lock)
 
-    def txn(self, *, then: Sequence[Operation]) -> TxnResponse:
-        header = Header(1, 1, Revision(1), 1)
-        if then[0].code is Op.RANGE:
-            found = [[key for key in list(self.keys) if key == operation.arguments[0]] for operation in then]
-            pairs = [
-                [KeyValue(key, Revision(1), Revision(1), 1, LeaseId(0), self.keys[key]) for key in keys]
-                for keys in found
-            ]
-            return TxnResponse(header, True, [RangeResponse(header, kvs, False, len(kvs)) for kvs in pairs])
-        if not self.left:
-            raise Killed
-        self.left -= 1
-        whole = nested([], then, [])
-        assert check_write([1, int(whole.code), None, whole.arguments], MAX_TXN_OPS_DEFAULT) is None
-        for part in then:
-            self.keys.update({key: value for _, (key, value, *_) in part.arguments[1]})
-        return TxnResponse(header, True, [])
+    def __attrs_post_init__(self) -> None:
+        self.rig.apply(encode_version(NEWEST))
+
+    def write(self, op: int, *arguments: Any) -> Any:
+        with self._one_at_a_time:
+            if not self.left:
+                raise Killed
+            self.left -= 1
+            self.largest_bytes = max(self.largest_bytes, len(encode(list(arguments))))
+            answer = self.rig.write(int(op), *arguments)
+            assert answer.ok, answer
+            self.lead()
+            return answer.result
+
+    def lead(self) -> None:
+        for due in list(self.rig.machine.imports.due()):
+            self.rig.apply(encode_import_step(*due, 0))
+
+    def settle(self) -> tuple[int, int, int]:
+        """Go on without the client. Return how many keys, leases and roles there are then."""
+        self.rig.expire(self.lease)
+        while not self.rig.machine.imports.is_empty:
+            self.lead()
+        return len(self.rig.keys()), len(list(self.rig.machine.leases())), len(self.rig.machine.auth.roles)
+
+    @contextmanager
+    def session(self, ttl: int) -> Iterator[Cluster]:
+        self.write(Op.LEASE_GRANT, ttl, self.lease)
+        yield self
+
+    def txn(self, *, then: Sequence[Operation]) -> None:
+        self.write(Op.TXN, *nested([], then, []).arguments)
+
+    def _call(self, verb: Verb[Any], timeout: float | None) -> Any:
+        return self.write(verb.code, *verb.arguments)
 
 
-def bring_killed(cluster: Cluster, items: Sequence[tuple[bytes, bytes, int]]) -> Any:
+def run_import(cluster: Cluster, count: int, value: bytes, *, has_more: bool) -> bool:
+    """Return False if the import was killed."""
     try:
-        return bring(cast(BlockingClient, cluster), items, is_trial=False)
+        with batch(cast(BlockingClient, cluster)) as changes:
+            if has_more:
+                changes.write(Op.LEASE_GRANT, 60, 5)
+            for number in range(count):
+                changes.put((b"%d" % number, value, 5 if has_more else 0))
+            if has_more:
+                changes.write(Op.ROLE_ADD, "app")
     except Killed:
-        return None
+        return False
+    return True
 
 
-def test_a_killed_import_of_4096_changes_leaves_nothing_or_all() -> None:
-    old = {b"same%d" % number: b"" for number in range(150)}
-    changes = {b"new%d" % number: b"x" for number in range(4096)}
-    items = [(key, value, 0) for key, value in {**changes, **old}.items()]
-    for left in (0, 1):
-        cluster = Cluster(left, dict(old))
-        bring_killed(cluster, items)
-        assert cluster.keys == ({**old, **changes} if left else old)
-
-
-def test_a_larger_import_goes_on_when_it_is_run_again() -> None:
-    items = [(b"%d" % number, b"x", 0) for number in range(10_000)]
-    cluster = Cluster(1)
-    assert bring_killed(cluster, items) is None
-    assert len(cluster.keys) == 256
-    cluster.left = 40
-    assert (bring_killed(cluster, items).same, len(cluster.keys)) == (256, 10_000)
-
-
-def test_large_values_are_written_in_parts_that_a_node_takes() -> None:
-    cluster = Cluster(9)
-    bring_killed(cluster, [(b"%d" % number, b"x" * 400_000, 0) for number in range(4)])
-    assert (len(cluster.keys), cluster.left) == (4, 7)
+@pytest.mark.parametrize(
+    ("count", "value", "has_more"),
+    [(4096, b"x", False), (4097, b"x", False), (4, b"x" * 400_000, False), (1, b"x", True), (600, b"x", True)],
+    ids=["one transaction", "many keys", "large values", "a lease and a role", "all of it"],
+)
+def test_a_killed_import_leaves_nothing_or_all(
+    count: int, value: bytes, has_more: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(time, "sleep", lambda _: None)
+    nothing, whole = (0, 0, 0), (count, int(has_more), int(has_more))
+    found = []
+    for left in range(100):
+        cluster = Cluster(left)
+        is_done = run_import(cluster, count, value, has_more=has_more)
+        assert not is_done or cluster.rig.machine.imports.is_empty, "it ends when all is written"
+        found.append(cluster.settle())
+        if is_done:
+            break
+    assert found == sorted(found), "one step decides"
+    assert set(found) == {nothing, whole}
+    assert cluster.largest_bytes < MAX_REQUEST_BYTES_DEFAULT
+    assert (left == 1) == (count == 4096)
 
 
 @pytest.mark.parametrize(

@@ -6,6 +6,7 @@ import hashlib
 import json
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -91,3 +92,25 @@ def test_a_lease_without_keys_comes_along(node: NodeProcess, tmp_path: Path) -> 
         status, told = run(node, "import", str(file))
         assert client.lease_time_to_live(7).granted_ttl_s == 600
         assert (status, "The cluster now has 1 keys, 1 leases, 0 users, 0 roles." in told) == (0, True)
+
+
+def test_the_cluster_finishes_an_import_whose_command_and_node_were_killed(node: NodeProcess, tmp_path: Path) -> None:
+    node.start()
+    count = 30_000
+    file = written(tmp_path / "many.jsonl", b"".join(b'{"key":"k%d","value":"v"}\n' % key for key in range(count)))
+    command = [sys.executable, "-m", "coord", "import", str(file), f"--endpoints={node.endpoint}"]
+
+    def keys() -> int:
+        return client.range_response("", prefix=True, count_only=True).count
+
+    with coord.connect_sync(node.endpoint) as client, subprocess.Popen(command) as importing:
+        while not keys():
+            assert importing.poll() is None or keys()
+        importing.kill()
+        node.kill()
+    node.start()
+    with coord.connect_sync(node.endpoint) as client:
+        ends = time.monotonic() + 60
+        while keys() < count and time.monotonic() < ends:
+            time.sleep(0.05)
+        assert keys() == count

@@ -86,7 +86,10 @@ def store_parts() -> Iterator[tuple[str, bytes]]:
     with_users.apply(encode_version(NEWEST))
     for op, *arguments in ((11, "ann", ""), (16, "app"), (18, "app", 2, b"a", b"b"), (14, "ann", "app")):
         with_users.write(op, *arguments)
-    for table, rows in sorted({**rig.rows(), "auth": with_users.rows()["auth"]}.items()):
+    with_users.write(GRANT, 30, 5)
+    with_users.write(25, 5, 0, [[b"a", b"1", 0]], [])
+    later = {table: with_users.rows()[table] for table in ("auth", "imports")}
+    for table, rows in sorted({**rig.rows(), **later}.items()):
         yield f"store {table}", repr(sorted(rows.items())).encode()
     keys, values = stored_records([(1 << 32, b"record")])
     yield "store values", b"|".join([*keys, *values, pack_applied(5, 2), pack_format()])

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
+from coord.cli.batch import Batch
 from coord.cli.bringing import Done
 from coord.client.blocking import BlockingClient
-from coord.client.user_verbs import change
 from coord.mvcc.auth_rows import StoredAuth
 from coord.protocol.ops import Op
-from coord.types import PermissionType
 
 
-def bring_users(client: BlockingClient, auth: StoredAuth, done: Done, is_trial: bool) -> None:
-    """Add the users and roles that are missing."""
+def bring_users(client: BlockingClient, changes: Batch, auth: StoredAuth, done: Done, is_trial: bool) -> None:
+    """Add the users and roles that are missing to `changes`."""
     if not auth.users and not auth.roles:
         return
     roles = set(client.role_list().names)
@@ -24,9 +23,9 @@ def bring_users(client: BlockingClient, auth: StoredAuth, done: Done, is_trial: 
         if is_trial:
             continue
         if name not in roles:
-            client.role_add(name)
+            changes.write(Op.ROLE_ADD, name)
         for (key, range_end), kind in missing.items():
-            client.role_grant(name, PermissionType(kind).name.lower(), key, range_end=range_end or None)
+            changes.write(Op.ROLE_GRANT, name, kind, key, range_end)
     users = set(client.user_list().names)
     for name, user in auth.users.items():
         lacks = set(user.roles) - set(client.user_get(name).names if name in users else ())
@@ -36,7 +35,6 @@ def bring_users(client: BlockingClient, auth: StoredAuth, done: Done, is_trial: 
         if is_trial:
             continue
         if name not in users:
-            # The hash of the password comes along. The method for people would hash it again.
-            client._call(change(Op.USER_ADD, name, user.password), None)
+            changes.write(Op.USER_ADD, name, user.password)
         for role in sorted(lacks):
-            client.user_grant(name, role)
+            changes.write(Op.USER_GRANT, name, role)

@@ -11,6 +11,7 @@ from typing import BinaryIO
 
 from attrs import asdict
 
+from coord.cli.batch import batch
 from coord.cli.bringing import Done, Leases, bring, count, existing_keys
 from coord.cli.bringing_users import bring_users
 from coord.cli.failure import EXIT_INPUT, CommandError
@@ -66,9 +67,11 @@ def import_etcd(name: str, settings: Settings, is_trial: bool) -> Done:
         bolt.check()
         view = EtcdView(bolt, 1)
         auth, leases = view.auth(), dict(view.leases())
-        with settings.client() as client:
-            done = bring(client, living(bolt), is_trial, Leases(client, leases), existing_keys(client))
-            bring_users(client, auth, done, is_trial)
+        with settings.client(exactly_once=True) as client:
+            with batch(client) as changes:
+                missing = Leases(changes, leases, set(client.leases() if leases else ()))
+                done = bring(client, changes, living(bolt), is_trial, missing, existing_keys(client))
+                bring_users(client, changes, auth, done, is_trial)
             if not is_trial and not compare_counts(client, done, "file", done.changes + done.same, len(leases), auth):
                 raise CommandError(f"{done.words[-1]} Leases have ended, or somebody deletes meanwhile: import again")
             tell_of_auth(client, done, auth)

@@ -9,6 +9,7 @@ from typing import Final
 
 from attrs import evolve
 
+from coord.cli.batch import batch
 from coord.cli.bringing import bring
 from coord.cli.command import Command
 from coord.cli.failure import EXIT_INPUT, CommandError, bad_arguments
@@ -74,9 +75,9 @@ def _import(line: Parsed, settings: Settings) -> None:
         else:
             data = sys.stdin.buffer.read() if name == "-" else Path(name).read_bytes()
             found, leased = read_pairs(data, "standard input" if name == "-" else name)
-            with settings.client() as client:
+            with settings.client(exactly_once=True) as client, batch(client) as changes:
                 items = ((key, value, 0) for key, value in found.items())
-                done = bring(client, items, is_trial)
+                done = bring(client, changes, items, is_trial)
             done.left_out = leased
     except OSError as error:
         hint = f"a running etcd needs its scheme: coord import http://{name}" if re.search(r":\d+$", name) else ""
@@ -122,8 +123,9 @@ import_ = Command(
     text="""
     Put the keys and values that 'coord export' has printed, or all that is in a snapshot file of etcd. Other keys stay.
 
-    The whole file is checked before anything is written. Up to 4096 changes are one transaction, if they have at most
-    1 MiB. A larger import that is interrupted has written a part: run it again for the rest.
+    An import that is interrupted leaves nothing or all. Up to 4096 keys are one transaction, if they have at most
+    1 MiB. A larger import, of up to 1 GiB, is stored in the cluster first. Then the cluster writes it part by part,
+    also if the command ends meanwhile.
 
     From a file of etcd, leases, users and roles come along too. Leases have their full TTL again, and their owners can
     renew them here. From lines of text, keys with a lease are left out, because they belong to clients that ran at that

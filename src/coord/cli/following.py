@@ -8,6 +8,7 @@ from contextlib import closing
 from attrs import evolve
 
 from coord.cli.backup_files import telling
+from coord.cli.batch import batch
 from coord.cli.bringing import Done
 from coord.cli.bringing_users import bring_users
 from coord.cli.etcd_files import compare_counts, tell_of_auth
@@ -70,8 +71,9 @@ def _switch(mirror: Mirror, auth: StoredAuth, settings: Settings) -> Report:
     They come before the end of the mirror, so that a command that was killed can be repeated.
     """
     done = Done(is_trial=False)
-    with settings.client() as client:
-        bring_users(client, auth, done, is_trial=False)
+    with settings.client(exactly_once=True) as client:
+        with batch(client) as changes:
+            bring_users(client, changes, auth, done, is_trial=False)
         ended = finished(mirror, with_idle_leases=True)
         done.words.append(f"Both sides have the same keys and values, at the source's revision {ended.revision}.")
         if not compare_counts(client, done, "source", ended.keys, ended.leases, auth):

@@ -90,6 +90,8 @@ class Applied:
     """Somebody may have lost a right, so open watches must be judged again."""
     is_denied: bool = False
     """A user has lacked the right to a write."""
+    importer: str = ""
+    """The user whose import has made these changes."""
     mark: Mark | None = None
     """The leader asks all members to compare their state after this entry."""
     notes: list[tuple[str, dict[str, Any]]] = field(factory=list)

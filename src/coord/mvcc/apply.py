@@ -21,12 +21,13 @@ from coord.mvcc.auth import ITSELF, AuthState
 from coord.mvcc.backend import Backend, Table
 from coord.mvcc.clients import ClientRecord, ClientTable, error_answer, expired, number_without_client
 from coord.mvcc.cluster import ID_KEY, ClusterState
+from coord.mvcc.imports import Imports
 from coord.mvcc.txn import Transactions, has_put
 from coord.mvcc.writes import Writer
 from coord.protocol.bodies import check_body, is_run, writes_of
 from coord.protocol.check import check_write
 from coord.protocol.entries import Frame
-from coord.protocol.features import USERS
+from coord.protocol.features import IMPORTS, USERS
 from coord.protocol.ops import AUTH_CHANGES, Op, Settled
 
 _PUT: Final = int(Op.PUT)
@@ -67,6 +68,7 @@ class WriteApplier:
     clients: ClientTable
     cluster: ClusterState
     auth: AuthState
+    imports: Imports
     applied_by_op: list[int] = field(factory=lambda: [0] * (max(Op) + 1))
     """How many writes of each op were applied since the start. This is for metrics only."""
     _handlers: dict[int, Callable[[Current, Any], bytes]] = field(init=False)
@@ -81,6 +83,8 @@ class WriteApplier:
             int(Op.LEASE_REVOKE): self._revoke,
             int(Op.REGISTER): self._register,
             int(Op.ALARM): self._alarm,
+            int(Op.IMPORT_PART): self._import_part,
+            int(Op.IMPORT_COMMIT): self._import_commit,
             **{int(op): partial(self._change_auth, int(op)) for op in sorted(AUTH_CHANGES)},
         }
 
@@ -196,6 +200,19 @@ class WriteApplier:
                 leases.checkpoint(lease, remaining_ms)
                 self._put_lease(lease)
                 applied.leases_checkpointed.append((lease, remaining_ms))
+
+    def import_step(self, applied: Applied, lease: int, number: int) -> None:
+        """Apply the next part of a committed import, in one revision. It waits while an alarm would refuse it."""
+        part = None if self.cluster.alarms else self.imports.take(lease, number)
+        if part is None:
+            return
+        applied.importer, puts, others = part
+        current = Current(applied, is_checked=True)
+        for op, arguments in others:
+            self._apply_write(current, [0, op, None, arguments])
+        # If a lease has ended since an earlier part, these keys would have ended with it.
+        living = [[_PUT, put] for put in puts if not put[2] or put[2] in self.writer.leases]
+        self._apply_write(current, [0, _TXN, None, [[], living, []]])
 
     def _put_lease(self, lease: int) -> None:
         self.backend.put_row(Table.LEASES, ID_KEY.pack(lease), encode(self.writer.leases.row(lease)))
@@ -321,6 +338,7 @@ class WriteApplier:
         for key in self.writer.leases.keys(lease):
             self.writer.delete(key)
         self.writer.leases.revoke(lease)
+        self.imports.drop(lease)
         self.backend.put_row(Table.LEASES, ID_KEY.pack(lease), None)
         current.applied.leases_revoked.append(lease)
         return NULL
@@ -341,6 +359,22 @@ class WriteApplier:
         self.auth.change(op, arguments, settled[1] if settled is not None else b"")
         current.applied.auth_changed = True
         return NULL
+
+    def _import_part(self, current: Current, arguments: list[Any]) -> bytes:
+        self._check_import(Op.IMPORT_PART)
+        self.imports.add(current.user, *arguments)
+        return NULL
+
+    def _import_commit(self, current: Current, arguments: list[Any]) -> bytes:
+        self._check_import(Op.IMPORT_COMMIT)
+        return encode(self.imports.commit(current.user, *arguments))
+
+    def _check_import(self, op: int) -> None:
+        if not IMPORTS.is_on(self.cluster.version):
+            # S15: this is the answer of a release that knows no imports.
+            raise errors.Unimplemented(f"coord: this release knows no write with op {int(op)}")
+        if self.cluster.no_space:
+            raise errors.no_space()
 
     def _alarm(self, current: Current, arguments: list[Any]) -> bytes:
         changed = self.cluster.change_alarm(self.backend, *arguments)

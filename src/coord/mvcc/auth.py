@@ -165,6 +165,11 @@ class AuthState:
         for access, lease in leased(code, arguments):
             self.check_lease(name, access, lease)
 
+    def check_root(self, name: str, what: str) -> None:
+        """Check whether a user has the role `root`. Raises `ApiError`."""
+        if not self._rights_of(name).is_root:
+            raise _denied(name, f"{what} needs the role {ROOT}")
+
     def may_get(self, name: str, method: int, arguments: Sequence[Any]) -> bool:
         """Return True if a checked request is a get that the user may make. If not, `check` decides."""
         rights = self._rights.get(name)

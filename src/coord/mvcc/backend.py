@@ -23,6 +23,7 @@ class Table(StrEnum):
     ALARMS = "alarms"
     MEMBERS = "members"
     AUTH = "auth"
+    IMPORTS = "imports"
 
 
 class Backend(Protocol):

@@ -21,6 +21,7 @@ from coord.mvcc.cluster import ID_KEY, Alarm, ClusterState
 from coord.mvcc.compaction import HASH_SLICE_RECORDS, dead_positions, hash_steps
 from coord.mvcc.digest import StateCopy, copy_state
 from coord.mvcc.history import load_records, read_history
+from coord.mvcc.imports import Imports
 from coord.mvcc.index import KeyIndex
 from coord.mvcc.leases import LeaseTable
 from coord.mvcc.ranges import RangeReader, RangeSteps
@@ -49,6 +50,7 @@ class StateMachine:
     _cluster: ClusterState = field(factory=ClusterState)
     auth: AuthState = field(init=False)
     """Users and roles. Only entries change them."""
+    imports: Imports = field(init=False)
     _writer: Writer = field(init=False)
     _ranges: RangeReader = field(init=False)
     _transactions: Transactions = field(init=False)
@@ -62,7 +64,10 @@ class StateMachine:
         self._ranges = RangeReader(self.index, self._writer.read_many, cluster.floor)
         self._transactions = Transactions(self._writer, self._ranges, cluster.floor)
         self.auth = AuthState(self.backend, self._leases)
-        self._writes = WriteApplier(self.backend, self._writer, self._transactions, self._clients, cluster, self.auth)
+        self.imports = Imports(self.backend, self._leases, self.auth)
+        self._writes = WriteApplier(
+            self.backend, self._writer, self._transactions, self._clients, cluster, self.auth, self.imports
+        )
         self._kinds = {
             EntryKind.NOOP: self._apply_nothing,
             EntryKind.WRITES: self._apply_writes,
@@ -71,6 +76,7 @@ class StateMachine:
             EntryKind.MEMBERS: self._apply_members,
             EntryKind.CLUSTER: self._apply_cluster,
             EntryKind.CHECKPOINT: self._apply_checkpoint,
+            EntryKind.IMPORT_STEP: self._apply_import_step,
         }
 
     @property
@@ -143,6 +149,7 @@ class StateMachine:
             self._load_meta(*decode_trusted(row))
         self._cluster.load(self.backend)
         self.auth.load()
+        self.imports.load()
         for key, row in self.backend.rows(Table.LEASES):
             self._leases.load(ID_KEY.unpack(key)[0], decode_trusted(row))
         self._clients.load([(ID_KEY.unpack(key)[0], row) for key, row in self.backend.rows(Table.CLIENTS)])
@@ -275,8 +282,8 @@ class StateMachine:
 
     def _set_version(self, version: int) -> None:
         if not USERS.is_on(version):
-            if not self.auth.is_empty:
-                return  # a release without users would let everybody in
+            if not self.auth.is_empty or not self.imports.is_empty:
+                return  # a release without them would let everybody in, or leave half an import
             self._clients.disown()
         self._cluster.version = version
 
@@ -295,6 +302,9 @@ class StateMachine:
         # S23: in a later term the leader may have acknowledged a renewal, so the checkpoint does not count.
         if proposed_in == term:
             self._writes.checkpoint(applied, seen_index, checkpoints)
+
+    def _apply_import_step(self, applied: Applied, term: int, header: Any, body: Any) -> None:
+        self._writes.import_step(applied, *decode_trusted(body))
 
     def _apply_alarm(self, applied: Applied, term: int, header: Any, body: Any) -> None:
         self._cluster.change_alarm(self.backend, *decode_trusted(body))

@@ -35,6 +35,7 @@ from coord.node.writes.applier import Applier
 from coord.node.writes.audit import Audit
 from coord.node.writes.consensus import Consensus, Outlets, Settings
 from coord.node.writes.forwarding import Forwarder
+from coord.node.writes.importer import Importer
 from coord.node.writes.leading import Leadership
 from coord.node.writes.waiters import Waiters
 from coord.protocol.entries import Mark
@@ -98,6 +99,8 @@ def turns(node: Node) -> Sequence[Turn]:
         node.consensus.settle()
         return node.applier.lag > before
 
+    seams, is_leading = node.seams, lambda: node.leadership.is_leading
+    importer = Importer(node.machine, is_leading, node.consensus.propose_internal, seams.clock, seams.wall_clock)
     return (
         node.consensus.turn,
         # The appends leave before this member's own write begins, because its thread would compete for the interpreter.
@@ -119,6 +122,7 @@ def turns(node: Node) -> Sequence[Turn]:
         node.settle,
         node.calls.turn,
         node.leases.turn,
+        importer.turn,
         node.compactor.turn,
         node.state_check.hasher.turn,
         node.keeper.turn,
@@ -233,6 +237,7 @@ def _connect_consensus(node: Node) -> None:
         waiters=node.waiters,
         forwarder=node.forwarder,
         settle_users=lambda op, arguments: node.logins.settle(op, arguments),
+        why_not=lambda feature, what: node.upgrade.why_not(feature, what),
     )
 
 
@@ -363,7 +368,6 @@ def _connect_requests(node: Node) -> None:
         log=seams.log,
         new_id=seams.new_id,
         are_members_open=lambda: not options.has_peer_tls and _is_exposed(node),
-        is_beginning=lambda: node.upgrade.is_beginning,
         token_life_s=options.token_life_s,
     )
     node.requests = Requests(

@@ -12,9 +12,9 @@ from typing import Any, Final
 
 from coord import errors
 from coord.errors import ApiError, InvalidArgument, Unimplemented
-from coord.limits import LEASE_TTL_S_MAX, TXN_DEPTH_MAX, USER_NAME_BYTES_MAX
+from coord.limits import IMPORT_PART_WRITES_MAX, LEASE_TTL_S_MAX, TXN_DEPTH_MAX, USER_NAME_BYTES_MAX
 from coord.protocol.intervals import check_intervals
-from coord.protocol.ops import AUTH_CHANGES, AlarmAction, OldPassword, Op
+from coord.protocol.ops import AUTH_CHANGES, IMPORTED, AlarmAction, OldPassword, Op
 from coord.protocol.passwords import is_hash
 from coord.protocol.ranges import check_sort
 from coord.protocol.requests import SHAPES, check_request
@@ -214,7 +214,25 @@ def _check_name(what: str, name: str) -> None:
         raise InvalidArgument(f"coord: a {what} name has at most {USER_NAME_BYTES_MAX} bytes, all printable")
 
 
+def _check_import_part(arguments: Any) -> None:
+    check_request(Op.IMPORT_PART, arguments)
+    _, _, puts, others = arguments
+    if len(puts) > IMPORT_PART_WRITES_MAX or len(others) > IMPORT_PART_WRITES_MAX:
+        raise InvalidArgument(f"coord: a part of an import has at most {IMPORT_PART_WRITES_MAX} writes of each sort")
+    for put in puts:
+        if type(put) is not list or [*map(type, put)] != [bytes, bytes, int] or not 0 <= put[2] <= LEASE_ID_MAX:
+            raise InvalidArgument("coord: a put of an import must be an array [key, value, lease]")
+        if not put[0]:
+            raise errors.empty_key()
+    for other in others:
+        if type(other) is not list or len(other) != 2 or type(other[0]) is not int or other[0] not in IMPORTED:
+            raise InvalidArgument("coord: besides puts, an import can grant leases, and add users, roles and rights")
+        _CHECKS[other[0]](other[1])
+
+
 _CHECKS: Final[dict[int, Callable[[Any], None]]] = {
+    int(Op.IMPORT_PART): _check_import_part,
+    int(Op.IMPORT_COMMIT): partial(check_request, Op.IMPORT_COMMIT),
     int(Op.PUT): _check_put,
     int(Op.DELETE_RANGE): _check_delete,
     int(Op.COMPACT): _check_compact,

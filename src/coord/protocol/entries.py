@@ -171,6 +171,11 @@ def encode_version(cluster_version: int) -> bytes:
     return encode_entry(EntryKind.NOOP, [NOOP_VERSION, cluster_version], b"")
 
 
+def encode_import_step(lease: int, number: int, time_ms: int) -> bytes:
+    """Return the entry that applies a part of a committed import."""
+    return encode_entry(EntryKind.IMPORT_STEP, [time_ms], encode([lease, number]))
+
+
 def encode_mark(mark: Mark) -> bytes:
     """Return a no-op that marks a place in the log. Releases that do not know marks ignore it."""
     return encode_entry(EntryKind.NOOP, [NOOP_CHECK, *mark], b"")
@@ -215,7 +220,7 @@ def proposed_at_ms(kind: int, header: Any) -> int | None:
     """
     if kind == EntryKind.WRITES:
         return int(header.time_ms)
-    if kind in (EntryKind.EXPIRY, EntryKind.CHECKPOINT):
+    if kind in (EntryKind.EXPIRY, EntryKind.CHECKPOINT, EntryKind.IMPORT_STEP):
         return int(header[0]) if header else 0
     return None
 

@@ -107,6 +107,20 @@ BACKUPS_FOR_ETCD: Final = Feature("backups-for-etcd", 1, ("coord.cddl snapshot",
 BACKUP_TURNS: Final = Feature("backups-in-turns", 2, ("peer.cddl backup-claim", "peer.cddl message"))
 BACKUP_AGE: Final = Feature("age-of-the-backup", 1, ("coord.cddl status-result",))
 PLAIN_LINKS: Final = Feature("count-of-plain-links", 1, ("coord.cddl status-result",))
+IMPORTS: Final = Feature(
+    "whole-imports",
+    2,
+    (
+        "coord.cddl arguments",
+        "coord.cddl import-commit",
+        "coord.cddl import-commit-result",
+        "coord.cddl import-part",
+        "coord.cddl import-step-body",
+        "coord.cddl op-code",
+        "coord.cddl result",
+        "file store imports",
+    ),
+)
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -127,6 +141,7 @@ FEATURES: Final = (
     BACKUP_TURNS,
     BACKUP_AGE,
     PLAIN_LINKS,
+    IMPORTS,
 )
 
 

@@ -29,6 +29,8 @@ class Op(IntEnum):
     ROLE_REVOKE = 19
     RANGE = 20
     """Only in a transaction. Outside, a range is a request."""
+    IMPORT_PART = 25
+    IMPORT_COMMIT = 26
 
 
 class Method(IntEnum):
@@ -80,6 +82,11 @@ CLUSTER_CHANGES = frozenset(
 
 AUTH_CHANGES = frozenset(op for op in Op if Op.AUTH_ENABLE <= op <= Op.ROLE_REVOKE)
 """Writes that change users, roles, or whether they count."""
+
+
+IMPORTING = frozenset((Op.IMPORT_PART, Op.IMPORT_COMMIT))
+IMPORTED = frozenset((Op.LEASE_GRANT, Op.USER_ADD, Op.USER_GRANT, Op.ROLE_ADD, Op.ROLE_GRANT))
+"""What a part of an import can have besides puts."""
 
 
 UNNUMBERED = frozenset((Op.REGISTER, Op.ALARM))
@@ -155,6 +162,7 @@ class EntryKind(IntEnum):
     MEMBERS = 4
     CLUSTER = 5
     CHECKPOINT = 6
+    IMPORT_STEP = 7
 
 
 NOOP_VERSION = "version"

@@ -164,6 +164,17 @@ SHAPES: Final[Mapping[int, Shape]] = {
         "role_grant", (*_ROLE, Field("type", UINT), *_KEYS), required=3, release="0.2", right=Right.ROOT
     ),
     Op.ROLE_REVOKE: Shape("role_revoke", (*_ROLE, *_KEYS), required=2, release="0.2", right=Right.ROOT),
+    # The writes in a part are judged one by one: see `mvcc.imports`.
+    Op.IMPORT_PART: Shape(
+        "import_part",
+        (Field("lease", INT), Field("number", UINT), Field("puts", LIST), Field("others", LIST)),
+        required=4,
+        release="0.2",
+        right=Right.USER,
+    ),
+    Op.IMPORT_COMMIT: Shape(
+        "import_commit", (Field("lease", INT), Field("parts", UINT)), required=2, release="0.2", right=Right.USER
+    ),
     Method.AUTH_STATUS: Shape("auth_status", release="0.2", right=Right.ANYBODY),
     Method.AUTHENTICATE: Shape(
         "authenticate",

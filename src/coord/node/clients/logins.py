@@ -17,7 +17,7 @@ from attrs import Factory, define, field
 
 from coord import errors
 from coord.codec import encode
-from coord.errors import ApiError, FailedPrecondition, InvalidArgument, ResourceExhausted, Unavailable
+from coord.errors import ApiError, FailedPrecondition, InvalidArgument, ResourceExhausted
 from coord.limits import LOGIN_FAILURES_KEPT, LOGIN_PASSWORD_LENGTH_MAX, TOKEN_LIFE_S_DEFAULT, USER_NAME_BYTES_MAX
 from coord.mvcc.auth import Login, invalid_token
 from coord.mvcc.machine import StateMachine
@@ -29,7 +29,6 @@ from coord.node.clients.turns import Turns
 from coord.node.ports import Log, Sink, Worker
 from coord.node.reads.reader import Read, Reader
 from coord.node.watches.delivery import Watch
-from coord.protocol.features import RELEASES, USERS
 from coord.protocol.id_run import Ids
 from coord.protocol.ops import Method, Op, Settled
 from coord.protocol.passwords import NOBODYS, SALT_BYTES, hash_password, is_password
@@ -69,8 +68,6 @@ class Logins:
     new_id: Callable[[], int]
     are_members_open: Callable[[], bool]
     """Tells whether strangers could speak as a member. Then users keep nobody out."""
-    is_beginning: Callable[[], bool] = lambda: False
-    """Tells whether the cluster is new, and will soon write the newest formats."""
     token_life_s: float = TOKEN_LIFE_S_DEFAULT
     guests: Guests = field(default=Factory(lambda logins: Guests(logins.clock), takes_self=True))
     _secret: bytes = b""
@@ -317,22 +314,15 @@ class Logins:
 
     def settle(self, op: int, arguments: list[Any]) -> tuple[Any, ...] | None:
         """Return what this node decides for a change of users (S15): a refusal, a new key for tokens, or nothing."""
-        if not USERS.is_on(self.machine.version):
-            text = f"coord: users need all members to run coord {RELEASES[USERS.since]}"
-            if self.is_beginning():
-                # The client tries again by itself.
-                return Settled.REFUSED, Unavailable(f"{text}, and some have not come yet").to_wire()
-            text = f"{text}: then run 'coord upgrade finish'"
-        elif op != Op.AUTH_ENABLE:
+        if op != Op.AUTH_ENABLE:
             return None
-        elif self.are_members_open() and not (arguments and arguments[0]):
+        if self.are_members_open() and not (arguments and arguments[0]):
             text = (
                 "coord: members speak without TLS, so users would keep nobody out: give them certificates, "
                 "or say 'coord auth enable --insecure'"
             )
-        else:
-            return Settled.TOKEN_KEY, self._random(32)
-        return Settled.REFUSED, FailedPrecondition(text).to_wire()
+            return Settled.REFUSED, FailedPrecondition(text).to_wire()
+        return Settled.TOKEN_KEY, self._random(32)
 
     def _random(self, size: int) -> bytes:
         return b"".join(self.new_id().to_bytes(8, "big") for _ in range(-(-size // 7)))[:size]

@@ -11,14 +11,14 @@ from typing import Any, Final
 
 from attrs import define, field
 
-from coord.errors import ApiError, DiskFullError, FailedPrecondition
+from coord.errors import ApiError, DiskFullError, FailedPrecondition, Unavailable
 from coord.mvcc.machine import StateMachine
 from coord.node.members.changes import Done
 from coord.node.members.checks import NotLeader
 from coord.node.ports import Log, VersionKeeper
 from coord.node.storage.state_check import Comparison
 from coord.protocol.entries import encode_version
-from coord.protocol.features import RELEASES, USERS
+from coord.protocol.features import IMPORTS, RELEASES, USERS, Feature
 from coord.protocol.ops import Method
 from coord.protocol.release import Release
 from coord.protocol.requests import check_request
@@ -110,6 +110,8 @@ class Upgrade:
         elif not USERS.is_on(version) and not self.machine.auth.is_empty:
             older = f"coord {RELEASES[version]} has no users, and would let everybody in"
             done(_refused(version, f"{older}: run 'coord auth disable', and delete all users and roles"))
+        elif not IMPORTS.is_on(version) and not self.machine.imports.is_empty:
+            done(_refused(version, "an import is under way; try again when it has ended"))
         elif version > self.machine.version and not self._behind(version):
             self.compare(compared)
         else:
@@ -142,6 +144,16 @@ class Upgrade:
     def is_beginning(self) -> bool:
         """True while a new cluster still waits for its first version."""
         return self.is_new and self.machine.version < self.release.knows
+
+    def why_not(self, feature: Feature, what: str) -> ApiError | None:
+        """Return the refusal for a write that needs a feature, or None if it is on. `what` is a plural."""
+        if feature.is_on(self.machine.version):
+            return None
+        text = f"coord: {what} need all members to run coord {RELEASES[feature.since]}"
+        if self.is_beginning:
+            # The client tries again by itself.
+            return Unavailable(f"{text}, and some have not come yet")
+        return FailedPrecondition(f"{text}: then run 'coord upgrade finish'")
 
     def _behind(self, version: int) -> list[str]:
         """Return the members that do not know a version or cannot be asked, each with the reason."""

@@ -22,6 +22,8 @@ from coord.protocol.requests import SHAPES, accessed
 
 _KEYS_SHOWN: Final = 16
 _DONE: Final = "done"
+_OF_THE_LEADER: Final[dict[int, str]] = {EntryKind.EXPIRY: "lease_expire", EntryKind.IMPORT_STEP: "import"}
+"""Entries that change keys while no client asks."""
 
 
 @define
@@ -62,9 +64,9 @@ class Audit:
             _, header, body = decode_entry(data)
             made = [(frame, "") for frame in read_writes(header, body)[1]]
         else:
-            if self.is_full and applied.kind == EntryKind.EXPIRY and self.is_leader():
+            if self.is_full and applied.kind in _OF_THE_LEADER and self.is_leader():
                 for revision, events in applied.events:
-                    self._change("", "", "lease_expire", _keys_of(events), revision, _DONE)
+                    self._change(applied.importer, "", _OF_THE_LEADER[applied.kind], _keys_of(events), revision, _DONE)
             return
         for frame, address, write, answer in _written(made, applied.answers):
             if self.is_full:
@@ -141,6 +143,9 @@ def _keys_of(events: Iterable[RawEvent]) -> list[str]:
 
 def _about(op: int, arguments: list[Any]) -> list[str]:
     """Return the keys that a write touches, or the users and roles that it changes."""
+    if op == Op.IMPORT_PART:
+        # Its keys are logged when they are written.
+        return [name for other in arguments[3] for name in _about(*other)]
     if op in AUTH_CHANGES:
         # The second argument can be the hash of a password.
         return list(arguments[:1]) if op in (Op.USER_ADD, Op.USER_PASSWORD) else [str(one) for one in arguments[:2]]

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Final
 
 from attrs import define, field
 
@@ -32,17 +32,24 @@ from coord.node.writes.waiters import Waiter, Waiters, Waiting
 from coord.protocol.bodies import is_run, writes_of
 from coord.protocol.check import check_write
 from coord.protocol.entries import NOTHING, Frame, Settling
+from coord.protocol.features import IMPORTS, USERS, Feature
 from coord.protocol.id_run import IdRun, Ids
 from coord.protocol.messages import PeerMessage, Propose, Proposed, RaftMessage
-from coord.protocol.ops import AUTH_CHANGES, Op, Settled
+from coord.protocol.ops import AUTH_CHANGES, IMPORTING, Op, Settled
 from coord.raft.core import Raft, Ready
 from coord.raft.types import Entry, HardState
 from coord.types import Role
 
+_NEEDING: Final[dict[int, tuple[Feature, str]]] = {
+    **dict.fromkeys(AUTH_CHANGES, (USERS, "users")),
+    **dict.fromkeys(IMPORTING, (IMPORTS, "imports of this size or with leases")),
+}
+"""Older members would refuse these writes while the others apply them (S15)."""
+
 
 def _grows(write: list[Any]) -> bool:
     op = write[1]
-    return op in (Op.PUT, Op.LEASE_GRANT) or (op == Op.TXN and has_put(write[3]))
+    return op in (Op.PUT, Op.LEASE_GRANT, Op.IMPORT_PART) or (op == Op.TXN and has_put(write[3]))
 
 
 @define
@@ -91,6 +98,8 @@ class Consensus:
     forwarder: Forwarder
     settle_users: Callable[[int, list[Any]], tuple[Any, ...] | None] = lambda op, arguments: None
     """Returns what is settled for a change of users, if anything."""
+    why_not: Callable[[Feature, str], ApiError | None] = lambda feature, what: None
+    """Returns the refusal for writes that need a feature which is not on yet."""
     refused: int = 0
     leader_changes: int = 0
     is_stopping: bool = False
@@ -320,6 +329,8 @@ class Consensus:
             error = check_write(write, max_txn_ops)
             if size_max is not None and len(encode(write)) > size_max:
                 error = errors.request_too_large()
+            if error is None and write[1] in _NEEDING:
+                error = self.why_not(*_NEEDING[write[1]])
             if error is None and _grows(write):
                 if has_space is None:
                     has_space = self.has_space(size + 256 * count)

@@ -1,0 +1,124 @@
+"""Writes the changes of an import so that all are made, or none."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Iterator
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from typing import Any, Final
+
+from attrs import define, field
+
+from coord.cli.failure import CommandError
+from coord.client.blocking import BlockingClient
+from coord.client.op import put, txn
+from coord.client.verbs import Verb
+from coord.errors import CoordError
+from coord.limits import KIB, MAX_TXN_OPS_DEFAULT, MIB
+from coord.protocol.ops import Op
+
+Item = tuple[bytes, bytes, int]
+"""The key, value and lease of a pair."""
+
+_NESTED: Final = MAX_TXN_OPS_DEFAULT // 2
+"""A transaction may have this many others in it, with as many operations each."""
+_WHOLE: Final = _NESTED * _NESTED
+_WHOLE_BYTES: Final = MIB
+"""A node takes larger requests with its default settings."""
+_PART: Final = 256
+_PART_BYTES: Final = 256 * KIB
+"""Other clients hardly wait for a part of this size."""
+_SENT_AT_ONCE: Final = 2
+"""Each part waits for the disks of the nodes. So the next one is on its way meanwhile."""
+_TTL_S: Final = 10
+"""The cluster drops the parts of a killed command after this time."""
+_LOOK_S: Final = 0.1
+
+
+@define
+class Batch:
+    """Collects changes. A few puts are one transaction. More are stored in the cluster first (`mvcc.imports`)."""
+
+    _client: BlockingClient
+    _pool: Executor
+    _stack: ExitStack
+    _puts: list[Item] = field(factory=list)
+    _others: list[list[Any]] = field(factory=list)
+    """In a part, they are applied before the puts."""
+    _size_bytes: int = 0
+    _lease: int = 0
+    """What the stored parts belong to, once there are any."""
+    _parts: int = 0
+    _sent: deque[Future[Any]] = field(factory=deque)
+
+    def put(self, item: Item) -> None:
+        """Put a key."""
+        size_bytes = len(item[0]) + len(item[1])
+        if len(self._puts) == _WHOLE or self._size_bytes + size_bytes > _WHOLE_BYTES:
+            self._store()
+        self._puts.append(item)
+        self._size_bytes += size_bytes
+
+    def write(self, op: Op, *arguments: Any) -> None:
+        """Grant a lease, or add to users and roles."""
+        if len(self._others) == _PART:
+            self._store()
+        self._others.append([int(op), list(arguments)])
+
+    def commit(self) -> None:
+        """Make all changes, and wait for that."""
+        if self._lease or self._others or any(lease for _, _, lease in self._puts):
+            self._store()
+            for sent in self._sent:
+                sent.result()
+            self._commit_stored()
+        elif self._puts:
+            puts = [put(key, value) for key, value, _ in self._puts]
+            self._client.txn(then=[txn(then=puts[at : at + _NESTED]) for at in range(0, len(puts), _NESTED)])
+
+    def _store(self) -> None:
+        if not self._lease:
+            self._lease = self._stack.enter_context(self._client.session(_TTL_S)).lease
+        for puts in _parts(self._puts):
+            if len(self._sent) == _SENT_AT_ONCE:
+                self._sent.popleft().result()
+            self._sent.append(self._pool.submit(self._ask, Op.IMPORT_PART, self._parts, puts, self._others))
+            self._parts, self._others = self._parts + 1, []
+        self._puts, self._size_bytes = [], 0
+
+    def _commit_stored(self) -> None:
+        left = self._ask(Op.IMPORT_COMMIT, self._parts)
+        try:
+            while left:
+                time.sleep(_LOOK_S)
+                left = self._ask(Op.IMPORT_COMMIT, 0)
+        except CoordError as error:
+            hint = "the cluster has the whole import, and writes the rest as soon as it can"
+            raise CommandError(f"the import is not finished: {error}", hint=hint) from error
+
+    def _ask(self, op: Op, *arguments: Any) -> Any:
+        return self._client._call(Verb(True, op, [self._lease, *arguments], lambda _, wire: wire), None)
+
+
+def _parts(puts: list[Item]) -> Iterator[list[list[Any]]]:
+    """Yield at least one part."""
+    part: list[list[Any]] = []
+    size_bytes = 0
+    for key, value, lease in puts:
+        size_bytes += len(key) + len(value)
+        if part and (len(part) == _PART or size_bytes > _PART_BYTES):
+            yield part
+            part, size_bytes = [], len(key) + len(value)
+        part.append([key, value, lease])
+    yield part
+
+
+@contextmanager
+def batch(client: BlockingClient) -> Iterator[Batch]:
+    """Collect changes, and make them if the block ends without an error."""
+    with ExitStack() as stack, ThreadPoolExecutor(_SENT_AT_ONCE) as pool:
+        changes = Batch(client, pool, stack)
+        yield changes
+        changes.commit()

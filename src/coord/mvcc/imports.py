@@ -1,0 +1,151 @@
+"""Imports that are too large for one transaction. They leave nothing or all, whoever is killed.
+
+A client first stores the parts, which changes no key. They belong to a lease, and go with it. Then one write commits
+the import. From then on the client is not needed: the leader lets the parts be applied, one entry each.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from struct import Struct
+from typing import Any, Final
+
+from attrs import define, field
+
+from coord import errors
+from coord.codec import decode_trusted, encode
+from coord.errors import FailedPrecondition, ResourceExhausted
+from coord.limits import IMPORT_BYTES_MAX, MIB
+from coord.mvcc.auth import AuthState
+from coord.mvcc.backend import Backend, Table
+from coord.mvcc.cluster import ID_KEY
+from coord.mvcc.leases import LeaseTable
+from coord.protocol.ops import Op
+
+_PART_KEY: Final = Struct(">QQ")
+_ROW_BYTES: Final = 256
+"""What a part costs besides its content."""
+_AGAIN: Final = "nothing was written; import again"
+
+
+@define
+class Import:
+    """The parts that are not applied yet, by number."""
+
+    user: str
+    rights: list[Any]
+    """The state of users and roles by which its parts were judged."""
+    is_committed: bool = False
+    parts: dict[int, bytes] = field(factory=dict)
+
+
+@define
+class Imports:
+    """All imports, by their lease."""
+
+    backend: Backend
+    leases: LeaseTable
+    auth: AuthState
+    committed: dict[int, Import] = field(factory=dict)
+    _open: dict[int, Import] = field(factory=dict)
+    _bytes: int = 0
+
+    @property
+    def is_empty(self) -> bool:
+        """True if there is nothing that a release without imports would have to know."""
+        return not self._open and not self.committed
+
+    def load(self) -> None:
+        """Load the stored rows. The head of an import comes before its parts."""
+        for key, row in self.backend.rows(Table.IMPORTS):
+            if len(key) == ID_KEY.size:
+                found = Import(*decode_trusted(row))
+                (self.committed if found.is_committed else self._open)[ID_KEY.unpack(key)[0]] = found
+            else:
+                found.parts[_PART_KEY.unpack(key)[1]] = row
+                self._bytes += len(row) + _ROW_BYTES
+
+    def add(self, user: str, lease: int, number: int, puts: list[Any], others: list[Any]) -> None:
+        """Store a checked part. Raises `ApiError`, and then changes nothing."""
+        if lease not in self.leases:
+            raise errors.lease_not_found()
+        if self.auth.is_on:
+            self._judge(user, puts, others)
+        found = self._own(user, lease) or Import(*self._judged_by(user))
+        row = encode([puts, others])
+        if lease in self.committed or number in found.parts:
+            raise FailedPrecondition(f"coord: the import of lease {lease:x} has part {number} already, or is committed")
+        if self._bytes + len(row) + _ROW_BYTES > IMPORT_BYTES_MAX:
+            most = f"imports can hold {IMPORT_BYTES_MAX // MIB} MiB at once"
+            raise ResourceExhausted(f"coord: {most}: nothing was written; split it, or use 'coord snapshot restore'")
+        if lease not in self._open:
+            self._open[lease] = found
+            self._put_head(lease, found)
+        found.parts[number] = row
+        self._bytes += len(row) + _ROW_BYTES
+        self.backend.put_row(Table.IMPORTS, _PART_KEY.pack(lease, number), row)
+
+    def commit(self, user: str, lease: int, count: int) -> int:
+        """Commit an import that has `count` parts, or with 0 only look. Return how many wait. Raises `ApiError`."""
+        if not count:
+            return len(self.committed[lease].parts) if lease in self.committed else 0
+        found = self._own(user, lease)
+        if found is None:
+            raise FailedPrecondition(f"coord: there is no open import with lease {lease:x}, or it has ended: {_AGAIN}")
+        if len(found.parts) != count or max(found.parts) != count - 1:
+            raise FailedPrecondition(f"coord: the import has {len(found.parts)} parts, not 0 to {count - 1}: {_AGAIN}")
+        # Parts can arrive in any order.
+        found.is_committed, found.parts = True, dict(sorted(found.parts.items()))
+        self.committed[lease] = self._open.pop(lease)
+        self._put_head(lease, found)
+        return count
+
+    def due(self) -> Iterator[tuple[int, int]]:
+        """Yield the lease and the number of the next part of each committed import."""
+        for lease, found in self.committed.items():
+            yield lease, next(iter(found.parts))
+
+    def take(self, lease: int, number: int) -> tuple[str, list[Any], list[Any]] | None:
+        """Remove a part that is due, and return its user, puts and other writes. Return None if it is not due."""
+        if (lease, number) not in self.due():
+            return None
+        found = self.committed[lease]
+        puts, others = decode_trusted(self._remove(lease, found, number))
+        if not found.parts:
+            del self.committed[lease]
+            self.backend.put_row(Table.IMPORTS, ID_KEY.pack(lease), None)
+        return found.user, puts, others
+
+    def drop(self, lease: int) -> None:
+        """Learn that a lease has ended. Its import ends too, unless it is committed."""
+        if (found := self._open.pop(lease, None)) is not None:
+            for number in sorted(found.parts):
+                self._remove(lease, found, number)
+            self.backend.put_row(Table.IMPORTS, ID_KEY.pack(lease), None)
+
+    def _judge(self, user: str, puts: list[Any], others: list[Any]) -> None:
+        if others or any(lease for _, _, lease in puts):
+            # The keys of a lease can change before the part is applied, so rights on them cannot be judged now.
+            self.auth.check_root(user, "an import of leases, users or roles")
+        for put in puts:
+            self.auth.check(user, Op.PUT, put)
+
+    def _judged_by(self, user: str) -> tuple[str, list[Any]]:
+        return user if self.auth.is_on else "", [self.auth.is_on, self.auth.revision]
+
+    def _own(self, user: str, lease: int) -> Import | None:
+        """Return an open import. All its parts count as judged when it is committed, so no right may have changed."""
+        found = self._open.get(lease)
+        if found is not None and (found.user, found.rights) != self._judged_by(user):
+            raise FailedPrecondition(f"coord: users or roles have changed since the import began: {_AGAIN}")
+        return found
+
+    def _put_head(self, lease: int, found: Import) -> None:
+        row = encode([found.user, found.rights, found.is_committed])
+        self.backend.put_row(Table.IMPORTS, ID_KEY.pack(lease), row)
+
+    def _remove(self, lease: int, found: Import, number: int) -> bytes:
+        row = found.parts.pop(number)
+        self._bytes -= len(row) + _ROW_BYTES
+        self.backend.put_row(Table.IMPORTS, _PART_KEY.pack(lease, number), None)
+        return row

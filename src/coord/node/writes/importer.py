@@ -1,0 +1,37 @@
+"""Lets the parts of committed imports be applied, while this member leads. See `mvcc.imports`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from attrs import define
+
+from coord.mvcc.machine import StateMachine
+from coord.protocol.entries import encode_import_step
+
+AGAIN_S: Final = 1.0
+
+
+@define(eq=False)
+class Importer:
+    """Owned by the node's loop. One part is under way at a time, so that the writes of clients come in between."""
+
+    machine: StateMachine
+    is_leading: Callable[[], bool]
+    propose: Callable[[bytes], bool]
+    clock: Callable[[], float]
+    wall_clock: Callable[[], float]
+    _proposed: tuple[int, int] | None = None
+    _proposed_at: float = 0.0
+
+    def turn(self) -> bool:
+        """Propose the next part, when the last one is applied."""
+        if not self.machine.imports.committed or self.machine.alarms or not self.is_leading():
+            return False
+        due, now = min(self.machine.imports.due()), self.clock()
+        # An alarm or another leader may have made the entry void. A second one for the same part does nothing.
+        is_under_way = due == self._proposed and now - self._proposed_at < AGAIN_S
+        if not is_under_way and self.propose(encode_import_step(*due, int(self.wall_clock() * 1000))):
+            self._proposed, self._proposed_at = due, now
+        return False

@@ -1,0 +1,183 @@
+"""An import changes nothing until it is committed. From then on, nothing keeps a part from being applied."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from coord.errors import Code
+from coord.mvcc import imports
+from coord.protocol.entries import encode_import_step, encode_version
+from coord.protocol.features import NEWEST
+from coord.protocol.ops import Op, Settled
+from coord.testing.model import Answer
+from tests.mvcc.rig import ALARM, GRANT, REVOKE, Rig
+
+LEASE = 77
+NOSPACE, CORRUPT = 1, 2
+
+
+@pytest.fixture
+def rig() -> Rig:
+    rig = Rig()
+    rig.apply(encode_version(NEWEST))
+    assert rig.write(GRANT, 10, LEASE).ok
+    return rig
+
+
+def write(rig: Rig, op: Op, *arguments: Any, user: str = "") -> Answer:
+    settled = {0: (Settled.TOKEN_KEY, b"key")} if op is Op.AUTH_ENABLE else None
+    return rig.entry([0, int(op), None, list(arguments)], user=user, settled=settled)[0]
+
+
+def part(rig: Rig, number: int, *keys: bytes, lease: int = 0, others: Any = (), user: str = "") -> Answer:
+    puts = [[key, b"v", lease] for key in keys]
+    return write(rig, Op.IMPORT_PART, LEASE, number, puts, [*others], user=user)
+
+
+def step(rig: Rig, number: int) -> None:
+    rig.apply(encode_import_step(LEASE, number, 0))
+
+
+def with_users(rig: Rig) -> None:
+    for op, *arguments in (
+        (Op.USER_ADD, "root", ""),
+        (Op.USER_GRANT, "root", "root"),
+        (Op.USER_ADD, "ann", ""),
+        (Op.ROLE_ADD, "app"),
+        (Op.ROLE_GRANT, "app", 2, b"app/", b"app0"),
+        (Op.USER_GRANT, "ann", "app"),
+        (Op.AUTH_ENABLE,),
+    ):
+        assert write(rig, op, *arguments).ok
+
+
+def test_parts_end_with_their_lease_and_leave_nothing(rig: Rig) -> None:
+    assert part(rig, 0, b"a", others=[[int(Op.ROLE_ADD), ["app"]]]).ok
+    step(rig, 0)
+    rig.reload()
+    rig.expire(LEASE)
+    assert (rig.keys(), rig.machine.revision, rig.machine.auth.roles, rig.rows()["imports"]) == ([], 1, {}, {})
+    assert "nothing was written" in write(rig, Op.IMPORT_COMMIT, LEASE, 1).result[1]
+    assert not part(rig, 1, b"b").ok
+
+
+def test_a_committed_import_outlives_its_lease_and_restarts(rig: Rig) -> None:
+    assert part(rig, 1, b"c", lease=5).ok
+    assert part(rig, 0, b"a", b"b", others=[[GRANT, [60, 5]]]).ok
+    assert write(rig, Op.IMPORT_COMMIT, LEASE, 2).result == 2
+    assert rig.write(REVOKE, LEASE).ok
+    step(rig, 1)
+    assert rig.keys() == [], "it is not its turn"
+    step(rig, 0)
+    rig.put(b"a", b"later")
+    step(rig, 0)
+    rig.reload()
+    assert write(rig, Op.IMPORT_COMMIT, LEASE, 0).result == 1
+    step(rig, 1)
+    assert (rig.keys(), rig.machine.lease_keys(5), rig.machine.revision) == ([b"a", b"b", b"c"], [b"c"], 4)
+    assert rig.get(b"a")[-1] == b"later", "a step that came twice was applied once"
+    assert (write(rig, Op.IMPORT_COMMIT, LEASE, 0).result, rig.rows()["imports"]) == (0, {})
+
+
+@pytest.mark.parametrize("alarm", [NOSPACE, CORRUPT])
+def test_an_alarm_makes_it_wait(rig: Rig, alarm: int) -> None:
+    part(rig, 0, b"a")
+    write(rig, Op.IMPORT_COMMIT, LEASE, 1)
+    rig.write(ALARM, 1, 7, alarm)
+    step(rig, 0)
+    assert (rig.keys(), write(rig, Op.IMPORT_COMMIT, LEASE, 0).ok) == ([], False)
+    rig.write(ALARM, 2, 7, alarm)
+    step(rig, 0)
+    assert rig.keys() == [b"a"]
+
+
+def test_a_lease_that_has_ended_meanwhile_costs_only_its_own_keys(rig: Rig) -> None:
+    assert write(rig, Op.IMPORT_PART, LEASE, 0, [[b"a", b"", 5], [b"b", b"", 0]], []).ok
+    write(rig, Op.IMPORT_COMMIT, LEASE, 1)
+    step(rig, 0)
+    assert rig.keys() == [b"b"]
+
+
+@pytest.mark.parametrize(("numbers", "count"), [((0,), 2), ((0, 1), 1), ((0, 2), 2)])
+def test_it_is_not_committed_with_other_parts_than_its_client_means(
+    rig: Rig, numbers: tuple[int, ...], count: int
+) -> None:
+    for number in numbers:
+        part(rig, number, b"a")
+    assert write(rig, Op.IMPORT_COMMIT, LEASE, count).result[0] == Code.FAILED_PRECONDITION
+    assert not rig.machine.imports.committed
+
+
+def test_a_part_is_neither_replaced_nor_added_later(rig: Rig) -> None:
+    part(rig, 0, b"a")
+    assert not part(rig, 0, b"b").ok
+    write(rig, Op.IMPORT_COMMIT, LEASE, 1)
+    assert not part(rig, 1, b"c").ok
+    step(rig, 0)
+    assert (rig.keys(), rig.machine.imports.is_empty) == ([b"a"], True)
+
+
+def test_a_user_imports_only_what_it_may_write(rig: Rig) -> None:
+    with_users(rig)
+    for refused in (
+        part(rig, 0, b"app/a", b"secret", user="ann"),
+        part(rig, 0, b"app/a", lease=LEASE, user="ann"),
+        part(rig, 0, others=[[int(Op.USER_GRANT), ["ann", "root"]]], user="ann"),
+    ):
+        assert refused.result[0] == Code.PERMISSION_DENIED
+    assert part(rig, 0, b"app/a", user="ann").ok
+    assert not write(rig, Op.IMPORT_COMMIT, LEASE, 1, user="root").ok, "it is another user's"
+    assert write(rig, Op.IMPORT_COMMIT, LEASE, 1, user="ann").ok
+    step(rig, 0)
+    assert (rig.keys(), rig.last.importer) == ([b"app/a"], "ann")
+
+
+def test_a_right_cannot_be_kept_in_an_open_import(rig: Rig) -> None:
+    with_users(rig)
+    assert part(rig, 0, b"app/a", user="ann").ok
+    assert write(rig, Op.USER_REVOKE, "ann", "app", user="root").ok
+    assert "users or roles have changed" in write(rig, Op.IMPORT_COMMIT, LEASE, 1, user="ann").result[1]
+
+
+def test_what_was_stored_before_users_counted_is_not_committed(rig: Rig) -> None:
+    part(rig, 0, b"secret")
+    with_users(rig)
+    assert not write(rig, Op.IMPORT_COMMIT, LEASE, 1, user="ann").ok
+
+
+def test_the_parts_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(imports, "IMPORT_BYTES_MAX", 3_000)
+    assert part(rig, 0, b"a" * 2_000).ok
+    rig.reload()
+    assert part(rig, 1, b"b" * 2_000).result[0] == Code.RESOURCE_EXHAUSTED
+    rig.write(REVOKE, LEASE)
+    rig.write(GRANT, 10, LEASE)
+    assert part(rig, 0, b"b" * 2_000).ok
+
+
+@pytest.mark.parametrize(
+    ("puts", "others"),
+    [
+        ([[b"a", b"v"]], []),
+        ([[b"", b"v", 0]], []),
+        ([[b"a", b"v", -1]], []),
+        ([[b"a", b"v", 0]] * 1_025, []),
+        ([], [[int(Op.AUTH_DISABLE), []]]),
+        ([], [[int(Op.USER_ADD), ["ann", "no hash"]]]),
+        ([], [[[], []]]),
+    ],
+)
+def test_a_wrong_part_is_refused_before_it_is_stored(rig: Rig, puts: list[Any], others: list[Any]) -> None:
+    assert write(rig, Op.IMPORT_PART, LEASE, 0, puts, others).result[0] == Code.INVALID_ARGUMENT
+    assert rig.machine.imports.is_empty
+
+
+def test_the_cluster_version_stays_while_there_is_an_import(rig: Rig) -> None:
+    part(rig, 0, b"a")
+    rig.apply(encode_version(1))
+    assert rig.machine.version == NEWEST
+    rig.write(REVOKE, LEASE)
+    rig.apply(encode_version(1))
+    assert part(rig, 0, b"a").result[0] == Code.UNIMPLEMENTED
