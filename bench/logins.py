@@ -63,6 +63,14 @@ CROWDS = (
 )
 """The node has to hash the password of each stranger. More of them only take longer."""
 
+_staying: list[socket.socket] = []
+"""Those who were let in stay connected, as clients do, until the stretch is over."""
+
+
+def leave() -> None:
+    while _staying:
+        _staying.pop().close()
+
 
 def log_in(endpoint: str, crowd: Crowd, part: float) -> Counter[str]:
     """Let a crowd log in, and count the outcomes."""
@@ -85,7 +93,10 @@ def log_in(endpoint: str, crowd: Crowd, part: float) -> Counter[str]:
                 if outcome := read(sock, received):
                     outcomes[outcome] += 1
                     waiting.unregister(sock)
-                    sock.close()
+                    if outcome == "let in":
+                        _staying.append(sock)
+                    else:
+                        sock.close()
     return outcomes
 
 
@@ -104,19 +115,20 @@ def read(sock: socket.socket, received: bytearray) -> str:
 async def measure(cluster: Cluster, elsewhere: Executor, options: argparse.Namespace) -> dict[str, list[float]]:
     """Return the ratios of each crowd."""
     options.endpoints, options.conns = cluster.endpoints, len(cluster.nodes)
-    ratios: dict[str, list[float]] = {crowd.name: [] for crowd in CROWDS}
+    ratios: dict[str, list[float]] = {name: [] for name in options.crowds}
     leader = cluster.leader().endpoint
     async with connected(options, options.conns) as clients, trio.open_nursery() as nursery:
         load = Load(options, clients)
         nursery.start_soon(load.run)
         nursery.start_soon(load.pace, options.rate)
-        for crowd in (crowd for crowd in CROWDS for _ in range(options.pairs)):
+        for crowd in (crowd for crowd in CROWDS if crowd.name in ratios for _ in range(options.pairs)):
             await trio.sleep(SETTLE_S)
             async with load.stretch() as without:
                 await trio.sleep(options.seconds)
             began = time.monotonic()
             async with load.stretch(tail_s=0.1) as beside:
                 outcomes = await trio.to_thread.run_sync(elsewhere.submit(log_in, leader, crowd, options.part).result)
+            await trio.to_thread.run_sync(elsewhere.submit(leave).result)
             calm_ms, busy_ms = (stretch.since_sent.percentile_ms(0.99) for stretch in (without, beside))
             ratios[crowd.name].append(busy_ms / calm_ms)
             told = ", ".join(f"{count} {outcome}" for outcome, count in sorted(outcomes.items()))
@@ -131,6 +143,8 @@ async def measure(cluster: Cluster, elsewhere: Executor, options: argparse.Names
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    names = [crowd.name for crowd in CROWDS]
+    parser.add_argument("--crowds", nargs="+", choices=names, default=names)
     parser.add_argument("--part", type=float, default=1.0, help="of each crowd that comes")
     parser.add_argument("--pairs", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=4.0, help="of a stretch without logins")

@@ -14,6 +14,7 @@ With `--check`, the exit status is 1 if users cost 5 % or more of a row's speed.
 from __future__ import annotations
 
 import argparse
+import math
 import os
 import statistics
 import sys
@@ -28,7 +29,7 @@ from side_by_side import FILLING, Sample, load, running, shown, spread
 
 COST_MAX = 0.05
 USER, PASSWORD = "app", "secret"
-HEAD = f"{'row':17} {'without /s':>26} {'with /s':>26} {'ratio':>19} {'CPU ratio':>19}"
+HEAD = f"{'row':17} {'without /s':>26} {'with /s':>26} {'ratio':>19} {'CPU ratio':>19} pairs error"
 
 
 def add_users(endpoint: str) -> None:
@@ -53,12 +54,28 @@ def turn(endpoint: str, *, is_on: bool) -> None:
 def measure(side: sides.ClusterSide, row: Row, options: argparse.Namespace) -> dict[bool, list[Sample]]:
     """Load the nodes in pairs, with users and without."""
     samples: dict[bool, list[Sample]] = {False: [], True: []}
-    for pair in range(options.pairs):
+    for pair in range(max(options.pairs, options.pairs_max)):
+        if pair >= options.pairs and is_clear(samples):
+            break
         for is_on in (pair % 2 == 0, pair % 2 == 1):
             turn(side.members[0].endpoint, is_on=is_on)
             samples[is_on].append(load(side, row, options))
-        print(f"{row.name}, pair {pair + 1} of {options.pairs}", file=sys.stderr, flush=True)
+        print(f"{row.name}, pair {pair + 1}", file=sys.stderr, flush=True)
     return samples
+
+
+def error_of(ratios: list[float]) -> float:
+    """Return two standard errors of the median. The quartiles give it, because a stall would spoil a variance."""
+    if len(ratios) < 2:
+        return math.inf
+    low, _, high = statistics.quantiles(ratios)
+    return 2 * 0.93 * (high - low) / math.sqrt(len(ratios))
+
+
+def is_clear(samples: dict[bool, list[Sample]]) -> bool:
+    """Tell whether the pairs so far show on which side of the limit a row lies."""
+    ratios = [one.value / other.value for one, other in zip(samples[True], samples[False], strict=True)]
+    return abs(statistics.median(ratios) - (1 - COST_MAX)) > error_of(ratios)
 
 
 def line(row: Row, samples: dict[bool, list[Sample]]) -> tuple[str, float]:
@@ -70,6 +87,7 @@ def line(row: Row, samples: dict[bool, list[Sample]]) -> tuple[str, float]:
     speeds = [shown(spread([sample.value for sample in some])) for some in (without, within)]
     cost = shown(spread(costs), 2) if costs else ""
     text = f"{row.name:17} {speeds[0]:>26} {speeds[1]:>26} {shown(spread(ratios), 2):>19} {cost:>19}"
+    text += f" {len(ratios):5} {error_of(ratios):5.2f}"
     return text, statistics.median(ratios)
 
 
@@ -77,6 +95,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add_arguments(parser, seconds=2.0)
     parser.add_argument("--pairs", type=int, default=9)
+    parser.add_argument("--pairs-max", type=int, default=0, help="go on up to so many while a row is near the limit")
     options = parser.parse_args()
     if any(row.is_grpc for row in options.rows):
         if missing := sides.missing():

@@ -153,8 +153,8 @@ MUTANTS: Final = (
         ),
         (
             "coord.store.snapshot",
-            "        index, term = self.view.applied\n",
-            "        index, term = max(self.view.applied, LABEL)\n",
+            "        index, term = view.applied\n",
+            "        index, term = max(view.applied, LABEL)\n",
         ),
         ("coord.store.snapshot", "@define\nclass Packing:", "LABEL = 0, 0\n\n\n@define\nclass Packing:"),
         setting="installs",

@@ -23,7 +23,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, Protocol
 
-from coord.errors import DataDirError, DiskError, DiskFullError
+from coord.errors import DataDirBusyError, DataDirError, DiskError, DiskFullError
 from coord.limits import MIB
 
 DIRECTORY_MODE: Final = 0o700
@@ -113,10 +113,10 @@ class Disk(Protocol):
     def free_bytes(self, path: Path) -> int:
         """Return how many more bytes the file system of `path` can take."""
 
-    def lock(self, path: Path) -> Lock:
+    def lock(self, path: Path, command: str = "") -> Lock:
         """Lock a file against all other processes, and create it if needed.
 
-        Raises `DataDirError`, which names the holder.
+        Raises `DataDirError`, which names the holder. That is a `DataDirBusyError` if the holder has named a `command`.
         """
 
 
@@ -297,8 +297,8 @@ class RealDisk:
         except OSError as error:
             raise disk_error("measure free space at", path, error) from error
 
-    def lock(self, path: Path) -> RealLock:
-        """See `Disk`. The file holds the owner's process id, for the error of the next process."""
+    def lock(self, path: Path, command: str = "") -> RealLock:
+        """See `Disk`. The file holds the owner's process id and `command`, for the error of the next process."""
         try:
             descriptor = os.open(path, _OPEN_FLAGS | os.O_CREAT, FILE_MODE)
         except OSError as error:
@@ -306,7 +306,7 @@ class RealDisk:
         _hold(descriptor, path)
         try:
             os.ftruncate(descriptor, 0)
-            os.pwrite(descriptor, b"%d\n" % os.getpid(), 0)
+            os.pwrite(descriptor, f"{os.getpid()}\n{command}".encode(), 0)
         except OSError as error:
             os.close(descriptor)
             raise disk_error("lock", path, error) from error
@@ -320,7 +320,7 @@ class ReadOnlyDisk(RealDisk):
         """See `Disk`. The file can only be read."""
         return self._open("open", path, _READ_FLAGS)
 
-    def lock(self, path: Path) -> RealLock:
+    def lock(self, path: Path, command: str = "") -> RealLock:
         """See `Disk`. The file must exist, and does not get this process's id."""
         try:
             descriptor = os.open(path, _READ_FLAGS)
@@ -348,11 +348,12 @@ def _hold(descriptor: int, path: Path) -> None:
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError as error:
-        holder = os.pread(descriptor, 32, 0).decode("ascii", "replace").strip() or "unknown"
+        holder, _, command = os.pread(descriptor, 64, 0).decode("ascii", "replace").partition("\n")
         os.close(descriptor)
-        raise DataDirError(
-            f"{path.parent} is in use by process {holder}: stop it, or choose another data directory"
-        ) from error
+        used = f"{path.parent} is in use by process {holder or 'unknown'}"
+        if command:
+            raise DataDirBusyError(f"{used}, which runs '{command}': wait until it has ended") from error
+        raise DataDirError(f"{used}: stop it, or choose another data directory") from error
     except OSError as error:
         os.close(descriptor)
         raise disk_error("lock", path, error) from error

@@ -477,6 +477,10 @@ class DataDirError(NodeError):
     """The data directory cannot be used: it is locked, belongs to another member, or has a newer version."""
 
 
+class DataDirBusyError(DataDirError):
+    """A command works on the data directory, and will end by itself."""
+
+
 class DamageError(NodeError):
     """Stored data is damaged (S5). The node refuses to start; the message says what to do."""
 

@@ -51,7 +51,8 @@ def test_a_silent_name_server_holds_up_no_other_endpoint(asked: list[object], se
 
 
 def test_the_timeout_bounds_a_look_up_and_names_it(asked: list[object]) -> None:
-    with coord.connect_sync("silent.example:1", timeout=0.3) as client:
+    # Another port, or it could share the look-up that the test before has left.
+    with coord.connect_sync("silent.example:2", timeout=0.3) as client:
         for _ in range(3):
             began = time.monotonic()
             with pytest.raises(ConnectionFailed, match="no answer yet from the name server"):

@@ -8,7 +8,7 @@ from pathlib import Path
 import trustme
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 import coord
 
@@ -49,6 +49,17 @@ class Files:
             made = made.add_extension(x509.ExtendedKeyUsage([use]) if is_use else one.value, one.critical)
         certificate.write_bytes(made.sign(self._key(), hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
         return certificate, key
+
+    def change_key(self, certificate: Path, key: Path, new: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey) -> None:
+        """Write a certificate again, for another key."""
+        old = x509.load_pem_x509_certificate(certificate.read_bytes())
+        dates = old.not_valid_before_utc, old.not_valid_after_utc
+        made = x509.CertificateBuilder(
+            old.issuer, old.subject, new.public_key(), old.serial_number, *dates, list(old.extensions)
+        )
+        pem = serialization.Encoding.PEM
+        certificate.write_bytes(made.sign(self._key(), hashes.SHA256()).public_bytes(pem))
+        key.write_bytes(new.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()))
 
     def _key(self) -> ec.EllipticCurvePrivateKey:
         key = serialization.load_pem_private_key(self.authority.private_key_pem.bytes(), None)

@@ -7,8 +7,11 @@ import sys
 from pathlib import Path
 
 import coord
+from coord.disk import RealDisk
 from coord.mvcc.restored import JUMP
+from coord.store.survivor import open_survivor
 
+from .cluster import NodeProcess
 from .conftest import MakeCluster
 from .processes import ProcessCluster, until
 from .releases import FIRST, TODAY, unpack
@@ -99,3 +102,12 @@ def test_a_directory_of_the_first_release_is_recovered(make_cluster: MakeCluster
         assert client.get("kept").value == b"x"  # type: ignore[union-attr]
         until(lambda: all(not member.is_learner for member in client.member_list().members), 60, "all vote")
     cluster.check_agreement()
+
+
+def test_a_node_that_is_started_meanwhile_waits_for_recover(node: NodeProcess) -> None:
+    node.start()
+    node.kill()
+    with open_survivor(RealDisk(), node.data):
+        node.spawn()
+        assert "which runs 'coord recover'" in node.wait_for_event("node.directory.busy")["reason"]
+    node.wait_ready()

@@ -21,6 +21,7 @@ import pytest
 import trio
 import trustme
 from attrs import evolve
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
@@ -31,6 +32,7 @@ from coord.protocol.hello import Hello, Purpose, Refusal, Welcome, decode_answer
 from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.release import OWN
 from coord.server.certificate_watch import WITHDRAWN
+from coord.transport.expiry import read_certificate
 from coord.transport.link import LinkFailed
 from coord.transport.websocket import open_link
 
@@ -182,6 +184,7 @@ def test_each_wrong_certificate_is_named_with_its_remedy(node: NodeProcess, file
     assert "does not know the authority" in why_not(
         coord.Tls(ca_file=ca, cert_file=str(stranger[0]), key_file=str(stranger[1]))
     )
+    until(lambda: any("for 'alice.example'" in line.get("reason", "") for line in node.log()), 30, "the node names it")
     assert "does not belong to the certificate" in why_not(
         coord.Tls(ca_file=ca, cert_file=str(certificate), key_file=str(stranger[1]))
     )
@@ -257,7 +260,8 @@ def test_a_revoked_member_is_cut_off(make_cluster: MakeCluster, files: Files) ->
     revoked.write_bytes(files.revoking(files.directory / "n3.crt"))
     until(lambda: cluster["n3"].http("/readyz")[0] == 503, 60, "n3 is alone")
     assert cluster.leader(besides="n3")
-    cluster["n1"].wait_for_event("peer.connection.refused", reason="the certificate of the other side was revoked")
+    told = "the certificate of the other side was revoked (it is of "
+    until(lambda: any(line.get("reason", "").startswith(told) for line in cluster["n1"].log()), 60, "n1 says why")
 
 
 def test_new_files_are_used_without_a_restart_and_wrong_ones_change_nothing(node: NodeProcess, files: Files) -> None:
@@ -528,3 +532,15 @@ def test_nodes_make_their_own_certificates(make_cluster: MakeCluster) -> None:
     with socket.create_connection(("127.0.0.1", node.peer_port), 5) as stranger:
         stranger.sendall(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n")
         assert b"takes only TLS" in stranger.recv(10_000)
+
+
+@pytest.mark.parametrize("kind", ["P-521", "RSA with more than 2048 bits"])
+def test_a_slow_key_is_warned_of(node: NodeProcess, files: Files, kind: str) -> None:
+    certificate, key = files.issue("slow", "127.0.0.1")
+    assert read_certificate(str(certificate), str(key)).slow_key == ""  # type: ignore[union-attr]
+    files.change_key(certificate, key, rsa.generate_private_key(65537, 2048))
+    assert read_certificate(str(certificate), str(key)).slow_key == ""  # type: ignore[union-attr]
+    slow = ec.generate_private_key(ec.SECP521R1()) if kind == "P-521" else rsa.generate_private_key(65537, 3072)
+    files.change_key(certificate, key, slow)
+    node.start(f"--cert-file={certificate}", f"--key-file={key}")
+    assert node.wait_for_event("tls.key.slow")["kind"] == kind

@@ -148,7 +148,7 @@ def test_a_store_whose_process_died_while_it_began_is_begun_again(
 ) -> None:
     """The store was still empty. If it were refused as damaged, a new member could never start."""
     directory.mkdir()
-    with lmdb.open(str(directory), max_dbs=8) as env:
+    with lmdb.open(str(directory), max_dbs=len(DATABASES)) as env:
         for name in made:
             env.open_db(name.encode())
     fill(open_lmdb())

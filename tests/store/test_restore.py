@@ -193,5 +193,8 @@ def test_a_backup_of_the_release_before_is_restored(tmp_path: Path) -> None:
 
 def test_a_backup_of_a_later_version_is_refused(made: tuple[Path, Rig], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.store.contents.NEWEST", 1)
-    with made[0].open("rb") as file, pytest.raises(DataDirError, match=r"coord 0\.1 only knows 1: use a later release"):
+    with (
+        made[0].open("rb") as file,
+        pytest.raises(DataDirError, match=r"coord 0\.1 only knows 1: use coord 0\.2 or later"),
+    ):
         inspect(file.read, "file")

@@ -156,8 +156,7 @@ def test_handshakes_that_are_fine(data: bytes) -> None:
         (head(Sec_WebSocket_Version=b"8"), 426, b"Sec-WebSocket-Version: 13"),
         (head(Sec_WebSocket_Version=None), 426, b"version 13"),
         (head(Sec_WebSocket_Key=None), 400, b"not a WebSocket handshake"),
-        (head(Sec_WebSocket_Protocol=b"coord.v1, \xe9"), 400, b"not a WebSocket handshake"),
-        (head(Sec_WebSocket_Extensions=b"\xe9"), 400, b"not a WebSocket handshake"),
+        (head(Sec_WebSocket_Key=b"\xe9"), 400, b"not a WebSocket handshake"),
         (head(b"POST / HTTP/1.1"), 400, b"a GET without a body"),
         (head(Content_Length=b"5"), 400, b"a GET without a body"),
         (head(Transfer_Encoding=b"chunked"), 400, b"a GET without a body"),
@@ -337,12 +336,18 @@ def test_admitting_cancelled_at_any_step_leaks_nothing() -> None:
         outcomes = []
         for step in range(1, 25):
             async with tcp_pair() as (server, client):
-                client.send(head())
+
+                async def send(client: socket.socket = client) -> None:
+                    await wait_all_tasks_blocked()
+                    client.send(head())
 
                 async def admit(server: socket.socket = server) -> None:
-                    link = await door.admit(server)
-                    assert link is not None
-                    link.abort()
+                    # The head comes late, or there would be no step to cancel.
+                    async with trio.open_nursery() as nursery:
+                        nursery.start_soon(send)
+                        link = await door.admit(server)
+                        assert link is not None
+                        link.abort()
 
                 outcomes.append(await cancelled_at(step, admit))
                 assert server.fileno() == -1

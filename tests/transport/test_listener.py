@@ -12,7 +12,7 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from coord.transport.listener import accept_all, due, listen, rest_s
+from coord.transport.listener import Admission, accept_all, listen
 
 from .helpers import run
 
@@ -117,13 +117,19 @@ def test_a_crowd_comes_in_with_rests_and_a_few_come_at_once() -> None:
 
 @pytest.mark.parametrize("pass_s", [0.001, 0.005])
 def test_the_last_of_a_large_crowd_is_in_before_a_client_gives_up(pass_s: float) -> None:
-    waiting, waited_s = 2_000, 0.0
-    while waiting > 0:
-        passed_s = max(pass_s, rest_s(waiting))
-        waited_s += passed_s
-        waiting -= due(waiting, passed_s)
-    assert waited_s < 5
+    taken = Counter(int(at) for at in admitted(2_000, pass_s))
+    assert max(taken) < 4
+    assert max(taken.values()) < 600, "it does not begin with a rush"
+
+
+def admitted(waiting: int, pass_s: float) -> list[float]:
+    """Return when each connection is taken, if a pass of the loop takes so long."""
+    pace, now, times = Admission(), 0.0, list[float]()
+    while len(times) < waiting:
+        now += max(pass_s, pace.rest_s(waiting - len(times), now))
+        times += [now] * pace.due(now)
+    return times
 
 
 def test_a_busy_loop_takes_several_connections_in_a_pass_but_not_all() -> None:
-    assert [due(20, passed_s) for passed_s in (0.001, 0.05, 10)] == [1, 5, 16]
+    assert max(Counter(admitted(2_000, 1.0)).values()) == 16

@@ -20,6 +20,7 @@ from coord.client.credentials import Credentials
 from coord.client.endpoints import ANOTHER_TRY_S, REFUSALS_BEFORE_MOVING, Rotation, refusal_pause_s
 from coord.client.failing import (
     Verdict,
+    asks_for_login,
     error_of,
     forgotten_in_doubt,
     has_no_leader,
@@ -34,7 +35,7 @@ from coord.client.numbering import Numbering
 from coord.client.once import Once
 from coord.client.telling import LOG, SENT_AGAIN
 from coord.client.watches import Watches
-from coord.errors import OutcomeUnknown, ProtocolViolation, Unauthenticated
+from coord.errors import OutcomeUnknown, ProtocolViolation
 from coord.limits import REQUEST_TIMEOUT_MS_DEFAULT, REQUESTS_OPEN_PER_CONNECTION
 from coord.protocol import client_protocol as protocol
 from coord.protocol.ops import UNNUMBERED, Method, Op, ServerMessage
@@ -434,13 +435,13 @@ class ClientCore:
     def _take_error(self, connection: Connection, call: Call, reply: Any, now: float) -> None:
         error = error_of(reply, connection.hello)
         if (
-            isinstance(error, Unauthenticated)
+            asks_for_login(error)
             and self.credentials.user
             and call.code != _AUTHENTICATE
             and call.attempts < _LOGIN_TRIES
         ):
-            # The password was set anew, perhaps to the same one. Nothing was done, so the call may come again.
-            if not call.attempts:
+            # Nothing was done, so the call may come again.
+            if not asks_for_login(call.refusal):
                 self.credentials.token = ""
                 login = self.credentials.arguments()
                 connection.orders.append((self.next_id(), _AUTHENTICATE, call.timeout_ms, login))

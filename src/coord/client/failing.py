@@ -13,9 +13,11 @@ from coord.errors import (
     ConnectionFailed,
     CoordError,
     DeadlineExceeded,
+    InvalidArgument,
     OutcomeUnknown,
     SequenceAhead,
     SequenceClosed,
+    Unauthenticated,
     Unavailable,
     Unimplemented,
     no_leader,
@@ -139,6 +141,13 @@ def unreachable(timeout: float, rotation: Rotation) -> CoordError:
     if why := rotation.why_turned_away:
         return Unavailable(why)
     return ConnectionFailed(f"no endpoint reached within {timeout:g} s: {rotation.explain()}")
+
+
+def asks_for_login(error: Exception | None) -> bool:
+    """Return True if a new login may help: the password was set anew, or the user was made after the last login."""
+    return isinstance(error, Unauthenticated) or (
+        isinstance(error, InvalidArgument) and error.text == "etcdserver: user name is empty"
+    )
 
 
 def has_no_leader(error: ApiError) -> bool:

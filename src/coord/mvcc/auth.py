@@ -45,7 +45,7 @@ ROOT: Final = "root"
 """The user that must exist, and the role that may do everything."""
 BACKUP: Final = "backup"
 """The role that may read and save everything, and change nothing. A role that users have made under this name wins."""
-_RANGE: Final = int(Op.RANGE)
+_HIGH_KEY: Final = b"\xff" * 8
 _KEY_BYTES_SHOWN: Final = 64
 
 
@@ -99,6 +99,10 @@ class AuthState:
     users: dict[str, User] = field(factory=dict)
     roles: dict[str, dict[tuple[bytes, bytes], int]] = field(factory=dict)
     """For each role, the type of permission by `(key, range_end)`."""
+    admitted: Login | None = None
+    """The last login that `admit` has let pass. Requests come in frames, so most are of this one."""
+    gets: dict[str, tuple[bytes, bytes]] = field(factory=dict)
+    """By user, keys that it may certainly get, as `start <= key < end`. For other keys, `check` decides."""
     _rights: dict[str, Rights] = field(factory=dict)
 
     @property
@@ -124,6 +128,7 @@ class AuthState:
         """Check whether a login is still valid. Raises `ApiError`."""
         user = self.users.get(login.name)
         if user is not None and user.generation == login.generation:
+            self.admitted = login
             return
         if not login.name:
             raise user_empty()
@@ -170,15 +175,6 @@ class AuthState:
         if not self._rights_of(name).is_root:
             raise _denied(name, f"{what} needs the role {ROOT}")
 
-    def may_get(self, name: str, method: int, arguments: Sequence[Any]) -> bool:
-        """Return True if a checked request is a get that the user may make. If not, `check` decides."""
-        rights = self._rights.get(name)
-        if rights is None or method != _RANGE or len(arguments) != 1:
-            return False
-        # Most requests come here, so this is `Rights.may_get` without its call.
-        key, (start, end) = arguments[0], rights.gets
-        return start <= key and (end is None or key < end)
-
     def check_lease(self, name: str, access: Access, lease: int) -> None:
         """Check whether a user may do this with all keys of a lease. Raises `PermissionDenied`."""
         rights = self._rights_of(name)
@@ -207,6 +203,8 @@ class AuthState:
         rights = self._rights.get(name)
         if rights is None:
             rights = self._rights[name] = self._merged(name)
+            start, end = rights.gets
+            self.gets[name] = start or b"\0", _HIGH_KEY if end is None else end
         return rights
 
     def _merged(self, name: str) -> Rights:
@@ -244,6 +242,8 @@ class AuthState:
         elif _CHANGES[op](self, *arguments):
             self.revision += 1
         self._rights.clear()
+        self.gets.clear()
+        self.admitted = None
         self.backend.put_row(Table.AUTH, *state_row(self.is_on, self.revision, self.token_key))
 
     def _enable(self, token_key: bytes) -> None:

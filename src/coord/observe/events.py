@@ -56,6 +56,7 @@ _error(
     actor=TEXT,
     error=TEXT,
 )
+_warn("node.directory.busy", "A command works on the data directory. The node starts when it has ended.", reason=TEXT)
 _info(
     "node.arrival.waiting",
     "The member wants to join a cluster, and asks its peers until one accepts it.",

@@ -25,6 +25,12 @@ _warn(
     reason=TEXT,
 )
 _warn(
+    "tls.key.slow",
+    "With this key, each new client holds up the node several times as long as with P-256, which `coord cert` makes.",
+    file=TEXT,
+    kind=TEXT,
+)
+_warn(
     "tls.setting.weak",
     "TLS protects less than it could here. The node says so at its start, and every hour.",
     reason=TEXT,

@@ -21,7 +21,7 @@ from attrs import define, field
 from coord import __version__
 from coord.config import QUOTA_OFF, ServeConfig
 from coord.disk import Disk, RealDisk
-from coord.errors import NodeError
+from coord.errors import DataDirBusyError, NodeError
 from coord.etcd.files.outgoing import write_view
 from coord.limits import CONNECTIONS_MAX, SNAPSHOT_SHARE
 from coord.mvcc.machine import StateMachine
@@ -58,7 +58,11 @@ SHUTDOWN_S = 8.0
 _SWITCH_INTERVAL_S = 0.0005
 """How long a thread keeps the interpreter while another wants it. With Python's 5 ms, the log's thread would wait that
 long after each sync."""
+_FULL_COLLECTION_AFTER = 100
+"""So many collections of the middle generation. With Python's 10, a crowd of new connections would cause full ones.
+Each stops the loop for tens of milliseconds and finds nothing."""
 _TRIM_INTERVAL_S = 1.0
+_BUSY_LOOK_S = 0.2
 
 
 def run(config: ServeConfig, make_certificate: Make = make_none) -> int:
@@ -248,6 +252,28 @@ def _take_descriptors(log: Log) -> Shares:
     return shares
 
 
+def _open_directory(disk: RealDisk, path: Path, flags: Flags, log: Log, notifier: Notifier) -> DataDirectory:
+    """Open the data directory. Wait while a command repairs it, because supervisors start a node at any time."""
+    is_told = False
+    while True:
+        try:
+            return open_data_directory(
+                disk,
+                path,
+                member=flags.member_id,
+                token=flags.token,
+                random64=lambda: random.SystemRandom().randrange(1, 2**64),
+                log=path / LOG_NAME,
+            )
+        except DataDirBusyError as error:
+            if not is_told:
+                log("node.directory.busy", reason=str(error))
+            is_told = True
+            notifier.extend_timeout(30)
+            log.pump()
+            time.sleep(_BUSY_LOOK_S)
+
+
 @contextmanager
 def _recovered(config: ServeConfig, own: OwnCertificate, log: Log, notifier: Notifier) -> Iterator[Process]:
     """Open what the data directory holds, and close it at the end. Raises `NodeError`."""
@@ -258,14 +284,7 @@ def _recovered(config: ServeConfig, own: OwnCertificate, log: Log, notifier: Not
     flags = flags_of(config)
     path = Path(config.data_dir).absolute()
     with ExitStack() as cleanup:
-        directory = open_data_directory(
-            disk,
-            path,
-            member=flags.member_id,
-            token=flags.token,
-            random64=lambda: chance.randrange(1, 2**64),
-            log=path / LOG_NAME,
-        )
+        directory = _open_directory(disk, path, flags, log, notifier)
         cleanup.callback(directory.close)
         _tell_identity(directory, log)
         tls = open_tls(config, own, log)
@@ -372,6 +391,7 @@ def _load(machine: StateMachine, store_map: StoreMap, log: Log, notifier: Notifi
     # A full collection over a large index blocks the loop for tenths of a second, and finds no garbage in it.
     gc.collect()
     gc.freeze()
+    gc.set_threshold(*gc.get_threshold()[:2], _FULL_COLLECTION_AFTER)
     log(
         "store.state.loaded",
         keys=machine.key_count,

@@ -18,7 +18,11 @@ REMIND_S: Final = 3_600.0
 
 
 async def remind(config: ServeConfig, members: Callable[[], Collection[Member]], log: Log) -> None:
-    """Log what is weak, now and every hour."""
+    """Log what is weak, now and every hour. A slow key for clients is logged once."""
+    with suppress(OSError):  # wrong files have an event of their own
+        found = read_certificate(config.cert_file, config.key_file) if config.cert_file else None
+        if found is not None and found.slow_key:
+            log("tls.key.slow", file=config.key_file, kind=found.slow_key)
     while True:
         for reason in _weaknesses(config, members()):
             log("tls.setting.weak", reason=reason)

@@ -12,10 +12,8 @@ from attrs import define, field, frozen
 
 from coord.disk import Disk, remove_if_there
 from coord.errors import DamageError, DiskError, NodeError
-from coord.limits import BACKUP_CHUNK_BYTES
 from coord.mvcc.backend import Table
 from coord.mvcc.restored import Meta, read_meta
-from coord.store.discreet import Discreet
 from coord.store.engine import Engine
 from coord.store.layout import CHECKSUM_BYTES
 from coord.store.snapshot import PART_SUFFIX, SUFFIX, Rest, read_snapshot, write_snapshot
@@ -112,7 +110,7 @@ class BackupJob:
         check_directory(disk, series.directory)
         remove_if_there(disk, series.part)
         with self.engine.view() as view:
-            head = write_snapshot(disk, series.part, Discreet(view), self._pause, BACKUP_CHUNK_BYTES)
+            head = write_snapshot(disk, series.part, view, self._pause, is_backup=True)
         reader = _MetaReader()
         try:
             if read_snapshot(disk, series.part, reader, self._pause) != head or reader.meta is None:

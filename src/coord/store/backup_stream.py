@@ -6,8 +6,7 @@ from collections.abc import Generator
 
 from attrs import define, field
 
-from coord.limits import BACKUP_CHUNK_BYTES, BACKUP_PIECE_BYTES
-from coord.store.discreet import Discreet
+from coord.limits import BACKUP_PIECE_BYTES
 from coord.store.engine import Engine
 from coord.store.snapshot import Packing, Rest, SnapshotHead
 
@@ -48,7 +47,7 @@ class BackupStream:
 
     def _make(self) -> Generator[bytes, None, None]:
         with self._engine.view() as view:
-            packing = Packing(Discreet(view), self._rest, BACKUP_CHUNK_BYTES)
+            packing = Packing(view, self._rest, is_backup=True)
             for buffers in packing.chunks():
                 chunk = b"".join(buffers)
                 if packing.head is not None:

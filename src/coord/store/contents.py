@@ -13,7 +13,7 @@ from coord.mvcc.restored import Meta, read_meta
 from coord.protocol.features import NEWEST, RELEASES
 from coord.store.key_count import KeyCount
 from coord.store.layout import CHECKSUM_BYTES, RECORDS
-from coord.store.snapshot import Read, SnapshotHead, Taker, scan_snapshot
+from coord.store.snapshot import Read, SnapshotHead, Taker, TooNewError, scan_snapshot
 
 
 @frozen
@@ -46,9 +46,9 @@ class Counter:
         elif name == Table.META:
             self.meta = read_meta(values[0][CHECKSUM_BYTES:])
             if self.meta.cluster_version > NEWEST:
-                raise DataDirError(
+                raise TooNewError(
                     f"{self.name} is of a cluster with version {self.meta.cluster_version}, but coord "
-                    f"{RELEASES[NEWEST]} only knows {NEWEST}: use a later release, such as the one that saved it"
+                    f"{RELEASES[NEWEST]} only knows {NEWEST}"
                 )
         if self.taker is not None:
             self.taker.put(name, keys, values)

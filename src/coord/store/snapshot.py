@@ -3,7 +3,7 @@
 A file is a magic and chunks. Each chunk is `length u32, CRC32C u32, payload`, and is checked when it is read. The
 payload is CBOR:
 
-- first the head: `["head", format, index, term]`
+- first the head: `["head", format, index, term]`, and in a backup the release that wrote it
 - then the data: `[database, key lengths, keys, value lengths, values]`, with values as in the store, with checksums
 - last the tail: `["tail", pairs, SHA-256 of all before this chunk]`
 
@@ -27,7 +27,9 @@ from crc32c import crc32c
 from coord.codec import array_head, bytes_head, decode, encode
 from coord.disk import Disk
 from coord.errors import DamageError, DataDirError, DecodeError
-from coord.limits import MIB, SNAPSHOT_CHUNK_BYTES
+from coord.limits import BACKUP_CHUNK_BYTES, MIB, SNAPSHOT_CHUNK_BYTES
+from coord.protocol.features import NEWEST, RELEASES
+from coord.store.discreet import Discreet
 from coord.store.engine import Pair, View
 from coord.store.layout import CONTENT, check_values
 
@@ -44,6 +46,10 @@ Rest = Callable[[], object]
 
 Read = Callable[[int], bytes]
 """Returns the next bytes of a file or a pipe: as many as asked for, or fewer at the end."""
+
+
+class TooNewError(DataDirError):
+    """Only a later release can read a file. `scan_snapshot` adds which one."""
 
 
 class Taker(Protocol):
@@ -75,11 +81,14 @@ def no_rest() -> None:
 
 @define
 class Packing:
-    """Makes the bytes of a snapshot file from a view, chunk by chunk. `head` comes with the last one."""
+    """Makes the bytes of a snapshot file from a view, chunk by chunk. `head` comes with the last one.
+
+    A backup has smaller chunks, names its release, and lacks the key that signs logins.
+    """
 
     view: View
     rest: Rest
-    chunk_bytes: int | None = None
+    is_backup: bool = False
     head: SnapshotHead | None = None
     pairs: int = 0
     size_bytes: int = 0
@@ -88,11 +97,13 @@ class Packing:
 
     def chunks(self) -> Iterator[tuple[bytes, ...]]:
         """Yield the buffers of each chunk."""
-        index, term = self.view.applied
+        view = Discreet(self.view) if self.is_backup else self.view
+        index, term = view.applied
+        release = [RELEASES[NEWEST]] if self.is_backup else []
         yield self._counted(MAGIC)
-        yield self._chunk(encode(["head", SNAPSHOT_FORMAT, index, term]))
+        yield self._chunk(encode(["head", SNAPSHOT_FORMAT, index, term, *release]))
         for name in CONTENT:
-            for keys, values in batches(self.view.pairs(name), self.chunk_bytes):
+            for keys, values in batches(view.pairs(name), BACKUP_CHUNK_BYTES if self.is_backup else None):
                 # Without this check, damage could spread to other members.
                 check_values(name, keys, values)
                 self.pairs += len(keys)
@@ -114,12 +125,12 @@ class Packing:
 
 
 def write_snapshot(
-    disk: Disk, path: Path, view: View, rest: Rest = no_rest, chunk_bytes: int | None = None
+    disk: Disk, path: Path, view: View, rest: Rest = no_rest, *, is_backup: bool = False
 ) -> SnapshotHead:
     """Write a view into a new file and sync it. An unfinished file is removed."""
     file = disk.create(path)
     try:
-        packing, offset = Packing(view, rest, chunk_bytes), 0
+        packing, offset = Packing(view, rest, is_backup), 0
         for buffers in packing.chunks():
             # Each chunk is synced. The log would have to wait for one large sync at the end.
             file.write_synced(offset, buffers)
@@ -214,19 +225,36 @@ def _scan(read: Read, name: str, taker: Taker | None, rest: Rest) -> SnapshotHea
     digest = hashlib.sha256()
     chunks = _chunks(read, digest)
     _, head, size = next(chunks, (b"", b"", 0))
-    index, term = _read_head(name, head)
+    version, rest_of_head = _read_head(head)
+    try:
+        if version > SNAPSHOT_FORMAT:
+            raise TooNewError(f"{name} has snapshot format {version}, but this release only knows {SNAPSHOT_FORMAT}")
+        index, term = rest_of_head[:2]
+        pairs, size, sha256 = _scan_chunks(chunks, size, name, taker, rest)
+    except TooNewError as error:
+        # The release is the last item in all later formats too.
+        release = rest_of_head[-1] if rest_of_head else None
+        remedy = f"use coord {release} or later" if type(release) is str else "upgrade"
+        raise DataDirError(f"{error}: {remedy}") from None
+    if read(1):
+        raise ValueError(f"it goes on after its tail at offset {size}")
+    return SnapshotHead(index, term, pairs, size, sha256)
+
+
+def _scan_chunks(
+    chunks: Iterator[tuple[bytes, bytes, int]], size: int, name: str, taker: Taker | None, rest: Rest
+) -> tuple[int, int, bytes]:
+    """Check what follows the head, which ends at `size`. Return the count of pairs, the size and the SHA-256."""
     count = 0
     for sha256, payload, end in chunks:
         part, *items = decode(payload)
         if part == "tail":
             if items != [count, sha256]:
                 raise ValueError("its tail does not match its content")
-            if read(1):
-                raise ValueError(f"it goes on after its tail at offset {end}")
-            return SnapshotHead(index, term, count, end, sha256)
+            return count, end, sha256
         if part not in CONTENT:
             # The checksum is right, so this is no damage.
-            raise DataDirError(f"{name} is of a later release: this one does not know its part {part!r}; upgrade")
+            raise TooNewError(f"{name} is of a later release, and this one does not know its part {part!r}")
         key_lengths, keys, value_lengths, values = items
         key_sizes, value_sizes = _unpack_lengths(key_lengths, keys), _unpack_lengths(value_lengths, values)
         if len(key_sizes) != len(value_sizes):
@@ -239,18 +267,14 @@ def _scan(read: Read, name: str, taker: Taker | None, rest: Rest) -> SnapshotHea
     raise ValueError(f"it ends at offset {size}, and its tail is missing")
 
 
-def _read_head(name: str, payload: bytes) -> tuple[int, int]:
+def _read_head(payload: bytes) -> tuple[int, list[Any]]:
+    """Return the format, and the items after it."""
     if not payload:
         raise ValueError("its head is missing")
     kind, version, *rest = decode(payload)
     if kind != "head" or type(version) is not int:
         raise ValueError("its head is missing")
-    if version > SNAPSHOT_FORMAT:
-        raise DataDirError(
-            f"{name} has snapshot format {version}, but this release only knows {SNAPSHOT_FORMAT}: upgrade"
-        )
-    index, term = rest
-    return index, term
+    return version, rest
 
 
 def _chunks(read: Read, digest: Any) -> Iterator[tuple[bytes, bytes, int]]:

@@ -164,7 +164,7 @@ def open_survivor(disk: Disk, path: Path) -> Iterator[Survivor]:
 
 @contextmanager
 def _opened(disk: Disk, path: Path) -> Iterator[Survivor]:
-    lock = disk.lock(path / LOCK_NAME) if disk.exists(path / LOCK_NAME) else None
+    lock = disk.lock(path / LOCK_NAME, "coord recover") if disk.exists(path / LOCK_NAME) else None
     try:
         identity, past = read_data_directory(disk, path)
         log = read_log(disk, path / LOG_NAME, identity.member)

@@ -281,7 +281,7 @@ class SimDisk:
         """See `coord.disk.Disk`; without a capacity there is always a terabyte."""
         return 2**40 if self.capacity_bytes is None else max(self.capacity_bytes - self._used_bytes(), 0)
 
-    def lock(self, path: Path) -> SimLock:
+    def lock(self, path: Path, command: str = "") -> SimLock:
         """See `coord.disk.Disk`."""
         if path in self._locks:
             raise DataDirError(f"{path.parent} is in use: stop its process, or choose another data directory")

@@ -108,10 +108,10 @@ async def read_head(
             raise HeadTooLargeError
         if data and bytes(data).startswith(looks_wrong):
             return bytes(data), b""
-        await loop.wait_readable(sock.fileno())
         try:
             more = sock.recv(_READ_BYTES)
         except BlockingIOError:
+            await loop.wait_readable(sock.fileno())
             continue
         if not more:
             return bytes(data), b""

@@ -5,9 +5,14 @@ from __future__ import annotations
 import ssl
 from contextlib import suppress
 from ipaddress import ip_address
-from typing import Any
+from typing import Any, Final
 
 from attrs import frozen
+
+_RSA: Final = bytes.fromhex("06092a864886f70d01010105000382")
+"""The length of the key follows, in two bytes."""
+_RSA_2048_BYTES: Final = 300
+_SLOW_CURVES: Final = {bytes.fromhex("06052b81040022"): "P-384", bytes.fromhex("06052b81040023"): "P-521"}
 
 
 @frozen
@@ -16,6 +21,8 @@ class Summary:
 
     ends_at: float
     hosts: frozenset[str]
+    slow_key: str = ""
+    """The kind of its key, if a handshake takes several times as long with that."""
 
 
 def read_certificate(cert_file: str, key_file: str, *, is_of_caller: bool = False) -> Summary | None:
@@ -42,12 +49,22 @@ def read_certificate(cert_file: str, key_file: str, *, is_of_caller: bool = Fals
                 side.do_handshake()
     except ssl.SSLCertVerificationError:
         return None
-    found: Any = (answering if is_of_caller else asking).getpeercert()
+    judging = answering if is_of_caller else asking
+    found: Any = judging.getpeercert()
     names = found.get("subjectAltName", ())
     return Summary(
         float(ssl.cert_time_to_seconds(found["notAfter"])),
         frozenset(plain_host(name) for kind, name in names if kind in ("DNS", "IP Address")),
+        _slow_key(judging.getpeercert(binary_form=True) or b""),
     )
+
+
+def _slow_key(certificate: bytes) -> str:
+    # Python does not tell the kind of a key. Its object identifier is easy to find in the bytes.
+    _, is_rsa, rest = certificate.partition(_RSA)
+    if is_rsa and int.from_bytes(rest[:2], "big") > _RSA_2048_BYTES:
+        return "RSA with more than 2048 bits"
+    return next((name for curve, name in _SLOW_CURVES.items() if curve in certificate), "")
 
 
 def plain_host(host: str) -> str:

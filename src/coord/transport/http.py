@@ -12,7 +12,7 @@ import ssl
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from email.utils import formatdate
-from functools import partial
+from functools import lru_cache, partial
 from http import HTTPStatus
 from ipaddress import ip_address
 from typing import Final
@@ -75,6 +75,7 @@ class RefusedError(Exception):
         self.response = HttpResponse(status, text.encode() + b"\n", headers=headers)
 
 
+@lru_cache(maxsize=64)
 def _host_name(value: str) -> str:
     """Return the host in a `Host` header or an address, without the port, in a standard form."""
     name = value.strip().lower()
@@ -213,9 +214,9 @@ class Door:
                 self._check_upgrade(request)
                 if why := self.why_full():
                     raise RefusedError(503, why)
-                return await upgrade(
+                return upgrade(
                     sock,
-                    head,
+                    request.headers.get("sec-websocket-key", ""),
                     received,
                     subprotocol=self.subprotocol,
                     max_message_bytes=self.max_message_bytes,

@@ -14,15 +14,15 @@ from collections.abc import Callable
 from typing import Final
 
 import trio
+from attrs import define
 
 _BACKLOG: Final = 4096
 _CROWD: Final = 16
 """If fewer wait, there are no rests. A program that connects for each request keeps its speed."""
-_REST_S: Final = 0.003
-_RATE_MIN: Final = 100
-"""So many connections a second come in at least, however long the loop takes for its other work."""
-_WAIT_S: Final = 1.5
-"""A long queue moves so fast that a newcomer waits this long. Clients give up after five seconds."""
+_RATE_MIN: Final = 200
+"""So many connections a second come in at least."""
+_WAIT_S: Final = 3.5
+"""A long queue moves so fast that its last one waits this long. Clients give up after five seconds."""
 _TAKEN_PER_PASS: Final = 16
 _QUEUE_LENGTH: Final = struct.Struct("24xI")
 """In Linux's `tcp_info` of a listening socket."""
@@ -98,7 +98,7 @@ async def accept_all(
 
 async def _empty_queue(listener: socket.socket, take: Callable[[socket.socket], None]) -> None:
     """Take connections until none waits. Raises `OSError`."""
-    count = 1
+    count, pace = 1, Admission()
     while True:
         for _ in range(count):
             try:
@@ -107,19 +107,36 @@ async def _empty_queue(listener: socket.socket, take: Callable[[socket.socket], 
                 return
             if _prepare(sock):
                 take(sock)
-        began, waiting = trio.current_time(), _waiting(listener)
-        await trio.sleep(rest_s(waiting))
-        count = due(waiting, trio.current_time() - began)
+        await trio.sleep(pace.rest_s(_waiting(listener), trio.current_time()))
+        count = pace.due(trio.current_time())
 
 
-def rest_s(waiting: int) -> float:
-    """Return how long to leave the loop to others, if so many connections wait."""
-    return 0.0 if waiting < _CROWD else min(_REST_S, _WAIT_S / waiting)
+@define
+class Admission:
+    """The pace at which a queue of connections is taken. It is even, so that a crowd does not begin with a rush."""
 
+    _longest: int = 0
+    _next_at: float = 0.0
 
-def due(waiting: int, passed_s: float) -> int:
-    """Return how many connections to take, so long after the last one."""
-    return max(1, min(round(passed_s * max(_RATE_MIN, waiting / _WAIT_S)), _TAKEN_PER_PASS))
+    @property
+    def _each_s(self) -> float:
+        return 1 / max(_RATE_MIN, self._longest / _WAIT_S)
+
+    def rest_s(self, waiting: int, now: float) -> float:
+        """Return how long to leave the loop to others, if so many connections wait."""
+        if waiting < _CROWD:
+            self._longest, self._next_at = 0, now
+            return 0.0
+        if not self._longest:
+            self._next_at = now
+        self._longest = max(self._longest, waiting)
+        return max(0.0, self._next_at - now)
+
+    def due(self, now: float) -> int:
+        """Return how many connections to take now. A loop that is slow has to take several."""
+        count = min(1 + int(max(0.0, now - self._next_at) / self._each_s), _TAKEN_PER_PASS)
+        self._next_at += count * self._each_s
+        return count
 
 
 def _waiting(listener: socket.socket) -> int:

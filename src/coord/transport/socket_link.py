@@ -63,8 +63,8 @@ _CLOSE_FRAME: Final = Opcode.CLOSE
 class SocketLink(SocketStream):
     """A WebSocket after its handshake. It owns `sock`, which must be non-blocking.
 
-    `received` are bytes that came after the handshake in the same read. A message above `max_message_bytes` ends the
-    link with code 1009.
+    `answer` is the end of the handshake, if that is still to be sent. `received` are bytes that came after the
+    handshake in the same read. A message above `max_message_bytes` ends the link with code 1009.
     """
 
     __slots__ = (
@@ -84,6 +84,7 @@ class SocketLink(SocketStream):
         *,
         is_client: bool,
         subprotocol: str,
+        answer: bytes = b"",
         received: bytes = b"",
         max_message_bytes: int = FRAME_BYTES_MAX,
         hard_bytes: int = SEND_BUFFER_HARD_BYTES,
@@ -102,6 +103,8 @@ class SocketLink(SocketStream):
         self._control_frames = 0
         self._partial_since: int | None = None
         """The tick when the current incomplete message began to arrive."""
+        if answer:
+            self._push(answer)
         if received:
             self._feed(received)
 

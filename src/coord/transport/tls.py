@@ -17,6 +17,8 @@ _RECORD_BYTES: Final = 16 * 1024
 _receive: Final = socket.socket.recv
 _send: Final = socket.socket.send
 _HOSTS: Final = ("DNS", "IP Address")
+_SHOWN: Final = 200
+"""So many characters of a stranger's names go into an error."""
 _UNKNOWN_AUTHORITY: Final = (
     "does not come from an authority that is trusted here: take its certificate into the file of authorities"
 )
@@ -68,10 +70,23 @@ def explain(error: ssl.SSLError, host: str | None = None) -> str:
     return next((words for end, words in _WORDS.items() if reason.endswith(end)), f"TLS failed: {reason or error}")
 
 
-def _failure(error: ssl.SSLError, host: str | None = None) -> ConnectionError:
+def _failure(error: ssl.SSLError, host: str | None = None, whose: str = "") -> ConnectionError:
     reason = error.reason or ""
     kind = CertificateRefused if "CERTIFICATE" in reason or reason.endswith("UNKNOWN_CA") else ConnectionError
-    return kind(explain(error, host))
+    return kind(explain(error, host) + whose)
+
+
+def _whose(tls: Any) -> str:
+    """Describe the certificate that the other side has shown and this one has refused, if Python tells it."""
+    try:
+        # No public method gives it after a failed handshake.
+        found = tls._sslobj.get_verified_chain()[0].get_info()
+    except (AttributeError, TypeError, IndexError, ssl.SSLError):
+        return ""
+    subject, issuer = (", ".join(value for part in found[side] for _, value in part) for side in ("subject", "issuer"))
+    names = ", ".join(name for kind, name in found.get("subjectAltName", ()) if kind in _HOSTS)
+    told = [repr(text[:_SHOWN]) for text in (subject, names, issuer)]
+    return " (it is of {}, for {}, from {}, and valid until {})".format(*told, found["notAfter"])
 
 
 class TlsSocket(socket.socket):
@@ -107,7 +122,8 @@ class TlsSocket(socket.socket):
             except ssl.SSLError as error:
                 # An alert tells the other side why.
                 self._push()
-                raise _failure(error, self._host) from error
+                is_judged = isinstance(error, ssl.SSLCertVerificationError)
+                raise _failure(error, self._host, _whose(self._tls) if is_judged else "") from error
             else:
                 self._push()
                 self._check_date()

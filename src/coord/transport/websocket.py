@@ -1,13 +1,17 @@
-"""The opening handshakes of WebSockets. They use trio-websocket, and return a `SocketLink`.
+"""The opening handshakes of a node's WebSockets. They return a `SocketLink`.
 
-trio-websocket works on a stream in memory. It is given the head that was read from the socket, and its output is
-captured. So coord does all reading and writing, with its own limits and deadlines. The link then begins at the first
-byte after the handshake.
+A node that is called has read and checked the request already, so it writes the answer itself. A library would read the
+request again, which was a third of the cost of each client in a crowd.
+
+A node that calls uses trio-websocket, on a stream in memory. That is given the head that was read from the socket, and
+its output is captured. So coord does all reading and writing, with its own limits and deadlines. The link then begins
+at the first byte after the handshake.
 """
 
 from __future__ import annotations
 
 import logging
+import re
 import socket
 import ssl
 from collections.abc import Iterable
@@ -15,6 +19,7 @@ from typing import Final
 
 import trio
 import trio_websocket
+from websockets.utils import accept_key
 
 from coord.limits import FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT_S, KIB, REPLY_BYTES_MAX
 from coord.transport.dial import HeadTooLargeError, declined, read_head, status_of, write_all
@@ -25,6 +30,8 @@ from coord.transport.tls import secure
 LINK_BYTES_MAX: Final = REPLY_BYTES_MAX + 64 * KIB
 """The largest message for a client: the largest reply, and its frame."""
 
+_KEY: Final = re.compile(r"[A-Za-z0-9+/]{22}==")
+
 # trio-websocket logs every event at debug level. coord has its own events.
 logging.getLogger("trio-websocket").setLevel(logging.WARNING)
 
@@ -32,8 +39,8 @@ logging.getLogger("trio-websocket").setLevel(logging.WARNING)
 class _HandshakeStream(trio.abc.Stream):
     """The stream that trio-websocket uses during a handshake."""
 
-    def __init__(self, received: bytes = b"") -> None:
-        self._received = received
+    def __init__(self) -> None:
+        self._received = b""
         self.sent = bytearray()
         self.has_sent = trio.Event()
         self.is_done = trio.Event()
@@ -67,42 +74,31 @@ class _HandshakeStream(trio.abc.Stream):
         self.is_done.set()
 
 
-async def upgrade(
+def upgrade(
     sock: socket.socket,
-    head: bytes,
+    key: str,
     received: bytes,
     *,
     subprotocol: str,
     max_message_bytes: int = FRAME_BYTES_MAX,
     patience: Patience = CLIENT_PATIENCE,
 ) -> Link:
-    """Accept the WebSocket request in `head`. Return its link, which then owns `sock`.
+    """Accept a WebSocket request with this `Sec-WebSocket-Key`. Return its link, which then owns `sock`.
 
-    The caller has checked the method, version, key and subprotocol. `received` are the bytes after `head`. Raises
-    `OSError` if the client is gone, and `LinkFailed` if trio-websocket rejects the request.
+    The caller has checked the method, version and subprotocol. `received` are the bytes after the head. Raises
+    `LinkFailed` if the key is wrong.
     """
-    stream = _HandshakeStream(head)
-
-    async def stop_if_refused(scope: trio.CancelScope) -> None:
-        await stream.is_done.wait()
-        scope.cancel()
-
-    try:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(stop_if_refused, nursery.cancel_scope)
-            request = await trio_websocket.wrap_server_stream(nursery, stream)
-            await request.accept(subprotocol=subprotocol)
-            nursery.cancel_scope.cancel()
-    except* Exception:
-        # The library fails on requests that are not a handshake. They end here.
-        stream.sent.clear()
-    if status_of(stream.sent) != 101:
-        raise LinkFailed("not a WebSocket handshake", status=400)
-    await write_all(sock, bytes(stream.sent))
+    if not _KEY.fullmatch(key):
+        raise LinkFailed("not a WebSocket handshake: its Sec-WebSocket-Key is not 16 bytes in Base64", status=400)
+    answer = (
+        "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+        f"Sec-WebSocket-Accept: {accept_key(key)}\r\nSec-WebSocket-Protocol: {subprotocol}\r\n\r\n"
+    )
     return SocketLink(
         sock,
         is_client=False,
         subprotocol=subprotocol,
+        answer=answer.encode(),
         received=received,
         max_message_bytes=max_message_bytes,
         patience=patience,

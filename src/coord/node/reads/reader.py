@@ -84,6 +84,8 @@ class Read:
     method: int = 0
     arguments: Sequence[Any] = ()
     """What the client has asked for. Whether it may is judged when it is served, by the state that it would see."""
+    key: bytes = b""
+    """The key, if this is a plain get. Most reads are, and so two comparisons judge them."""
 
 
 @define
@@ -295,8 +297,10 @@ class Reader:
     def _serve(self, read: Read) -> None:
         try:
             auth = self.machine.auth
-            if auth.is_on and not auth.may_get(read.sink.login.name, read.method, read.arguments):
-                auth.check(read.sink.login.name, read.method, list(read.arguments))
+            if auth.is_on:
+                start, end = auth.gets.get(read.sink.login.name, (b"", b""))
+                if not start <= read.key < end:
+                    auth.check(read.sink.login.name, read.method, list(read.arguments))
             served = read.serve()
         except ApiError as error:
             self.on_refused(read.sink.login, read.method, error)

@@ -37,6 +37,7 @@ from coord.protocol.ranges import RangeRequest, parse_range
 from coord.protocol.requests import SHAPES, Access, Right, check_request
 
 _Handler = Callable[[Sink, int, float, list[Any]], None]
+_RANGE: Final = Method.RANGE
 _FREE: Final = frozenset(int(method) for method in Method if SHAPES[method].right is Right.ANYBODY)
 """Methods of requests that need no user."""
 _CHECKED_BY_THEMSELVES: Final = frozenset((Method.RANGE, Method.TXN, Method.CANCEL))
@@ -102,8 +103,9 @@ class Requests:
         try:
             if handler is None:
                 raise Unimplemented(f"unknown method {method}")
-            if self.machine.auth.is_on and method not in _FREE:
-                self.machine.auth.admit(sink.login)
+            auth = self.machine.auth
+            if auth.is_on and sink.login is not auth.admitted and method not in _FREE:
+                auth.admit(sink.login)
             handler(sink, request_id, self.clock() + timeout_s, arguments)
         except ApiError as error:
             self.audit.refused(sink.login, method, error)
@@ -112,7 +114,7 @@ class Requests:
     def _range(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
         if len(arguments) == 1 and type(arguments[0]) is bytes and arguments[0]:
             read = Read(sink, request_id, deadline, partial(self._get, arguments[0]))
-            read.method, read.arguments = Method.RANGE, arguments
+            read.method, read.arguments, read.key = _RANGE, arguments, arguments[0]
             self.reader.linearizable(read)
             return
         request = parse_range(arguments)
