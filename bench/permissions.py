@@ -1,12 +1,15 @@
 """Measures what users and their rights cost: the same nodes and loads, with and without `coord auth enable`.
 
-    python bench/permissions.py                            every row, nine pairs each; a quarter of an hour
-    python bench/permissions.py --rows put-1-1,lock        some rows
-    python bench/permissions.py --seconds 1 --pairs 2      a try
+    python bench/permissions.py                                 every row; a quarter of an hour
+    python bench/permissions.py --rows put-1-1,lock             some rows
+    python bench/permissions.py --rows lock --pairs 1           a try
 
 The rows are those of `side_by_side.py`. The load logs in as the same user either way, and that user may read and write
-all keys. The switch turns before each load, and each pair begins with the other position. A ratio is that of a pair:
-with users, as a part of without. The median of the pairs' ratios counts. Processor time is that of the three nodes.
+all keys. A ratio is that of a pair: with users, as a part of without. The median of the pairs' ratios counts.
+
+The speed of a shared machine drifts by more than users cost. So the switch turns several times a second under one long
+load. etcd's clients send a token only if they began while users counted, and the watch row has a fixed length. These
+loads begin anew at each turn. A row that is near the limit gets more pairs.
 
 With `--check`, the exit status is 1 if users cost 5 % or more of a row's speed.
 """
@@ -16,20 +19,33 @@ from __future__ import annotations
 import argparse
 import math
 import os
+import random
 import statistics
+import subprocess
 import sys
 import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 
 import coord
 import secured
 import sides
+from cluster import metrics
 from rows import Row, add_arguments
-from side_by_side import FILLING, Sample, load, running, shown, spread
+from side_by_side import FILLING, command_of, load, running
 
 COST_MAX = 0.05
 USER, PASSWORD = "app", "secret"
-HEAD = f"{'row':17} {'without /s':>26} {'with /s':>26} {'ratio':>19} {'CPU ratio':>19} pairs error"
+MOMENT_S = 0.1
+MOMENTS_PER_LOAD = 5
+"""So many pairs of moments are taken for each of `--pairs`."""
+START_S = 1.5
+LOAD_S_MAX = 3_600.0
+
+Speed = Callable[[bool], float]
+"""Measures the speed with users, or without."""
 
 
 def add_users(endpoint: str) -> None:
@@ -51,17 +67,58 @@ def turn(endpoint: str, *, is_on: bool) -> None:
             root.auth_disable()
 
 
-def measure(side: sides.ClusterSide, row: Row, options: argparse.Namespace) -> dict[bool, list[Sample]]:
-    """Load the nodes in pairs, with users and without."""
-    samples: dict[bool, list[Sample]] = {False: [], True: []}
-    for pair in range(max(options.pairs, options.pairs_max)):
-        if pair >= options.pairs and is_clear(samples):
-            break
-        for is_on in (pair % 2 == 0, pair % 2 == 1):
-            turn(side.members[0].endpoint, is_on=is_on)
-            samples[is_on].append(load(side, row, options))
-        print(f"{row.name}, pair {pair + 1}", file=sys.stderr, flush=True)
-    return samples
+def begun_anew(side: sides.ClusterSide, row: Row, options: argparse.Namespace) -> Speed:
+    """Return a measure that runs a whole load each time."""
+
+    def speed(is_on: bool) -> float:
+        turn(side.members[0].endpoint, is_on=is_on)
+        return load(side, row, options).value
+
+    return speed
+
+
+@contextmanager
+def under_way(side: sides.ClusterSide, row: Row, options: argparse.Namespace) -> Iterator[Speed]:
+    """Yield a measure that looks at one long load for a moment each time. The nodes count its work."""
+    name = "coord_mvcc_range_total" if row.mode == "get" else "coord_mvcc_current_revision"
+    endpoints = [member.endpoint for member in side.members]
+
+    def counted() -> list[tuple[float, float]]:
+        return [(metrics(endpoint)[name], time.monotonic()) for endpoint in endpoints]
+
+    def speed(is_on: bool) -> float:
+        root.auth_enable(insecure=True) if is_on else root.auth_disable()
+        before = counted()
+        time.sleep(MOMENT_S)
+        return sum((new - old) / (now - then) for (old, then), (new, now) in zip(before, counted(), strict=True))
+
+    with (
+        coord.connect_sync(endpoints[0], user="root", password=PASSWORD) as root,
+        subprocess.Popen(command_of(side, row, options, LOAD_S_MAX), stdout=subprocess.DEVNULL) as process,
+    ):
+        try:
+            time.sleep(START_S + row.warm_up_s)
+            yield speed
+            if process.poll() is not None:
+                raise RuntimeError(f"{row.name}: the load ended too early")
+        finally:
+            process.kill()
+        # The locks of the load would hold up the next one.
+        root.auth_disable()
+        for lease in root.leases():
+            root.lease_revoke(lease)
+
+
+def measure(side: sides.ClusterSide, row: Row, options: argparse.Namespace) -> list[float]:
+    """Return the ratio of each pair: the speed with users, as a part of that without."""
+    is_long = not row.is_grpc and row.mode != "watch"
+    least = options.pairs * (MOMENTS_PER_LOAD if is_long else 1)
+    ratios: list[float] = []
+    with under_way(side, row, options) if is_long else nullcontext(begun_anew(side, row, options)) as speed:
+        while len(ratios) < least or (len(ratios) < least * options.patience and not is_clear(ratios)):
+            speeds = {is_on: speed(is_on) for is_on in random.sample((False, True), 2)}
+            ratios.append(speeds[True] / speeds[False] if speeds[False] else math.inf)
+    return ratios
 
 
 def error_of(ratios: list[float]) -> float:
@@ -72,30 +129,16 @@ def error_of(ratios: list[float]) -> float:
     return 2 * 0.93 * (high - low) / math.sqrt(len(ratios))
 
 
-def is_clear(samples: dict[bool, list[Sample]]) -> bool:
+def is_clear(ratios: list[float]) -> bool:
     """Tell whether the pairs so far show on which side of the limit a row lies."""
-    ratios = [one.value / other.value for one, other in zip(samples[True], samples[False], strict=True)]
     return abs(statistics.median(ratios) - (1 - COST_MAX)) > error_of(ratios)
-
-
-def line(row: Row, samples: dict[bool, list[Sample]]) -> tuple[str, float]:
-    """Return a line of the table, and the median of the ratios of speed."""
-    without, within = samples[False], samples[True]
-    pairs = list(zip(within, without, strict=True))
-    ratios = [one.value / other.value for one, other in pairs]
-    costs = [one.server_cpu_s / other.server_cpu_s for one, other in pairs if one.server_cpu_s and other.server_cpu_s]
-    speeds = [shown(spread([sample.value for sample in some])) for some in (without, within)]
-    cost = shown(spread(costs), 2) if costs else ""
-    text = f"{row.name:17} {speeds[0]:>26} {speeds[1]:>26} {shown(spread(ratios), 2):>19} {cost:>19}"
-    text += f" {len(ratios):5} {error_of(ratios):5.2f}"
-    return text, statistics.median(ratios)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    add_arguments(parser, seconds=2.0)
-    parser.add_argument("--pairs", type=int, default=9)
-    parser.add_argument("--pairs-max", type=int, default=0, help="go on up to so many while a row is near the limit")
+    add_arguments(parser, seconds=0.4)
+    parser.add_argument("--pairs", type=int, default=15)
+    parser.add_argument("--patience", type=int, default=5, help="times as many pairs for a row near the limit")
     options = parser.parse_args()
     if any(row.is_grpc for row in options.rows):
         if missing := sides.missing():
@@ -111,10 +154,13 @@ def main() -> int:
             add_users(side.members[0].endpoint)
             os.environ |= {secured.USER: USER, secured.PASSWORD: PASSWORD}
             load(side, FILLING, options)
-            found = [line(row, measure(side, row, options)) for row in options.rows]
-    print("\nMedians (least–most).")
-    print("\n".join([HEAD, *(text for text, _ in found)]))
-    return 1 if options.check and any(ratio <= 1 - COST_MAX for _, ratio in found) else 0
+            print(f"{'row':17} ratio  error  pairs")
+            medians = []
+            for row in options.rows:
+                ratios = measure(side, row, options)
+                medians.append(statistics.median(ratios))
+                print(f"{row.name:17} {medians[-1]:5.3f} ±{error_of(ratios):5.3f} {len(ratios):6}", flush=True)
+    return 1 if options.check and min(medians) <= 1 - COST_MAX else 0
 
 
 if __name__ == "__main__":

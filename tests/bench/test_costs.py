@@ -37,3 +37,8 @@ def test_every_login_of_a_crowd_is_answered() -> None:
     outcomes = re.findall(r"^(\w+) +p99 .*; (.*) in [\d.]+ s$", printed, re.MULTILINE)
     assert outcomes == [("right", "20 let in"), ("wrong", "100 refused"), ("strangers", "1 refused")]
     assert "\n0 writes failed\n" in printed
+
+
+def test_users_are_switched_on_and_off_under_a_load() -> None:
+    printed = run("permissions.py", "--rows=lock,get-1-1", "--pairs=1", "--patience=1", "--keys=100").stdout
+    assert re.findall(r"^(\S+) +\S+ ±\s*\S+ +5$", printed, re.MULTILINE) == ["lock", "get-1-1"]

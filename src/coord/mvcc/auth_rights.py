@@ -79,22 +79,25 @@ class Rights:
         """Return True if the user may certainly make this checked write or read."""
         count = len(arguments)
         if op == _PUT:
-            if count > 2 and (count > 3 or (arguments[2] and not self.may_hold(arguments[2]))):
+            if count > 2 and arguments[2] and not self.may_hold(arguments[2]):
+                return False
+            # `prev_kv` and `ignore_value` reveal the old value.
+            if count > 3 and any(arguments[3:5]) and not self.may_get(arguments[0]):
                 return False
             return self.may_put(arguments[0], arguments[0])
         if op == _RANGE:
-            range_end: bytes = arguments[1] if count > 1 else b""
-            if not range_end:
-                return self.may_get(arguments[0])
-            start, end = self.gets
-            return start <= arguments[0] and (end is None or FROM_KEY < range_end <= end)
+            return self._may_read(arguments[0], arguments[1] if count > 1 else b"")
         if op in _TXNS:
             return self._allows_txn(*arguments)
         return op == _DELETE and count == 1 and self.may_put(arguments[0], arguments[0])
 
+    def _may_read(self, key: bytes, range_end: bytes) -> bool:
+        start, end = self.gets
+        return start <= key and (end is None or (FROM_KEY < range_end <= end if range_end else key < end))
+
     def _allows_txn(self, compares: Sequence[Any], *branches: Sequence[Any]) -> bool:
         for compare in compares:
-            if len(compare) > 4 or not self.may_get(compare[2]):
+            if not self._may_read(compare[2], compare[4] if len(compare) > 4 else b""):
                 return False
         for branch in branches:
             rest = branch
