@@ -267,6 +267,17 @@ def test_ten_thousand_guesses_at_once_are_five_tries(checked: list[str]) -> None
     play(scenario, host())
 
 
+def test_a_known_password_needs_no_read_round() -> None:
+    async def scenario(machine: SimHost, node: Node) -> None:
+        await secure(SimClient(node))
+        await user(node, "ann")
+        before = node.new_number()
+        await user(node, "ann")
+        assert node.new_number() == before + 1, "each round takes a number"
+
+    play(scenario, host())
+
+
 def test_guesses_count_also_if_there_is_no_room_to_hash_them(checked: list[str]) -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         await secure(SimClient(node))

@@ -27,7 +27,7 @@ from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_ok, reply_value
 from coord.node.clients.turns import Turns
 from coord.node.ports import Log, Sink, Worker
-from coord.node.reads.reader import Read, Reader
+from coord.node.reads.reader import Read, Reader, Serve
 from coord.node.watches.delivery import Watch
 from coord.protocol.id_run import Ids
 from coord.protocol.ops import Method, Op, Settled
@@ -78,6 +78,8 @@ class Logins:
     """By user and address: the wrong passwords in a row, and when the next one may be tried."""
     _tries: dict[Who, dict[bytes, _Try]] = field(factory=dict)
     """The passwords that have no answer yet."""
+    _lines: dict[str, tuple[int, float]] = field(factory=dict)
+    """By user: how many unknown passwords wait for a read round, and until when at most."""
     hashes: int = 0
     """The passwords that were hashed, for metrics."""
     turns: Turns = field(default=Factory(lambda logins: Turns(logins.worker), takes_self=True))
@@ -112,13 +114,33 @@ class Logins:
             self.outbox.reply(sink, reply_value(request_id, self.machine.revision, self._token(sink.login)))
             return
         self._hold_back((name, sink.login.address))
-        read = Read(sink, request_id, deadline, partial(self._look, sink, request_id, deadline, name, password))
-        read.method = Method.AUTHENTICATE
-        if self.reader.is_led:
+        look: Serve = partial(self._look, sink, request_id, deadline, name, password)
+        user = self.machine.auth.users.get(name)
+        is_known = user is not None and bool(self._recall(name, self._digest(password), user.passwords))
+        if user is not None and not is_known:
+            look = self._in_line(name, deadline, look)
+        read = Read(sink, request_id, deadline, look, method=Method.AUTHENTICATE)
+        # A crowd needs no read rounds. If its password has just changed, these logins end as their tokens would. But a
+        # right password must not overtake the guesses before it, or they would not count.
+        is_quick = is_known and self._lines.get(name, (0, 0.0))[1] < self.clock()
+        if self.reader.is_led and not is_quick:
             self.reader.linearizable(read)
         else:
             # Whoever looks after a cluster without a leader must be able to log in.
             self.reader.serializable(read)
+
+    def _in_line(self, name: str, deadline: float, look: Serve) -> Serve:
+        """Note that a password waits for a round, until the returned function is called or its time is up."""
+        count, until = self._lines.get(name, (0, 0.0))
+        self._lines[name] = count + 1, max(until, deadline)
+
+        def serve() -> Any:
+            count, until = self._lines.pop(name)
+            if count > 1:
+                self._lines[name] = count - 1, until
+            return look()
+
+        return serve
 
     def _hold_back(self, who: Who, open_tries: int = 0) -> None:
         """Refuse who has to wait after wrong passwords. Raises `ApiError`.
@@ -136,8 +158,7 @@ class Logins:
         user = auth.users.get(name)
         if user is None and not auth.is_on:
             return encode("")  # clients may name their user before there is one
-        self._secret = self._secret or self._random(32)
-        digest = hmac.digest(self._secret, password.encode(), "sha256")
+        digest = self._digest(password)
         # The time of an answer must not tell whether there is such a user. So a wrong password is always hashed.
         passwords = {0: NOBODYS} if user is None else user.passwords
         tries, key = self._tries.get(who, {}), digest + encode(list(passwords))
@@ -172,6 +193,10 @@ class Logins:
         tried.logins += 1
         tries[key], self._tries[who] = tried, tries
         return None
+
+    def _digest(self, password: str) -> bytes:
+        self._secret = self._secret or self._random(32)
+        return hmac.digest(self._secret, password.encode(), "sha256")
 
     def _recall(self, name: str, digest: bytes, passwords: dict[int, str]) -> int:
         """Return the generation of a password if it was right once, or 0."""
