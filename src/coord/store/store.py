@@ -100,7 +100,7 @@ class Store:
     new_rest: Callable[[], Rest] = lambda: no_rest
     """Returns the function that snapshot jobs call between two chunks, on their thread."""
     new_backup_rest: Callable[[Callable[[], int]], Rest] = lambda _: no_rest
-    """The same for backups. It is given a function that returns the index of the last applied entry."""
+    """The same for backups. It is given a function whose result changes with each write."""
     _overlay: Overlay = field(init=False)
     _cache: ValueCache = field(init=False)
     _layers: tuple[dict[int, bytes], ...] = field(init=False)
@@ -313,7 +313,7 @@ class Store:
         return self._until_the_end(self.new_rest())
 
     def _new_backup_rest(self) -> Rest:
-        return self._until_the_end(self.new_backup_rest(lambda: self._overlay.index))
+        return self._until_the_end(self.new_backup_rest(lambda: self._overlay.index + len(self._overlay.open.records)))
 
     def _until_the_end(self, rest: Rest) -> Rest:
         def pause() -> None:

@@ -17,7 +17,7 @@ from coord.node.clients.outbox import Outbox
 from coord.node.snapshots.backups import WAIT_S, Backups
 from coord.store.engine import View
 from coord.store.lmdb_engine import LmdbEngine
-from coord.store.snapshot import scan_snapshot
+from coord.store.snapshot import no_rest, scan_snapshot
 from coord.store.store import Store, open_store
 
 
@@ -185,6 +185,17 @@ def test_a_client_is_told_to_ask_again_while_the_worker_is_busy(bench: Bench) ->
     ((job, done),) = later.jobs
     copier.submit(job, done)
     assert b"head" in bench.ask(backup, len(first))[1]
+
+
+def test_a_backup_learns_of_each_write_and_not_only_of_flushes(bench: Bench) -> None:
+    """Between two flushes, it would else run at full speed."""
+    given: list[Callable[[], int]] = []
+    bench.store.new_backup_rest = lambda progress: given.append(progress) or no_rest  # type: ignore[func-returns-value]
+    bench.store.backup_stream()
+    (progress,) = given
+    before = progress()
+    bench.store.append(2, 0, b"record")
+    assert progress() != before
 
 
 def test_a_backup_that_is_dropped_lets_go_of_the_store(bench: Bench) -> None:
