@@ -171,7 +171,7 @@ BACKUP_PIECE_BYTES: Final = 256 * KIB
 """Other clients wait for less than a millisecond while a piece is sent."""
 BACKUP_CHUNK_BYTES: Final = 224 * KIB
 """With its lengths and its last pair, a chunk mostly fits into a piece."""
-BACKUP_SHARE: Final = 1 / 40
+BACKUP_SHARE: Final = 1 / 32
 """The share of one processor for making a backup while clients write. With more, their writes would take longer."""
 BACKUPS_MAX: Final = 2
 """Each can take as much of the disk as the store."""
