@@ -66,7 +66,7 @@ def test_a_terminal_shows_how_far_it_is(filled: ProcessCluster, tmp_path: Path) 
             pass
     os.close(ours)
     assert process.returncode == 0
-    assert re.search(rb"\r\x1b\[K[\d.]+ [kM]B of 1\d MB", shown), shown
+    assert re.search(rb"\r\x1b\[K[\d.]+ [kM]B of about \d\d MB", shown), shown
     assert shown.endswith(b"\r\x1b[K"), "the line is cleared"
 
 

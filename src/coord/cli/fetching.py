@@ -59,7 +59,8 @@ def _fetch(settings: Settings, is_local: bool) -> Iterator[bytes]:
                 time.sleep(_LOOK_S)
                 continue
             offset += len(answer.piece)
-            progress.show(offset, size)
+            if size > offset + 1:  # else the node has no estimate yet
+                progress.show(offset, size)
             yield answer.piece
         progress.end()
         with suppress(CoordError):
