@@ -27,7 +27,7 @@ from coord.mvcc.writes import Writer
 from coord.protocol.bodies import check_body, is_run, writes_of
 from coord.protocol.check import check_write
 from coord.protocol.entries import Frame
-from coord.protocol.features import IMPORTS, USERS
+from coord.protocol.features import IMPORTS, USERS, Feature
 from coord.protocol.ops import AUTH_CHANGES, Op, Settled
 
 _PUT: Final = int(Op.PUT)
@@ -351,10 +351,13 @@ class WriteApplier:
         self.clients.register(client, current.user if self.auth.is_on else "")
         return encode(client)
 
+    def _check_feature(self, feature: Feature, op: int) -> None:
+        if not feature.is_on(self.cluster.version):
+            # S15: this is the answer of a release that does not know the feature.
+            raise errors.Unimplemented(f"coord: this release knows no write with op {int(op)}")
+
     def _change_auth(self, op: int, current: Current, arguments: list[Any]) -> bytes:
-        if not USERS.is_on(self.cluster.version):
-            # S15: this is the answer of a release that knows no users.
-            raise errors.Unimplemented(f"coord: this release knows no write with op {op}")
+        self._check_feature(USERS, op)
         settled = current.settled
         self.auth.change(op, arguments, settled[1] if settled is not None else b"")
         current.applied.auth_changed = True
@@ -370,9 +373,7 @@ class WriteApplier:
         return encode(self.imports.commit(current.user, *arguments))
 
     def _check_import(self, op: int) -> None:
-        if not IMPORTS.is_on(self.cluster.version):
-            # S15: this is the answer of a release that knows no imports.
-            raise errors.Unimplemented(f"coord: this release knows no write with op {int(op)}")
+        self._check_feature(IMPORTS, op)
         if self.cluster.no_space:
             raise errors.no_space()
 
