@@ -156,6 +156,8 @@ def test_handshakes_that_are_fine(data: bytes) -> None:
         (head(Sec_WebSocket_Version=b"8"), 426, b"Sec-WebSocket-Version: 13"),
         (head(Sec_WebSocket_Version=None), 426, b"version 13"),
         (head(Sec_WebSocket_Key=None), 400, b"not a WebSocket handshake"),
+        (head(Sec_WebSocket_Protocol=b"coord.v1, \xe9"), 400, b"not a WebSocket handshake"),
+        (head(Sec_WebSocket_Extensions=b"\xe9"), 400, b"not a WebSocket handshake"),
         (head(Sec_WebSocket_Key=b"\xe9"), 400, b"not a WebSocket handshake"),
         (head(b"POST / HTTP/1.1"), 400, b"a GET without a body"),
         (head(Content_Length=b"5"), 400, b"a GET without a body"),
@@ -328,6 +330,11 @@ def test_slow_handshake_is_given_up(data: bytes) -> None:
         client.close()
 
     run(main, clock)
+
+
+def test_a_key_of_another_length_is_taken_as_in_the_first_release() -> None:
+    seen = one(head(Sec_WebSocket_Key=b"short"))
+    assert (seen.admitted, seen.status) == (True, 101)
 
 
 def test_admitting_cancelled_at_any_step_leaks_nothing() -> None:

@@ -132,4 +132,10 @@ def admitted(waiting: int, pass_s: float) -> list[float]:
 
 
 def test_a_busy_loop_takes_several_connections_in_a_pass_but_not_all() -> None:
+    def due(passed_s: float) -> int:
+        pace = Admission()
+        pace.rest_s(20, 0.0)
+        return pace.due(passed_s)
+
+    assert [due(passed_s) for passed_s in (0.001, 0.022, 10)] == [1, 5, 16]
     assert max(Counter(admitted(2_000, 1.0)).values()) == 16

@@ -23,7 +23,7 @@ from attrs import define, field, frozen
 
 from coord.limits import CLOSE_TIMEOUT_S, FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT_S, HTTP_HEAD_BYTES_MAX
 from coord.transport.dial import HeadTooLargeError, read_head, write_all
-from coord.transport.link import CLIENT_PATIENCE, Link, LinkFailed, Patience
+from coord.transport.link import CLIENT_PATIENCE, Link, Patience
 from coord.transport.names import peer_name
 from coord.transport.tls import TlsSocket, secure
 from coord.transport.websocket import upgrade
@@ -216,7 +216,7 @@ class Door:
                     raise RefusedError(503, why)
                 return upgrade(
                     sock,
-                    request.headers.get("sec-websocket-key", ""),
+                    request.headers["sec-websocket-key"],
                     received,
                     subprotocol=self.subprotocol,
                     max_message_bytes=self.max_message_bytes,
@@ -227,8 +227,6 @@ class Door:
             await _finish(sock, _encode(response, head))
         except HeadTooLargeError:
             await self._refuse(sock, head, RefusedError(431, f"a head may have {HTTP_HEAD_BYTES_MAX} bytes"))
-        except LinkFailed as error:
-            await self._refuse(sock, head, RefusedError(error.status, str(error)))
         except RefusedError as error:
             await self._refuse(sock, head, error)
         return None
@@ -283,6 +281,9 @@ class Door:
         if self.subprotocol not in _tokens(headers.get("sec-websocket-protocol", "")):
             text = f"ask for WebSocket subprotocol {self.subprotocol} (header Sec-WebSocket-Protocol)"
             raise RefusedError(400, f"{text}; {self.hint}" if self.hint else text)
+        told = [headers.get(f"sec-websocket-{name}", "") for name in ("key", "protocol", "extensions")]
+        if "sec-websocket-key" not in headers or not "".join(told).isascii():
+            raise RefusedError(400, "not a WebSocket handshake: it needs a Sec-WebSocket-Key, and headers in ASCII")
 
 
 def _parse(head: bytes) -> HttpRequest:

@@ -11,7 +11,6 @@ at the first byte after the handshake.
 from __future__ import annotations
 
 import logging
-import re
 import socket
 import ssl
 from collections.abc import Iterable
@@ -29,8 +28,6 @@ from coord.transport.tls import secure
 
 LINK_BYTES_MAX: Final = REPLY_BYTES_MAX + 64 * KIB
 """The largest message for a client: the largest reply, and its frame."""
-
-_KEY: Final = re.compile(r"[A-Za-z0-9+/]{22}==")
 
 # trio-websocket logs every event at debug level. coord has its own events.
 logging.getLogger("trio-websocket").setLevel(logging.WARNING)
@@ -85,11 +82,8 @@ def upgrade(
 ) -> Link:
     """Accept a WebSocket request with this `Sec-WebSocket-Key`. Return its link, which then owns `sock`.
 
-    The caller has checked the method, version and subprotocol. `received` are the bytes after the head. Raises
-    `LinkFailed` if the key is wrong.
+    The caller has checked the method, version, key and subprotocol. `received` are the bytes after the head.
     """
-    if not _KEY.fullmatch(key):
-        raise LinkFailed("not a WebSocket handshake: its Sec-WebSocket-Key is not 16 bytes in Base64", status=400)
     answer = (
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
         f"Sec-WebSocket-Accept: {accept_key(key)}\r\nSec-WebSocket-Protocol: {subprotocol}\r\n\r\n"
