@@ -345,11 +345,12 @@ def test_admitting_cancelled_at_any_step_leaks_nothing() -> None:
             async with tcp_pair() as (server, client):
 
                 async def send(client: socket.socket = client) -> None:
-                    await wait_all_tasks_blocked()
-                    client.send(head())
+                    for line in head().splitlines(keepends=True):
+                        await wait_all_tasks_blocked()
+                        client.send(line)
 
                 async def admit(server: socket.socket = server) -> None:
-                    # The head comes late, or there would be no step to cancel.
+                    # The head comes line by line, or there would be hardly a step to cancel.
                     async with trio.open_nursery() as nursery:
                         nursery.start_soon(send)
                         link = await door.admit(server)
