@@ -39,8 +39,9 @@ SETTLE_S = 2.0
 SILENCE_S = 60.0
 HEAD = (
     "GET / HTTP/1.1\r\nHost: 127.0.0.1\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n"
-    f"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Protocol: {SUBPROTOCOL}\r\n\r\n"
+    f"Sec-WebSocket-Key: %021dA==\r\nSec-WebSocket-Protocol: {SUBPROTOCOL}\r\n\r\n"
 ).encode()
+"""Each login has a key of its own, as real clients have."""
 REPLIES = b"\x86\x01"
 """How a message with replies begins."""
 
@@ -84,7 +85,8 @@ def log_in(endpoint: str, crowd: Crowd, part: float) -> Counter[str]:
                 number = numbers.pop()
                 login = [crowd.user.format(number), crowd.password.format(number)]
                 sock = socket.create_connection((host, int(port)), SILENCE_S)
-                sock.sendall(HEAD + masked_binary_frame(requests_frame([(1, int(Method.AUTHENTICATE), 60_000, login)])))
+                asked = requests_frame([(1, int(Method.AUTHENTICATE), 60_000, login)])
+                sock.sendall(HEAD % number + masked_binary_frame(asked))
                 waiting.register(sock, selectors.EVENT_READ, (sock, bytearray()))
             if not (ready := waiting.select(SILENCE_S)):
                 raise TimeoutError(f"no login was answered for {SILENCE_S:g} s")

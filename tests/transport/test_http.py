@@ -12,6 +12,7 @@ import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from trio.testing import MockClock, wait_all_tasks_blocked
+from websockets.utils import accept_key
 
 from coord.limits import HANDSHAKE_TIMEOUT_S, HTTP_HEAD_BYTES_MAX
 from coord.transport.http import Door, HttpRequest, HttpResponse
@@ -335,6 +336,15 @@ def test_slow_handshake_is_given_up(data: bytes) -> None:
 def test_a_key_of_another_length_is_taken_as_in_the_first_release() -> None:
     seen = one(head(Sec_WebSocket_Key=b"short"))
     assert (seen.admitted, seen.status) == (True, 101)
+
+
+@pytest.mark.parametrize("more", [b"", b"Sec-WebSocket-Key: other\r\n", b" other\r\n"])
+def test_handshakes_that_differ_only_in_their_keys_get_their_own_answers(more: bytes) -> None:
+    for key in (KEY, b"A" * 22 + b"=="):
+        seen = one(head().replace(KEY + b"\r\n", key + b"\r\n" + more))
+        whole = key.decode() + {b"": "", b" ": " other", b"S": ", other"}[more[:1]]
+        assert accept_key(whole).encode() in seen.reply
+    assert one(head(Host=b"foreign")).status == 403
 
 
 def test_admitting_cancelled_at_any_step_leaks_nothing() -> None:

@@ -112,7 +112,7 @@ def test_a_crowd_comes_in_with_rests_and_a_few_come_at_once() -> None:
     assert set(taken_at(10)) == {0}
     together = Counter(taken_at(100))
     # Only Linux tells how many wait.
-    assert len(together) > 80 if sys.platform == "linux" else len(together) == 1
+    assert len(together) > 20 if sys.platform == "linux" else len(together) == 1
 
 
 @pytest.mark.parametrize("pass_s", [0.001, 0.005])
@@ -137,5 +137,5 @@ def test_a_busy_loop_takes_several_connections_in_a_pass_but_not_all() -> None:
         pace.rest_s(20, 0.0)
         return pace.due(passed_s)
 
-    assert [due(passed_s) for passed_s in (0.001, 0.022, 10)] == [1, 5, 16]
+    assert [due(passed_s) for passed_s in (0.001, 0.022, 10)] == [4, 8, 16]
     assert max(Counter(admitted(2_000, 1.0)).values()) == 16

@@ -42,6 +42,8 @@ _ABSOLUTE: Final = re.compile(r"(?:http|ws)s?://([^/?]*)(.*)", re.IGNORECASE)
 """The target of a request from a client that takes this server for its proxy."""
 _ENCODED: Final = re.compile(r"%([0-9A-Fa-f]{2})")
 _UNRESERVED: Final = re.compile(r"[A-Za-z0-9._~-]")
+_KEY: Final = re.compile(rb"\r\nSec-WebSocket-Key: ([A-Za-z0-9+/]{22}==)\r\n", re.IGNORECASE)
+_ANY_KEY: Final = "key"
 
 
 @frozen
@@ -287,6 +289,17 @@ class Door:
 
 
 def _parse(head: bytes) -> HttpRequest:
+    """Return the request that a head makes. Raises `RefusedError`."""
+    if (key := _KEY.search(head)) is None:
+        return _parse_anew(head)
+    # The handshakes of a crowd differ only in their keys, and parsing is a seventh of what each costs.
+    alike = _parse_once(head[: key.start(1)] + _ANY_KEY.encode() + head[key.end(1) :])
+    if alike.headers.get("sec-websocket-key") != _ANY_KEY:
+        return _parse_anew(head)
+    return HttpRequest(alike.method, alike.path, alike.query, alike.headers | {"sec-websocket-key": key[1].decode()})
+
+
+def _parse_anew(head: bytes) -> HttpRequest:
     parser = h11.Connection(h11.SERVER, max_incomplete_event_size=HTTP_HEAD_BYTES_MAX)
     try:
         parser.receive_data(head)
@@ -296,6 +309,9 @@ def _parse(head: bytes) -> HttpRequest:
     if not isinstance(event, h11.Request):
         raise RefusedError(400, "not an HTTP request")
     return request_of(event)
+
+
+_parse_once: Final = lru_cache(maxsize=16)(_parse_anew)
 
 
 def request_of(event: h11.Request) -> HttpRequest:

@@ -1,7 +1,7 @@
 """Opens listening sockets and accepts connections.
 
-A new connection costs the loop about a millisecond, as much as a hundred requests. So a crowd waits in the kernel's
-queue, and comes in one by one, with rests for the clients that are there.
+A new connection costs the loop up to a millisecond, as much as a hundred requests. So a crowd waits in the kernel's
+queue, and comes in a few at a time, with rests for the clients that are there.
 """
 
 from __future__ import annotations
@@ -23,6 +23,8 @@ _RATE_MIN: Final = 200
 """So many connections a second come in at least."""
 _WAIT_S: Final = 3.5
 """A long queue moves so fast that its last one waits this long. Clients give up after five seconds."""
+_TAKEN_TOGETHER: Final = 4
+"""They share a timer and the passes of the loop. More would keep other clients waiting."""
 _TAKEN_PER_PASS: Final = 16
 _QUEUE_LENGTH: Final = struct.Struct("24xI")
 """In Linux's `tcp_info` of a listening socket."""
@@ -133,8 +135,8 @@ class Admission:
         return max(0.0, self._next_at - now)
 
     def due(self, now: float) -> int:
-        """Return how many connections to take now. A loop that is slow has to take several."""
-        count = min(1 + int(max(0.0, now - self._next_at) / self._each_s), _TAKEN_PER_PASS)
+        """Return how many connections to take now. A loop that is slow has to take more."""
+        count = min(_TAKEN_TOGETHER + int(max(0.0, now - self._next_at) / self._each_s), _TAKEN_PER_PASS)
         self._next_at += count * self._each_s
         return count
 

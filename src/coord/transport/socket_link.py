@@ -70,7 +70,7 @@ class SocketLink(SocketStream):
     __slots__ = (
         "_control_frames",
         "_fragments",
-        "_machine",
+        "_made_machine",
         "_mask_bit",
         "_max_message_bytes",
         "_needed",
@@ -91,8 +91,7 @@ class SocketLink(SocketStream):
         patience: Patience = CLIENT_PATIENCE,
     ) -> None:
         super().__init__(sock, subprotocol, hard_bytes, patience)
-        side = Side.CLIENT if is_client else Side.SERVER
-        self._machine = Machine(side, max_size=max_message_bytes, logger=SILENT_LOGGER)
+        self._made_machine: Machine | None = None
         self._max_message_bytes = max_message_bytes
         self._mask_bit = 0 if is_client else MASKED
         """The mask bit of received frames. Only clients mask their frames."""
@@ -107,6 +106,14 @@ class SocketLink(SocketStream):
             self._push(answer)
         if received:
             self._feed(received)
+
+    @property
+    def _machine(self) -> Machine:
+        """It is made when it is first needed, so that a crowd of new links costs less."""
+        if self._made_machine is None:
+            side = Side.SERVER if self._mask_bit else Side.CLIENT
+            self._made_machine = Machine(side, max_size=self._max_message_bytes, logger=SILENT_LOGGER)
+        return self._made_machine
 
     # ---- sending
 

@@ -114,9 +114,10 @@ class Logins:
             self.outbox.reply(sink, reply_value(request_id, self.machine.revision, self._token(sink.login)))
             return
         self._hold_back((name, sink.login.address))
-        look: Serve = partial(self._look, sink, request_id, deadline, name, password)
+        digest = self._digest(password)
+        look: Serve = partial(self._look, sink, request_id, deadline, name, password, digest)
         user = self.machine.auth.users.get(name)
-        is_known = user is not None and bool(self._recall(name, self._digest(password), user.passwords))
+        is_known = user is not None and bool(self._recall(name, digest, user.passwords))
         if user is not None and not is_known:
             look = self._in_line(name, deadline, look)
         read = Read(sink, request_id, deadline, look, method=Method.AUTHENTICATE)
@@ -153,12 +154,11 @@ class Logins:
             text = f"coord: too many wrong passwords for user {who[0]!r}: try again in {max(ceil(wait_s), 1)} s"
             raise self._refused(*who, ResourceExhausted(text))
 
-    def _look(self, sink: Sink, request_id: int, deadline: float, name: str, password: str) -> bytes | None:
+    def _look(self, sink: Sink, request_id: int, deadline: float, name: str, password: str, digest: bytes) -> bytes | None:
         auth, who = self.machine.auth, (name, sink.login.address)
         user = auth.users.get(name)
         if user is None and not auth.is_on:
             return encode("")  # clients may name their user before there is one
-        digest = self._digest(password)
         # The time of an answer must not tell whether there is such a user. So a wrong password is always hashed.
         passwords = {0: NOBODYS} if user is None else user.passwords
         tries, key = self._tries.get(who, {}), digest + encode(list(passwords))
