@@ -154,7 +154,9 @@ class Logins:
             text = f"coord: too many wrong passwords for user {who[0]!r}: try again in {max(ceil(wait_s), 1)} s"
             raise self._refused(*who, ResourceExhausted(text))
 
-    def _look(self, sink: Sink, request_id: int, deadline: float, name: str, password: str, digest: bytes) -> bytes | None:
+    def _look(
+        self, sink: Sink, request_id: int, deadline: float, name: str, password: str, digest: bytes
+    ) -> bytes | None:
         auth, who = self.machine.auth, (name, sink.login.address)
         user = auth.users.get(name)
         if user is None and not auth.is_on:
