@@ -2,18 +2,25 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from itertools import count
 from pathlib import Path
 
 import pytest
 
 import coord
-from coord.errors import PermissionDenied
+from coord.errors import NotFound, PermissionDenied
 from tests.cli.players import clean_environ, run_here
 
-from .mirrors import TIMEOUT_S, Side, sides, text
+from .mirrors import TIMEOUT_S, Side, mirror, sides, text, wait_equal
 from .processes import until
+
+ROOT = Path(__file__).parents[2]
 
 
 def fill(etcd: Side) -> list[int]:
@@ -67,3 +74,98 @@ def move(etcd: Side, ours: Side) -> None:
 def test_keys_leases_users_and_roles_come_along(kind: str, tmp_path: Path) -> None:
     with sides(tmp_path, kind, "coord") as (etcd, ours):
         move(etcd, ours)
+
+
+MANY = [f"many/{number:03}" for number in range(300)]
+"""More than a transaction of a mirror takes."""
+
+
+def importing(etcd: Side, ours: Side, *flags: str) -> list[str]:
+    return ["import", f"http://{etcd.endpoint}", f"--endpoints={ours.endpoint}", "--command-timeout=60s", *flags]
+
+
+@contextmanager
+def signalled(name: str, moment: object, words: list[str]) -> Iterator[subprocess.Popen[bytes]]:
+    command = [sys.executable, "-m", "tests.integration.signalled", name, str(moment), *words]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, cwd=ROOT) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def put_many(side: Side, value: str = "x") -> None:
+    for start in range(0, len(MANY), 100):
+        side.txn(*MANY[start : start + 100], value=value)
+
+
+def counts(side: Side) -> tuple[int, int, int]:
+    """Return how many keys, keys with a lease, and users there are."""
+    pairs = side.pairs().values()
+    return len(pairs), sum("lease" in pair for pair in pairs), len(side.call("auth/user/list").get("users", ()))
+
+
+def test_a_kill_before_any_write_leaves_no_key_or_all_and_then_no_lease_and_user_or_all(tmp_path: Path) -> None:
+    with sides(tmp_path, "coord", "coord") as (etcd, ours), coord.connect_sync(ours.endpoint) as client:
+        put_many(etcd)
+        for key in MANY[:2]:
+            etcd.put(key, lease=etcd.call("lease/grant", TTL="600")["ID"])
+        etcd.call("auth/user/add", name="alice", password="first")
+        wholes, seen = [(0, 0, 0), (300, 0, 0), (300, 2, 1)], set()
+        words = importing(etcd, ours, "--finish")
+        for moment in count(1):
+            with signalled("KILL", moment, words) as process:
+                status = process.wait(TIMEOUT_S)
+            until(lambda: counts(ours) in wholes, 10, f"a whole result after a kill before write {moment}")
+            seen.add(counts(ours))
+            if status == 0:
+                break
+            assert status == -signal.SIGKILL
+            # This fails if the killed command had ended the import already.
+            run_here(words, clean_environ(), b"")
+            until(lambda: counts(ours) == wholes[-1], 10, "the end of the repeated import")
+            client.delete("", prefix=True)
+            client.user_delete("alice")
+            for lease in client.leases():
+                with suppress(NotFound):
+                    client.lease_revoke(lease)
+        assert seen == set(wholes)
+
+
+def test_a_kill_leaves_a_large_revision_out_or_whole(tmp_path: Path) -> None:
+    with sides(tmp_path, "coord", "coord") as (etcd, ours):
+        words = importing(etcd, ours)
+        for moment in range(2, 8):
+            put_many(etcd, str(moment))
+            with signalled("KILL", "never", words):
+                wait_equal(etcd, ours)
+            etcd.delete("many/")
+            with signalled("KILL", moment, words) as process:
+                until(lambda: process.poll() is not None or not ours.pairs(), TIMEOUT_S, "the kill or the deletes")
+            until(lambda: len(ours.pairs()) in (0, 300), 10, f"a whole revision after a kill before write {moment}")
+        until(lambda: not ours.pairs(), 10, "the deletes, since the last kill came after the commit")
+
+
+def test_an_import_that_was_taken_over_cannot_commit_its_old_keys(tmp_path: Path) -> None:
+    with sides(tmp_path, "coord", "coord") as (etcd, ours):
+        put_many(etcd, "old")
+        with signalled("STOP", "commit", importing(etcd, ours)) as late:
+            os.waitpid(late.pid, os.WUNTRACED)
+            put_many(etcd, "new")
+            assert run_here(importing(etcd, ours, "--finish"), clean_environ(), b"")[0] == 0
+            late.send_signal(signal.SIGCONT)
+            until(lambda: late.poll() is not None or ours.values() != etcd.values(), TIMEOUT_S, "its end")
+            assert ours.values() == etcd.values()
+            assert b"nothing was written" in late.communicate()[1]
+
+
+def test_a_mirror_can_make_the_first_copy(tmp_path: Path) -> None:
+    with sides(tmp_path, "coord", "coord") as (etcd, ours):
+        put_many(etcd)
+        with signalled("KILL", "commit", importing(etcd, ours)) as process:
+            process.wait(TIMEOUT_S)
+        with mirror(etcd, ours):
+            wait_equal(etcd, ours)
+        copies = ours.pairs()
+        assert run_here(importing(etcd, ours, "--finish"), clean_environ(), b"")[0] == 0
+        assert ours.pairs() == copies

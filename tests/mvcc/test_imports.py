@@ -125,6 +125,7 @@ def test_a_user_imports_only_what_it_may_write(rig: Rig) -> None:
         part(rig, 0, b"app/a", b"secret", user="ann"),
         part(rig, 0, b"app/a", lease=LEASE, user="ann"),
         part(rig, 0, others=[[int(Op.USER_GRANT), ["ann", "root"]]], user="ann"),
+        part(rig, 0, others=[[int(Op.DELETE_RANGE), [b"secret"]]], user="ann"),
     ):
         assert refused.result[0] == Code.PERMISSION_DENIED
     assert part(rig, 0, b"app/a", user="ann").ok
@@ -166,6 +167,7 @@ def test_the_parts_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> Non
         ([[b"a", b"v", 0]] * 1_025, []),
         ([], [[int(Op.AUTH_DISABLE), []]]),
         ([], [[int(Op.USER_ADD), ["ann", "no hash"]]]),
+        ([], [[int(Op.DELETE_RANGE), [b""]]]),
         ([], [[[], []]]),
     ],
 )

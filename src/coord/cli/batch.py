@@ -6,7 +6,7 @@ import time
 from collections import deque
 from collections.abc import Iterator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Final
 
 from attrs import define, field
@@ -15,7 +15,7 @@ from coord.cli.failure import CommandError
 from coord.client.blocking import BlockingClient
 from coord.client.op import put, txn
 from coord.client.verbs import Verb
-from coord.errors import CoordError
+from coord.errors import CoordError, NotFound
 from coord.limits import KIB, MAX_TXN_OPS_DEFAULT, MIB
 from coord.protocol.ops import Op
 
@@ -61,6 +61,13 @@ class Batch:
         self._puts.append(item)
         self._size_bytes += size_bytes
 
+    def delete(self, key: bytes) -> None:
+        """Delete a key that this batch does not put."""
+        if self._size_bytes + len(key) > _PART_BYTES:
+            self._store()
+        self.write(Op.DELETE_RANGE, key)
+        self._size_bytes += len(key)
+
     def write(self, op: Op, *arguments: Any) -> None:
         """Grant a lease, or add to users and roles."""
         if len(self._others) == _PART:
@@ -78,28 +85,45 @@ class Batch:
             puts = [put(key, value) for key, value, _ in self._puts]
             self._client.txn(then=[txn(then=puts[at : at + _NESTED]) for at in range(0, len(puts), _NESTED)])
 
-    def _store(self) -> None:
+    def lease(self) -> int:
+        """Return what the parts belong to, for `settle`. After this call, even a few changes are stored first."""
         if not self._lease:
             self._lease = self._stack.enter_context(self._client.session(_TTL_S)).lease
+        return self._lease
+
+    def _store(self) -> None:
+        lease = self.lease()
         for puts in _parts(self._puts):
             if len(self._sent) == _SENT_AT_ONCE:
                 self._sent.popleft().result()
-            self._sent.append(self._pool.submit(self._ask, Op.IMPORT_PART, self._parts, puts, self._others))
+            part = [lease, self._parts, puts, self._others]
+            self._sent.append(self._pool.submit(_ask, self._client, Op.IMPORT_PART, part))
             self._parts, self._others = self._parts + 1, []
         self._puts, self._size_bytes = [], 0
 
     def _commit_stored(self) -> None:
-        left = self._ask(Op.IMPORT_COMMIT, self._parts)
+        _ask(self._client, Op.IMPORT_COMMIT, [self._lease, self._parts])
         try:
-            while left:
-                time.sleep(_LOOK_S)
-                left = self._ask(Op.IMPORT_COMMIT, 0)
+            _wait(self._client, self._lease)
         except CoordError as error:
             hint = "the cluster has the whole import, and writes the rest as soon as it can"
             raise CommandError(f"the import is not finished: {error}", hint=hint) from error
 
-    def _ask(self, op: Op, *arguments: Any) -> Any:
-        return self._client._call(Verb(True, op, [self._lease, *arguments], lambda _, wire: wire), None)
+
+def settle(client: BlockingClient, lease: int) -> None:
+    """Decide the batch of another command: wait for its changes if it is committed, and else drop it for good."""
+    with suppress(NotFound):
+        client.lease_revoke(lease)
+    _wait(client, lease)
+
+
+def _wait(client: BlockingClient, lease: int) -> None:
+    while _ask(client, Op.IMPORT_COMMIT, [lease, 0]):
+        time.sleep(_LOOK_S)
+
+
+def _ask(client: BlockingClient, op: Op, arguments: list[Any]) -> Any:
+    return client._call(Verb(True, op, arguments, lambda _, wire: wire), None)
 
 
 def _parts(puts: list[Item]) -> Iterator[list[list[Any]]]:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import tempfile
 from contextlib import closing
+from functools import partial
 
 from attrs import evolve
 
 from coord.cli.backup_files import telling
-from coord.cli.batch import batch
 from coord.cli.bringing import Done
 from coord.cli.bringing_users import bring_users
 from coord.cli.etcd_files import compare_counts, tell_of_auth
@@ -16,15 +16,17 @@ from coord.cli.failure import CommandError, bad_arguments
 from coord.cli.flags import Parsed
 from coord.cli.global_flags import Settings, show
 from coord.cli.holding import tell
-from coord.cli.mirror import begun, cluster_of, finished, settings_with
+from coord.cli.mirror import begun, cluster_of, settings_with
 from coord.cli.mirroring.cluster import Cluster
-from coord.cli.mirroring.engine import Mirror
+from coord.cli.mirroring.ending import finish, leased, ttl_s_of
 from coord.cli.mirroring.plan import Room, Route
+from coord.cli.mirroring.whole import WholeMirror
 from coord.cli.output.printer import Report
 from coord.etcd.files.bolt import open_bolt
 from coord.etcd.files.incoming import EtcdView
 from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
 from coord.mvcc.auth_rows import StoredAuth
+from coord.protocol.ops import Op
 
 
 def import_running(line: Parsed, settings: Settings) -> None:
@@ -39,14 +41,21 @@ def import_running(line: Parsed, settings: Settings) -> None:
     with closing(source), closing(target):
         # Also long before the switch, so that what would fail then fails while the programs still run.
         auth = _users_of(source)
-        with begun(source, target, Route(b"", b""), Room(MAX_TXN_OPS_DEFAULT - 1, MIB), line, printer) as mirror:
-            if line.on("finish"):
-                show(printer.report(_switch(mirror, auth, settings)))
-                return
-            tell("To switch, stop the programs that write to the source, and repeat this with --finish.")
-            if auth.is_on:
-                tell("That etcd lets only users in. They come along then. Who may connect here can read the copies.")
-            mirror.run()
+        with settings.client(exactly_once=True) as client:
+            room = Room(MAX_TXN_OPS_DEFAULT - 1, MIB)
+            make = partial(WholeMirror, source, target, Route(b"", b""), room, client=client)
+            with begun(make, line, printer) as mirror:
+                if line.on("finish"):
+                    show(printer.report(_switch(mirror, auth)))
+                else:
+                    _follow(mirror, auth)
+
+
+def _follow(mirror: WholeMirror, auth: StoredAuth) -> None:
+    tell("To switch, stop the programs that write to the source, and repeat this with --finish.")
+    if auth.is_on:
+        tell("That etcd lets only users in. They come along then. Who may connect here can read the copies.")
+    mirror.run()
 
 
 def _users_of(source: Cluster) -> StoredAuth:
@@ -64,20 +73,36 @@ def _users_of(source: Cluster) -> StoredAuth:
         return EtcdView(bolt, 1).auth()
 
 
-def _switch(mirror: Mirror, auth: StoredAuth, settings: Settings) -> Report:
-    """Copy all that is missing, and compare.
-
-    Users come only now, because an import never takes a right or a password away that the source has dropped since.
-    They come before the end of the mirror, so that a command that was killed can be repeated.
-    """
+def _switch(mirror: WholeMirror, auth: StoredAuth) -> Report:
+    """Copy all that is missing, and compare."""
     done = Done(is_trial=False)
-    with settings.client(exactly_once=True) as client:
-        with batch(client) as changes:
-            bring_users(client, changes, auth, done, is_trial=False)
-        ended = finished(mirror, with_idle_leases=True)
-        done.words.append(f"Both sides have the same keys and values, at the source's revision {ended.revision}.")
-        if not compare_counts(client, done, "source", ended.keys, ended.leases, auth):
-            done.words.append("Leases have ended since, or somebody has deleted here.")
-        tell_of_auth(client, done, auth)
+    ended = finish(mirror, lambda: _end(mirror, auth, done))
+    done.words.append(f"Both sides have the same keys and values, at the source's revision {ended.revision}.")
+    if not compare_counts(mirror.client, done, "source", ended.keys, ended.leases, auth):
+        done.words.append("Leases have ended since, or somebody has deleted here.")
+    tell_of_auth(mirror.client, done, auth)
     done.words.append("The import has ended. Start your programs with the endpoints of coord.")
     return Report("import", (), (), {"revision": ended.revision, **done.counts}, done.words)
+
+
+def _end(mirror: WholeMirror, auth: StoredAuth, done: Done) -> int:
+    """Bring users, roles and leases, and delete the mark, all or nothing. Return the number of leases.
+
+    Users come only now, because an import never takes a right or a password away that the source has dropped since.
+    """
+    granted: set[int] = set()
+
+    def grant(lease: int) -> None:
+        if lease not in granted:
+            granted.add(lease)
+            changes.write(Op.LEASE_GRANT, ttl_s_of(mirror.source, lease), lease)
+
+    with mirror.batch() as changes:
+        bring_users(mirror.client, changes, auth, done, is_trial=False)
+        for key, value, lease in leased(mirror):
+            grant(lease)
+            changes.put((key, value, lease))
+        for found in mirror.source.ask("lease/leases", {}).get("leases", ()):
+            grant(int(found["ID"]))
+        changes.delete(mirror.route.mark)
+    return len(granted)

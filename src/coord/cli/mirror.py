@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
-from typing import Final
+from functools import partial
+from typing import Final, TypeVar
 
 from attrs import define, evolve, field
 
@@ -17,13 +18,15 @@ from coord.cli.global_flags import Settings, settings_of, show
 from coord.cli.holding import tell
 from coord.cli.mirroring.beginning import beginning
 from coord.cli.mirroring.cluster import Cluster
-from coord.cli.mirroring.ending import Finished, finish
-from coord.cli.mirroring.engine import Mirror, Overtaken
+from coord.cli.mirroring.ending import end_mirror, finish
+from coord.cli.mirroring.engine import Mirror
 from coord.cli.mirroring.metrics import served
 from coord.cli.mirroring.plan import Room, Route
 from coord.cli.output.printer import Printer, Report
 from coord.client.endpoints import parse_endpoints
 from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
+
+Kind = TypeVar("Kind", bound=Mirror)
 
 _JUST_NOW_S: Final = 5.0
 """The source is asked once a second, so that the target is never seen to be equal right now."""
@@ -42,7 +45,8 @@ def _mirror(line: Parsed, settings: Settings) -> None:
     route = Route(prefix, other if "dest-prefix" in line.given else prefix)
     # One operation is the mark.
     room = Room(line.number("max-txn-ops") - 1, MIB)
-    with closing(source), closing(target), begun(source, target, route, room, line, printer) as mirror:
+    make = partial(Mirror, source, target, route, room)
+    with closing(source), closing(target), begun(make, line, printer) as mirror:
         if line.on("finish"):
             _finish(mirror, printer)
             return
@@ -51,16 +55,15 @@ def _mirror(line: Parsed, settings: Settings) -> None:
 
 
 @contextmanager
-def begun(
-    source: Cluster, target: Cluster, route: Route, room: Room, line: Parsed, printer: Printer
-) -> Iterator[Mirror]:
+def begun(make: Callable[[str, Callable[[str], None]], Kind], line: Parsed, printer: Printer) -> Iterator[Kind]:
     """Yield a mirror that has taken over from the one before. `line` has `--replace` and `--interval`."""
     owner = secrets.token_hex(8)
     telling = _Telling(printer, line.seconds("interval"))
-    mirror = Mirror(source, target, route, room, owner, telling.take)
+    mirror = make(owner, telling.take)
     telling.mirror = mirror
     try:
-        mirror.begin(*beginning(source, target, route, owner, is_replacing=line.on("replace")))
+        mirror.settle()
+        mirror.begin(*beginning(mirror.source, mirror.target, mirror.route, owner, is_replacing=line.on("replace")))
         yield mirror
     except ValueError as error:
         raise CommandError(str(error)) from None
@@ -83,17 +86,8 @@ def cluster_of(role: str, endpoints: str, settings: Settings, flag_prefix: str =
     return Cluster(role, parsed, *limits, settings.tls, *settings.credentials, flag_prefix=flag_prefix)
 
 
-def finished(mirror: Mirror, *, with_idle_leases: bool = False) -> Finished:
-    """End a mirror as `finish` does, also if answers get lost."""
-    while True:
-        try:
-            return finish(mirror, with_idle_leases=with_idle_leases)
-        except Overtaken:
-            mirror.resume()
-
-
 def _finish(mirror: Mirror, printer: Printer) -> None:
-    done = finished(mirror)
+    done = finish(mirror, lambda: end_mirror(mirror))
     summary = {"revision": done.revision, "keys": done.keys, "leases": done.leases}
     words = [
         f"Both sides have the same keys: {done.keys}, at the source's revision {done.revision}. "

@@ -126,7 +126,7 @@ class Imports:
     def _judge(self, user: str, puts: list[Any], others: list[Any]) -> None:
         if others or any(lease for _, _, lease in puts):
             # The keys of a lease can change before the part is applied, so rights on them cannot be judged now.
-            self.auth.check_root(user, "an import of leases, users or roles")
+            self.auth.check_root(user, "an import of leases, users, roles or deletes")
         for put in puts:
             self.auth.check(user, Op.PUT, put)
 

@@ -226,7 +226,9 @@ def _check_import_part(arguments: Any) -> None:
             raise errors.empty_key()
     for other in others:
         if type(other) is not list or len(other) != 2 or type(other[0]) is not int or other[0] not in IMPORTED:
-            raise InvalidArgument("coord: besides puts, an import can grant leases, and add users, roles and rights")
+            raise InvalidArgument(
+                "coord: besides puts, an import has only deletes, new leases, users, roles and rights"
+            )
         _CHECKS[other[0]](other[1])
 
 

@@ -85,7 +85,7 @@ AUTH_CHANGES = frozenset(op for op in Op if Op.AUTH_ENABLE <= op <= Op.ROLE_REVO
 
 
 IMPORTING = frozenset((Op.IMPORT_PART, Op.IMPORT_COMMIT))
-IMPORTED = frozenset((Op.LEASE_GRANT, Op.USER_ADD, Op.USER_GRANT, Op.ROLE_ADD, Op.ROLE_GRANT))
+IMPORTED = frozenset((Op.DELETE_RANGE, Op.LEASE_GRANT, Op.USER_ADD, Op.USER_GRANT, Op.ROLE_ADD, Op.ROLE_GRANT))
 """What a part of an import can have besides puts."""
 
 

@@ -41,7 +41,8 @@ Pair = tuple[bytes, bytes, int]
 _CODES: Final[Mapping[int, Code]] = dict(zip([1, 2, 3, 4, 5, *range(7, 17)], Code, strict=True))
 """gRPC's numbers."""
 _NO_USERS: Final = "etcdserver: authentication is not enabled"
-_PASSING: Final = ("etcdserver: too many requests", "etcdserver: mvcc: database space exceeded")
+PASSING: Final = ("etcdserver: too many requests", "etcdserver: mvcc: database space exceeded")
+"""Refusals that can end by themselves."""
 _CLOSED: Final = "the connection was closed"
 _TOLD_BYTES: Final = 100
 _PAGE_KEYS_FIRST: Final = 16
@@ -175,7 +176,7 @@ class Cluster:
         except (Compacted, Unavailable, DeadlineExceeded):
             raise
         except ApiError as error:
-            if isinstance(error, ResourceExhausted) and error.text not in _PASSING:
+            if isinstance(error, ResourceExhausted) and error.text not in PASSING:
                 raise
             raise self._trouble(error) from error
 
@@ -191,7 +192,7 @@ class Cluster:
         told, hint = explain(error)
         if self.flag_prefix:
             hint = hint.replace(", or COORD_USER", "").replace("--user", f"--{self.flag_prefix}user")
-        return Trouble(f"the {self.role} refuses: {told}", hint, is_passing=error.text in _PASSING)
+        return Trouble(f"the {self.role} refuses: {told}", hint, is_passing=error.text in PASSING)
 
     def _ask(self, path: str, body: Json) -> Json:
         is_old, self._connection = self._connection is not None, self._connection or self._connect()

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
+
 from attrs import frozen
 
 from coord.cli.failure import CommandError
-from coord.cli.mirroring.cluster import Trouble, text
-from coord.cli.mirroring.engine import Mirror
+from coord.cli.mirroring.cluster import Cluster, Pair, Trouble, text
+from coord.cli.mirroring.engine import Mirror, Overtaken
 from coord.cli.mirroring.plan import MARKS, Change
 
 _ROUNDS = 5
@@ -22,48 +24,54 @@ class Finished:
     """The revision of the source."""
 
 
-def finish(mirror: Mirror, *, with_idle_leases: bool) -> Finished:
-    """Make both sides equal, with leases, and forget the mirror. Raises `CommandError` if the source is written.
+def finish(mirror: Mirror, end: Callable[[], int]) -> Finished:
+    """Make both sides equal, and call `end`. It brings the leases, forgets the mirror, and returns their number.
 
-    Leases without a copied key only come along `with_idle_leases`.
+    Raises `CommandError` if the source is written.
     """
-    for _ in range(_ROUNDS):
-        changes = mirror.compare()
-        if not changes:
-            break
-    else:
+    while True:
+        try:
+            _make_equal(mirror)
+            revision = mirror.mark.revision
+            return Finished(mirror.keys, end(), revision)
+        except Overtaken:
+            mirror.resume()
+
+
+def _make_equal(mirror: Mirror) -> None:
+    if all(mirror.compare() for _ in range(_ROUNDS)):
         raise CommandError(
             "the source is still written: the last comparison found new changes again",
             hint="stop the programs that write there, then repeat this",
         )
-    revision, keys = mirror.mark.revision, mirror.keys
-    leases = _take_leases(mirror, with_idle_leases)
-    mirror.forget()
-    return Finished(keys, leases, revision)
 
 
-def _take_leases(mirror: Mirror, with_idle_leases: bool) -> int:
-    """Attach the keys to leases with the ids and TTLs of the source. Their owners can renew them in the target.
-
-    Until now, the source alone decided when they ended.
-    """
-    leases: dict[int, list[Change]] = {}
+def leased(mirror: Mirror) -> Iterator[Pair]:
+    """Yield the copies that have a lease in the source. Until the end, the source alone decides when they go."""
     # With their values, because etcd 3.7 leaves out the leases too if only keys are asked for.
-    for key, _, lease in mirror.source.pairs(mirror.route.source, mirror.mark.revision):
+    for key, value, lease in mirror.source.pairs(mirror.route.source, mirror.mark.revision):
         if lease and not key.startswith(MARKS):
-            leases.setdefault(lease, []).append(Change(mirror.route.key(key), None))
-    if with_idle_leases:
-        for found in mirror.source.ask("lease/leases", {}).get("leases", ()):
-            leases.setdefault(int(found["ID"]), [])
+            yield mirror.route.key(key), value, lease
+
+
+def ttl_s_of(source: Cluster, lease: int) -> int:
+    """Return the TTL for the copy of a lease. If the lease has just ended, its copy ends a second later."""
+    return max(int(source.ask("lease/timetolive", {"ID": str(lease)}).get("grantedTTL", 0)), 1)
+
+
+def end_mirror(mirror: Mirror) -> int:
+    """Attach the keys to leases with the ids and TTLs of the source. Their owners can renew them in the target."""
+    leases: dict[int, list[Change]] = {}
+    for key, _, lease in leased(mirror):
+        leases.setdefault(lease, []).append(Change(key, None))
     for lease, changes in leases.items():
-        ttl_s = int(mirror.source.ask("lease/timetolive", {"ID": str(lease)}).get("grantedTTL", 0))
         try:
-            # If it has just ended in the source, it ends here a second later.
-            mirror.target.ask("lease/grant", {"ID": str(lease), "TTL": str(max(ttl_s, 1))})
+            mirror.target.ask("lease/grant", {"ID": str(lease), "TTL": str(ttl_s_of(mirror.source, lease))})
         except Trouble as trouble:
             if "lease already exists" not in trouble.text:
                 raise
         for group in mirror.room.fill(changes):
             puts = [{"key": text(change.key), "lease": str(lease), "ignore_value": True} for change in group]
             mirror.write([{"request_put": put} for put in puts], mirror.mark)
+    mirror.forget()
     return len(leases)

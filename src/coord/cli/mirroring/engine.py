@@ -11,7 +11,7 @@ from attrs import define, evolve, field
 
 from coord.cli.failure import CommandError
 from coord.cli.mirroring.cluster import Cluster, Json, Stream, Trouble, text
-from coord.cli.mirroring.plan import MARKS, Backlog, Change, Gathering, Lag, Mark, Room, Route, differences
+from coord.cli.mirroring.plan import MARKS, Backlog, Change, Gathering, Lag, Mark, Room, Route, Step, differences
 from coord.errors import Compacted, ResourceExhausted
 
 TICK_S: Final = 1.0
@@ -43,6 +43,9 @@ class Mirror:
     _mark_revision: int = 0
     """The revision of the target that has written the mark."""
 
+    def settle(self) -> None:
+        """Wait for writes that are on their way without a guard. A plain mirror has none."""
+
     def begin(self, mark: Mark, revision: int) -> None:
         """Take over from whoever has written the present mark at `revision`, which is 0 if there is none."""
         self.mark, self._mark_revision = evolve(mark, owner=self.owner), revision
@@ -52,6 +55,7 @@ class Mirror:
             self.write((), self.mark)
         except Overtaken:
             self.resume()
+        self.settle()
 
     def run(self) -> None:
         """Mirror until another one takes over. Raises `CommandError` then, and if a cluster refuses something."""
@@ -73,6 +77,7 @@ class Mirror:
 
     def resume(self) -> None:
         """Read from the target how far it is. Raises `CommandError` if another mirror has taken over."""
+        self.settle()
         found = self.target.get(self.route.mark)
         if found is None or (mark := Mark.from_value(found[0])).owner != self.owner:
             raise CommandError("another mirror writes these keys now, so this one has ended")
@@ -96,18 +101,22 @@ class Mirror:
             revision = self.source.revision(self.route.source)
             self.lag.saw(revision, time.monotonic())
             before, self.keys = self.written, 0
-            last: Sequence[Change] = ()
             try:
-                for changes in self.room.fill(differences(self._wanted(revision), self._present())):
-                    if last:
-                        self._write(last, self.mark.at(0))
-                        self.told("")
-                    last = changes
+                self._write_all(differences(self._wanted(revision), self._present()), revision)
             except Compacted:
                 continue
-            self._write(last, self.mark.at(revision))
             self.lag.reached(revision)
             return self.written - before
+
+    def _write_all(self, changes: Iterable[Change], revision: int) -> None:
+        """Write any number of changes, after which the target is as the source was at `revision`."""
+        last: Sequence[Change] = ()
+        for group in self.room.fill(changes):
+            if last:
+                self._write(last, self.mark.at(0))
+                self.told("")
+            last = group
+        self._write(last, self.mark.at(revision))
 
     def _wanted(self, revision: int) -> Iterator[tuple[bytes, bytes]]:
         for key, value, _ in self.source.pairs(self.route.source, revision):
@@ -145,14 +154,20 @@ class Mirror:
         events = message.get("events", ())
         for step in gathering.take(self._changes(events), is_part=message.get("fragment", False)):
             is_begun = step.revision == self.mark.revision
-            backlog.add(step.after(self.mark.part) if is_begun else step)
-        for batch in backlog.batches():
-            self._write(batch.changes, self.mark.at(batch.revision, batch.part))
-            self.lag.reached(batch.revision - bool(batch.part))
+            self._add(step.after(self.mark.part) if is_begun else step, backlog)
+        self._drain(backlog)
         revision = int(message["header"]["revision"])
         if not events and not message.get("created") and revision > self.mark.revision:
             # Without this, a compaction could overtake the mark of keys that seldom change.
             self.write((), self.mark.at(revision))
+
+    def _add(self, step: Step, backlog: Backlog) -> None:
+        backlog.add(step)
+
+    def _drain(self, backlog: Backlog) -> None:
+        for batch in backlog.batches():
+            self._write(batch.changes, self.mark.at(batch.revision, batch.part))
+            self.lag.reached(batch.revision - bool(batch.part))
 
     def _changes(self, events: Iterable[Any]) -> Iterator[tuple[int, Change]]:
         for event in events:
@@ -169,10 +184,13 @@ class Mirror:
 
     def write(self, operations: Sequence[Json], mark: Mark) -> None:
         """Run operations and write the mark in one transaction."""
-        mark = evolve(mark, equal_at_s=int(time.time() - self.lag.seconds(time.monotonic())))
+        mark = self._dated(mark)
         put = {"key": text(self.route.mark), "value": text(mark.to_value())}
         self._mark_revision = self._guarded([*operations, {"request_put": put}])
         self.mark = mark
+
+    def _dated(self, mark: Mark) -> Mark:
+        return evolve(mark, equal_at_s=int(time.time() - self.lag.seconds(time.monotonic())))
 
     def forget(self) -> None:
         """Delete the mark: from now on, this is no mirror."""

@@ -76,6 +76,8 @@ class Mark:
     part: int = 0
     equal_at_s: int = 0
     """The last time, since 1970, of which is known that the target had everything."""
+    batch: int = 0
+    """The lease of changes that an import stores in the target. If they are committed, the last one is a new mark."""
 
     @property
     def since(self) -> int:
@@ -84,7 +86,7 @@ class Mark:
 
     def at(self, revision: int, part: int = 0) -> Mark:
         """Return the mark after more changes."""
-        return evolve(self, revision=revision, part=part)
+        return evolve(self, revision=revision, part=part, batch=0)
 
     def to_value(self) -> bytes:
         """Return the value of the key, which people can read."""
@@ -95,6 +97,7 @@ class Mark:
             "part": self.part,
             "time": self.equal_at_s,
             "owner": self.owner,
+            "batch": self.batch,
         }
         return json.dumps(fields).encode()
 
@@ -104,8 +107,10 @@ class Mark:
         try:
             fields = json.loads(value)
             prefix = str(fields["prefix"]).encode("utf-8", "surrogateescape")
-            numbers = (int(fields[name]) for name in ("revision", "part", "time"))
-            return cls(int(fields["source"], 16), prefix, fields["owner"], *numbers)
+            revision, part, at_s = (int(fields[name]) for name in ("revision", "part", "time"))
+            return cls(
+                int(fields["source"], 16), prefix, fields["owner"], revision, part, at_s, int(fields.get("batch", 0))
+            )
         except (ValueError, KeyError, TypeError):
             raise ValueError(f"a key below {shown(MARKS)} is not from a mirror: {value[:100]!r}") from None
 

@@ -145,7 +145,7 @@ def _about(op: int, arguments: list[Any]) -> list[str]:
     """Return the keys that a write touches, or the users and roles that it changes."""
     if op == Op.IMPORT_PART:
         # Its keys are logged when they are written.
-        return [name for other in arguments[3] for name in _about(*other)]
+        return [name for other in arguments[3] if other[0] != Op.DELETE_RANGE for name in _about(*other)]
     if op in AUTH_CHANGES:
         # The second argument can be the hash of a password.
         return list(arguments[:1]) if op in (Op.USER_ADD, Op.USER_PASSWORD) else [str(one) for one in arguments[:2]]

@@ -1,0 +1,44 @@
+"""Runs `coord` with its arguments, and sends itself a signal before one of the writes of an import.
+
+python -m tests.integration.signalled KILL 3 import …         before the third write
+python -m tests.integration.signalled STOP commit import …    before the first commit of stored parts
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from itertools import count
+from typing import Any
+
+from coord.cli import batch
+from coord.cli.main import main
+from coord.cli.mirroring.cluster import Cluster
+from coord.protocol.ops import Op
+
+
+def run(name: str, moment: str, *words: str) -> int:
+    numbers, ask, store = count(1), Cluster.ask, batch._ask
+
+    def writing(is_commit: bool = False) -> None:
+        nonlocal moment
+        if moment == str(next(numbers)) or (is_commit and moment == "commit"):
+            moment = ""
+            os.kill(os.getpid(), signal.Signals[f"SIG{name}"])
+
+    def asking(cluster: Cluster, path: str, body: Any) -> Any:
+        if path in ("kv/txn", "lease/grant"):
+            writing()
+        return ask(cluster, path, body)
+
+    def storing(client: Any, op: Op, arguments: list[Any]) -> Any:
+        writing(op is Op.IMPORT_COMMIT and arguments[1] > 0)
+        return store(client, op, arguments)
+
+    Cluster.ask, batch._ask = asking, storing  # type: ignore[assignment,method-assign]
+    return main(list(words))
+
+
+if __name__ == "__main__":
+    sys.exit(run(*sys.argv[1:]))
