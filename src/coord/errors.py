@@ -338,6 +338,10 @@ def lease_ttl_too_large() -> ApiError:
     return _etcd(OutOfRange, "too large lease TTL")
 
 
+IMPORT_AGAIN = "nothing was written; import again"
+"""The end of each refusal of an import that can succeed the next time."""
+
+
 def lease_not_found() -> ApiError:
     """There is no such lease."""
     return _etcd(NotFound, "requested lease not found")

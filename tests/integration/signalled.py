@@ -2,6 +2,7 @@
 
 python -m tests.integration.signalled KILL 3 import …         before the third write
 python -m tests.integration.signalled STOP commit import …    before the first commit of stored parts
+    python -m tests.integration.signalled STOP wait import …      right after it
 """
 
 from __future__ import annotations
@@ -21,9 +22,9 @@ from coord.protocol.ops import Op
 def run(name: str, moment: str, *words: str) -> int:
     numbers, ask, store = count(1), Cluster.ask, batch._ask
 
-    def writing(is_commit: bool = False) -> None:
+    def writing(kind: str = "write") -> None:
         nonlocal moment
-        if moment == str(next(numbers)) or (is_commit and moment == "commit"):
+        if moment in (str(next(numbers)), kind):
             moment = ""
             os.kill(os.getpid(), signal.Signals[f"SIG{name}"])
 
@@ -33,7 +34,7 @@ def run(name: str, moment: str, *words: str) -> int:
         return ask(cluster, path, body)
 
     def storing(client: Any, op: Op, arguments: list[Any]) -> Any:
-        writing(op is Op.IMPORT_COMMIT and arguments[1] > 0)
+        writing("part" if op is Op.IMPORT_PART else "commit" if arguments[1] else "wait")
         return store(client, op, arguments)
 
     Cluster.ask, batch._ask = asking, storing  # type: ignore[assignment,method-assign]

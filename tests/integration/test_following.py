@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from itertools import count
@@ -14,6 +15,8 @@ from pathlib import Path
 import pytest
 
 import coord
+from coord.cli import batch
+from coord.cli.mirroring.plan import Mark
 from coord.errors import NotFound, PermissionDenied
 from tests.cli.players import clean_environ, run_here
 
@@ -99,6 +102,18 @@ def put_many(side: Side, value: str = "x") -> None:
         side.txn(*MANY[start : start + 100], value=value)
 
 
+def batch_of(side: Side) -> int:
+    """Return the lease of the batch that the mark names, or 0."""
+    marks = side.call("kv/range", key=text("coord/mirror/")).get("kvs", ())
+    return sum(Mark.from_value(b64decode(mark["value"])).batch for mark in marks)
+
+
+def wait_for_batch(side: Side) -> None:
+    """Wait until a committed batch is written. An open one is left to the next command."""
+    with coord.connect_sync(side.endpoint) as client:
+        batch._wait(client, batch_of(side))
+
+
 def counts(side: Side) -> tuple[int, int, int]:
     """Return how many keys, keys with a lease, and users there are."""
     pairs = side.pairs().values()
@@ -116,14 +131,15 @@ def test_a_kill_before_any_write_leaves_no_key_or_all_and_then_no_lease_and_user
         for moment in count(1):
             with signalled("KILL", moment, words) as process:
                 status = process.wait(TIMEOUT_S)
-            until(lambda: counts(ours) in wholes, 10, f"a whole result after a kill before write {moment}")
-            seen.add(counts(ours))
+            wait_for_batch(ours)
+            seen.add(left := counts(ours))
+            assert left in wholes, f"after a kill before write {moment}"
             if status == 0:
                 break
             assert status == -signal.SIGKILL
-            # This fails if the killed command had ended the import already.
-            run_here(words, clean_environ(), b"")
-            until(lambda: counts(ours) == wholes[-1], 10, "the end of the repeated import")
+            status, _, error = run_here(words, clean_environ(), b"")
+            assert b"--finish has ended" in error if left == wholes[-1] else status == 0
+            assert counts(ours) == wholes[-1]
             client.delete("", prefix=True)
             client.user_delete("alice")
             for lease in client.leases():
@@ -142,21 +158,64 @@ def test_a_kill_leaves_a_large_revision_out_or_whole(tmp_path: Path) -> None:
             etcd.delete("many/")
             with signalled("KILL", moment, words) as process:
                 until(lambda: process.poll() is not None or not ours.pairs(), TIMEOUT_S, "the kill or the deletes")
-            until(lambda: len(ours.pairs()) in (0, 300), 10, f"a whole revision after a kill before write {moment}")
-        until(lambda: not ours.pairs(), 10, "the deletes, since the last kill came after the commit")
+            wait_for_batch(ours)
+            assert len(ours.pairs()) in (0, 300), f"after a kill before write {moment}"
+        assert not ours.pairs(), "the last kill came after the commit"
 
 
-def test_an_import_that_was_taken_over_cannot_commit_its_old_keys(tmp_path: Path) -> None:
+@pytest.mark.parametrize("successor", ["import", "mirror"])
+def test_an_import_that_was_taken_over_cannot_commit_its_old_keys(tmp_path: Path, successor: str) -> None:
     with sides(tmp_path, "coord", "coord") as (etcd, ours):
         put_many(etcd, "old")
         with signalled("STOP", "commit", importing(etcd, ours)) as late:
             os.waitpid(late.pid, os.WUNTRACED)
             put_many(etcd, "new")
-            assert run_here(importing(etcd, ours, "--finish"), clean_environ(), b"")[0] == 0
+            words = importing(etcd, ours) if successor == "import" else ["mirror", etcd.endpoint, ours.endpoint]
+            assert run_here([*words, "--finish"], clean_environ(), b"")[0] == 0
             late.send_signal(signal.SIGCONT)
             until(lambda: late.poll() is not None or ours.values() != etcd.values(), TIMEOUT_S, "its end")
             assert ours.values() == etcd.values()
-            assert b"nothing was written" in late.communicate()[1]
+            assert b"another mirror writes these keys now" in late.communicate()[1]
+
+
+def test_a_follower_that_was_taken_over_leaves_the_batch_of_the_switch_alone(tmp_path: Path) -> None:
+    with sides(tmp_path, "coord", "coord") as (etcd, ours):
+        etcd.put("leased", lease=etcd.call("lease/grant", TTL="600")["ID"])
+        with signalled("KILL", "never", importing(etcd, ours)) as follower:
+            wait_equal(etcd, ours)
+            follower.send_signal(signal.SIGSTOP)
+            with signalled("STOP", "commit", importing(etcd, ours, "--finish")) as switch:
+                os.waitpid(switch.pid, os.WUNTRACED)
+                follower.send_signal(signal.SIGCONT)
+                assert follower.wait(TIMEOUT_S) == 1
+                switch.send_signal(signal.SIGCONT)
+                assert switch.wait(TIMEOUT_S) == 0
+        assert counts(ours) == (1, 1, 0)
+
+
+def test_a_follower_whose_batch_has_ended_stores_it_again(tmp_path: Path) -> None:
+    with sides(tmp_path, "coord", "coord") as (etcd, ours):
+        put_many(etcd)
+        with signalled("STOP", "commit", importing(etcd, ours)) as follower:
+            os.waitpid(follower.pid, os.WUNTRACED)
+            ours.call("lease/revoke", ID=str(batch_of(ours)))
+            follower.send_signal(signal.SIGCONT)
+            until(lambda: follower.poll() is not None or ours.values() == etcd.values(), TIMEOUT_S, "the copy")
+            assert follower.poll() is None
+
+
+def test_a_follower_outlasts_a_target_that_is_killed_after_the_commit(tmp_path: Path) -> None:
+    with sides(tmp_path, "coord", "coord") as (etcd, ours):
+        put_many(etcd)
+        with signalled("STOP", "wait", importing(etcd, ours, "--command-timeout=2s")) as follower:
+            os.waitpid(follower.pid, os.WUNTRACED)
+            ours.cluster["n1"].kill()
+            follower.send_signal(signal.SIGCONT)
+            assert follower.stderr is not None
+            assert b"trying again" in next(line for line in follower.stderr if b"not finished" in line)
+            ours.cluster["n1"].start()
+            etcd.put("later")
+            wait_equal(etcd, ours)
 
 
 def test_a_mirror_can_make_the_first_copy(tmp_path: Path) -> None:

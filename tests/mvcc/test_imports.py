@@ -94,6 +94,7 @@ def test_an_alarm_makes_it_wait(rig: Rig, alarm: int) -> None:
 
 
 def test_a_lease_that_has_ended_meanwhile_costs_only_its_own_keys(rig: Rig) -> None:
+    assert write(rig, Op.PUT, b"a", b"a copy that waits for its lease").ok
     assert write(rig, Op.IMPORT_PART, LEASE, 0, [[b"a", b"", 5], [b"b", b"", 0]], []).ok
     write(rig, Op.IMPORT_COMMIT, LEASE, 1)
     step(rig, 0)

@@ -37,6 +37,10 @@ _TTL_S: Final = 10
 _LOOK_S: Final = 0.1
 
 
+class Unfinished(CommandError):
+    """A batch is committed, but its end could not be awaited."""
+
+
 @define
 class Batch:
     """Collects changes. A few puts are one transaction. More are stored in the cluster first (`mvcc.imports`)."""
@@ -57,27 +61,27 @@ class Batch:
         """Put a key."""
         size_bytes = len(item[0]) + len(item[1])
         if len(self._puts) == _WHOLE or self._size_bytes + size_bytes > _WHOLE_BYTES:
-            self._store()
+            self.store()
         self._puts.append(item)
         self._size_bytes += size_bytes
 
     def delete(self, key: bytes) -> None:
         """Delete a key that this batch does not put."""
         if self._size_bytes + len(key) > _PART_BYTES:
-            self._store()
+            self.store()
         self.write(Op.DELETE_RANGE, key)
         self._size_bytes += len(key)
 
     def write(self, op: Op, *arguments: Any) -> None:
         """Grant a lease, or add to users and roles."""
         if len(self._others) == _PART:
-            self._store()
+            self.store()
         self._others.append([int(op), list(arguments)])
 
     def commit(self) -> None:
         """Make all changes, and wait for that."""
         if self._lease or self._others or any(lease for _, _, lease in self._puts):
-            self._store()
+            self.store()
             for sent in self._sent:
                 sent.result()
             self._commit_stored()
@@ -91,7 +95,8 @@ class Batch:
             self._lease = self._stack.enter_context(self._client.session(_TTL_S)).lease
         return self._lease
 
-    def _store(self) -> None:
+    def store(self) -> None:
+        """Send what was collected. Later changes are made after it."""
         lease = self.lease()
         for puts in _parts(self._puts):
             if len(self._sent) == _SENT_AT_ONCE:
@@ -107,7 +112,7 @@ class Batch:
             _wait(self._client, self._lease)
         except CoordError as error:
             hint = "the cluster has the whole import, and writes the rest as soon as it can"
-            raise CommandError(f"the import is not finished: {error}", hint=hint) from error
+            raise Unfinished(f"the import is not finished: {error}", hint=hint) from error
 
 
 def settle(client: BlockingClient, lease: int) -> None:

@@ -131,9 +131,9 @@ import_ = Command(
     renew them here. From lines of text, keys with a lease are left out, because they belong to clients that ran at that
     time.
 
-    With the URL of a running etcd, it copies all keys to a coord that has none. Then it copies each change, so
-    that coord always has one moment of etcd. To switch, stop the programs that write to etcd, and repeat the command
-    with --finish. Leases, users and roles come along then.
+    With the URL of a running etcd, it copies all keys to a coord that has none. Then it copies each change. A
+    kill leaves no copies, or those of one moment of etcd. To switch, stop the programs that write to etcd, and
+    repeat the command with --finish. Leases, users and roles come along then.
     """,
     examples="""
     coord import cfg.jsonl --dry-run         # only shows what would change

@@ -9,6 +9,7 @@ from functools import partial
 from attrs import evolve
 
 from coord.cli.backup_files import telling
+from coord.cli.batch import settle
 from coord.cli.bringing import Done
 from coord.cli.bringing_users import bring_users
 from coord.cli.etcd_files import compare_counts, tell_of_auth
@@ -20,8 +21,9 @@ from coord.cli.mirror import begun, cluster_of, settings_with
 from coord.cli.mirroring.cluster import Cluster
 from coord.cli.mirroring.ending import finish, leased, ttl_s_of
 from coord.cli.mirroring.plan import Room, Route
-from coord.cli.mirroring.whole import WholeMirror
+from coord.cli.mirroring.whole import WholeMirror, troubles
 from coord.cli.output.printer import Report
+from coord.client.blocking import BlockingClient
 from coord.etcd.files.bolt import open_bolt
 from coord.etcd.files.incoming import EtcdView
 from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
@@ -41,14 +43,20 @@ def import_running(line: Parsed, settings: Settings) -> None:
     with closing(source), closing(target):
         # Also long before the switch, so that what would fail then fails while the programs still run.
         auth = _users_of(source)
+        target.ask("auth/user/list", {})  # needs the role root, as the switch does
         with settings.client(exactly_once=True) as client:
             room = Room(MAX_TXN_OPS_DEFAULT - 1, MIB)
-            make = partial(WholeMirror, source, target, Route(b"", b""), room, client=client)
+            make = partial(WholeMirror, source, target, Route(b"", b""), room, partial(_settle, client), client=client)
             with begun(make, line, printer) as mirror:
                 if line.on("finish"):
                     show(printer.report(_switch(mirror, auth)))
                 else:
                     _follow(mirror, auth)
+
+
+def _settle(client: BlockingClient, lease: int) -> None:
+    with troubles():
+        settle(client, lease)
 
 
 def _follow(mirror: WholeMirror, auth: StoredAuth) -> None:
@@ -104,5 +112,7 @@ def _end(mirror: WholeMirror, auth: StoredAuth, done: Done) -> int:
             changes.put((key, value, lease))
         for found in mirror.source.ask("lease/leases", {}).get("leases", ()):
             grant(int(found["ID"]))
+        # The next command waits for this batch while it finds the mark.
+        changes.store()
         changes.delete(mirror.route.mark)
     return len(granted)

@@ -11,6 +11,7 @@ from typing import Final, TypeVar
 
 from attrs import define, evolve, field
 
+from coord.cli.batch import settle
 from coord.cli.command import Command
 from coord.cli.failure import CommandError, bad_arguments
 from coord.cli.flags import Flag, Parsed, duration_value, int_value, text_value
@@ -21,7 +22,8 @@ from coord.cli.mirroring.cluster import Cluster
 from coord.cli.mirroring.ending import end_mirror, finish
 from coord.cli.mirroring.engine import Mirror
 from coord.cli.mirroring.metrics import served
-from coord.cli.mirroring.plan import Room, Route
+from coord.cli.mirroring.plan import Mark, Room, Route
+from coord.cli.mirroring.whole import troubles
 from coord.cli.output.printer import Printer, Report
 from coord.client.endpoints import parse_endpoints
 from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
@@ -39,19 +41,27 @@ def _mirror(line: Parsed, settings: Settings) -> None:
     if line.number("max-txn-ops") < 2:
         raise bad_arguments(f"--max-txn-ops={line.number('max-txn-ops')}", "it takes 2 or more")
     source = cluster_of("source", line.words[0], settings)
-    target = cluster_of("target", line.words[1], settings_with("dest-", line, settings), "dest-")
+    there = settings_with("dest-", line, settings)
+    target = cluster_of("target", line.words[1], there, "dest-")
+    there = evolve(there, endpoints=tuple(line.words[1].split(",")), password=target.password)
     prefix = line.text("prefix").encode("utf-8", "surrogateescape")
     other = line.text("dest-prefix").encode("utf-8", "surrogateescape")
     route = Route(prefix, other if "dest-prefix" in line.given else prefix)
     # One operation is the mark.
     room = Room(line.number("max-txn-ops") - 1, MIB)
-    make = partial(Mirror, source, target, route, room)
+    make = partial(Mirror, source, target, route, room, partial(_settle, there))
     with closing(source), closing(target), begun(make, line, printer) as mirror:
         if line.on("finish"):
             _finish(mirror, printer)
             return
         with served(line.text("metrics"), mirror):
             mirror.run()
+
+
+def _settle(target: Settings, lease: int) -> None:
+    # Only an import leaves a batch, so the target is coord.
+    with troubles(), target.client(exactly_once=True) as client:
+        settle(client, lease)
 
 
 @contextmanager
@@ -62,7 +72,8 @@ def begun(make: Callable[[str, Callable[[str], None]], Kind], line: Parsed, prin
     mirror = make(owner, telling.take)
     telling.mirror = mirror
     try:
-        mirror.settle()
+        if (found := mirror.target.get(mirror.route.mark)) and (lease := Mark.from_value(found[0]).batch):
+            mirror.settle(lease)
         mirror.begin(*beginning(mirror.source, mirror.target, mirror.route, owner, is_replacing=line.on("replace")))
         yield mirror
     except ValueError as error:

@@ -202,7 +202,7 @@ class WriteApplier:
                 applied.leases_checkpointed.append((lease, remaining_ms))
 
     def import_step(self, applied: Applied, lease: int, number: int) -> None:
-        """Apply the next part of a committed import, in one revision. It waits while an alarm would refuse it."""
+        """Apply the next part of a committed import. It waits while an alarm would refuse it."""
         part = None if self.cluster.alarms else self.imports.take(lease, number)
         if part is None:
             return
@@ -211,8 +211,9 @@ class WriteApplier:
         for op, arguments in others:
             self._apply_write(current, [0, op, None, arguments])
         # If a lease has ended since an earlier part, these keys would have ended with it.
-        living = [[_PUT, put] for put in puts if not put[2] or put[2] in self.writer.leases]
-        self._apply_write(current, [0, _TXN, None, [[], living, []]])
+        leases = self.writer.leases
+        writes = [[_PUT, put] if not put[2] or put[2] in leases else [int(Op.DELETE_RANGE), put[:1]] for put in puts]
+        self._apply_write(current, [0, _TXN, None, [[], writes, []]])
 
     def _put_lease(self, lease: int) -> None:
         self.backend.put_row(Table.LEASES, ID_KEY.pack(lease), encode(self.writer.leases.row(lease)))

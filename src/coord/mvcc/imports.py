@@ -14,7 +14,7 @@ from attrs import define, field
 
 from coord import errors
 from coord.codec import decode_trusted, encode
-from coord.errors import FailedPrecondition, ResourceExhausted
+from coord.errors import IMPORT_AGAIN, FailedPrecondition, ResourceExhausted
 from coord.limits import IMPORT_BYTES_MAX, MIB
 from coord.mvcc.auth import AuthState
 from coord.mvcc.backend import Backend, Table
@@ -25,7 +25,6 @@ from coord.protocol.ops import Op
 _PART_KEY: Final = Struct(">QQ")
 _ROW_BYTES: Final = 256
 """What a part costs besides its content."""
-_AGAIN: Final = "nothing was written; import again"
 
 
 @define
@@ -91,9 +90,10 @@ class Imports:
             return len(self.committed[lease].parts) if lease in self.committed else 0
         found = self._own(user, lease)
         if found is None:
-            raise FailedPrecondition(f"coord: there is no open import with lease {lease:x}, or it has ended: {_AGAIN}")
+            raise FailedPrecondition(f"coord: no import with lease {lease:x} is open: {IMPORT_AGAIN}")
         if len(found.parts) != count or max(found.parts) != count - 1:
-            raise FailedPrecondition(f"coord: the import has {len(found.parts)} parts, not 0 to {count - 1}: {_AGAIN}")
+            text = f"coord: the import has {len(found.parts)} parts, not 0 to {count - 1}: {IMPORT_AGAIN}"
+            raise FailedPrecondition(text)
         # Parts can arrive in any order.
         found.is_committed, found.parts = True, dict(sorted(found.parts.items()))
         self.committed[lease] = self._open.pop(lease)
@@ -137,7 +137,7 @@ class Imports:
         """Return an open import. All its parts count as judged when it is committed, so no right may have changed."""
         found = self._open.get(lease)
         if found is not None and (found.user, found.rights) != self._judged_by(user):
-            raise FailedPrecondition(f"coord: users or roles have changed since the import began: {_AGAIN}")
+            raise FailedPrecondition(f"coord: users or roles have changed since the import began: {IMPORT_AGAIN}")
         return found
 
     def _put_head(self, lease: int, found: Import) -> None:

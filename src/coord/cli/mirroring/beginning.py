@@ -50,7 +50,7 @@ def _foreign(route: Route, why: str) -> CommandError:
 
 def _check_empty(target: Cluster, route: Route) -> None:
     if any(not key.startswith(MARKS) for key, _, _ in target.pairs(route.target, keys_only=True)):
-        raise _foreign(route, "are not from a mirror")
+        raise _foreign(route, "are not from a mirror, or from one that --finish has ended")
 
 
 def _check_others(target: Cluster, route: Route) -> None:

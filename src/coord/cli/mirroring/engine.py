@@ -32,6 +32,8 @@ class Mirror:
     target: Cluster
     route: Route
     room: Room
+    settle: Callable[[int], None]
+    """Decides the batch of an import in the target: see `cli.batch.settle`."""
     owner: str
     told: Callable[[str], None]
     lag: Lag = field(init=False)
@@ -43,9 +45,6 @@ class Mirror:
     _mark_revision: int = 0
     """The revision of the target that has written the mark."""
 
-    def settle(self) -> None:
-        """Wait for writes that are on their way without a guard. A plain mirror has none."""
-
     def begin(self, mark: Mark, revision: int) -> None:
         """Take over from whoever has written the present mark at `revision`, which is 0 if there is none."""
         self.mark, self._mark_revision = evolve(mark, owner=self.owner), revision
@@ -55,7 +54,8 @@ class Mirror:
             self.write((), self.mark)
         except Overtaken:
             self.resume()
-        self.settle()
+        if self.mark.batch:
+            self.resume()
 
     def run(self) -> None:
         """Mirror until another one takes over. Raises `CommandError` then, and if a cluster refuses something."""
@@ -77,7 +77,13 @@ class Mirror:
 
     def resume(self) -> None:
         """Read from the target how far it is. Raises `CommandError` if another mirror has taken over."""
-        self.settle()
+        self._read_mark()
+        if self.mark.batch:
+            self.settle(self.mark.batch)
+            self._read_mark()
+            self.mark = evolve(self.mark, batch=0)
+
+    def _read_mark(self) -> None:
         found = self.target.get(self.route.mark)
         if found is None or (mark := Mark.from_value(found[0])).owner != self.owner:
             raise CommandError("another mirror writes these keys now, so this one has ended")

@@ -1,4 +1,4 @@
-"""The mirror of `coord import`. Whenever it is killed, the target has no keys, or those of one moment of the source.
+"""The mirror of `coord import`. A kill leaves the target with no keys, or with those of one moment of the source.
 
 What is too large for a transaction is a `Batch`, which ends with the new mark. No comparison can guard a batch. So the
 mark names it first, and whoever takes over settles it.
@@ -9,23 +9,30 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from itertools import chain, islice
+from typing import Final
 
 from attrs import define, evolve, field
 
-from coord.cli.batch import Batch, batch, settle
+from coord import errors
+from coord.cli.batch import Batch, Unfinished, batch
+from coord.cli.holding import tell
 from coord.cli.mirroring.cluster import PASSING, Trouble
 from coord.cli.mirroring.engine import Mirror
-from coord.cli.mirroring.plan import Backlog, Change, Mark, Step
+from coord.cli.mirroring.plan import Backlog, Change, Step
 from coord.client.blocking import BlockingClient
 from coord.errors import (
     ClientExpired,
+    Compacted,
     ConnectionFailed,
     DeadlineExceeded,
+    FailedPrecondition,
     NotFound,
     ResourceExhausted,
     SessionLost,
     Unavailable,
 )
+
+_BY_PARTS: Final = "'coord mirror' copies part by part, and this import then goes on from there"
 
 
 @define(eq=False)
@@ -34,18 +41,16 @@ class WholeMirror(Mirror):
 
     client: BlockingClient = field(kw_only=True)
 
-    def settle(self) -> None:
-        """See `Mirror.settle`."""
-        if (found := self.target.get(self.route.mark)) and (lease := Mark.from_value(found[0]).batch):
-            with _troubles():
-                settle(self.client, lease)
-
     @contextmanager
     def batch(self) -> Iterator[Batch]:
         """Collect changes, and make all or none. The block has to put or delete the mark. Raises `Overtaken`."""
-        with _troubles(), batch(self.client) as changes:
-            self.write((), evolve(self.mark, batch=changes.lease()))
-            yield changes
+        try:
+            with troubles(), batch(self.client) as changes:
+                self.write((), evolve(self.mark, batch=changes.lease()))
+                yield changes
+        except Compacted:
+            tell(f"The source has compacted the moment that was being copied. If that happens again: {_BY_PARTS}.")
+            raise
 
     def _write_all(self, changes: Iterable[Change], revision: int) -> None:
         groups = self.room.fill(changes)
@@ -77,12 +82,18 @@ class WholeMirror(Mirror):
 
 
 @contextmanager
-def _troubles() -> Iterator[None]:
+def troubles() -> Iterator[None]:
+    """Turn the failures of a batch into `Trouble`, and say which may pass."""
     try:
         yield
+    except Unfinished as error:
+        raise Trouble(error.text, error.hint, is_passing=True) from error
     except (Unavailable, DeadlineExceeded, ConnectionFailed, SessionLost, ClientExpired, NotFound) as error:
         # The last three come if the target was away for longer than the lease of a batch.
         raise Trouble(f"the target has not taken the changes: {error}", is_passing=True) from error
+    except FailedPrecondition as error:
+        is_passing = error.text.endswith(errors.IMPORT_AGAIN)
+        raise Trouble(f"the target refuses: {error.text}", is_passing=is_passing) from error
     except ResourceExhausted as error:
-        hint = "if they are too many: 'coord mirror' copies any amount, and this import then goes on from there"
+        hint = f"if they are too many: {_BY_PARTS}"
         raise Trouble(f"the target refuses: {error.text}", hint, is_passing=error.text in PASSING) from error
