@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -91,9 +92,13 @@ def importing(etcd: Side, ours: Side, *flags: str) -> list[str]:
 def signalled(name: str, moment: object, words: list[str]) -> Iterator[subprocess.Popen[bytes]]:
     command = [sys.executable, "-m", "tests.integration.signalled", name, str(moment), *words]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, cwd=ROOT) as process:
+        # Then no read of its output waits for ever.
+        watchdog = threading.Timer(2 * TIMEOUT_S, process.kill)
+        watchdog.start()
         try:
             yield process
         finally:
+            watchdog.cancel()
             process.kill()
 
 
@@ -173,9 +178,9 @@ def test_an_import_that_was_taken_over_cannot_commit_its_old_keys(tmp_path: Path
             words = importing(etcd, ours) if successor == "import" else ["mirror", etcd.endpoint, ours.endpoint]
             assert run_here([*words, "--finish"], clean_environ(), b"")[0] == 0
             late.send_signal(signal.SIGCONT)
-            until(lambda: late.poll() is not None or ours.values() != etcd.values(), TIMEOUT_S, "its end")
-            assert ours.values() == etcd.values()
-            assert b"another mirror writes these keys now" in late.communicate()[1]
+            assert b"another mirror writes these keys now" in late.communicate(timeout=TIMEOUT_S)[1]
+        assert ours.values() == etcd.values()
+        assert ours.call("kv/range", key=text("many/000"))["kvs"][0]["version"] == "1"
 
 
 def test_a_follower_that_was_taken_over_leaves_the_batch_of_the_switch_alone(tmp_path: Path) -> None:
