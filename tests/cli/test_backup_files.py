@@ -22,7 +22,7 @@ from tests.store.test_restore import make_snapshot
 @pytest.mark.parametrize(
     ("data", "told"),
     [
-        (gzip.compress(b"x"), "it is compressed\ngunzip <"),
+        (gzip.compress(b"x", mtime=0), "it is compressed\ngunzip <"),
         (b"age-encryption.org/v1\n", "it is encrypted\nage -d"),
         (b'{"key":"a","value":"b"}\n', "it has keys as text\ncoord import"),
         (b"hello", "it does not begin like a snapshot"),
