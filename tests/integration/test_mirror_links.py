@@ -140,7 +140,14 @@ def make(two: Two) -> Iterator[Make]:
             clusters = Cluster("source", source, 5, 5), kind("target", target, 5, 5)
             for cluster in clusters:
                 open_ones.callback(cluster.close)
-            return Mirror(*clusters, Route(b"", b""), Room(4, 10_000), owner, lambda told: None)
+            return Mirror(
+                *clusters,
+                Route(b"", b""),
+                Room(4, 10_000),
+                lambda lease: pytest.fail(f"no import has left batch {lease}"),
+                owner,
+                lambda told: None,
+            )
 
         yield make_one
 
