@@ -2,7 +2,7 @@
 
 python -m tests.integration.signalled KILL 3 import …         before the third write
 python -m tests.integration.signalled STOP commit import …    before the first commit of stored parts
-    python -m tests.integration.signalled STOP wait import …      right after it
+python -m tests.integration.signalled STOP wait import …      right after it
 """
 
 from __future__ import annotations

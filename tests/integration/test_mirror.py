@@ -131,7 +131,8 @@ def test_keys_of_others_are_not_touched(two: Two) -> None:
     target.put("a/foreign")
     refused = run(source, target)
     assert refused.returncode == 1
-    assert "prefix '' are not from a mirror, or from one that --finish has ended\n--replace makes" in refused.stderr
+    why = "are not from a mirror, or from one that --finish has ended"
+    assert f"the target's keys with the prefix '' {why}\n--replace makes them as" in refused.stderr
     assert target.values() == {"a/foreign": "x"}
     with mirror(source, target, "--dest-prefix=copy/"):
         until(lambda: "copy/a/1" in target.values(), TIMEOUT_S, "a copy beside them")
