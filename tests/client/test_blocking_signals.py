@@ -157,13 +157,14 @@ class Within:
         self.work = work
 
     def __enter__(self) -> Within:
-        sys.setprofile(self._profile)
+        # Python 3.11 may call a hook again after a destructor has removed it. A bound method would be freed by then.
+        sys.setprofile(self)
         return self
 
     def __exit__(self, *_: object) -> None:
         sys.setprofile(None)
 
-    def _profile(self, frame: FrameType, event: str, _: object) -> None:
+    def __call__(self, frame: FrameType, event: str, _: object) -> None:
         if event in ("call", "c_return") and frame.f_code.co_filename.startswith(SOURCE):
             self.left -= 1
             if not self.left:

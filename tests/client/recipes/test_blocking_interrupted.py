@@ -46,13 +46,14 @@ class Interrupter:
         self.where = ""
 
     def __enter__(self) -> Interrupter:
-        sys.setprofile(self._profile)
+        # A hook that raises is removed, and Python 3.11 may call it once more. A bound method would be freed by then.
+        sys.setprofile(self)
         return self
 
     def __exit__(self, *_: object) -> None:
         sys.setprofile(None)
 
-    def _profile(self, frame: FrameType, event: str, argument: Any) -> None:
+    def __call__(self, frame: FrameType, event: str, argument: Any) -> None:
         if event in ("call", "c_return") and not self.where and frame.f_code.co_filename.startswith(CLIENT):
             self.left -= 1
             if not self.left:
