@@ -21,7 +21,7 @@ from coord.cli.mirroring.plan import Mark
 from coord.errors import NotFound, PermissionDenied
 from tests.cli.players import clean_environ, run_here
 
-from .mirrors import TIMEOUT_S, Side, mirror, sides, text, wait_equal
+from .mirrors import TIMEOUT_S, Side, interval, mirror, sides, text, wait_equal
 from .processes import until
 
 ROOT = Path(__file__).parents[2]
@@ -47,7 +47,7 @@ def move(etcd: Side, ours: Side) -> None:
     words = ["import", f"http://{etcd.endpoint}", f"--endpoints={ours.cluster.endpoints}", "--command-timeout=60s"]
     assert run_here(words, clean_environ(), b"")[2].endswith(b"say who you are with --source-user\n")
     status, _, error = run_here([*words, "--source-user=alice:first"], clean_environ(), b"")
-    assert (status, b"permission denied" in error) == (1, True), "a missing right is told before the switch"
+    assert (status, b"--source-user with the role root" in error) == (1, True), "that is told before the switch"
     words.append("--source-user=root:first")
     root = Side(etcd.cluster, etcd.call("auth/authenticate", name="root", password="first")["token"])
     with subprocess.Popen([sys.executable, "-m", "coord", *words], stdout=subprocess.DEVNULL) as running:
@@ -100,6 +100,12 @@ def signalled(name: str, moment: object, words: list[str]) -> Iterator[subproces
         finally:
             watchdog.cancel()
             process.kill()
+
+
+def wait_told(process: subprocess.Popen[bytes], words: bytes) -> bytes:
+    """Return the next line of errors that has these words."""
+    assert process.stderr is not None
+    return next(line for line in process.stderr if words in line)
 
 
 def put_many(side: Side, value: str = "x") -> None:
@@ -216,8 +222,7 @@ def test_a_follower_outlasts_a_target_that_is_killed_after_the_commit(tmp_path: 
             os.waitpid(follower.pid, os.WUNTRACED)
             ours.cluster["n1"].kill()
             follower.send_signal(signal.SIGCONT)
-            assert follower.stderr is not None
-            assert b"trying again" in next(line for line in follower.stderr if b"not finished" in line)
+            assert b"trying again" in wait_told(follower, b"not finished")
             ours.cluster["n1"].start()
             etcd.put("later")
             wait_equal(etcd, ours)
@@ -233,3 +238,47 @@ def test_a_mirror_can_make_the_first_copy(tmp_path: Path) -> None:
         copies = ours.pairs()
         assert run_here(importing(etcd, ours, "--finish"), clean_environ(), b"")[0] == 0
         assert ours.pairs() == copies
+
+
+def test_a_first_copy_begins_again_if_the_source_compacts_its_moment(tmp_path: Path) -> None:
+    with sides(tmp_path, "coord", "coord") as (etcd, ours):
+        # So many that the last ones are read after the first part is sent.
+        for hundred in range(40):
+            etcd.txn(*(f"{hundred:02}/{number:02}" for number in range(100)), value="x" * 1000)
+        with signalled("STOP", "part", importing(etcd, ours)) as follower:
+            os.waitpid(follower.pid, os.WUNTRACED)
+            etcd.delete("00/")
+            etcd.compact()
+            follower.send_signal(signal.SIGCONT)
+            wait_told(follower, b"has compacted the moment")
+            wait_equal(etcd, ours)
+        then = ours.call("kv/range", **interval("00/"), revision=ours.pairs()["01/00"]["create_revision"])
+        assert "kvs" not in then, "nothing of the first try was ever there"
+
+
+def test_a_follower_waits_for_room_in_a_full_target(tmp_path: Path) -> None:
+    with sides(tmp_path, "coord", "coord") as (etcd, ours):
+        put_many(etcd)
+        alarm = {"alarm": "NOSPACE", "memberID": ours.call("maintenance/status")["header"]["member_id"]}
+        with signalled("STOP", "commit", importing(etcd, ours)) as follower:
+            os.waitpid(follower.pid, os.WUNTRACED)
+            ours.call("maintenance/alarm", action="ACTIVATE", **alarm)
+            follower.send_signal(signal.SIGCONT)
+            wait_told(follower, b"database space exceeded; trying again")
+            assert not ours.pairs()
+            ours.call("maintenance/alarm", action="DEACTIVATE", **alarm)
+            wait_equal(etcd, ours)
+
+
+def test_a_user_of_the_target_who_is_not_root_is_refused_before_any_copy(tmp_path: Path) -> None:
+    with sides(tmp_path, "coord", "coord") as (etcd, ours):
+        etcd.put("app/new")
+        fill(ours)
+        root = Side(ours.cluster, ours.call("auth/authenticate", name="root", password="first")["token"])
+        root.call("auth/role/grant", name="reader", perm={"permType": "READWRITE", **interval("")})
+        words = importing(etcd, ours, "--replace", "--finish")
+        status, _, error = run_here([*words, "--user=alice:first"], clean_environ(), b"")
+        assert (status, error.endswith(b"an import needs a --user with the role root\n")) == (1, True), error
+        assert list(root.values()) == ["app/leased", "app/old"]
+        assert run_here([*words, "--user=root:first"], clean_environ(), b"")[0] == 0
+        assert list(root.values()) == ["app/new"]

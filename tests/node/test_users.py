@@ -550,6 +550,23 @@ def test_the_audit_names_each_key_that_was_deleted_and_by_whom() -> None:
     play(scenario, audited())
 
 
+def test_the_audit_names_the_keys_that_an_import_has_put_and_deleted() -> None:
+    async def scenario(machine: SimHost, node: Node) -> None:
+        await secure(SimClient(node))
+        root = await user(node, "root")
+        await root.put(b"old", b"x")
+        await root.write(Op.LEASE_GRANT, [60, 5])
+        await root.write(Op.IMPORT_PART, [5, 0, [[b"new", b"secret", 0]], [[int(Op.DELETE_RANGE), [b"old"]]]])
+        await root.write(Op.IMPORT_COMMIT, [5, 1])
+        await until(lambda: node.machine.imports.is_empty)
+        lines = machine.log.of("client.change.made")
+        named = [(line["user"], key) for line in lines if line["operation"] == "import" for key in line["keys"]]
+        assert named == [("root", "old"), ("root", "new")]
+        assert "secret" not in repr(lines)
+
+    play(scenario, audited())
+
+
 def test_the_audit_tells_who_copied_everything_or_changed_the_members() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         await secure(SimClient(node))

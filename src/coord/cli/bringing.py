@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final
 
@@ -44,22 +44,17 @@ class Done:
 
 @define
 class Leases:
-    """Grants the leases that keys need, once each. `ttls_s` has all that can be granted, by id."""
+    """Grants the leases that keys need, once each."""
 
     changes: Batch
-    ttls_s: Mapping[int, int]
+    ttl_s_of: Callable[[int], int]
     existing: set[int]
 
     def need(self, lease: int) -> None:
         """Make sure that the lease exists."""
         if lease not in self.existing:
-            self.changes.write(Op.LEASE_GRANT, self.ttls_s[lease], lease)
+            self.changes.write(Op.LEASE_GRANT, self.ttl_s_of(lease), lease)
             self.existing.add(lease)
-
-    def need_all(self) -> None:
-        """Also grant those without keys. A session that holds no lock at the moment has such a lease."""
-        for lease in self.ttls_s:
-            self.need(lease)
 
 
 def bring(
@@ -83,8 +78,6 @@ def bring(
             if lease and leases is not None:
                 leases.need(lease)
             changes.put(item)
-    if leases is not None and not is_trial:
-        leases.need_all()
     return done
 
 

@@ -69,8 +69,11 @@ def import_etcd(name: str, settings: Settings, is_trial: bool) -> Done:
         auth, leases = view.auth(), dict(view.leases())
         with settings.client(exactly_once=True) as client:
             with batch(client) as changes:
-                missing = Leases(changes, leases, set(client.leases() if leases else ()))
+                missing = Leases(changes, leases.__getitem__, set(client.leases() if leases else ()))
                 done = bring(client, changes, living(bolt), is_trial, missing, existing_keys(client))
+                # Also those without keys. A session that holds no lock at the moment has such a lease.
+                for lease in () if is_trial else leases:
+                    missing.need(lease)
                 bring_users(client, changes, auth, done, is_trial)
             if not is_trial and not compare_counts(client, done, "file", done.changes + done.same, len(leases), auth):
                 raise CommandError(f"{done.words[-1]} Leases have ended, or somebody deletes meanwhile: import again")

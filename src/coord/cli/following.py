@@ -9,26 +9,24 @@ from functools import partial
 from attrs import evolve
 
 from coord.cli.backup_files import telling
-from coord.cli.batch import settle
-from coord.cli.bringing import Done
+from coord.cli.bringing import Done, Leases
 from coord.cli.bringing_users import bring_users
 from coord.cli.etcd_files import compare_counts, tell_of_auth
 from coord.cli.failure import CommandError, bad_arguments
 from coord.cli.flags import Parsed
 from coord.cli.global_flags import Settings, show
 from coord.cli.holding import tell
-from coord.cli.mirror import begun, cluster_of, settings_with
-from coord.cli.mirroring.cluster import Cluster
+from coord.cli.mirror import begun, cluster_of, settings_with, settle_in
+from coord.cli.mirroring.cluster import Cluster, Trouble
 from coord.cli.mirroring.ending import finish, leased, ttl_s_of
 from coord.cli.mirroring.plan import Room, Route
-from coord.cli.mirroring.whole import WholeMirror, troubles
+from coord.cli.mirroring.whole import WholeMirror
 from coord.cli.output.printer import Report
-from coord.client.blocking import BlockingClient
+from coord.errors import PermissionDenied
 from coord.etcd.files.bolt import open_bolt
 from coord.etcd.files.incoming import EtcdView
 from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
 from coord.mvcc.auth_rows import StoredAuth
-from coord.protocol.ops import Op
 
 
 def import_running(line: Parsed, settings: Settings) -> None:
@@ -36,17 +34,18 @@ def import_running(line: Parsed, settings: Settings) -> None:
     if line.on("dry-run"):
         raise bad_arguments("--dry-run takes a file", "save one with 'etcdctl snapshot save', and import that")
     printer = settings.printer("report")
-    # The password is asked for once, though two connections need it.
+    # The password is asked for once, though several connections need it.
     settings = evolve(settings, password=settings.credentials[1])
     source = cluster_of("source", line.words[0], settings_with("source-", line, settings), "source-")
     target = cluster_of("target", ",".join(settings.endpoints), settings)
     with closing(source), closing(target):
         # Also long before the switch, so that what would fail then fails while the programs still run.
+        _check_root(source, "--source-user")
+        _check_root(target, "--user")
         auth = _users_of(source)
-        target.ask("auth/user/list", {})  # needs the role root, as the switch does
         with settings.client(exactly_once=True) as client:
-            room = Room(MAX_TXN_OPS_DEFAULT - 1, MIB)
-            make = partial(WholeMirror, source, target, Route(b"", b""), room, partial(_settle, client), client=client)
+            room, settle = Room(MAX_TXN_OPS_DEFAULT - 1, MIB), partial(settle_in, settings)
+            make = partial(WholeMirror, source, target, Route(b"", b""), room, settle, client=client)
             with begun(make, line, printer) as mirror:
                 if line.on("finish"):
                     show(printer.report(_switch(mirror, auth)))
@@ -54,9 +53,14 @@ def import_running(line: Parsed, settings: Settings) -> None:
                     _follow(mirror, auth)
 
 
-def _settle(client: BlockingClient, lease: int) -> None:
-    with troubles():
-        settle(client, lease)
+def _check_root(cluster: Cluster, flag: str) -> None:
+    """Refuse a user who could not move users and roles. No permission on keys would help."""
+    try:
+        cluster.ask("auth/user/list", {})
+    except Trouble as trouble:
+        if isinstance(trouble.__cause__, PermissionDenied):
+            raise CommandError(trouble.text, hint=f"an import needs a {flag} with the role root") from None
+        raise
 
 
 def _follow(mirror: WholeMirror, auth: StoredAuth) -> None:
@@ -98,21 +102,15 @@ def _end(mirror: WholeMirror, auth: StoredAuth, done: Done) -> int:
 
     Users come only now, because an import never takes a right or a password away that the source has dropped since.
     """
-    granted: set[int] = set()
-
-    def grant(lease: int) -> None:
-        if lease not in granted:
-            granted.add(lease)
-            changes.write(Op.LEASE_GRANT, ttl_s_of(mirror.source, lease), lease)
-
     with mirror.batch() as changes:
+        leases = Leases(changes, partial(ttl_s_of, mirror.source), set())
         bring_users(mirror.client, changes, auth, done, is_trial=False)
         for key, value, lease in leased(mirror):
-            grant(lease)
+            leases.need(lease)
             changes.put((key, value, lease))
         for found in mirror.source.ask("lease/leases", {}).get("leases", ()):
-            grant(int(found["ID"]))
+            leases.need(int(found["ID"]))
         # The next command waits for this batch while it finds the mark.
         changes.store()
         changes.delete(mirror.route.mark)
-    return len(granted)
+    return len(leases.existing)

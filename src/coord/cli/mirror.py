@@ -49,7 +49,7 @@ def _mirror(line: Parsed, settings: Settings) -> None:
     route = Route(prefix, other if "dest-prefix" in line.given else prefix)
     # One operation is the mark.
     room = Room(line.number("max-txn-ops") - 1, MIB)
-    make = partial(Mirror, source, target, route, room, partial(_settle, there))
+    make = partial(Mirror, source, target, route, room, partial(settle_in, there))
     with closing(source), closing(target), begun(make, line, printer) as mirror:
         if line.on("finish"):
             _finish(mirror, printer)
@@ -58,9 +58,9 @@ def _mirror(line: Parsed, settings: Settings) -> None:
             mirror.run()
 
 
-def _settle(target: Settings, lease: int) -> None:
-    # Only an import leaves a batch, so the target is coord.
-    with troubles(), target.client(exactly_once=True) as client:
+def settle_in(target: Settings, lease: int) -> None:
+    """Decide a batch in the target. Only an import leaves one, so the target is coord."""
+    with target.client(exactly_once=True) as client, troubles():
         settle(client, lease)
 
 
