@@ -85,8 +85,8 @@ def _applied(cluster: Cluster, name: str) -> tuple[int, int]:
     return (-1, -1) if node is None else (node.machine.applied_index, node.raft.log.committed)
 
 
-def check_end(cluster: Cluster, played: Replay) -> list[str]:
-    """Compare the states of all members with each other and with the model."""
+def differences(cluster: Cluster) -> list[str]:
+    """Compare the states of all members with each other."""
     found = []
     states = {name: state_of(cluster, name) for name in cluster.names}
     first = cluster.names[0]
@@ -94,8 +94,13 @@ def check_end(cluster: Cluster, played: Replay) -> list[str]:
         for what, value in state.items():
             if value != states[first][what]:
                 found.append(f"{name} and {first} differ in {what}: {value!r:.200} and {states[first][what]!r:.200}")
-    found += _told_to_differ(cluster)
-    model = played.model
+    return found + _told_to_differ(cluster)
+
+
+def check_end(cluster: Cluster, played: Replay) -> list[str]:
+    """Compare the states of all members with each other and with the model."""
+    first, model = cluster.names[0], played.model
+    state = state_of(cluster, first)
     expected = {
         "revision": model.revision,
         "compact revision": model.compact_revision,
@@ -103,12 +108,11 @@ def check_end(cluster: Cluster, played: Replay) -> list[str]:
         "attached": {lease: model.attached(lease) for lease in sorted(model.leases)},
         "checkpoints": dict(sorted(model.checkpoints.items())),
     }
-    found += [
-        f"{first} has another {what} than the model: {states[first][what]!r:.200}, not {value!r:.200}"
+    return differences(cluster) + [
+        f"{first} has another {what} than the model: {state[what]!r:.200}, not {value!r:.200}"
         for what, value in expected.items()
-        if states[first][what] != value
+        if state[what] != value
     ]
-    return found
 
 
 def hash_of(machine: StateMachine) -> tuple[int, int]:
