@@ -3,9 +3,10 @@
     python bench/logins.py --check                 the exit status is 1 if a p99 doubles, or the leader changes
     python bench/logins.py --part 0.05 --pairs 1   a try
 
-Three nodes get writes at a steady rate. Again and again, a stretch without logins is followed by one with a crowd. The
-result is the median of the pairs' ratios. Each login has a connection of its own. The crowd stands for other
-machines. So it sends prepared bytes, and its process runs only while a processor is free.
+Three nodes get writes at a steady rate. Again and again, a stretch with a crowd is followed by one without logins.
+Both are equally long, because a longer one meets more stalls of the machine. The result is the median of the pairs'
+ratios. Each login has a connection of its own. The crowd stands for other machines. So it sends prepared bytes, and its
+process runs only while a processor is free.
 """
 
 from __future__ import annotations
@@ -123,20 +124,21 @@ async def measure(cluster: Cluster, elsewhere: Executor, options: argparse.Names
         load = Load(options, clients)
         nursery.start_soon(load.run)
         nursery.start_soon(load.pace, options.rate)
+        await trio.sleep(SETTLE_S)
         for crowd in (crowd for crowd in CROWDS if crowd.name in ratios for _ in range(options.pairs)):
-            await trio.sleep(SETTLE_S)
-            async with load.stretch() as without:
-                await trio.sleep(options.seconds)
             began = time.monotonic()
             async with load.stretch(tail_s=0.1) as beside:
                 outcomes = await trio.to_thread.run_sync(elsewhere.submit(log_in, leader, crowd, options.part).result)
+            took_s = time.monotonic() - began
             await trio.to_thread.run_sync(elsewhere.submit(leave).result)
+            await trio.sleep(SETTLE_S)
+            async with load.stretch() as without:
+                await trio.sleep(max(took_s, options.seconds))
             calm_ms, busy_ms = (stretch.since_sent.percentile_ms(0.99) for stretch in (without, beside))
             ratios[crowd.name].append(busy_ms / calm_ms)
             told = ", ".join(f"{count} {outcome}" for outcome, count in sorted(outcomes.items()))
-            took_s = time.monotonic() - began
             print(
-                f"{crowd.name:10} p99 {calm_ms:5.1f} ms, then {busy_ms:5.1f} ms; {told} in {took_s:.1f} s", flush=True
+                f"{crowd.name:10} p99 {busy_ms:5.1f} ms, then {calm_ms:5.1f} ms; {told} in {took_s:.1f} s", flush=True
             )
         print(f"{load.failed} writes failed")
         nursery.cancel_scope.cancel()
@@ -149,7 +151,7 @@ def main() -> int:
     parser.add_argument("--crowds", nargs="+", choices=names, default=names)
     parser.add_argument("--part", type=float, default=1.0, help="of each crowd that comes")
     parser.add_argument("--pairs", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=4.0, help="of a stretch without logins")
+    parser.add_argument("--seconds", type=float, default=1.0, help="of a stretch without logins, at least")
     parser.add_argument("--rate", type=float, default=1_000.0, help="writes a second")
     parser.add_argument("--clients", type=int, default=50)
     parser.add_argument("--keys", type=int, default=10_000)
