@@ -20,6 +20,8 @@ NOTHING_LEFT: Final = "every task waits, and for nothing that will happen"
 
 PASSES_MAX: Final = 20_000
 """More passes at one moment are a loop without an end."""
+LASTS_S_MAX: Final = 7_200.0
+"""In virtual time. A broken event loop can lose the timer that was to end a run, so this limit needs none."""
 
 
 class _Passes:
@@ -29,10 +31,11 @@ class _Passes:
         self._moment, self._count = -1.0, 0
 
     def count(self, now: float) -> None:
-        """Note a pass. Raises `AssertionError` if there are too many."""
+        """Note a pass. Raises `AssertionError` if there are too many, or if it is too late."""
         self._count = self._count + 1 if now == self._moment else 0
         self._moment = now
         assert self._count < PASSES_MAX, "the tasks go on for ever at one moment"
+        assert now < LASTS_S_MAX, f"the run has not ended after {LASTS_S_MAX:g} s"
 
 
 # ---- asyncio

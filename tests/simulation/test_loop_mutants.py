@@ -10,6 +10,7 @@ from simulators.mutants.loops import MUTANTS
 QUICK = (
     "shield nothing on asyncio",
     "shield nothing for threads",
+    "give up a timer by removing the first for threads",
     "use the number of a cancelled write again",
     "send a lone call of a forked child",
     "let a forked child keep the locks of its parent",
