@@ -22,6 +22,7 @@ from coord.protocol.ops import Op
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
 from coord.testing.history import History, Outcome
+from coord.types import KeyValue
 from simulators.nodes.clients import Caller, World, compact, work
 from simulators.nodes.end import BACK_WITHIN_S, converge, differences
 from simulators.nodes.faults import Nemesis
@@ -32,8 +33,6 @@ _IMPORTERS = 2
 _SECONDS = 5.0
 _PARTS_MAX = 30
 _TTL_S = 3
-_VERSION = 3
-"""Its place in the record of a key."""
 
 
 class End(StrEnum):
@@ -137,7 +136,7 @@ def _check(cluster: Cluster, tries: list[Tried]) -> Iterator[str]:
     machine = cluster.node(cluster.names[0]).machine
     for tried in tries:
         count = len(tried.keys)
-        versions = [decode_trusted(pair)[_VERSION] for key in tried.keys if (pair := machine.get(key))]
+        versions = [KeyValue(*decode_trusted(pair)).version for key in tried.keys if (pair := machine.get(key))]
         allowed = {End.COMMITTED: (count,), End.UNKNOWN: (0, count)}.get(tried.end, (0,))
         if len(versions) not in allowed:
             yield f"the import of {tried.keys[0]!r} has left {len(versions)} of {count} keys ({tried.end})"

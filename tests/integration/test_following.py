@@ -47,7 +47,8 @@ def move(etcd: Side, ours: Side) -> None:
     words = ["import", f"http://{etcd.endpoint}", f"--endpoints={ours.cluster.endpoints}", "--command-timeout=60s"]
     assert run_here(words, clean_environ(), b"")[2].endswith(b"say who you are with --source-user\n")
     status, _, error = run_here([*words, "--source-user=alice:first"], clean_environ(), b"")
-    assert (status, b"--source-user with the role root" in error) == (1, True), "that is told before the switch"
+    assert (status, b"permission denied" in error) == (1, True), "a missing right is told before the switch"
+    assert b"--source-user with the role root" in error
     words.append("--source-user=root:first")
     root = Side(etcd.cluster, etcd.call("auth/authenticate", name="root", password="first")["token"])
     with subprocess.Popen([sys.executable, "-m", "coord", *words], stdout=subprocess.DEVNULL) as running:

@@ -17,7 +17,7 @@ from coord.cli.flags import Parsed
 from coord.cli.global_flags import Settings, show
 from coord.cli.holding import tell
 from coord.cli.mirror import begun, cluster_of, settings_with, settle_in
-from coord.cli.mirroring.cluster import Cluster, Trouble
+from coord.cli.mirroring.cluster import Cluster, Json, Trouble
 from coord.cli.mirroring.ending import finish, leased, ttl_s_of
 from coord.cli.mirroring.plan import Room, Route
 from coord.cli.mirroring.whole import WholeMirror
@@ -40,9 +40,8 @@ def import_running(line: Parsed, settings: Settings) -> None:
     target = cluster_of("target", ",".join(settings.endpoints), settings)
     with closing(source), closing(target):
         # Also long before the switch, so that what would fail then fails while the programs still run.
-        _check_root(source, "--source-user")
-        _check_root(target, "--user")
         auth = _users_of(source)
+        _ask_as_root(target, "auth/user/list")  # the switch needs that role
         with settings.client(exactly_once=True) as client:
             room, settle = Room(MAX_TXN_OPS_DEFAULT - 1, MIB), partial(settle_in, settings)
             make = partial(WholeMirror, source, target, Route(b"", b""), room, settle, client=client)
@@ -53,13 +52,14 @@ def import_running(line: Parsed, settings: Settings) -> None:
                     _follow(mirror, auth)
 
 
-def _check_root(cluster: Cluster, flag: str) -> None:
-    """Refuse a user who could not move users and roles. No permission on keys would help."""
+def _ask_as_root(cluster: Cluster, path: str) -> Json:
+    """Ask what only root may. A refusal says so, because no permission on keys would help."""
     try:
-        cluster.ask("auth/user/list", {})
+        return cluster.ask(path, {})
     except Trouble as trouble:
         if isinstance(trouble.__cause__, PermissionDenied):
-            raise CommandError(trouble.text, hint=f"an import needs a {flag} with the role root") from None
+            hint = f"an import needs a --{cluster.flag_prefix}user with the role root"
+            raise CommandError(trouble.text, hint=hint) from None
         raise
 
 
@@ -72,7 +72,7 @@ def _follow(mirror: WholeMirror, auth: StoredAuth) -> None:
 
 def _users_of(source: Cluster) -> StoredAuth:
     """Return the users and roles of a cluster. Only its snapshot has the hashes of the passwords."""
-    if not source.ask("auth/user/list", {}).get("users") and not source.ask("auth/role/list", {}).get("roles"):
+    if not _ask_as_root(source, "auth/user/list").get("users") and not source.ask("auth/role/list", {}).get("roles"):
         return StoredAuth()
     # The file has no name, so that no kill leaves the secrets on the disk.
     with telling(), tempfile.TemporaryFile() as file:
