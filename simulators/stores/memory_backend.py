@@ -40,9 +40,9 @@ class MemoryBackend:
         """Return records. Raises `DamageError` if one is missing."""
         return [self.read(*position) for position in positions]
 
-    def scan(self, first: int, last: int) -> Iterator[tuple[int, int, bytes]]:
-        """Yield the records of the revisions `first … last` in order."""
-        for place in range(bisect_left(self._order, (first, 0)), len(self._order)):
+    def scan(self, first: int, last: int, sub: int = 0) -> Iterator[tuple[int, int, bytes]]:
+        """Yield the records from `(first, sub)` to the end of revision `last` in order."""
+        for place in range(bisect_left(self._order, (first, sub)), len(self._order)):
             revision, sub = self._order[place]
             if revision > last:
                 return

@@ -62,12 +62,13 @@ def test_a_restart_rebuilds_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     assert (rig.hash(), rig.machine.lease_keys(5), rig.range(b"\0", b"\0")) == before
 
 
-def test_slices_end_at_whole_revisions() -> None:
+def test_slices_end_within_revisions() -> None:
     rig = Rig()
     for _ in range(5):
         rig.txn([], [[1, [b"%d" % number, b""]] for number in range(7)])
     found = list(history.slices(rig.backend, 0, 99, 10))
-    assert [len(part) for part in found] == [14, 14, 7]
+    assert [len(part) for part in found] == [10, 10, 10, 5]
+    assert [item for part in found for item in part] == list(rig.backend.scan(0, 99))
     assert list(history.slices(rig.backend, 90, 99, 10)) == [[]]
 
 

@@ -45,10 +45,10 @@ class Backend(Protocol):
     def read_many(self, positions: Sequence[Position]) -> list[bytes]:
         """Return records that exist. This is faster than `read` for each."""
 
-    def scan(self, first: int, last: int) -> Iterator[tuple[int, int, bytes]]:
-        """Yield `(revision, sub, record)` for all records with `first <= revision <= last`, in order.
+    def scan(self, first: int, last: int, sub: int = 0) -> Iterator[tuple[int, int, bytes]]:
+        """Yield `(revision, sub, record)` from the position `(first, sub)` to the end of revision `last`, in order.
 
-        Use it up at once, without an await in between.
+        Take what is needed at once, without an await in between. The rest costs nothing.
         """
 
     def put_row(self, table: Table, key: bytes, value: bytes | None) -> None:

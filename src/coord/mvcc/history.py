@@ -2,40 +2,46 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from typing import Final
 
 from coord.codec import decode_trusted
 from coord.mvcc.applied import RawEvent
-from coord.mvcc.backend import Backend
+from coord.mvcc.backend import Backend, Position
 from coord.mvcc.index import KeyIndex, State
 from coord.mvcc.leases import LeaseTable
 from coord.mvcc.records import decode_record
 from coord.types import EventType
+
+Stored = tuple[int, int, bytes]
+"""`(revision, sub, record)`."""
 
 LOAD_SLICE_RECORDS: Final = 2_500
 _PUT: Final = int(EventType.PUT)
 _DELETE: Final = int(EventType.DELETE)
 
 
-def slices(backend: Backend, first: int, last: int, count: int) -> Iterator[list[tuple[int, int, bytes]]]:
-    """Yield the records of the revisions `first … last` in lists of about `count`. A revision is never split.
+def read_slice(backend: Backend, start: Position, last: int, count: int) -> tuple[list[Stored], Position | None]:
+    """Return about `count` records from `start` to the end of revision `last`, and the position of the next if any.
 
-    Each list is read at once, so the store may change in between. A large record counts once for each KiB.
+    A large record counts once for each KiB. S39: a revision can have any size, so a slice may end within one.
     """
-    while True:
-        found: list[tuple[int, int, bytes]] = []
-        weight = 0
-        for item in backend.scan(first, last):
-            if weight >= count and item[0] != found[-1][0]:
-                break
-            found.append(item)
-            weight += 1 + (len(item[2]) >> 10)
-        else:
-            yield found
-            return
+    found: list[Stored] = []
+    weight = 0
+    for item in backend.scan(start[0], last, start[1]):
+        if weight >= count:
+            return found, item[:2]
+        found.append(item)
+        weight += 1 + (len(item[2]) >> 10)
+    return found, None
+
+
+def slices(backend: Backend, first: int, last: int, count: int) -> Iterator[list[Stored]]:
+    """Yield the records of the revisions `first … last` in slices. The store may change between two of them."""
+    start: Position | None = (first, 0)
+    while start is not None:
+        found, start = read_slice(backend, start, last, count)
         yield found
-        first = found[-1][0] + 1
 
 
 def load_records(backend: Backend, index: KeyIndex, leases: LeaseTable, revision: int) -> Generator[None, None, None]:
@@ -57,11 +63,11 @@ def load_records(backend: Backend, index: KeyIndex, leases: LeaseTable, revision
         leases.move(key, 0, lease)
 
 
-def read_history(backend: Backend, index: KeyIndex, first: int, last: int) -> Iterator[tuple[int, list[RawEvent]]]:
-    """Yield `(revision, events)` for each of the revisions `first … last` that has events."""
+def events_of(records: Iterable[Stored], index: KeyIndex) -> Iterator[tuple[int, list[RawEvent]]]:
+    """Yield `(revision, events)` for each revision of these records."""
     current = 0
     events: list[RawEvent] = []
-    for mod, _, record in backend.scan(first, last):
+    for mod, _, record in records:
         if mod != current:
             if events:
                 yield current, events

@@ -20,7 +20,7 @@ from coord.mvcc.clients import ClientTable
 from coord.mvcc.cluster import ID_KEY, Alarm, ClusterState
 from coord.mvcc.compaction import HASH_SLICE_RECORDS, dead_positions, hash_steps
 from coord.mvcc.digest import StateCopy, copy_state
-from coord.mvcc.history import load_records, read_history
+from coord.mvcc.history import events_of, load_records, read_slice
 from coord.mvcc.imports import Imports
 from coord.mvcc.index import KeyIndex
 from coord.mvcc.leases import LeaseTable
@@ -44,6 +44,9 @@ class StateMachine:
     backend: Backend
     applied_index: int = 0
     applied_term: int = 0
+    is_applying: bool = False
+    """True while an entry is half applied (S39). The index, the term and the revision are still those from before it,
+    and so is history up to that revision. Keys must not be read, and nothing may be flushed, hashed or compacted."""
     index: KeyIndex = field(factory=KeyIndex)
     _leases: LeaseTable = field(factory=LeaseTable)
     _clients: ClientTable = field(factory=ClientTable)
@@ -243,7 +246,17 @@ class StateMachine:
 
         Use it up at once. Events below the compacted revision are missing, so check that first.
         """
-        return read_history(self.backend, self.index, first, last)
+        return events_of(self.backend.scan(first, last), self.index)
+
+    def events_from(
+        self, start: Position, last: int, count: int
+    ) -> tuple[list[tuple[int, list[RawEvent]]], Position | None]:
+        """Return a slice of `history` that may begin and end within a revision, and where the next one begins if any.
+
+        It has about `count` events. A large one counts once for each KiB.
+        """
+        records, rest = read_slice(self.backend, start, last, count)
+        return list(events_of(records, self.index)), rest
 
     def hash_kv(self, revision: int, count: int = HASH_SLICE_RECORDS) -> Generator[None, None, tuple[int, int]]:
         """Return the steps that compute `(hash, compact_revision)`: see `compaction.hash_steps`."""

@@ -9,8 +9,7 @@ The key of a record is `revision << 32 | sub`. The garbage collector would have 
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Final
 
@@ -149,17 +148,21 @@ class Overlay:
         """Return the keys of removed records that may still be on disk or in the overlay."""
         return frozenset(chain.from_iterable(segment.removals for segment in (*self.closed, self.open)))
 
-    def records(self, low: int, high: int) -> list[tuple[int, bytes]]:
-        """Return the records with `low <= key <= high` in order, including removed ones."""
-        found: list[tuple[int, bytes]] = []
+    def records(self, low: int, high: int) -> Iterator[tuple[int, bytes]]:
+        """Yield the records with `low <= key <= high` in order, including removed ones."""
         for segment in (*self.closed, self.open):
             records = segment.records
-            if not records or next(iter(records)) > high or next(reversed(records)) < low:
+            if not records:
                 continue
-            keys = list(records)
-            wanted = keys[bisect_left(keys, low) : bisect_right(keys, high)]
-            found.extend([(key, records[key]) for key in wanted])
-        return found
+            # S39: a segment can have millions of records, so its keys are not listed. The next key is nearly always the
+            # next `sub`, or the first of the next revision.
+            key, last = max(low, next(iter(records))), min(high, next(reversed(records)))
+            while key <= last:
+                if key not in records:
+                    key = _key_after(records, key)
+                    continue
+                yield key, records[key]
+                key += 1
 
     def merge_rows(self, table: Table, rows: dict[bytes, bytes]) -> None:
         """Update rows read from disk with the changes in the overlay."""
@@ -169,6 +172,14 @@ class Overlay:
                     rows.pop(key, None)
                 else:
                     rows[key] = value
+
+
+def _key_after(records: dict[int, bytes], missing: int) -> int:
+    """Return the first key above one that is missing. There must be one."""
+    key = (missing >> 32) + 1 << 32
+    if key in records:
+        return key
+    return next(key for key in records if key > missing)
 
 
 @define

@@ -193,10 +193,10 @@ class Store:
                 self._arrange()
         return [found[key] for key in keys]
 
-    def scan(self, first: int, last: int) -> Iterator[tuple[int, int, bytes]]:
+    def scan(self, first: int, last: int, sub: int = 0) -> Iterator[tuple[int, int, bytes]]:
         """See `Backend`."""
         overlay = self._overlay
-        low, high = first << 32, (last << 32) + 0xFFFFFFFF
+        low, high = first << 32 | sub, (last << 32) + 0xFFFFFFFF
         removed = overlay.removed()
         # S7: all records below the first one of the overlay are committed. Records in both are taken from the overlay.
         boundary = overlay.first_key()

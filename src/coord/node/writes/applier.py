@@ -62,6 +62,11 @@ class Applier:
         self._queue.clear()
 
     @property
+    def pending(self) -> Sequence[Entry]:
+        """The committed entries that are not wholly applied, in order."""
+        return self._queue
+
+    @property
     def lag(self) -> int:
         """How many committed entries wait."""
         return len(self._queue)
