@@ -40,9 +40,9 @@ def _recover(line: Parsed, settings: Settings) -> None:
     with telling(), open_survivor(RealDisk(), path) as survivor:
         check_recoverable(survivor)
         _ask(survivor, is_sure=line.on("yes"))
-        make_lone(RealDisk(), survivor, lambda: chance.randrange(1, 2**64))
+        notes = make_lone(RealDisk(), survivor, lambda: chance.randrange(1, 2**64))
         names, revision, keys = _others(survivor), survivor.machine.revision + JUMP, survivor.keys
-    words = [f"Recovered {keys} keys in {path}. The revision is now {revision}."]
+    words = [f"Recovered {keys} keys in {path}. The revision is now {revision}.", *notes]
     if names:
         words.append(f"Start its node. When it is ready, start {names} with empty data directories.")
     summary = {"data_dir": str(path), "revision": revision, "totalKey": keys}

@@ -73,6 +73,8 @@ def moved_on(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[
         told = ["The archive has nothing after the backup up to that moment."]
         if reached.time_ms:
             told = [f"The archive brought it to revision {reached.revision}, of {time_text(reached.time_ms)}."]
+        if reached.is_within_import:
+            told.append("An import was written in part at that moment. The rest is left out.")
         if reached.damage and moment is None:
             told.append(f"Later changes may be missing: {reached.damage}.")
         with reached.file.open("rb") as file:

@@ -68,6 +68,7 @@ def _restore(line: Parsed, settings: Settings) -> None:
         compared = compare(read, path)
     revision = contents.meta.revision + jump
     words = [f"Restored {contents.keys} keys into {path}. The revision is now {revision}.", *told, *compared]
+    words += contents.notes
     if others:
         names = ", ".join(member.name for member in others)
         words.append(f"Start {config.name}. When it is ready, start {names} with empty data directories.")

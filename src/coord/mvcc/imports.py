@@ -23,6 +23,8 @@ from coord.mvcc.leases import LeaseTable
 from coord.protocol.ops import Op
 
 _PART_KEY: Final = Struct(">QQ")
+_SPLIT_OFF: Final = 2**64 - 1
+"""The number of a part that `split_off` has made."""
 _ROW_BYTES: Final = 256
 """What a part costs besides its content."""
 
@@ -122,6 +124,30 @@ class Imports:
             for number in sorted(found.parts):
                 self._remove(lease, found, number)
             self.backend.put_row(Table.IMPORTS, ID_KEY.pack(lease), None)
+
+    def split_off(self, lease: int, number: int) -> int | None:
+        """Make a part of the first other write of a due part, and return its number, which is due now.
+
+        Return None if there is no such write. Only a replay may do this: the stored rows do not follow.
+        """
+        if (lease, number) not in self.due():
+            return None
+        found = self.committed[lease]
+        puts, others = decode_trusted(found.parts[number])
+        if not others:
+            return None
+        first, rest = encode([[], others[:1]]), encode([puts, others[1:]])
+        self._bytes += len(first) + len(rest) + _ROW_BYTES - len(found.parts[number])
+        found.parts = {_SPLIT_OFF: first, **found.parts, number: rest}
+        return _SPLIT_OFF
+
+    def abandon(self) -> bool:
+        """End the committed imports where they are, for a replay. Return True if one has changed something."""
+        has_begun = any(number for _, number in self.due())
+        for lease in list(self.committed):
+            self._open[lease] = self.committed.pop(lease)
+            self.drop(lease)
+        return has_begun
 
     def _judge(self, user: str, puts: list[Any], others: list[Any]) -> None:
         if others or any(lease for _, _, lease in puts):

@@ -23,6 +23,8 @@ class Contents:
     head: SnapshotHead
     meta: Meta
     keys: int
+    notes: Sequence[str] = ()
+    """What a restore has to tell the operator."""
 
     @property
     def hash(self) -> int:

@@ -34,11 +34,12 @@ def check_recoverable(survivor: Survivor) -> None:
         raise DataDirError(f"{survivor.path} is of a member that its cluster has removed: take that of another member")
 
 
-def make_lone(disk: Disk, survivor: Survivor, random64: Callable[[], int]) -> None:
+def make_lone(disk: Disk, survivor: Survivor, random64: Callable[[], int]) -> list[str]:
     """Make the survivor the only voter of a new cluster. All is durable on return. This blocks.
 
     The other members stay in the list, and join with empty data directories. `random64` returns random numbers from 1
     to 2⁶⁴−1. Raises as `check_recoverable`, and `DiskError`. Then the directory still belongs to the old cluster.
+    Returns what to tell the operator.
     """
     check_recoverable(survivor)
     survivor.engine.settle()
@@ -63,6 +64,7 @@ def make_lone(disk: Disk, survivor: Survivor, random64: Callable[[], int]) -> No
     finally:
         wal.close()
     survivor.engine.install()
+    return renewal.imports.notes
 
 
 def _roster(survivor: Survivor) -> Roster:

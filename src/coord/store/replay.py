@@ -17,7 +17,7 @@ from attrs import define, frozen
 from coord.codec import decode_trusted, encode
 from coord.disk import Disk
 from coord.errors import ApiError, DamageError, NodeError
-from coord.limits import FLUSH_BYTES
+from coord.limits import FLUSH_BYTES, IMPORT_PART_WRITES_MAX
 from coord.mvcc.machine import StateMachine
 from coord.protocol.bodies import check_body, writes_of
 from coord.protocol.entries import NOTHING, Frame, decode_entry, proposed_at_ms, read_writes
@@ -56,6 +56,8 @@ class Reached:
     time_ms: int
     damage: str
     """What is wrong with a file at the end of the archive, so that later entries may be missing."""
+    is_within_import: bool = False
+    """An import was written in part at the moment. The state lacks its rest."""
 
 
 def time_text(time_ms: int) -> str:
@@ -96,7 +98,7 @@ def replay(
     finally:
         store.close()
     shutil.rmtree(work / "store")
-    return Reached(job.path, machine.revision, run.time_ms, run.archive.damage)
+    return Reached(job.path, machine.revision, run.time_ms, run.archive.damage, run.is_within_import)
 
 
 @define
@@ -109,6 +111,7 @@ class _Replay:
     show: Show
     time_ms: int = 0
     """The time of the last entry that was applied and has one."""
+    is_within_import: bool = False
     _archived_ms: int = 0
     """The archive has everything up to this time."""
 
@@ -122,6 +125,9 @@ class _Replay:
             )
         if not self._has_arrived() and not self._apply_all():
             self._check_end()
+        if moment != Moment():
+            # The new cluster would write the rest of an import, which is from after the moment.
+            self.is_within_import |= machine.imports.abandon()
         self._flush()
 
     def _has_arrived(self) -> bool:
@@ -151,15 +157,18 @@ class _Replay:
 
     def _apply(self, index: int, term: int, data: bytes, entry: Decoded) -> None:
         machine = self.machine
-        # Each write of an entry has a revision of its own, and more than a byte.
-        is_near = 0 < self.moment.revision < machine.revision + len(data)
-        for part in _parts(*entry) if is_near else [entry]:
+        # Each write of an entry has a revision of its own, and more than a byte. Those of an import are not in it.
+        most = IMPORT_PART_WRITES_MAX + 2 if entry[0] == EntryKind.IMPORT_STEP else len(data)
+        is_near = 0 < self.moment.revision < machine.revision + most
+        for part in _parts(machine, *entry) if is_near else [entry]:
             applied = machine.apply(index, term, data, entry=part)
             if applied.compacted:
                 for positions in machine.compaction_steps():
                     self.store.remove(positions)
                     self._make_room()
             if self._has_arrived():
+                if part[0] == EntryKind.IMPORT_STEP:
+                    self.is_within_import = decode_trusted(part[2])[0] in machine.imports.committed
                 return
 
     def _make_room(self) -> None:
@@ -235,7 +244,7 @@ def _time_of(entry: Decoded, stretch: Stretch, unknown_ms: int) -> int:
     return min(told_ms or unknown_ms, stretch.time_ms)
 
 
-def _parts(kind: int, header: Any, body: Any) -> Iterator[Decoded]:
+def _parts(machine: StateMachine, kind: int, header: Any, body: Any) -> Iterator[Decoded]:
     """Split an entry into entries that change the revision by one at most, with the same effect together."""
     if kind == EntryKind.WRITES:
         for frame in body:
@@ -245,6 +254,11 @@ def _parts(kind: int, header: Any, body: Any) -> Iterator[Decoded]:
         term, seen_index, leases = decode_trusted(body)
         for lease in leases:
             yield kind, header, encode([term, seen_index, [lease]])
+    elif kind == EntryKind.IMPORT_STEP and not machine.alarms:
+        lease, number = decode_trusted(body)
+        while (single := machine.imports.split_off(lease, number)) is not None:
+            yield kind, header, encode([lease, single])
+        yield kind, header, body
     else:
         yield kind, header, body
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
-from attrs import define, evolve, frozen
+from attrs import define, evolve, field, frozen
 
 from coord.disk import Disk
 from coord.errors import DataDirError
@@ -39,6 +39,7 @@ from coord.store.identity import (
 from coord.store.layout import CHECKSUM_BYTES, seal_value
 from coord.store.lmdb_engine import open_engine
 from coord.store.snapshot import Read, scan_snapshot
+from coord.store.unfinished import UnfinishedImports
 from coord.wal.record import SnapshotMark
 from coord.wal.recovery import recover
 
@@ -79,6 +80,7 @@ class Renewal:
     chance: int
     token_key: bytes
     jump: int = JUMP
+    imports: UnfinishedImports = field(factory=UnfinishedImports)
 
     @classmethod
     def begin(cls, stage: Stage, random64: Callable[[], int], jump: int = JUMP) -> Renewal:
@@ -97,6 +99,9 @@ class Renewal:
             rows = zip(keys, values, strict=True)
             values = [with_token_key(key, value[CHECKSUM_BYTES:], self.token_key) for key, value in rows]
         else:
+            if name == Table.IMPORTS:
+                kept = dict(self.imports.kept(zip(keys, values, strict=True)))
+                keys, values = list(kept), list(kept.values())
             self.stage.put(name, keys, values)
             return
         self._put_rows(name, list(zip(keys, values, strict=True)))
@@ -187,7 +192,7 @@ def _fill(
             renewal = Renewal.begin(stage, random64, founders.jump)
             counter = Counter(name, renewal)
             head = scan_snapshot(read, name, counter)
-            contents = counter.result(head)
+            contents = evolve(counter.result(head), notes=renewal.imports.notes)
             index = renewal.finish(founders.roster(directory.identity.incarnation), head.index, head.term)
         finally:
             stage.close()
