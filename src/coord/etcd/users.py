@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from coord.errors import ApiError, FailedPrecondition
+from base64 import b64decode
+from contextlib import suppress
+
+from coord.errors import ApiError, FailedPrecondition, InvalidArgument
 from coord.etcd.program import Ask, Program, Steps
 from coord.etcd.protobuf import Message
 from coord.etcd.replies import status_of
 from coord.protocol.ops import Method, Op
+from coord.protocol.passwords import NOBODYS, is_hash
 
 
 class _OfUsers(Program):
@@ -38,22 +42,47 @@ class UserAdd(_OfUsers):
 
     takes, gives = "AuthUserAddRequest", "AuthUserAddResponse"
 
-    def steps(self, name: str, password: str, options: Message | None, _: str) -> Steps[None]:
+    def steps(self, name: str, password: str, options: Message | None, hashed: str) -> Steps[None]:
         """See `Program`."""
-        hashed = ""
         if not (options and options[0]):
-            revision, hashed = yield Ask(Method.PASSWORD_HASH, [password])
+            hashed = yield from _hash_of(password, hashed)
+        elif password or hashed:
+            raise InvalidArgument("coord: a user with no_password takes no password: leave out one of the two")
         revision, _ = yield Ask(Op.USER_ADD, [name, hashed])
         self.answer(revision)
 
 
 class UserChangePassword(_OfUsers):
-    """Changes a password."""
+    """Changes a password. As in etcd, a user without a password gains none."""
 
     takes, gives = "AuthUserChangePasswordRequest", "AuthUserChangePasswordResponse"
 
-    def steps(self, name: str, password: str, _: str) -> Steps[None]:
+    def steps(self, name: str, password: str, hashed: str) -> Steps[None]:
         """See `Program`."""
-        revision, hashed = yield Ask(Method.PASSWORD_HASH, [password])
+        hashed = yield from _hash_of(password, hashed)
+        # After this read, the node knows of each change that was acknowledged before the call.
+        yield Ask(Method.USER_GET, [name])
+        if not self.connection.node.logins.has_password(name):
+            if hashed != NOBODYS:
+                raise FailedPrecondition(f"coord: user {name!r} has no password: give it one with 'coord user passwd'")
+            hashed = ""
         revision, _ = yield Ask(Op.USER_PASSWORD, [name, hashed])
         self.answer(revision)
+
+
+def _hash_of(password: str, hashed: str) -> Steps[str]:
+    """Return the hash to store for the fields `password` and `hashedPassword`."""
+    if password and hashed:
+        raise InvalidArgument("coord: both password and hashedPassword are given: leave out one of the two")
+    if hashed:
+        with suppress(ValueError):
+            # Go's decoder skips line breaks, and the command `base64` writes one into 80 characters.
+            text = b64decode(hashed.replace("\n", "").replace("\r", ""), validate=True).decode()
+            if is_hash(text):
+                return text
+        raise InvalidArgument("coord: hashedPassword must be the base64 of a bcrypt hash with a cost of 4 to 16")
+    if not password:
+        # S42: the hash of the empty text would let in anybody who knows the name.
+        return NOBODYS
+    _, made = yield Ask(Method.PASSWORD_HASH, [password])
+    return str(made)

@@ -59,6 +59,13 @@ class Guest(Protocol):
         """Return whose requests have come."""
 
 
+class LoginsPort(Protocol):
+    """What the server may know of users."""
+
+    def has_password(self, name: str) -> bool:
+        """Return True if there is such a user, and it is not one for certificates alone."""
+
+
 class NodePort(Protocol):
     """The node, as the server sees it. The server decodes and checks, and the node decides.
 
@@ -92,6 +99,10 @@ class NodePort(Protocol):
     @property
     def is_auth_on(self) -> bool:
         """True if only users are let in."""
+
+    @property
+    def logins(self) -> LoginsPort:
+        """The users."""
 
     @property
     def context(self) -> tuple[int, int, int]:

@@ -50,7 +50,10 @@ def is_hash(text: str) -> bool:
 
 
 def is_password(password: str, text: str) -> bool:
-    """Return True if the hash `text` belongs to this password. Never for an empty one, which no password has."""
+    """Return True if the hash `text` belongs to this password. Never if either is empty.
+
+    Stores of etcd and of release 0.2 can hold the hash of the empty text, where a request had left out the password.
+    """
     # An older etcd took longer passwords too, and cut them.
     secret = password.encode()[:PASSWORD_BYTES_MAX]
-    return bool(text) and b"\0" not in secret and bcrypt.checkpw(secret, text.encode())
+    return bool(text and secret) and b"\0" not in secret and bcrypt.checkpw(secret, text.encode())

@@ -97,6 +97,11 @@ class Logins:
 
     # ---- passwords
 
+    def has_password(self, name: str) -> bool:
+        """See `LoginsPort`."""
+        user = self.machine.auth.users.get(name)
+        return user is not None and bool(user.password)
+
     def log_in(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
         """Take a user with a password, or with the token of an earlier login. The answer is a new token.
 
