@@ -43,13 +43,13 @@ class PatientNode(FakeNode):
     def request(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
         self.asked.append((sink, request_id, method, arguments))
 
-    def answer(self, expected: int, result: Any) -> list[Any]:
+    def answer(self, expected: int, result: Any, revision: int = 5) -> list[Any]:
         """Answer the only open request, and return its arguments."""
         ((sink, request_id, code, arguments),) = self.asked
         assert code == expected
         self.asked.clear()
         wrong = isinstance(result, Exception)
-        sink.reply(reply_error(request_id, 0, result) if wrong else reply_value(request_id, 5, result))
+        sink.reply(reply_error(request_id, 0, result) if wrong else reply_value(request_id, revision, result))
         assert not self.asked, "it asks again in the middle of the node's turn"
         sink.flush()
         self.last = sink
@@ -119,14 +119,16 @@ def waiting(node: PatientNode) -> SimpleNamespace:
 def assert_leaves(node: PatientNode) -> None:
     compares, success, _ = node.answer(Op.TXN, [True, []])
     assert compares == [[2, 0, KEY, 5]], "only what this call wrote"
-    assert success == [[Op.DELETE_RANGE, [KEY]]]
+    is_first = [1, 1, b"lock/", 4, b"lock0"]
+    assert success == [[Op.TXN, [[is_first], [], [[Op.DELETE_RANGE, [KEY]]]]]], "S37: only a key that waits"
     assert not node.asked
 
 
 def test_a_caller_who_goes_before_its_key_is_written_leaves_none(node: PatientNode) -> None:
     call = begin(node, Lock, b"lock", LEASE)
     call.end()
-    node.answer(Op.TXN, entered(KEY))
+    node.answer(Op.TXN, entered(OTHER))
+    node.answer(Method.TXN, ahead(OTHER))
     assert_leaves(node)
     assert not call.told
 

@@ -18,7 +18,7 @@ from coord.types import EventType, SortOrder, SortTarget
 
 _LEASE_S: Final = 60
 """The TTL for a caller without a lease. Nobody renews that lease."""
-_CREATE, _MOD, _EQUAL = 1, 2, 0
+_CREATE, _MOD, _EQUAL, _GREATER = 1, 2, 0, 1
 """Codes of a compare."""
 
 
@@ -84,24 +84,40 @@ def _await_turn(place: Place, lost: str) -> Steps[int]:
 
 
 def _leave(place: Place) -> Steps[None]:
-    """Remove the key, unless its owner has called again meanwhile, perhaps through another member."""
-    yield _if_still(_MOD, place.key, place.revision, [int(Op.DELETE_RANGE), [place.key]])
+    """Remove the key of a call that was given up, if it still waits and no other call has written it since."""
+    # S37: the last write may be that of an old call, which a slow member has held back. So only an older contender
+    # proves that nobody takes this key for the owner's. None can appear later, and the delete is atomic with the proof.
+    is_first = [_CREATE, _GREATER, place.prefix, place.create_revision - 1, _end(place.prefix)]
+    delete = [int(Op.DELETE_RANGE), [place.key]]
+    yield _if_still(_MOD, place.key, place.revision, [int(Op.TXN), [[is_first], [], [delete]]])
 
 
-class Lock(Program):
+class _Contending(Program):
+    """A call that waits until its key owns a name."""
+
+    def contend(self, name: bytes, lease: int, value: bytes | None, lost: str) -> Steps[tuple[Place, int]]:
+        """Queue and wait. Return the key's place, and the revision at which it was seen to own the name."""
+        place = yield from _enter(name, lease, value)
+        if self.is_gone and place.revision != place.create_revision:
+            # S37: this call came late, and its caller may wait with that key through another member.
+            raise Gone
+        try:
+            return place, (yield from _await_turn(place, lost))
+        except (ApiError, Gone) as error:
+            self.refuse(error)
+            yield from _leave(place)
+            raise Gone from None
+
+
+class Lock(_Contending):
     """Waits for a lock."""
 
     takes, gives = "LockRequest", "LockResponse"
 
     def steps(self, name: bytes, lease: int) -> Steps[None]:
         """See `Program`."""
-        place = yield from _enter(name, lease, None)
-        try:
-            revision = yield from _await_turn(place, "mutex: session is expired")
-            self.answer(revision, place.key)
-        except (ApiError, Gone) as error:
-            self.refuse(error)
-            yield from _leave(place)
+        place, revision = yield from self.contend(name, lease, None, "mutex: session is expired")
+        self.answer(revision, place.key)
 
 
 class Unlock(Program):
@@ -115,20 +131,15 @@ class Unlock(Program):
         self.answer(revision)
 
 
-class Campaign(Program):
+class Campaign(_Contending):
     """Waits until the caller is elected."""
 
     takes, gives = "CampaignRequest", "CampaignResponse"
 
     def steps(self, name: bytes, lease: int, value: bytes) -> Steps[None]:
         """See `Program`."""
-        place = yield from _enter(name, lease, value)
-        try:
-            yield from _await_turn(place, _NOT_LEADER)
-            self.answer(place.revision, [name, place.key, place.create_revision, place.lease])
-        except (ApiError, Gone) as error:
-            self.refuse(error)
-            yield from _leave(place)
+        place, _ = yield from self.contend(name, lease, value, _NOT_LEADER)
+        self.answer(place.revision, [name, place.key, place.create_revision, place.lease])
 
 
 _NOT_LEADER: Final = "election: not leader"
@@ -137,7 +148,10 @@ _NOT_LEADER: Final = "election: not leader"
 def _known(leader: list[Any] | None) -> tuple[bytes, int]:
     if leader is None:
         raise ApiError('"leader" field must be provided')
-    _, key, create_revision, _ = leader
+    name, key, create_revision, lease = leader
+    # S42: the key holds the name and the lease. If they contradict it, nobody knows which leader is meant.
+    if not key.startswith(name) or (lease and not key.endswith(b"/%x" % lease)):
+        raise ApiError("election: the leader's key is not that of its name and lease: send what Campaign answered")
     return key, create_revision
 
 
