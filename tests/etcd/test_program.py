@@ -82,7 +82,7 @@ class Connection:
     def flush(self) -> None:
         return
 
-    def is_slow(self) -> bool:
+    def is_slow(self, stream: int) -> bool:
         return False
 
 

@@ -70,7 +70,7 @@ class SlowReader(Connection):
 
     is_full = True
 
-    def is_slow(self) -> bool:
+    def is_slow(self, stream: int) -> bool:
         return self.is_full
 
     def send(self, stream: int, *messages: bytes) -> None:

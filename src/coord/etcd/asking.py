@@ -14,7 +14,7 @@ from coord.node.ports import NodePort
 from coord.observe.metrics import Metrics
 from coord.protocol.bodies import Write, encode_body
 from coord.protocol.id_run import REPLY_RUN_HEAD, IdRun, Ids, each_reply
-from coord.protocol.ops import Op
+from coord.protocol.ops import Method, Op
 from coord.protocol.server_protocol import reply_id
 
 Then = Callable[[int, Any, ApiError | None], None]
@@ -60,8 +60,8 @@ class Asker(Conversation):
 
     def ask(
         self, code: int, arguments: list[Any], then: Then, take_large: Callable[[bytes], None] | None = None
-    ) -> None:
-        """Send the request for an `Op` or a `Method`. `then` is called with the answer.
+    ) -> int:
+        """Send the request for an `Op` or a `Method`, and return its id. `then` is called with the answer.
 
         If the reply is large, `take_large` gets it undecoded instead.
         """
@@ -73,6 +73,11 @@ class Asker(Conversation):
             self._writes.append((request_id, [0, code, None, arguments]))
         else:
             self.take_requests([(request_id, code, 0, arguments)])
+        return request_id
+
+    def cancel(self, request_id: int) -> None:
+        """Tell the node that nobody waits for an answer any more. It still gives one, perhaps an error."""
+        self.take_requests([(0, int(Method.CANCEL), 0, [request_id])])
 
     def send(self) -> None:
         """Pass the collected writes to the node. They share one entry of the log."""

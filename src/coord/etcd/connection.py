@@ -6,6 +6,7 @@ Writes that arrive in one read share one entry of the log.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -33,6 +34,9 @@ from coord.transport.link import CLOSE_NORMAL, LinkClosed
 
 TOKENS_MAX: Final = 64
 """A connection remembers whose tokens these are."""
+UNWRITTEN_BYTES_MAX: Final = SEND_BUFFER_HIGH_BYTES // 4
+"""Large messages wait with their streams while the socket has not taken this much. In the link's buffer they would
+delay all other streams, and stop the reading of requests."""
 _RANGE: Final = int(Method.RANGE)
 _GET: Final = CALLS["/etcdserverpb.KV/Range"]
 
@@ -68,21 +72,41 @@ class EtcdConnection:
         self._called: dict[int, tuple[Call, Asker]] = {}
         """By stream: calls whose message has not arrived yet."""
         self._streams: dict[int, CallStream] = {}
+        self._reads: dict[int, tuple[Asker, int]] = {}
+        """By stream: requests that the node can give up, with their ids."""
+        self._waiting: dict[int, Callable[[], None]] = {}
+        """By stream: who waits for room."""
+        self._is_draining = False
+        self._is_flushing = False
+        self._is_over = False
 
     async def serve(self) -> LinkClosed:
         """Handle messages until the link ends, and return how it ended. The caller closes the link."""
-        self.link.each_tick = self._speaker.tick
+        self.link.each_tick = self._tick
         try:
             return await self.link.deliver(self._take, SEND_BUFFER_HIGH_BYTES)
         finally:
             for asker in (self.asker, *self._askers.values()):
                 asker.end()
-            for stream in self._streams.values():
-                stream.end()
+            for stream in list(self._streams):
+                self._forget(stream)
+            waiting, self._waiting = self._waiting, {}
+            self._is_over = True
+            for go_on in waiting.values():
+                go_on()
+
+    def _tick(self) -> None:
+        self._speaker.tick()
+        if self._speaker.has_more:
+            self.flush()
 
     # ---- from the client
 
     def _take(self, chunks: list[bytes]) -> None:
+        self._receive(chunks)
+        self.flush()
+
+    def _receive(self, chunks: list[bytes]) -> None:
         for chunk in chunks:
             self.metrics.client_received_bytes_total += len(chunk)
             for event in self._speaker.receive(chunk):
@@ -90,7 +114,6 @@ class EtcdConnection:
         self.asker.send()
         for asker in self._askers.values():
             asker.send()
-        self.flush()
 
     def asker_of(self, metadata: Mapping[str, str]) -> Asker:
         """Return who asks the node for the user of a call's token. Raises `ApiError` if the token is not valid."""
@@ -153,7 +176,9 @@ class EtcdConnection:
             self.finish(stream, *status_of(error))
         else:
             take_large = partial(self._take_large, stream) if code == _RANGE and len(arguments) > 1 else None
-            asker.ask(code, arguments, partial(self._answer, stream, call), take_large)
+            request_id = asker.ask(code, arguments, partial(self._answer, stream, call), take_large)
+            if request_id in asker.open:
+                self._reads[stream] = asker, request_id
 
     def _half_closed(self, event: HalfClosed) -> None:
         if (handler := self._streams.get(event.stream)) is not None:
@@ -161,10 +186,13 @@ class EtcdConnection:
 
     def _cancelled(self, event: Cancelled) -> None:
         self._called.pop(event.stream, None)
+        if (read := self._reads.pop(event.stream, None)) is not None:
+            asker, request_id = read
+            asker.cancel(request_id)
         self._forget(event.stream)
 
     def _ended(self, event: Ended) -> None:
-        self.flush()
+        self._write()
         self.link.close(CLOSE_NORMAL, event.reason)
 
     _handlers: Final[dict[type[Event], Callable[[EtcdConnection, Any], None]]] = {
@@ -178,6 +206,8 @@ class EtcdConnection:
     # ---- to the client
 
     def _answer(self, stream: int, call: Call, revision: int, result: Any, error: ApiError | None) -> None:
+        if self._reads:
+            self._reads.pop(stream, None)
         if error is not None:
             self._speaker.finish(stream, *status_of(error))
         elif call.answer is None:
@@ -195,6 +225,7 @@ class EtcdConnection:
             self._answer(stream, _GET, revision, result, error)
 
     def _take_large(self, stream: int, reply: bytes) -> None:
+        self._reads.pop(stream, None)
         trio.lowlevel.spawn_system_task(self._answer_slowly, stream, reply, name="coord.etcd.range")
 
     async def _answer_slowly(self, stream: int, reply: bytes) -> None:
@@ -217,8 +248,27 @@ class EtcdConnection:
         """Send messages of an answer that will continue."""
         self._speaker.send(stream, *messages)
 
+    @property
+    def needs_size(self) -> bool:
+        """True if `begin_message` must be told the size."""
+        return self._speaker.needs_size
+
+    def begin_message(self, stream: int, size_bytes: int, *, is_answer: bool = True) -> None:
+        """Begin a message that follows in parts. With `is_answer`, it is the whole answer to a unary call."""
+        self._speaker.begin_message(stream, size_bytes, is_answer=is_answer)
+
+    def send_part(self, stream: int, part: bytes) -> None:
+        """Send the next bytes of a message. Wait for room between parts."""
+        self._speaker.send_part(stream, part)
+
+    def end_message(self, stream: int, *, is_answer: bool = True) -> None:
+        """End a message, and with `is_answer` its call."""
+        if is_answer:
+            self._forget(stream)
+        self._speaker.end_message(stream, is_answer=is_answer)
+
     def finish(self, stream: int, status: int, text: str) -> None:
-        """End a stream."""
+        """End a stream. A message that was begun stays cut, so no client takes it for whole."""
         self._forget(stream)
         self._speaker.finish(stream, status, text)
 
@@ -232,13 +282,71 @@ class EtcdConnection:
         self.flush()
 
     def flush(self) -> None:
-        """Send what is buffered."""
-        while data := self._speaker.take():
-            self.link.send_many(data)
+        """Send what is buffered, and go on with those who have waited for that."""
+        self._write()
+        if not self._is_flushing and (self._waiting or self._speaker.has_more):
+            self._is_flushing = True
+            try:
+                self._go_on()
+            finally:
+                self._is_flushing = False
+        if self._waiting or self._speaker.can_send:
+            self._flush_later()
 
-    def is_slow(self) -> bool:
-        """Return True if so much waits to be sent that watches should read from history."""
-        return self.link.buffered_bytes + self._speaker.buffered_bytes > SEND_BUFFER_HIGH_BYTES
+    def _write(self) -> None:
+        link = self.link
+        while data := self._speaker.take(link.buffered_bytes <= UNWRITTEN_BYTES_MAX):
+            link.send_many(data)
+
+    def _go_on(self) -> None:
+        while self._speaker.has_more and self.link.closed is None:
+            self._receive([b""])
+            self._write()
+        for stream in list(self._waiting):
+            if self._is_ready(stream):
+                self._waiting.pop(stream)()
+        self._write()
+
+    def _flush_later(self) -> None:
+        """Flush when the socket has taken its data. Nothing else would: the client need not send anything."""
+        if self._is_draining or self.link.closed is not None:
+            return
+        if self.link.buffered_bytes > UNWRITTEN_BYTES_MAX or any(map(self._is_ready, self._waiting)):
+            self._is_draining = True
+            trio.lowlevel.spawn_system_task(self._drain, name="coord.etcd.drain")
+
+    async def _drain(self) -> None:
+        with suppress(LinkClosed):
+            await self.link.wait_drained(UNWRITTEN_BYTES_MAX)
+            self._is_draining = False
+            self.flush()
+
+    # ---- back pressure
+
+    def is_open(self, stream: int) -> bool:
+        """Return True if the client still waits for something on a stream."""
+        return not self._is_over and self.link.closed is None and self._speaker.is_open(stream)
+
+    def is_slow(self, stream: int = 0) -> bool:
+        """Return True if so much waits to be sent that a stream should get no more. 0 stands for a new stream."""
+        return self._speaker.is_slow(stream, self.link.buffered_bytes)
+
+    def when_ready(self, stream: int, go_on: Callable[[], None]) -> None:
+        """Call `go_on` once, in a later `flush`, when a stream is no longer slow or has ended."""
+        self._waiting[stream] = go_on
+
+    async def wait_for_room(self, stream: int) -> bool:
+        """Let others run, and wait while a stream is slow. Return False if it has ended."""
+        await trio.lowlevel.checkpoint()
+        while not self._is_ready(stream):
+            is_ready = trio.Event()
+            self.when_ready(stream, is_ready.set)
+            self.flush()
+            await is_ready.wait()
+        return self.is_open(stream)
+
+    def _is_ready(self, stream: int) -> bool:
+        return not self.is_slow(stream) or not self.is_open(stream)
 
 
 class JsonConnection(EtcdConnection):
@@ -257,15 +365,3 @@ class JsonConnection(EtcdConnection):
     ) -> None:
         super().__init__(link, node, speaker, form, metrics, login)
         link.is_busy = lambda: speaker.is_busy
-        self._requests = speaker
-        self._is_looking = False
-
-    def flush(self) -> None:
-        """See `EtcdConnection`."""
-        super().flush()
-        if self._is_looking:
-            return
-        self._is_looking = True
-        while self._requests.has_more and self.link.closed is None:
-            self._take([b""])
-        self._is_looking = False

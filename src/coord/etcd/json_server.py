@@ -16,7 +16,7 @@ import orjson
 from coord.etcd.json_form import Pieces
 from coord.etcd.json_paths import method_of
 from coord.etcd.replies import UNIMPLEMENTED
-from coord.limits import HTTP_HEAD_BYTES_MAX
+from coord.limits import HTTP_HEAD_BYTES_MAX, SEND_BUFFER_HIGH_BYTES
 from coord.transport.http import HttpRequest, HttpResponse, RefusedError, request_of
 from coord.transport.http2.events import Called, Ended, Event, HalfClosed, Message
 
@@ -49,7 +49,8 @@ _ALLOWED: Final = [
 class JsonServer:
     """One connection. `plain` answers requests that are not for the gateway, and returns None for the others."""
 
-    buffered_bytes = 0
+    needs_size = False
+    can_send = False
     """Nothing is held back here."""
 
     def __init__(self, message_bytes_max: int, plain: Callable[[HttpRequest], HttpResponse | None]) -> None:
@@ -58,10 +59,12 @@ class JsonServer:
         self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=HTTP_HEAD_BYTES_MAX)
         self._events: list[Event] = []
         self._out: list[bytes] = []
+        self._out_bytes = 0
         self._stream = 0
         self._is_open = False
         """The stream waits for its answer, or for the rest of it."""
         self._has_begun = False
+        self._is_in_message = False
         self._is_over = False
         self._origin = ""
         self._pieces: Pieces | None = None
@@ -161,19 +164,44 @@ class JsonServer:
 
     def answer(self, stream: int, message: bytes) -> None:
         """See `Http2Server`."""
-        if self._is_answering(stream):
+        if self.is_open(stream):
             self._respond(200, message, "application/json")
 
     def send(self, stream: int, *messages: bytes) -> None:
         """See `Http2Server`."""
-        if self._is_answering(stream):
+        if self.is_open(stream):
             self._begin_stream()
             for message in messages:
                 self._write(h11.Data(data=b'{"result":' + message + b"}\n"))
 
+    def begin_message(self, stream: int, size_bytes: int, *, is_answer: bool) -> None:
+        """See `Http2Server`."""
+        if self.is_open(stream):
+            self._begin_stream()
+            self._is_in_message = True
+            self.send_part(stream, b"" if is_answer else b'{"result":')
+
+    def send_part(self, stream: int, part: bytes) -> None:
+        """See `Http2Server`."""
+        if part and self.is_open(stream):
+            self._write(h11.Data(data=part))
+
+    def end_message(self, stream: int, *, is_answer: bool) -> None:
+        """See `Http2Server`."""
+        if self.is_open(stream):
+            self._is_in_message = False
+            if is_answer:
+                self.finish(stream)
+            else:
+                self.send_part(stream, b"}\n")
+
     def finish(self, stream: int, status: int = 0, text: str = "") -> None:
         """See `Http2Server`. An error has the fields of both old and new gateways."""
-        if not self._is_answering(stream):
+        if not self.is_open(stream):
+            return
+        if self._is_in_message:
+            # Without its last chunk, no client takes the answer for whole.
+            self._end()
             return
         http_status = _HTTP_STATUS.get(status, 500)
         if status and not self._has_begun:
@@ -195,12 +223,17 @@ class JsonServer:
     def tick(self) -> None:
         """See `Http2Server`."""
 
-    def take(self) -> list[bytes]:
+    def take(self, with_waiting: bool = True) -> list[bytes]:
         """See `Http2Server`."""
-        out, self._out = self._out, []
+        out, self._out, self._out_bytes = self._out, [], 0
         return [b"".join(out)] if out else []
 
-    def _is_answering(self, stream: int) -> bool:
+    def is_slow(self, stream: int, unwritten_bytes: int) -> bool:
+        """See `Http2Server`."""
+        return unwritten_bytes + self._out_bytes > SEND_BUFFER_HIGH_BYTES
+
+    def is_open(self, stream: int) -> bool:
+        """See `Http2Server`."""
         return stream == self._stream and self._is_open and not self._is_over
 
     def _begin_stream(self) -> None:
@@ -227,7 +260,9 @@ class JsonServer:
         return headers
 
     def _write(self, event: h11.Event) -> None:
-        self._out.append(self._http.send(event) or b"")
+        data = self._http.send(event) or b""
+        self._out.append(data)
+        self._out_bytes += len(data)
 
     def _close_stream(self) -> None:
         self._is_open = False

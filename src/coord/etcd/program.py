@@ -124,7 +124,7 @@ class Program(CallStream):
 
     def is_slow(self) -> bool:
         """See `Outlet`."""
-        return self.connection.is_slow()
+        return self.connection.is_slow(self.stream)
 
     def _go_on(self) -> None:
         assert self._steps is not None

@@ -126,7 +126,7 @@ class WatchStream(CallStream):
 
     def is_slow(self) -> bool:
         """See `Outlet`."""
-        return self._event_bytes > EVENTS_JOINED_BYTES or self.connection.is_slow()
+        return self._event_bytes > EVENTS_JOINED_BYTES or self.connection.is_slow(self.stream)
 
 
 def _reason(error: ApiError) -> str:

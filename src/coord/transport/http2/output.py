@@ -1,7 +1,7 @@
 """The data for a client, sent as its flow control allows (RFC 9113 §5.2).
 
 An answer that fits is sent at once. Other streams take turns, frame by frame, so that a large answer does not delay
-small ones.
+small ones. Each stream has back pressure of its own (`is_slow`), so one that is not read holds up no other.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import struct
 from collections import deque
 from typing import Final
 
-from coord.limits import SEND_BUFFER_HARD_BYTES
+from coord.limits import SEND_BUFFER_HARD_BYTES, SEND_BUFFER_HIGH_BYTES
 from coord.transport.http2.answers import ENDING_OK, OPENING, ending
 from coord.transport.http2.frames import (
     DATA,
@@ -31,8 +31,14 @@ from coord.transport.http2.messages import PREFIX_BYTES, pack_prefix
 from coord.transport.http2.requests import RESOURCE_EXHAUSTED
 from coord.transport.http2.stream import Stream
 
-TAKEN_BYTES: Final = 1024 * 1024
+TAKEN_BYTES: Final = 256 * 1024
 """The most waiting data that `take` returns at once. Newer answers can then go before the rest."""
+CROWDED_BYTES: Final = SEND_BUFFER_HARD_BYTES // 8
+"""If all streams together have more waiting, a stream gets more only when it has sent everything."""
+FULL_BYTES: Final = SEND_BUFFER_HARD_BYTES * 3 // 4
+"""If they have more than this, none gets more, and those that the client does not read are ended."""
+STUCK_TICKS: Final = 4
+_UNAVAILABLE: Final = 14
 
 _pack_answer: Final = struct.Struct(f"!5sL{len(OPENING)}sHBHLBL").pack
 """A HEADERS frame, the head of a DATA frame, and the prefix of its message."""
@@ -65,12 +71,47 @@ class Output:
         """The size of the messages in `_pieces`."""
         self._notice = b""
         """What the next header block must begin with."""
+        self._ticks = 0
         self.waiting_bytes = 0
 
     @property
     def buffered_bytes(self) -> int:
         """The approximate size of what was not taken yet."""
         return self.waiting_bytes + self._sent_bytes
+
+    @property
+    def can_send(self) -> bool:
+        """True if flow control allows some of the waiting data."""
+        return bool(self._line) and self._window_bytes > 0
+
+    def is_slow(self, stream: Stream | None, unwritten_bytes: int) -> bool:
+        """Return True if `stream` should get nothing more for now. The socket has not taken `unwritten_bytes` yet."""
+        if unwritten_bytes + self._sent_bytes > SEND_BUFFER_HIGH_BYTES or self.waiting_bytes > FULL_BYTES:
+            return True
+        allowed_bytes = 0 if self.waiting_bytes > CROWDED_BYTES else SEND_BUFFER_HIGH_BYTES
+        return stream is not None and stream.waiting_bytes > allowed_bytes
+
+    def tick(self) -> list[int]:
+        """End streams that the client does not read, if they keep the others waiting. Return their numbers."""
+        self._ticks += 1
+        if self.waiting_bytes <= FULL_BYTES:
+            return []
+        stuck = [
+            (stream.waiting_bytes, number)
+            for number, stream in self._streams.items()
+            if stream.waiting and not stream.has_turn and self._ticks - stream.moved_at > STUCK_TICKS
+        ]
+        ended = []
+        for size, number in sorted(stuck, reverse=True):
+            if self.waiting_bytes <= FULL_BYTES // 2:
+                break
+            stream = self._streams[number]
+            self.drop(stream)
+            text = f"{size} bytes wait on this stream, and others wait for the room: read it, or cancel it"
+            # After UNAVAILABLE, clients resume their watches.
+            self.end(number, stream, ending(_UNAVAILABLE, text))
+            ended.append(number)
+        return ended
 
     def add(self, frames: bytes) -> None:
         """Send `frames` unchanged. Flow control applies only to DATA."""
@@ -122,8 +163,8 @@ class Output:
             text = f"{self.waiting_bytes} bytes of answers wait for this client to read them: no more are kept"
             self.end(number, stream, ending(RESOURCE_EXHAUSTED, text))
             return False
-        if stream.waiting is None:
-            stream.waiting = deque()
+        if not stream.waiting:
+            stream.waiting, stream.moved_at = deque(), self._ticks
         stream.waiting.append(memoryview(messages))
         stream.waiting_bytes += size
         self.waiting_bytes += size
@@ -174,9 +215,9 @@ class Output:
             self._notice = _NO_TABLE
             self._direct_bytes_max = 0
 
-    def take(self) -> list[bytes]:
+    def take(self, with_waiting: bool) -> list[bytes]:
         """Return what to write now, as one piece, or an empty list."""
-        if self._line and self._window_bytes > 0:
+        if self._line and self._window_bytes > 0 and with_waiting:
             self._serve_line()
         pieces = self._pieces
         if len(pieces) > 1:
@@ -218,6 +259,7 @@ class Output:
             size = len(payload)
             stream.credit -= size
             stream.waiting_bytes -= size
+            stream.moved_at = self._ticks
             self.waiting_bytes -= size
             self._window_bytes -= size
             room -= size

@@ -60,6 +60,7 @@ _GREETING: Final = frames.settings(
 ) + frames.window_update(0, WINDOW_BYTES_MAX - WINDOW_BYTES_DEFAULT)
 _SETTINGS_ACK: Final = frames.frame(frames.SETTINGS, ACK, 0)
 _PONG: Final = frames.frame(frames.PING, ACK, 0, bytes(8))[:HEAD_BYTES]
+_SIZE_MAX: Final = 2**32 - 1
 _IDLE_FRAME_COST: Final = HTTP2_CANCELLED_MAX // HTTP2_IDLE_FRAMES_MAX
 
 
@@ -72,6 +73,9 @@ class Http2Server:
     Go on reading while `buffered_bytes` is high, because the client must allow more data. Stop only while the socket
     accepts nothing.
     """
+
+    needs_size = True
+    """A message begins with its size."""
 
     def __init__(self, message_bytes_max: int = MESSAGE_BYTES_MAX) -> None:
         self._message_bytes_max = message_bytes_max
@@ -123,13 +127,29 @@ class Http2Server:
 
     def send(self, stream: int, *messages: bytes) -> None:
         """Send messages of an answer that will continue."""
+        self.send_part(stream, b"".join([pack_prefix(0, len(message)) + message for message in messages]))
+
+    def begin_message(self, stream: int, size_bytes: int, *, is_answer: bool) -> None:
+        """Begin a message that follows in parts. With `is_answer`, it is the whole answer to a unary call."""
+        if size_bytes > _SIZE_MAX:
+            self.finish(stream, RESOURCE_EXHAUSTED, f"a message of {size_bytes} bytes is larger than gRPC allows")
+            self._events.append(Cancelled(stream))
+        else:
+            self.send_part(stream, pack_prefix(0, size_bytes))
+
+    def send_part(self, stream: int, part: bytes) -> None:
+        """Send the next bytes of a message."""
         known = self._streams.get(stream)
-        if known is not None and not known.ending:
+        if known is not None and not known.ending and part:
             self._patience = HTTP2_CANCELLED_MAX
-            prefixed = b"".join([pack_prefix(0, len(message)) + message for message in messages])
-            if not self._output.send(stream, known, prefixed):
+            if not self._output.send(stream, known, part):
                 self._drop_unread(known)
                 self._events.append(Cancelled(stream))
+
+    def end_message(self, stream: int, *, is_answer: bool) -> None:
+        """Note that all parts of a message were sent."""
+        if is_answer:
+            self.finish(stream)
 
     def finish(self, stream: int, status: int = 0, text: str = "") -> None:
         """End the answer with a gRPC status."""
@@ -146,12 +166,30 @@ class Http2Server:
             self._output.add(frames.goaway(self._last_served, frames.NO_ERROR, reason))
 
     def tick(self) -> None:
-        """Note that time has passed."""
+        """Note that time has passed. This can end streams."""
         self._patience = HTTP2_CANCELLED_MAX
+        self._events += map(Cancelled, self._output.tick())
 
-    def take(self) -> list[bytes]:
-        """Return what to write now: one piece, or none. After a piece of a megabyte there may be more."""
-        return self._output.take()
+    def take(self, with_waiting: bool = True) -> list[bytes]:
+        """Return what to write now: one piece, or none. After a large piece there may be more.
+
+        Without `with_waiting`, the data that waits for its turn stays with its streams.
+        """
+        return self._output.take(with_waiting)
+
+    @property
+    def can_send(self) -> bool:
+        """True if `take` has left data that the client would accept."""
+        return self._output.can_send
+
+    @property
+    def has_more(self) -> bool:
+        """True if `receive` has events without new data: streams that this side has ended."""
+        return bool(self._events)
+
+    def is_slow(self, stream: int, unwritten_bytes: int) -> bool:
+        """Return True if a stream should get nothing more for now. The socket has not taken `unwritten_bytes` yet."""
+        return self._output.is_slow(self._streams.get(stream), unwritten_bytes)
 
     @property
     def buffered_bytes(self) -> int:

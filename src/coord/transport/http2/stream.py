@@ -27,6 +27,8 @@ class Stream:
     waiting: deque[memoryview] | None = None
     """Data that flow control holds back, without frame heads."""
     waiting_bytes = 0
+    moved_at = 0
+    """The tick at which waiting data was last sent, or began to wait."""
     has_turn = False
     """True if the stream is in the line of those that can send."""
     ending = b""
