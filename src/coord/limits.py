@@ -27,7 +27,7 @@ CBOR_ITEMS_MAX: Final = 256 * KIB
 CBOR_SCAN_FROM_BYTES: Final = 64 * KIB
 """A smaller frame cannot hold enough items to do harm. In a larger one, items are counted before decoding."""
 REPLY_BYTES_MAX: Final = 64 * MIB
-"""One reply. A larger range is refused, and must be read in pages with `limit`."""
+"""One reply. coord's clients read a larger range in pages. etcd's clients get it whole."""
 WATCH_FRAGMENT_BYTES: Final = MAX_REQUEST_BYTES_DEFAULT + 512 * KIB
 TXN_DEPTH_MAX: Final = MAX_TXN_OPS_DEFAULT + 1
 """The most that the default number of operations allows: one a level, around an empty transaction. It stays the same if
@@ -228,6 +228,19 @@ TOKEN_LIFE_S_DEFAULT: Final = 3_600.0
 
 # Ranges and compaction, in slices that do not stall the loop.
 RANGE_SLICE_KEYS: Final = 2_000
+RANGE_SLICE_BYTES: Final = 256 * KIB
+RANGES_COLLECTED_MAX: Final = 4
+"""Long reads that collect a reply of up to `REPLY_BYTES_MAX` at a time. Others wait."""
+LARGE_ANSWERS_MAX: Final = 64
+"""Answers that a node writes to etcd's clients in slices at a time. Others wait. Each keeps a few slices in memory."""
+LARGE_ANSWERS_SORTED_MAX: Final = 4
+"""The same for sorted ranges, which keep 20 bytes for each key."""
+LARGE_ANSWER_STALL_S: Final = 10.0
+"""An answer whose client takes nothing for this long is given up if others wait."""
+LARGE_ANSWERS_KEPT_BYTES: Final = 32 * MIB
+"""The size of an answer is sent first. If all answers together have more than this, they are read twice."""
+COMPACTION_HELD_S_MAX: Final = 60.0
+"""How long the removal of compacted records waits for answers that are still sent from them."""
 COMPACTION_SLICE_KEYS: Final = 500
 COMPACTION_FLUSH_RECORDS: Final = 20_000
 """Removed records that may wait for a flush."""

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Sequence
-from typing import Any, Final
+from typing import Final, TypeVar
 
 from coord import errors
 from coord.codec import array_head, uint
-from coord.limits import RANGE_SLICE_KEYS, REPLY_BYTES_MAX
+from coord.limits import RANGE_SLICE_BYTES, RANGE_SLICE_KEYS, REPLY_BYTES_MAX
 from coord.mvcc.backend import Position
 from coord.mvcc.index import Found, KeyIndex
-from coord.mvcc.records import Fields, decode_record, encode_record
+from coord.mvcc.records import decode_record, encode_record
+from coord.mvcc.sorting import Runs
 from coord.protocol.ranges import RangeRequest
 from coord.types import SortOrder, SortTarget
 
@@ -19,8 +20,18 @@ Read = Callable[[Sequence[Position]], list[bytes]]
 RangeResult = tuple[list[bytes], bool, int]
 """`(records, more, count)`. As in etcd, `count` ignores the limit and the filters."""
 _READ_RECORDS: Final = 32
-"""How many records are read at once. They are few, so their size need not be known in advance."""
+"""The most records that are read at once. Their size is not known in advance, so they are few."""
 RangeSteps = Generator[None, None, RangeResult]
+RangeSlices = Generator[list[bytes], None, tuple[bool, int]]
+"""Yields the records of a range in order, some at a time, and returns `(more, count)`. An empty list is a pause."""
+_Result = TypeVar("_Result")
+_Pauses = Generator[list[bytes], None, _Result]
+"""A part of `RangeSlices` that yields no records."""
+
+
+def is_in_key_order(request: RangeRequest) -> bool:
+    """Return True if a range needs no sorting, and so no memory for each of its keys."""
+    return request.sort_target == SortTarget.KEY and request.sort_order != SortOrder.DESCEND
 
 
 def encode_range(result: RangeResult) -> bytes:
@@ -60,24 +71,42 @@ class RangeReader:
         self._check_floor(wanted)
         return wanted
 
-    def steps(self, request: RangeRequest, revision: int) -> RangeSteps:
-        """Read a range at a fixed revision, and yield after each `RANGE_SLICE_KEYS` keys.
+    def slices(self, request: RangeRequest, revision: int) -> RangeSlices:
+        """Read a range of any size at a fixed revision.
 
-        Entries may be applied between steps without a change of the result. If compaction passes the revision, the
-        whole range raises `compacted`, and never returns a part of the data (S7).
+        A step looks at up to `RANGE_SLICE_KEYS` keys, and stops at the record that passes `RANGE_SLICE_BYTES`. Entries
+        may be applied between steps without a change of the result. If compaction passes the revision, the range
+        raises `compacted`, and never ends as if it were whole (S7).
         """
         if request.count_only:
-            return (yield from self._count(request, revision))
-        if request.sort_target == SortTarget.KEY and request.sort_order != SortOrder.DESCEND:
-            return (yield from self._in_key_order(request, revision))
-        return (yield from self._sorted(request, revision))
+            return self._count(request, revision)
+        return self._in_key_order(request, revision) if is_in_key_order(request) else self._sorted(request, revision)
+
+    def steps(self, request: RangeRequest, revision: int) -> RangeSteps:
+        """Collect the slices of a range for one reply. Raises `answer_too_large`."""
+        slices = self.slices(request, revision)
+        records: list[bytes] = []
+        total = 0
+        while True:
+            try:
+                batch = next(slices)
+            except StopIteration as stop:
+                more, count = stop.value
+                return records, more, count
+            size = sum(map(len, batch))
+            total += size
+            if total > REPLY_BYTES_MAX:
+                raise errors.answer_too_large()
+            records += batch
+            if not batch:
+                yield
 
     def _check_floor(self, revision: int) -> None:
         floor = self._floor()
         if revision < floor:
             raise errors.compacted(floor)
 
-    def _slices(self, request: RangeRequest, revision: int) -> Iterator[list[bytes]]:
+    def _keys(self, request: RangeRequest, revision: int) -> Iterator[list[bytes]]:
         if not request.range_end:
             yield [request.key]
             return
@@ -105,117 +134,128 @@ class RangeReader:
         """
         return self._index.count(*request.interval, revision) if request.range_end else None
 
-    def _count(self, request: RangeRequest, revision: int) -> RangeSteps:
+    def _count(self, request: RangeRequest, revision: int) -> RangeSlices:
         count = self._known_count(request, revision)
         if count is not None:
-            return [], False, count
+            return False, count
         count = 0
-        for number, keys in enumerate(self._slices(request, revision)):
+        for number, keys in enumerate(self._keys(request, revision)):
             if number:
-                yield
+                yield []
             count += len(self._positions(keys, revision))
-        return [], False, count
+        return False, count
 
-    def _in_key_order(self, request: RangeRequest, revision: int) -> RangeSteps:
+    def _in_key_order(self, request: RangeRequest, revision: int) -> RangeSlices:
         known_count = self._known_count(request, revision)
-        count, size, more = 0, 0, False
-        limit = request.limit if request.limit > 0 else None
-        records: list[bytes] = []
-        for number, keys in enumerate(self._slices(request, revision)):
+        count, taken, more = 0, 0, False
+        for number, keys in enumerate(self._keys(request, revision)):
             if number:
-                yield
-            if request.has_filter:
+                yield []
+            if request.has_filter and not more:
                 found = self._found(keys, revision)
                 count += len(found)
-                positions = [position for _, position, _, _ in self._passing(request, found)]
+                positions = [position for _, position, _, _ in (yield from self._passing(request, found, revision))]
             else:
                 positions = self._positions(keys, revision)
                 count += len(positions)
             if more:
                 continue
-            room = len(positions) if limit is None else limit - len(records)
+            room = request.limit - taken if request.limit > 0 else len(positions)
             more = room < len(positions)
-            size = self._read_into(records, positions[:room], request, size)
+            taken += min(room, len(positions))
+            yield from self._records(positions[:room], revision, request.keys_only)
             if more and known_count is not None:
-                return records, more, known_count
-        return records, more, count
+                return more, known_count
+        return more, count
 
-    def _sorted(self, request: RangeRequest, revision: int) -> RangeSteps:
-        count = 0
+    def _sorted(self, request: RangeRequest, revision: int) -> RangeSlices:
+        count = passed = 0
         limit = request.limit if request.limit > 0 else None
         # As in etcd, without an order, a target other than the key sorts only the first `limit + 1` keys.
         cut_first = request.sort_order == SortOrder.NONE and limit is not None and not request.has_filter
-        chosen: list[tuple[Any, Position]] = []
-        for number, keys in enumerate(self._slices(request, revision)):
+        runs = Runs(request.sort_order == SortOrder.DESCEND, limit, lambda position: self._value(position, revision))
+        for number, keys in enumerate(self._keys(request, revision)):
             if number:
-                yield
+                yield []
             found = self._found(keys, revision)
             count += len(found)
             if cut_first and limit is not None:
-                found = found[: max(0, limit + 1 - len(chosen))]
-            chosen += self._sort_values(request.sort_target, self._passing(request, found))
-        chosen.sort(key=_sort_key, reverse=request.sort_order == SortOrder.DESCEND)
-        more = limit is not None and len(chosen) > limit
-        records: list[bytes] = []
-        size = 0
-        positions = [position for _, position in chosen[:limit]]
-        for begin in range(0, len(positions), RANGE_SLICE_KEYS):
-            if begin:
-                yield
-                self._check_floor(revision)
-            size = self._read_into(records, positions[begin : begin + RANGE_SLICE_KEYS], request, size)
-        return records, more, count
+                found = found[: max(0, limit + 1 - passed)]
+            found = yield from self._passing(request, found, revision)
+            yield from self._add_runs(runs, request.sort_target, found, passed, revision)
+            passed += len(found)
+        for positions in runs.merged():
+            if positions:
+                yield from self._records(positions, revision, request.keys_only)
+            else:
+                yield []
+        return limit is not None and passed > limit, count
 
-    def _read_into(self, records: list[bytes], positions: Sequence[Position], request: RangeRequest, size: int) -> int:
-        """Add the records at `positions`. `size` is the size of the earlier ones, and the new total is returned."""
-        for begin in range(0, len(positions), _READ_RECORDS):
-            read = self._read(positions[begin : begin + _READ_RECORDS])
-            if request.keys_only:
-                read = [encode_record(*decode_record(record)[:5], b"") for record in read]
-            size = _bounded(size + sum(map(len, read)))
-            records += read
-        return size
-
-    def _sort_values(self, target: int, found: list[Found]) -> list[tuple[Any, Position]]:
-        if target == SortTarget.KEY:
-            return [(key, position) for key, position, _, _ in found]
-        if target == SortTarget.MOD:
-            return [(position[0], position) for _, position, _, _ in found]
-        if target == SortTarget.CREATE:
-            return [(create or self._fields(position)[1], position) for _, position, create, _ in found]
-        if target == SortTarget.VERSION:
-            return [(version or self._fields(position)[3], position) for _, position, _, version in found]
+    def _add_runs(self, runs: Runs, target: int, found: list[Found], first: int, revision: int) -> _Pauses[None]:
+        """Sort the keys of one step. `first` is the number of keys before them."""
         positions = [position for _, position, _, _ in found]
-        values = [decode_record(record)[5] for record in self._read(positions)]
-        return list(zip(values, positions, strict=True))
+        if target == SortTarget.VALUE:
+            begin = 0
+            for batch in self._records(positions, revision):
+                if batch:
+                    runs.add_values([decode_record(one)[5] for one in batch], positions[begin : begin + len(batch)])
+                    begin += len(batch)
+                else:
+                    yield []
+        elif target == SortTarget.KEY:
+            runs.add_numbers(range(first, first + len(found)), positions)
+        elif target == SortTarget.MOD:
+            runs.add_numbers([mod for mod, _ in positions], positions)
+        else:
+            found = yield from self._completed(found, revision)
+            runs.add_numbers([one[2] if target == SortTarget.CREATE else one[3] for one in found], positions)
 
-    def _passing(self, request: RangeRequest, found: list[Found]) -> list[Found]:
-        """Return what passes the request's filters.
+    def _records(self, positions: Sequence[Position], revision: int, keys_only: bool = False) -> Iterator[list[bytes]]:
+        """Yield the records at `positions`, with a pause after each `RANGE_SLICE_BYTES`."""
+        begin, at_once = 0, _READ_RECORDS // 8
+        while begin < len(positions):
+            self._check_floor(revision)
+            batch: list[bytes] = []
+            room = RANGE_SLICE_BYTES
+            while room > 0 and begin < len(positions):
+                read = self._read(positions[begin : begin + at_once])
+                size = sum(map(len, read))
+                at_once = max(1, min(_READ_RECORDS, RANGE_SLICE_BYTES * len(read) // size))
+                while size - len(read[-1]) >= room:
+                    # These are read again, so that a client that reads slowly keeps little in memory.
+                    size -= len(read.pop())
+                batch += read
+                begin += len(read)
+                room -= size
+            yield [encode_record(*decode_record(one)[:5], b"") for one in batch] if keys_only else batch
+            if room <= 0:
+                yield []
 
-        The create revision comes from the index if possible. Each waiter for a lock filters by it, and reading a queue
-        of a thousand records would take 10 ms.
-        """
-        if not request.has_filter:
-            return found
+    def _passing(self, request: RangeRequest, found: list[Found], revision: int) -> _Pauses[list[Found]]:
+        """Return what passes the request's filters."""
         low, high = request.min_mod_revision, request.max_mod_revision
         if low or high:
             found = [one for one in found if low <= one[1][0] and (not high or one[1][0] <= high)]
         low, high = request.min_create_revision, request.max_create_revision
         if low or high:
-            creates = [create or self._fields(position)[1] for _, position, create, _ in found]
-            pairs = zip(creates, found, strict=True)
-            found = [one for create, one in pairs if low <= create and (not high or create <= high)]
+            found = yield from self._completed(found, revision)
+            found = [one for one in found if low <= one[2] and (not high or one[2] <= high)]
         return found
 
-    def _fields(self, position: Position) -> Fields:
-        return decode_record(self._read((position,))[0])
+    def _completed(self, found: list[Found], revision: int) -> _Pauses[list[Found]]:
+        """Return `found` with all create revisions and versions.
 
+        They come from the index if possible. Each waiter for a lock filters by its create revision, and reading a queue
+        of a thousand records would take 10 ms.
+        """
+        known: dict[bytes, tuple[int, int]] = {}
+        for batch in self._records([position for _, position, create, _ in found if not create], revision):
+            for key, create, _, version, _, _ in map(decode_record, batch):
+                known[key] = create, version
+            if not batch:
+                yield []
+        return [one if one[2] else (one[0], one[1], *known[one[0]]) for one in found] if known else found
 
-def _sort_key(item: tuple[Any, Position]) -> Any:
-    return item[0]
-
-
-def _bounded(size: int) -> int:
-    if size > REPLY_BYTES_MAX:
-        raise errors.answer_too_large()
-    return size
+    def _value(self, position: Position, revision: int) -> bytes:
+        self._check_floor(revision)
+        return decode_record(self._read((position,))[0])[5]
