@@ -20,7 +20,7 @@ TELLING := tests/test_libraries.py tests/transport tests/protocol tests/observe 
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help cluster test libraries lint bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady torture sim mutants conformance clients docs clean
+.PHONY: help cluster test libraries lint bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady bench-worst torture sim mutants conformance clients docs clean
 
 help: ## show this
 	@sed -n 's/^\([a-z-]*\):[^#]*## \(.*\)/  make \1|\2/p' Makefile | column -t -s '|'
@@ -73,6 +73,9 @@ bench-curves: $(VENV)/.dev ## measure coord over clients, keys, members, sizes a
 
 bench-steady: $(VENV)/.dev ## see that coord stays as it is under load, beside a compaction and a snapshot (eleven minutes)
 	$(BIN)/python bench/steady.py --check $(ARGS)
+
+bench-worst: $(VENV)/.dev ## send a node the worst requests that the limits allow; ARGS="'tiny-*' --doors grpc" (a quarter of an hour)
+	$(BIN)/python bench/worst_requests.py --check $(ARGS)
 
 torture: $(VENV)/.dev ## kill, pause, cut off and fail the disks of real nodes under load; needs strace
 	@command -v strace >/dev/null || { echo 'needs strace, to make syncs fail: apt-get install strace'; exit 1; }

@@ -49,6 +49,8 @@ class Node:
     client_port: int = field(factory=free_port)
     peer_port: int = field(factory=free_port)
     process: subprocess.Popen[bytes] | None = None
+    python_arguments: tuple[str, ...] = ("-m", "coord")
+    """What Python runs as the `coord` command."""
 
     @property
     def endpoint(self) -> str:
@@ -69,7 +71,7 @@ class Node:
         others = (f"--name={self.name}", f"--initial-cluster={initial_cluster}") if initial_cluster else ()
         level = "error" if self.log is None else "info"
         command = [
-            sys.executable, "-m", "coord", "serve", f"--data-dir={self.directory}/{self.name}",
+            sys.executable, *self.python_arguments, "serve", f"--data-dir={self.directory}/{self.name}",
             f"--listen-client-urls={client}", f"--advertise-client-urls={client}",
             f"--listen-peer-urls={self.peer_url}", f"--initial-advertise-peer-urls={self.peer_url}",
             f"--log-level={level}", *others, *self.flags,
