@@ -24,8 +24,16 @@ FRAME_BYTES_MAX: Final = MAX_REQUEST_BYTES_DEFAULT + 512 * KIB
 FRAGMENTS_PER_MESSAGE: Final = 64
 CBOR_DEPTH_MAX: Final = 400
 CBOR_ITEMS_MAX: Final = 256 * KIB
-CBOR_SCAN_FROM_BYTES: Final = 64 * KIB
+CBOR_SCAN_FROM_BYTES: Final = 16 * KIB
 """A smaller frame cannot hold enough items to do harm. In a larger one, items are counted before decoding."""
+SHORT_MESSAGE_BYTES: Final = 8 * KIB
+"""Decoding this takes a few milliseconds at most. A longer request is decoded only after its login is checked."""
+ETCD_FIELDS_MAX: Final = CBOR_ITEMS_MAX
+"""The fields in one request of an etcd client, on all levels. Unknown fields count too."""
+ETCD_MESSAGES_MAX: Final = 64 * KIB
+"""The messages in one such request. A compare is one and an operation two, so the highest --max-txn-ops fits."""
+INTAKE_TURN_S: Final = 0.01
+"""How long the requests of one connection are handled before others get their turn."""
 REPLY_BYTES_MAX: Final = 64 * MIB
 """One reply. coord's clients read a larger range in pages. etcd's clients get it whole."""
 WATCH_FRAGMENT_BYTES: Final = MAX_REQUEST_BYTES_DEFAULT + 512 * KIB
@@ -81,6 +89,8 @@ sender."""
 PEER_SEND_BUFFER_HIGH_BYTES: Final = 32 * MIB
 """Above this, entries to a member are dropped, and Raft sends them again. Small messages are still sent. Raft's own
 limit for data in flight is lower, so this one is reached only if the network stands still."""
+PEER_HELLO_BYTES_MAX: Final = 128 * KIB
+"""The first message of a link. Anybody who reaches the port can send it."""
 PEER_DIAL_TIMEOUT_S: Final = 2.0
 """For connecting, the handshake and the answer to the hello."""
 PEER_REDIAL_S_MIN: Final = 0.05
