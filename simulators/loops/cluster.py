@@ -98,7 +98,7 @@ class Cluster:
             records, more, count = _run(self.machine.range(parse_range(arguments)))
             return [[decode(record) for record in records], more, count]
         if method == Method.TXN:
-            return decode(self.machine.read_txn(arguments, OPS_MAX)[0]())
+            return decode(_run(self.machine.read_txn(arguments, OPS_MAX)[0]()))
         assert method == Method.LEASE_KEEP_ALIVE, method
         kept = [(lease, self.machine.lease_ttl(lease)) for lease in arguments[0]]
         self.ends.update({lease: self.now() + ttl_s for lease, ttl_s in kept if ttl_s > 0})

@@ -20,11 +20,11 @@ MUTANTS: Final = (
         "S17",
         (
             "coord.mvcc.apply",
-            "        if client:\n            # S17",
-            "        if client and self.clients.register(client) is None:\n"
-            "            known = self.clients.use(client, 0, (current.applied.index, 0))\n"
-            "            return self._apply_once(current, write, known)\n"
-            "        if client:\n            # S17",
+            "        elif client:\n            # S17",
+            "        elif client and self.clients.register(client) is None:\n"
+            "            record = self.clients.use(client, 0, (current.applied.index, 0))\n"
+            "            known = record.recall(write)\n"
+            "        elif client:\n            # S17",
         ),
         setting="forgotten clients",
     ),

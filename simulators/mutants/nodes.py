@@ -217,8 +217,8 @@ MUTANTS: Final = (
         "S15",
         (
             "coord.node.writes.applier",
-            "applied = self.machine.apply(index, term, data, entry=entry)",
-            "applied = self.machine.apply(index, term, data, entry=entry)\n"
+            "machine.finish(index, term)",
+            "machine.finish(index, term)\n"
             "        if proposal is not None and index % 50 == 0:\n            self.machine._writer.revision += 1",
         ),
     ),
@@ -264,8 +264,8 @@ MUTANTS: Final = (
         "S22",
         (
             "coord.mvcc.machine",
-            "        if proposed_in == term:\n            self._writes.expire(",
-            "        if True:\n            self._writes.expire(",
+            "        if proposed_in == term:\n            yield from self._writes.expire(",
+            "        if True:\n            yield from self._writes.expire(",
         ),
         setting="an_expiry_of_another_term_comes",
         seeds_max=5,

@@ -36,6 +36,11 @@ INTAKE_TURN_S: Final = 0.01
 """How long the requests of one connection are handled before others get their turn."""
 REPLY_BYTES_MAX: Final = 64 * MIB
 """One reply. coord's clients read a larger range in pages. etcd's clients get it whole."""
+ANSWER_BYTES_MAX: Final = REPLY_BYTES_MAX + 32 * KIB
+"""The result of a transaction or a delete: the largest range, and what is around it. A write with a larger result is
+applied, and answered with `AnswerGone`. A transaction that only reads is refused."""
+ENTRY_ANSWER_BYTES_MAX: Final = 96 * MIB
+"""The results of all writes of one entry. Those that come after it is reached get `AnswerGone` if they are large."""
 WATCH_FRAGMENT_BYTES: Final = MAX_REQUEST_BYTES_DEFAULT + 512 * KIB
 TXN_DEPTH_MAX: Final = MAX_TXN_OPS_DEFAULT + 1
 """The most that the default number of operations allows: one a level, around an empty transaction. It stays the same if
@@ -283,6 +288,7 @@ assert APPEND_BYTES_MAX < INFLIGHT_BYTES_MAX
 assert ENTRY_BYTES_SHARED_MAX < APPEND_BYTES_MAX
 assert FLUSH_BYTES < OVERLAY_BYTES_MAX
 assert SEND_BUFFER_HARD_BYTES > REPLY_BYTES_MAX + SEND_BUFFER_HIGH_BYTES
+assert ANSWER_BYTES_MAX < ENTRY_ANSWER_BYTES_MAX < SEND_BUFFER_HARD_BYTES - SEND_BUFFER_HIGH_BYTES
 assert INTERNAL_RESERVE < PROPOSALS_PENDING_MAX
 # One tick proposes only a small part of what may wait.
 assert LEASES_PER_TICK // LEASES_CHECKPOINTED_PER_ENTRY < INTERNAL_RESERVE // 8

@@ -92,9 +92,9 @@ def test_raising_write_changes_nothing() -> None:
 
 
 def test_planted_no_undo_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
-    def rollback(self: Writer) -> None:
-        self.changes = []
-        self._undo = []
+    def rollback(self: Writer) -> Any:
+        self.draft = []
+        yield
 
     monkeypatch.setattr(Writer, "rollback", rollback)
     with pytest.raises(AssertionError):
@@ -111,7 +111,7 @@ def test_a_put_that_fails_behind_a_delete_undoes_it() -> None:
     assert snapshot(rig) == before
 
 
-@pytest.mark.parametrize("method", ["replace", "latest"])
+@pytest.mark.parametrize("method", ["replace", "packed"])
 def test_an_index_that_raises_undoes_what_came_before(method: str, monkeypatch: pytest.MonkeyPatch) -> None:
     rig = filled()
     before = snapshot(rig)
@@ -402,8 +402,8 @@ def test_expiry_spares_a_lease_granted_anew_since_it_was_proposed() -> None:
 
 
 def test_planted_expiry_without_its_term_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
-    def apply_expiry(self: StateMachine, applied: Any, term: int, header: Any, body: Any) -> None:
-        self._writes.expire(applied, *decode(body)[1:])
+    def apply_expiry(self: StateMachine, applied: Any, term: int, header: Any, body: Any) -> Any:
+        return self._writes.expire(applied, *decode(body)[1:])
 
     monkeypatch.setattr(StateMachine, "_apply_expiry", apply_expiry)
     with pytest.raises(AssertionError):

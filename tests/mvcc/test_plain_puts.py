@@ -102,8 +102,7 @@ def test_many_at_once_is_the_same_as_one_by_one(script: list[Any]) -> None:
 @pytest.mark.parametrize(
     ("owner", "methods", "raising", "is_late"),
     [
-        # The call between these two undoes the first.
-        (KeyIndex, ("put", "latest"), (1, 3), False),
+        (KeyIndex, ("put", "packed"), (1, 2), False),
         (KeyIndex, ("put", "replace"), (1, 2), False),
         (LeaseTable, ("move",), (1, 3), False),
         (LeaseTable, ("move",), (1, 3), True),

@@ -180,7 +180,7 @@ def test_read_txns() -> None:
     serve, is_serializable = rig.machine.read_txn(arguments, 128)
     rig.put(b"a", b"2")
     assert not is_serializable
-    assert decode(serve()) == [False, []]
+    assert decode(run(serve())) == [False, []]
     serializable = [RANGE, [b"a", b"", 0, 0, 0, 0, True]]
     assert rig.machine.read_txn([[], [serializable], []], 128)[1]
     assert not rig.machine.read_txn([[], [serializable], [[RANGE, [b"a"]]]], 128)[1]
@@ -188,7 +188,7 @@ def test_read_txns() -> None:
     assert not rig.machine.read_txn([[[0, 0, b"a", 1]], [], []], 128)[1]
     serve, _ = rig.machine.read_txn([[], [[RANGE, [b"a", b"", 0, 99]]], []], 128)
     with pytest.raises(OutOfRange):
-        serve()
+        run(serve())
     assert rig.machine.revision == 3
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Iterator, Sequence
+from typing import Any, overload
 
 from attrs import define, field
 
@@ -55,6 +55,50 @@ class PutRun:
         ]
 
 
+class Changes(Sequence[RawEvent]):
+    """The events of one write, which share a revision. They too are made only when somebody asks for them.
+
+    One write can delete millions of keys. So it has one flat list, and no tuple for each key: that would take three
+    times the memory, and the event loop would stand still while they are freed (S39).
+    """
+
+    __slots__ = ("items", "revision")
+
+    def __init__(self, revision: int, items: list[Any]) -> None:
+        self.revision = revision
+        self.items = items
+        """Four items for each change: key, type, record, and what the index held for the key before."""
+
+    def __len__(self) -> int:
+        return len(self.items) >> 2
+
+    @overload
+    def __getitem__(self, sub: int) -> RawEvent: ...
+
+    @overload
+    def __getitem__(self, sub: slice) -> list[RawEvent]: ...
+
+    def __getitem__(self, sub: int | slice) -> RawEvent | list[RawEvent]:
+        subs = range(len(self))
+        return list(map(self._event, subs[sub])) if isinstance(sub, slice) else self._event(subs[sub])
+
+    def __iter__(self) -> Iterator[RawEvent]:
+        return map(self._event, range(len(self.items) >> 2))
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Sequence) and list(self) == list(other)
+
+    __hash__ = None  # type: ignore[assignment]
+
+    def _event(self, sub: int) -> RawEvent:
+        key, kind, record, old = self.items[4 * sub : 4 * sub + 4]
+        previous = _previous(old)
+        if previous is not None and previous[0] == self.revision:
+            # As in etcd, `prev_kv` is the pair before the revision, not before the change.
+            previous = self._event(previous[1])[3]
+        return key, kind, record, previous
+
+
 def _previous(old: bytes | None) -> Position | None:
     if old is None:
         return None
@@ -72,7 +116,8 @@ class Applied:
     number: int = 0
     """How the origin recognizes the entry."""
     outcomes: list[Answer | PutRun] = field(factory=list)
-    changes: list[tuple[int, list[RawEvent]] | PutRun] = field(factory=list)
+    """A result above `ANSWER_BYTES_KEPT` is here only on the member that answers. The others have `AnswerGone`."""
+    changes: list[Changes | PutRun] = field(factory=list)
     leases_granted: list[tuple[int, int]] = field(factory=list)
     """`(lease, ttl_s)`."""
     leases_revoked: list[int] = field(factory=list)
@@ -109,12 +154,12 @@ class Applied:
         return answers
 
     @property
-    def events(self) -> list[tuple[int, list[RawEvent]]]:
-        """The events of each revision, as `(revision, events)`."""
-        events: list[tuple[int, list[RawEvent]]] = []
+    def events(self) -> list[tuple[int, Sequence[RawEvent]]]:
+        """The events of each revision, as `(revision, events)`. Those of one revision can be too many for a turn."""
+        events: list[tuple[int, Sequence[RawEvent]]] = []
         for change in self.changes:
             if isinstance(change, PutRun):
                 events += change.events()
             else:
-                events.append(change)
+                events.append((change.revision, change))
         return events

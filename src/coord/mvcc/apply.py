@@ -2,6 +2,8 @@
 
 An entry holds frames of many clients, and most frames hold a run of plain puts. Consecutive runs are applied together,
 which shares most of their cost.
+
+S39: an entry is applied in slices (`pace.py`), and its results share one bound on memory (`results.py`).
 """
 
 from __future__ import annotations
@@ -15,14 +17,17 @@ from attrs import define, field
 from coord import errors
 from coord.codec import NULL, encode
 from coord.errors import ApiError, Code, FenceLost, NodeError
-from coord.limits import ANSWER_BYTES_KEPT
+from coord.limits import ANSWER_BYTES_KEPT, ANSWER_BYTES_MAX
 from coord.mvcc.applied import Answer, Applied
 from coord.mvcc.auth import ITSELF, AuthState
 from coord.mvcc.backend import Backend, Table
-from coord.mvcc.clients import ClientRecord, ClientTable, error_answer, expired, number_without_client
+from coord.mvcc.clients import ClientRecord, ClientTable, answer_gone, error_answer, expired, number_without_client
 from coord.mvcc.cluster import ID_KEY, ClusterState
 from coord.mvcc.imports import Imports
-from coord.mvcc.txn import Transactions, has_put
+from coord.mvcc.pace import WRITE_WORK, Steps
+from coord.mvcc.ranges import RangeReader
+from coord.mvcc.results import Result, TooLarge
+from coord.mvcc.txn import Transaction, delete, has_put, put
 from coord.mvcc.writes import Writer
 from coord.protocol.bodies import check_body, is_run, writes_of
 from coord.protocol.check import check_write
@@ -43,6 +48,10 @@ class Current:
 
     applied: Applied
     max_txn_ops: int = 0
+    room: int = 0
+    """The bytes that are left for results above `ANSWER_BYTES_KEPT`. Only the member that answers has any."""
+    position: int = 0
+    """The number of answers so far."""
     settled: tuple[Any, ...] | None = None
     is_checked: bool = False
     user: str = ITSELF.name
@@ -57,6 +66,11 @@ class Current:
     clients: set[int] = field(factory=set)
     """The registered clients of these runs."""
 
+    @property
+    def result_room(self) -> int:
+        """The size of the largest result that the current write can have."""
+        return max(ANSWER_BYTES_KEPT, min(self.room, ANSWER_BYTES_MAX))
+
 
 @define
 class WriteApplier:
@@ -64,14 +78,14 @@ class WriteApplier:
 
     backend: Backend
     writer: Writer
-    transactions: Transactions
+    ranges: RangeReader
     clients: ClientTable
     cluster: ClusterState
     auth: AuthState
     imports: Imports
     applied_by_op: list[int] = field(factory=lambda: [0] * (max(Op) + 1))
     """How many writes of each op were applied since the start. This is for metrics only."""
-    _handlers: dict[int, Callable[[Current, Any], bytes]] = field(init=False)
+    _handlers: dict[int, Callable[[Current, Any], bytes | Steps[bytes | TooLarge]]] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._handlers = {
@@ -88,40 +102,42 @@ class WriteApplier:
             **{int(op): partial(self._change_auth, int(op)) for op in sorted(AUTH_CHANGES)},
         }
 
-    def apply(self, applied: Applied, max_txn_ops: int, frames: Iterable[Frame]) -> None:
-        """Apply the frames of an entry, and add one answer for each write to `applied`."""
-        current = Current(applied, max_txn_ops)
-        for place, frame in enumerate(frames):
-            if frame.client in current.clients:
-                # S18: the client's record must have the earlier puts before this frame closes or repeats some.
-                self._apply_puts(current)
-            self._apply_frame(current, place, frame)
-        self._apply_puts(current)
+    def apply(self, current: Current, frames: Iterable[Frame]) -> Steps[None]:
+        """Apply the frames of an entry, and add one answer for each write.
 
-    def _apply_frame(self, current: Current, place: int, frame: Frame) -> None:
-        """Apply a frame. If it is a run in which nothing can be refused, it waits, to be applied with the next runs."""
-        applied, client, body = current.applied, frame.client, frame.decoded
-        try:
-            count = check_body(body)
-        except ApiError as error:
-            self._apply_puts(current)
-            count = len(body) if type(body) is list else 0
-            applied.outcomes += [error_answer(self.writer.revision, error)] * count
-            return
-        record = self.clients.use(client, frame.low, (applied.index, place), frame.principal) if client else None
-        if is_run(body) and self._takes_all(frame, record, count):
-            current.keys += body[1::2]
-            current.values += body[2::2]
-            current.runs.append((record, body[0], count))
-            if client:
-                current.clients.add(client)
-            return
-        self._apply_puts(current)
-        current.user = frame.principal
-        current.is_checked, current.is_large = frame.is_checked, len(frame.body) > ANSWER_BYTES_KEPT
-        for position, write in enumerate(writes_of(body)):
-            current.settled = frame.settled.get(position)
-            applied.outcomes.append(self._apply_one(current, write, client, record))
+        A run in which nothing can be refused waits, to be applied with the next runs.
+        """
+        applied = current.applied
+        for place, frame in enumerate(frames):
+            client, body = frame.client, frame.decoded
+            if client in current.clients:
+                # S18: the client's record must have the earlier puts before this frame closes or repeats some.
+                yield from self._apply_puts(current)
+            try:
+                count = check_body(body)
+            except ApiError as error:
+                yield from self._apply_puts(current)
+                count = len(body) if type(body) is list else 0
+                applied.outcomes += [error_answer(self.writer.revision, error)] * count
+                current.position += count
+                continue
+            record = self.clients.use(client, frame.low, (applied.index, place), frame.principal) if client else None
+            if is_run(body) and self._takes_all(frame, record, count):
+                current.keys += body[1::2]
+                current.values += body[2::2]
+                current.runs.append((record, body[0], count))
+                if client:
+                    current.clients.add(client)
+                continue
+            if current.runs:
+                yield from self._apply_puts(current)
+            current.user = frame.principal
+            current.is_checked, current.is_large = frame.is_checked, len(frame.body) > ANSWER_BYTES_KEPT
+            for position, write in enumerate(writes_of(body)):
+                current.settled = frame.settled.get(position)
+                yield from self._apply_one(current, write, client, record)
+        if current.runs:
+            yield from self._apply_puts(current)
 
     def _takes_all(self, frame: Frame, record: ClientRecord | None, count: int) -> bool:
         """Return True if all puts of a run are new and certain to succeed.
@@ -137,7 +153,7 @@ class WriteApplier:
             return not frame.client and not first
         return record.are_new(first, first + count)
 
-    def _apply_puts(self, current: Current) -> None:
+    def _apply_puts(self, current: Current) -> Steps[None]:
         """Apply the waiting puts."""
         applied, keys, values, runs = current.applied, current.keys, current.values, current.runs
         if not runs:
@@ -149,6 +165,7 @@ class WriteApplier:
         applied.changes.append(run)
         done = len(run.records)
         self.applied_by_op[_PUT] += done
+        current.position += done
         start = 0
         for record, number, count in runs:
             end = start + count
@@ -158,21 +175,37 @@ class WriteApplier:
             # by itself.
             for place in range(max(start, done), end):
                 current.settled, current.user = None, ITSELF.name  # judged already
-                put = [number and number + place - start, _PUT, None, [keys[place], values[place]]]
-                applied.outcomes.append(self._apply_one(current, put, 0, record))
+                write = [number and number + place - start, _PUT, None, [keys[place], values[place]]]
+                yield from self._apply_one(current, write, 0, record)
             start = end
 
-    def _apply_one(self, current: Current, write: list[Any], client: int, record: ClientRecord | None) -> Answer:
+    def _apply_one(self, current: Current, write: list[Any], client: int, record: ClientRecord | None) -> Steps[None]:
+        """Apply a write and add its answer. A numbered write gets the answer that its number got before (S18)."""
+        known: Answer | ApiError | None
         if record is not None:
-            return self._apply_once(current, write, record)
-        if client:
+            known = record.recall(write)
+        elif client:
             # S17: the record may have been evicted. If the write were applied, it could be applied twice.
-            return error_answer(self.writer.revision, expired())
-        if write[0]:
-            return error_answer(self.writer.revision, number_without_client())
-        return self._apply_write(current, write)
+            known = expired()
+        else:
+            known = number_without_client() if write[0] else None
+        if known is None:
+            answer = yield from self._apply_write(current, write)
+            if record is not None:
+                record.keep(write, answer, is_txn=write[1] == _TXN, is_large=current.is_large)
+        elif isinstance(known, ApiError):
+            answer = error_answer(self.writer.revision, known)
+        else:
+            answer = known
+            if write[1] == _COMPACT and known[1] and _is_physical(write[3]):
+                # The records may not be gone yet, so the repeated request waits for them too.
+                current.applied.physical.append(current.position)
+        current.applied.outcomes.append(answer)
+        current.position += 1
+        if self.writer.pace.is_due(WRITE_WORK):
+            yield
 
-    def expire(self, applied: Applied, seen_index: int, leases: list[int]) -> None:
+    def expire(self, applied: Applied, seen_index: int, leases: list[int]) -> Steps[None]:
         """Revoke the leases of an expiry entry, each in its own revision. Leases that are gone are skipped.
 
         S22: the proposer judged the state at `seen_index`. If the lease was revoked and granted again since, it is a
@@ -185,7 +218,7 @@ class WriteApplier:
             if self.cluster.corrupt:
                 applied.leases_kept.append(lease)
             else:
-                self._apply_write(current, [0, _REVOKE, None, [lease]])
+                yield from self._apply_write(current, [0, _REVOKE, None, [lease]])
 
     def checkpoint(self, applied: Applied, seen_index: int, checkpoints: list[list[int]]) -> None:
         """Save the remaining time of leases, as `[lease, remaining_ms]`.
@@ -201,7 +234,7 @@ class WriteApplier:
                 self._put_lease(lease)
                 applied.leases_checkpointed.append((lease, remaining_ms))
 
-    def import_step(self, applied: Applied, lease: int, number: int) -> None:
+    def import_step(self, applied: Applied, lease: int, number: int) -> Steps[None]:
         """Apply the next part of a committed import. It waits while an alarm would refuse it."""
         part = None if self.cluster.alarms else self.imports.take(lease, number)
         if part is None:
@@ -209,30 +242,18 @@ class WriteApplier:
         applied.importer, puts, others = part
         current = Current(applied, is_checked=True)
         for op, arguments in others:
-            self._apply_write(current, [0, op, None, arguments])
+            yield from self._apply_write(current, [0, op, None, arguments])
+            if self.writer.pace.is_due(WRITE_WORK):
+                yield
         # If a lease has ended since an earlier part, these keys would have ended with it.
         leases = self.writer.leases
-        writes = [[_PUT, put] if not put[2] or put[2] in leases else [int(Op.DELETE_RANGE), put[:1]] for put in puts]
-        self._apply_write(current, [0, _TXN, None, [[], writes, []]])
+        writes = [[_PUT, one] if not one[2] or one[2] in leases else [int(Op.DELETE_RANGE), one[:1]] for one in puts]
+        yield from self._apply_write(current, [0, _TXN, None, [[], writes, []]])
 
     def _put_lease(self, lease: int) -> None:
         self.backend.put_row(Table.LEASES, ID_KEY.pack(lease), encode(self.writer.leases.row(lease)))
 
-    def _apply_once(self, current: Current, write: list[Any], record: ClientRecord) -> Answer:
-        """Apply a numbered write, or repeat the answer that its number got before (S18)."""
-        known = record.recall(write)
-        if known is None:
-            answer = self._apply_write(current, write)
-            record.keep(write, answer, is_txn=write[1] == _TXN, is_large=current.is_large)
-            return answer
-        if isinstance(known, ApiError):
-            return error_answer(self.writer.revision, known)
-        if write[1] == _COMPACT and known[1] and _is_physical(write[3]):
-            # The records may not be gone yet, so the repeated request waits for them too.
-            current.applied.physical.append(len(current.applied.answers))
-        return known
-
-    def _apply_write(self, current: Current, write: list[Any]) -> Answer:
+    def _apply_write(self, current: Current, write: list[Any]) -> Steps[Answer]:
         """Run a write in its own draft. Either all of it is applied, or nothing."""
         writer = self.writer
         settled = current.settled
@@ -252,9 +273,10 @@ class WriteApplier:
                 self.auth.check(current.user, op, arguments, guard)
             if guard is not None:
                 self._check_guard(guard)
-            payload = self._handlers[op](current, arguments)
+            made = self._handlers[op](current, arguments)
+            result = made if isinstance(made, bytes) else (yield from made)
         except ApiError as error:
-            writer.rollback()
+            yield from writer.rollback()
             if error.code is Code.PERMISSION_DENIED:
                 current.applied.is_denied = True
             return error_answer(writer.revision, error)
@@ -262,17 +284,18 @@ class WriteApplier:
             raise
         except Exception as error:
             # S15: a bug raises the same error on all members, and must not end them all.
-            writer.rollback()
+            yield from writer.rollback()
             return self._raised(current, type(error).__name__)
         self.applied_by_op[op] += 1
-        events = writer.commit()
-        if events:
-            current.applied.changes.append((writer.revision, events))
-        return writer.revision, True, payload
+        if writer.draft:
+            current.applied.changes.append((yield from writer.commit()))
+        if isinstance(result, bytes) and len(result) <= ANSWER_BYTES_KEPT:
+            return writer.revision, True, result
+        return _large_answer(current, writer.revision, result)
 
     def _raised(self, current: Current, error: str) -> Answer:
         applied = current.applied
-        note = {"index": applied.index, "position": len(applied.answers), "error": error}
+        note = {"index": applied.index, "position": current.position, "error": error}
         applied.notes.append(("apply.write.raised", note))
         text = f"coord: applying this write raised {error}; nothing was changed"
         return error_answer(self.writer.revision, ApiError(text, code=Code.INTERNAL))
@@ -290,15 +313,18 @@ class WriteApplier:
         if len(arguments) == 2:
             self.writer.put(arguments[0], arguments[1], 0)
             return NULL
-        return self.transactions.put(arguments)
+        return put(self.writer, arguments)
 
-    def _delete(self, current: Current, arguments: list[Any]) -> bytes:
-        return self.transactions.delete(arguments)
+    def _delete(self, current: Current, arguments: list[Any]) -> Steps[bytes | TooLarge]:
+        result = Result(current.result_room)
+        yield from delete(self.writer, arguments, result)
+        return result.joined()
 
-    def _txn(self, current: Current, arguments: list[Any]) -> bytes:
+    def _txn(self, current: Current, arguments: list[Any]) -> Steps[bytes | TooLarge]:
         if self.cluster.no_space and has_put(arguments):
             raise errors.no_space()
-        return self.transactions.apply(arguments)
+        transaction = Transaction(self.writer, self.ranges, self.cluster.floor, self.writer.revision)
+        return transaction.apply(arguments, current.result_room)
 
     def _compact(self, current: Current, arguments: list[Any]) -> bytes:
         revision = arguments[0]
@@ -311,7 +337,7 @@ class WriteApplier:
         applied = current.applied
         applied.compacted = revision
         if _is_physical(arguments):
-            applied.physical.append(len(applied.answers))
+            applied.physical.append(current.position)
         return NULL
 
     def _grant(self, current: Current, arguments: list[Any]) -> bytes:
@@ -332,14 +358,16 @@ class WriteApplier:
         current.applied.leases_granted.append((lease, ttl_s))
         return encode([lease, ttl_s])
 
-    def _revoke(self, current: Current, arguments: list[Any]) -> bytes:
-        lease = arguments[0]
+    def _revoke(self, current: Current, arguments: list[Any]) -> Steps[bytes]:
+        lease, pace = arguments[0], self.writer.pace
         if lease not in self.writer.leases:
             raise errors.lease_not_found()
-        for key in self.writer.leases.keys(lease):
+        for key in (yield from self.writer.leases.keys_in_steps(lease, pace)):
             self.writer.delete(key)
+            if pace.is_due():
+                yield
         self.writer.leases.revoke(lease)
-        self.imports.drop(lease)
+        yield from self.imports.drop(lease, pace)
         self.backend.put_row(Table.LEASES, ID_KEY.pack(lease), None)
         current.applied.leases_revoked.append(lease)
         return NULL
@@ -347,7 +375,7 @@ class WriteApplier:
     def _register(self, current: Current, arguments: list[Any]) -> bytes:
         # S17: the index of the entry is an id that is never used again.
         client = current.applied.index
-        if current.applied.answers:
+        if current.position:
             raise errors.InvalidArgument("coord: register must be alone in its entry")
         self.clients.register(client, current.user if self.auth.is_on else "")
         return encode(client)
@@ -382,6 +410,15 @@ class WriteApplier:
         changed = self.cluster.change_alarm(self.backend, *arguments)
         current.applied.alarms_changed = True
         return encode([list(alarm) for alarm in changed])
+
+
+def _large_answer(current: Current, revision: int, result: bytes | TooLarge) -> Answer:
+    """Return the answer for a result that a client's record would not keep, and take its room."""
+    if isinstance(result, bytes) and len(result) <= current.result_room:
+        current.room -= len(result)
+        return revision, True, result
+    # S18: this is what the record keeps instead, so members with and without room keep the same.
+    return answer_gone(revision, succeeded=isinstance(result, bytes) or result.succeeded)
 
 
 def _is_physical(arguments: list[Any]) -> bool:

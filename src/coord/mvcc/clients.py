@@ -32,6 +32,7 @@ from coord.protocol.ops import Op
 Kept = tuple[bytes, Answer]
 """`(digest, answer)` of a write."""
 
+GONE_TEXT: Final = "coord: the write was applied; its answer was too large to keep"
 _HASHER: Final = blake2b(digest_size=8)
 """Copying it takes two thirds of the time of making a new one."""
 _TRUE: Final = 0xF5
@@ -66,6 +67,11 @@ def _put_digest(key: bytes, value: bytes) -> bytes:
 def error_answer(revision: int, error: ApiError) -> Answer:
     """Return the answer for an error."""
     return revision, False, NULL + encode(error.to_wire())
+
+
+def answer_gone(revision: int, *, succeeded: bool) -> Answer:
+    """Return the answer for a write that was applied, and whose result is not kept."""
+    return error_answer(revision, AnswerGone(GONE_TEXT, revision, succeeded))
 
 
 def expired() -> ApiError:
@@ -151,9 +157,7 @@ class ClientRecord:
         revision, ok, payload = answer
         if len(payload) > ANSWER_BYTES_KEPT:
             # The first item of a transaction's result says whether it succeeded.
-            succeeded = ok and (not is_txn or payload[1] == _TRUE)
-            gone = AnswerGone("coord: the write was applied; its answer was too large to keep", revision, succeeded)
-            answer = error_answer(revision, gone)
+            answer = answer_gone(revision, succeeded=ok and (not is_txn or payload[1] == _TRUE))
         self.answers[write[0]] = (digest(*write[1:]), answer) if is_large else KeptWrite(write, answer)
 
     def are_new(self, first: int, end: int) -> bool:

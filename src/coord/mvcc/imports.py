@@ -20,6 +20,7 @@ from coord.mvcc.auth import AuthState
 from coord.mvcc.backend import Backend, Table
 from coord.mvcc.cluster import ID_KEY
 from coord.mvcc.leases import LeaseTable
+from coord.mvcc.pace import Pace, Steps, run
 from coord.protocol.ops import Op
 
 _PART_KEY: Final = Struct(">QQ")
@@ -38,6 +39,13 @@ class Import:
     """The state of users and roles by which its parts were judged."""
     is_committed: bool = False
     parts: dict[int, bytes] = field(factory=dict)
+    end: int = 0
+    """The number after the highest part. Once it is committed, it has all the parts from the next one up to there."""
+
+    def add(self, number: int, row: bytes) -> None:
+        """Add a part. Parts can arrive in any order."""
+        self.parts[number] = row
+        self.end = max(self.end, number + 1)
 
 
 @define
@@ -63,7 +71,7 @@ class Imports:
                 found = Import(*decode_trusted(row))
                 (self.committed if found.is_committed else self._open)[ID_KEY.unpack(key)[0]] = found
             else:
-                found.parts[_PART_KEY.unpack(key)[1]] = row
+                found.add(_PART_KEY.unpack(key)[1], row)
                 self._bytes += len(row) + _ROW_BYTES
 
     def add(self, user: str, lease: int, number: int, puts: list[Any], others: list[Any]) -> None:
@@ -82,7 +90,7 @@ class Imports:
         if lease not in self._open:
             self._open[lease] = found
             self._put_head(lease, found)
-        found.parts[number] = row
+        found.add(number, row)
         self._bytes += len(row) + _ROW_BYTES
         self.backend.put_row(Table.IMPORTS, _PART_KEY.pack(lease, number), row)
 
@@ -93,11 +101,10 @@ class Imports:
         found = self._own(user, lease)
         if found is None:
             raise FailedPrecondition(f"coord: no import with lease {lease:x} is open: {IMPORT_AGAIN}")
-        if len(found.parts) != count or max(found.parts) != count - 1:
+        if len(found.parts) != count or found.end != count:
             text = f"coord: the import has {len(found.parts)} parts, not 0 to {count - 1}: {IMPORT_AGAIN}"
             raise FailedPrecondition(text)
-        # Parts can arrive in any order.
-        found.is_committed, found.parts = True, dict(sorted(found.parts.items()))
+        found.is_committed = True
         self.committed[lease] = self._open.pop(lease)
         self._put_head(lease, found)
         return count
@@ -105,7 +112,7 @@ class Imports:
     def due(self) -> Iterator[tuple[int, int]]:
         """Yield the lease and the number of the next part of each committed import."""
         for lease, found in self.committed.items():
-            yield lease, next(iter(found.parts))
+            yield lease, _SPLIT_OFF if _SPLIT_OFF in found.parts else found.end - len(found.parts)
 
     def take(self, lease: int, number: int) -> tuple[str, list[Any], list[Any]] | None:
         """Remove a part that is due, and return its user, puts and other writes. Return None if it is not due."""
@@ -118,11 +125,13 @@ class Imports:
             self.backend.put_row(Table.IMPORTS, ID_KEY.pack(lease), None)
         return found.user, puts, others
 
-    def drop(self, lease: int) -> None:
+    def drop(self, lease: int, pace: Pace) -> Steps[None]:
         """Learn that a lease has ended. Its import ends too, unless it is committed."""
         if (found := self._open.pop(lease, None)) is not None:
-            for number in sorted(found.parts):
+            for number in list(found.parts):
                 self._remove(lease, found, number)
+                if pace.is_due(1):
+                    yield
             self.backend.put_row(Table.IMPORTS, ID_KEY.pack(lease), None)
 
     def split_off(self, lease: int, number: int) -> int | None:
@@ -138,7 +147,7 @@ class Imports:
             return None
         first, rest = encode([[], others[:1]]), encode([puts, others[1:]])
         self._bytes += len(first) + len(rest) + _ROW_BYTES - len(found.parts[number])
-        found.parts = {_SPLIT_OFF: first, **found.parts, number: rest}
+        found.parts |= {_SPLIT_OFF: first, number: rest}
         return _SPLIT_OFF
 
     def abandon(self) -> bool:
@@ -146,7 +155,7 @@ class Imports:
         has_begun = any(number for _, number in self.due())
         for lease in list(self.committed):
             self._open[lease] = self.committed.pop(lease)
-            self.drop(lease)
+            run(self.drop(lease, Pace()))
         return has_begun
 
     def _judge(self, user: str, puts: list[Any], others: list[Any]) -> None:

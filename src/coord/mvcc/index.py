@@ -75,6 +75,10 @@ class KeyIndex:
         packed = self._states[hash(key) & _MASK].get(key)
         return None if packed is None else unpack_state(packed)
 
+    def packed(self, key: bytes) -> bytes | None:
+        """Return what `latest` returns, packed for `unpack_state`. This makes no object."""
+        return self._states[hash(key) & _MASK].get(key)
+
     def state(self, key: bytes) -> State | None:
         """Return the state of a living key, or None."""
         packed = self._states[hash(key) & _MASK].get(key)

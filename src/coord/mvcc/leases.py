@@ -7,12 +7,16 @@ comes by an entry too. It is the remaining time of a lease that missed a renewal
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from heapq import merge
 from itertools import islice
 from typing import Final
+
+from coord.mvcc.pace import Pace, Steps
 
 Mark = tuple[int, int]
 """A moment in the life of a lease: the index of its grant, and how many keys were attached since."""
 NEVER: Final[Mark] = (0, 0)
+_RUN_KEYS: Final = 4_096
 
 
 class LeaseTable:
@@ -88,6 +92,16 @@ class LeaseTable:
     def keys(self, lease: int) -> list[bytes]:
         """Return the attached keys in order."""
         return sorted(self._keys.get(lease, ()))
+
+    def keys_in_steps(self, lease: int, pace: Pace) -> Steps[Iterable[bytes]]:
+        """Return the attached keys in order. To sort a million at once would take a second, so runs are merged."""
+        keys = list(self._keys.get(lease, ()))
+        runs: list[list[bytes]] = []
+        for begin in range(0, len(keys), _RUN_KEYS):
+            runs.append(sorted(keys[begin : begin + _RUN_KEYS]))
+            if pace.is_due(len(runs[-1]) >> 3):
+                yield
+        return runs[0] if len(runs) == 1 else merge(*runs)
 
     def attached(self, lease: int) -> Iterable[bytes]:
         """Return the attached keys in any order, which can differ between members."""

@@ -6,14 +6,16 @@ The same entries give the same state, answers and events on every member. They d
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Sequence
+from functools import partial
 from typing import Any, Final
 
 from attrs import define, field
 
 from coord.codec import decode_trusted, encode
 from coord.errors import DecodeError, InvalidArgument, NodeError
+from coord.limits import ENTRY_ANSWER_BYTES_MAX
 from coord.mvcc.applied import Applied, RawEvent
-from coord.mvcc.apply import WriteApplier
+from coord.mvcc.apply import Current, WriteApplier
 from coord.mvcc.auth import AuthState
 from coord.mvcc.backend import Backend, Position, Table
 from coord.mvcc.clients import ClientTable
@@ -24,8 +26,9 @@ from coord.mvcc.history import events_of, load_records, read_slice
 from coord.mvcc.imports import Imports
 from coord.mvcc.index import KeyIndex
 from coord.mvcc.leases import LeaseTable
+from coord.mvcc.pace import Pace, Steps, run
 from coord.mvcc.ranges import RangeReader, RangeSteps
-from coord.mvcc.txn import Transactions, all_serializable, only_ranges
+from coord.mvcc.txn import Transaction, all_serializable, only_ranges
 from coord.mvcc.writes import Writer
 from coord.protocol.check import check_txn
 from coord.protocol.entries import Member, Roster, decode_entry, read_mark, read_writes
@@ -35,6 +38,19 @@ from coord.protocol.ranges import RangeRequest
 
 META_KEY: Final = b"machine"
 """The key of the row that changes with nearly every entry. Older stores may lack its last items."""
+
+
+Decoded = tuple[int, Any, Any]
+"""`(kind, header, body)` of an entry. For writes, these are the `WritesHeader` and the frames."""
+
+
+def read_entry(index: int, data: bytes) -> Decoded:
+    """Decode an entry. Raises `NodeError` if this release cannot read it. To skip it would make this member differ."""
+    try:
+        kind, header, body = decode_entry(data)
+    except DecodeError as error:
+        raise NodeError(f"entry {index}: {error}") from error
+    return (kind, *read_writes(header, body)) if kind == EntryKind.WRITES else (kind, header, body)
 
 
 @define
@@ -56,20 +72,22 @@ class StateMachine:
     imports: Imports = field(init=False)
     _writer: Writer = field(init=False)
     _ranges: RangeReader = field(init=False)
-    _transactions: Transactions = field(init=False)
     _writes: WriteApplier = field(init=False)
     _meta: bytes = b""
-    _kinds: dict[int, Callable[[Applied, int, Any, bytes], None]] = field(init=False)
+    _before: tuple[int, int] = (0, 0)
+    """The revision and the compacted revision before the entry that is half applied."""
+    _room: int = 0
+    """The bytes that the results of that entry may take."""
+    _kinds: dict[int, Callable[[Applied, int, Any, bytes], Steps[None] | None]] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         cluster = self._cluster
-        self._writer = Writer(self.backend, self.index, self._leases)
+        self._writer = Writer(self.backend, self.index, self._leases, Pace())
         self._ranges = RangeReader(self.index, self._writer.read_many, cluster.floor)
-        self._transactions = Transactions(self._writer, self._ranges, cluster.floor)
         self.auth = AuthState(self.backend, self._leases)
         self.imports = Imports(self.backend, self._leases, self.auth)
         self._writes = WriteApplier(
-            self.backend, self._writer, self._transactions, self._clients, cluster, self.auth, self.imports
+            self.backend, self._writer, self._ranges, self._clients, cluster, self.auth, self.imports
         )
         self._kinds = {
             EntryKind.NOOP: self._apply_nothing,
@@ -85,12 +103,12 @@ class StateMachine:
     @property
     def revision(self) -> int:
         """The revision of the store."""
-        return self._writer.revision
+        return self._before[0] if self.is_applying else self._writer.revision
 
     @property
     def compact_revision(self) -> int:
         """The lowest revision that can be read, or `NEVER_COMPACTED`."""
-        return self._cluster.compact_revision
+        return self._before[1] if self.is_applying else self._cluster.compact_revision
 
     @property
     def cluster_id(self) -> int:
@@ -164,6 +182,7 @@ class StateMachine:
         Do not use the machine before the last step.
         """
         self.applied_index = self.applied_term = 0
+        self.is_applying = False
         self.index = KeyIndex()
         self._leases, self._clients, self._cluster = LeaseTable(), ClientTable(), ClusterState()
         self._meta = b""
@@ -194,30 +213,35 @@ class StateMachine:
             self._meta = meta
             self.backend.put_row(Table.META, META_KEY, meta)
 
-    def apply(self, index: int, term: int, data: bytes, *, entry: tuple[int, Any, Any] | None = None) -> Applied:
-        """Apply a committed entry. Entries come in order, each once.
+    def apply(
+        self, index: int, term: int, data: bytes, *, entry: Decoded | None = None, is_awaited: bool = True
+    ) -> Applied:
+        """Apply a committed entry at once: see `apply_steps`. `entry` is its decoded form, if the caller has it."""
+        applied = run(self.apply_steps(index, term, entry or read_entry(index, data), is_awaited=is_awaited))
+        self.finish(index, term)
+        return applied
 
-        `entry` is the decoded form of `data`, if the node still has it: `(kind, header, body)`, for writes the
-        `WritesHeader` and the frames. Raises `NodeError` for an entry that this release cannot read. To skip it would
-        make this member differ.
+    def apply_steps(self, index: int, term: int, entry: Decoded, *, is_awaited: bool) -> Steps[Applied]:
+        """Apply a committed entry in slices. It is half applied until `finish`. Entries come in order, each once.
+
+        S39: large results are made only if the entry `is_awaited` on this member. State and recorded answers are the
+        same either way. Raises `NodeError` for a kind of entry that this release does not know.
         """
-        if entry is None:
-            try:
-                kind, header, body = decode_entry(data)
-            except DecodeError as error:
-                raise NodeError(f"entry {index}: {error}") from error
-            if kind == EntryKind.WRITES:
-                header, body = read_writes(header, body)
-        else:
-            kind, header, body = entry
+        kind, header, body = entry
         handler = self._kinds.get(kind)
         if handler is None:
             raise NodeError(f"entry {index} has kind {kind}, which this release does not know: upgrade first")
+        self._before, self.is_applying = (self._writer.revision, self._cluster.compact_revision), True
+        self._room = ENTRY_ANSWER_BYTES_MAX if is_awaited else 0
+        self._writer.pace.work = 0
         applied = Applied(index, kind)
-        handler(applied, term, header, body)
-        self.applied_index = index
-        self.applied_term = term
+        if (steps := handler(applied, term, header, body)) is not None:
+            yield from steps
         return applied
+
+    def finish(self, index: int, term: int) -> None:
+        """Show the result of an entry whose last step has run."""
+        self.applied_index, self.applied_term, self.is_applying = index, term, False
 
     def get(self, key: bytes) -> bytes | None:
         """Return the newest record of a key, or None. This is the fast path of a read."""
@@ -231,15 +255,19 @@ class StateMachine:
         """
         return self._ranges.steps(request, self._ranges.pin(request, self.revision))
 
-    def read_txn(self, arguments: Any, max_txn_ops: int) -> tuple[Callable[[], bytes], bool]:
+    def read_txn(self, arguments: Any, max_txn_ops: int) -> tuple[Callable[[], Steps[bytes]], bool]:
         """Return a function that runs a transaction without writes, and whether all its ranges are serializable.
 
-        A transaction of compares alone is linearizable. Raises `ApiError` if the transaction is malformed or writes.
+        The first step pins the revision. A transaction of compares alone is linearizable. Raises `ApiError` if the
+        transaction is malformed or writes.
         """
         check_txn(arguments, max_txn_ops)
         if not only_ranges(arguments):
             raise InvalidArgument("coord: a transaction that writes must be sent as a write")
-        return lambda: self._transactions.apply(arguments), all_serializable(arguments)
+        return partial(self._read_txn, arguments), all_serializable(arguments)
+
+    def _read_txn(self, arguments: list[Any]) -> Steps[bytes]:
+        return (yield from Transaction(self._writer, self._ranges, self._cluster.floor, self.revision).read(arguments))
 
     def history(self, first: int, last: int) -> Iterator[tuple[int, list[RawEvent]]]:
         """Yield the events of each of the revisions `first … last` that has any, as they were when applied.
@@ -300,15 +328,15 @@ class StateMachine:
             self._clients.disown()
         self._cluster.version = version
 
-    def _apply_writes(self, applied: Applied, term: int, header: Any, body: Any) -> None:
+    def _apply_writes(self, applied: Applied, term: int, header: Any, body: Any) -> Steps[None]:
         applied.origin, applied.number = header.origin, header.number
-        self._writes.apply(applied, header.max_txn_ops, body)
+        return self._writes.apply(Current(applied, header.max_txn_ops, self._room), body)
 
-    def _apply_expiry(self, applied: Applied, term: int, header: Any, body: Any) -> None:
+    def _apply_expiry(self, applied: Applied, term: int, header: Any, body: Any) -> Steps[None]:
         proposed_in, seen_index, leases = decode_trusted(body)
         # S22: in a later term the lease may have been renewed, so the expiry does not count.
         if proposed_in == term:
-            self._writes.expire(applied, seen_index, leases)
+            yield from self._writes.expire(applied, seen_index, leases)
 
     def _apply_checkpoint(self, applied: Applied, term: int, header: Any, body: Any) -> None:
         proposed_in, seen_index, checkpoints = decode_trusted(body)
@@ -316,8 +344,8 @@ class StateMachine:
         if proposed_in == term:
             self._writes.checkpoint(applied, seen_index, checkpoints)
 
-    def _apply_import_step(self, applied: Applied, term: int, header: Any, body: Any) -> None:
-        self._writes.import_step(applied, *decode_trusted(body))
+    def _apply_import_step(self, applied: Applied, term: int, header: Any, body: Any) -> Steps[None]:
+        return self._writes.import_step(applied, *decode_trusted(body))
 
     def _apply_alarm(self, applied: Applied, term: int, header: Any, body: Any) -> None:
         self._cluster.change_alarm(self.backend, *decode_trusted(body))

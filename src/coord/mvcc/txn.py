@@ -3,17 +3,22 @@
 First, all compares, nested ones included, are evaluated on the state before the transaction. Then the puts and the
 ranges that will run are checked on the same state. Then the operations run in order, and each sees the earlier ones. If
 something fails, the caller rolls back the writer's draft.
+
+S39: all of this runs in slices, and keeps no more of the result than there is room for.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, Final
 
 from coord import errors
 from coord.codec import NULL, array_head, uint
-from coord.mvcc.ranges import RangeReader, encode_range, run
+from coord.limits import ANSWER_BYTES_MAX, REPLY_BYTES_MAX
+from coord.mvcc.pace import WRITE_WORK, Pace, Steps
+from coord.mvcc.ranges import RangeReader
 from coord.mvcc.records import Fields, decode_record
+from coord.mvcc.results import Result, TooLarge
 from coord.mvcc.writes import Writer
 from coord.protocol.intervals import interval
 from coord.protocol.ops import Op
@@ -21,6 +26,8 @@ from coord.protocol.ranges import RangeRequest
 from coord.types import CompareResult, CompareTarget
 
 COMPARE_SLICE_KEYS: Final = 2_000
+_RANGE_WORK: Final = 16
+"""What a range or a compare of an interval costs before its first key."""
 _ABSENT: Final = (b"", 0, 0, 0, 0, b"")
 _FIELD_OF: Final = {
     int(CompareTarget.VERSION): 3,
@@ -35,6 +42,7 @@ _RELATION: Final[dict[int, Callable[[Any, Any], bool]]] = {
     int(CompareResult.LESS): lambda left, right: bool(left < right),
     int(CompareResult.NOT_EQUAL): lambda left, right: bool(left != right),
 }
+_VALUE: Final = int(CompareTarget.VALUE)
 _PUT: Final = int(Op.PUT)
 _DELETE: Final = int(Op.DELETE_RANGE)
 _TXN: Final = int(Op.TXN)
@@ -45,9 +53,9 @@ def _holds_always(_left: Any, _right: Any) -> bool:
     return True
 
 
-Steps = tuple[bool, list[tuple[int, Any]]]
+Plan = tuple[bool, list[tuple[int, Any]]]
 """A transaction after its compares: whether they succeeded, and the `(op, arguments)` of the branch that runs. A nested
-transaction is `(Op.TXN, Steps)`."""
+transaction is `(Op.TXN, Plan)`."""
 
 
 def has_put(arguments: list[Any]) -> bool:
@@ -69,39 +77,67 @@ def all_serializable(arguments: list[Any]) -> bool:
     return bool(ranges) and all(len(inner) > 6 and inner[6] for inner in ranges)
 
 
-class Transactions:
-    """Runs transactions that have passed `check_txn`."""
+class Transaction:
+    """One run of a transaction that has passed `check_txn`, on the state at `revision`.
 
-    __slots__ = ("_floor", "_ranges", "_writer")
+    One that writes runs in the writer's open draft, and nothing else changes the state between its steps. One that only
+    reads may see entries applied in between, and stays at its revision.
+    """
 
-    def __init__(self, writer: Writer, ranges: RangeReader, floor: Callable[[], int]) -> None:
+    __slots__ = ("_floor", "_is_read", "_pace", "_ranges", "_result", "_revision", "_writer")
+
+    def __init__(self, writer: Writer, ranges: RangeReader, floor: Callable[[], int], revision: int) -> None:
         self._writer = writer
         self._ranges = ranges
         self._floor = floor
+        self._revision = revision
+        self._pace = writer.pace
+        self._is_read = False
+        self._result: Result
 
-    def apply(self, arguments: list[Any]) -> bytes:
-        """Run a transaction in the writer's open draft, and return its encoded result.
+    def read(self, arguments: list[Any]) -> Steps[bytes]:
+        """Run a transaction of ranges, and return its encoded result. Raises `ApiError`."""
+        self._pace, self._is_read = Pace(), True
+        steps = self.apply(arguments, ANSWER_BYTES_MAX)
+        while self._revision >= self._floor():
+            try:
+                next(steps)
+            except StopIteration as stop:
+                result: bytes | TooLarge = stop.value
+                if isinstance(result, TooLarge):
+                    raise errors.answer_too_large() from None
+                return result
+            yield
+        raise errors.compacted(self._floor())  # S7
+
+    def apply(self, arguments: list[Any], room: int) -> Steps[bytes | TooLarge]:
+        """Run the transaction, and return its encoded result if that fits into `room` bytes.
 
         Raises `ApiError` if the state forbids it. The caller must then roll the draft back.
         """
         puts: list[list[Any]] = []
         ranges: list[list[Any]] = []
-        plan = self._plan(arguments, puts, ranges)
-        for put in puts:
-            self._check_put(put)
+        plan = yield from self._plan(arguments, puts, ranges)
+        for one in puts:
+            self._check_put(one)
         for request in ranges:
             self._check_revision(request)
-        parts: list[bytes] = []
-        self._run(plan, parts)
-        return b"".join(parts)
+        self._result = Result(room)
+        yield from self._run(plan)
+        return self._result.joined(succeeded=plan[0])
 
-    def _plan(self, arguments: list[Any], puts: list[list[Any]], ranges: list[list[Any]]) -> Steps:
+    def _plan(self, arguments: list[Any], puts: list[list[Any]], ranges: list[list[Any]]) -> Steps[Plan]:
         """Evaluate the compares, and collect the puts and ranges that must be checked before they run."""
         compares, success, failure = arguments
         succeeded = True
         for compare in compares:
-            if not self._holds(compare):
-                succeeded = False
+            if len(compare) > 4 and compare[4]:
+                succeeded = yield from self._holds_for_all(compare)
+            else:
+                succeeded = _holds(compare, self._fields(compare[2], compare[0]))
+            if self._pace.is_due(1):
+                yield
+            if not succeeded:
                 break
         steps: list[tuple[int, Any]] = []
         for op, inner in success if succeeded else failure:
@@ -110,45 +146,46 @@ class Transactions:
                     puts.append(inner)
             elif op == _RANGE:
                 ranges.append(inner)
-            steps.append((op, self._plan(inner, puts, ranges) if op == _TXN else inner))
+            steps.append((op, (yield from self._plan(inner, puts, ranges)) if op == _TXN else inner))
         return succeeded, steps
 
-    def _holds(self, compare: list[Any]) -> bool:
-        target, result, key, operand = compare[:4]
-        # As in etcd, an unknown relation is always true.
-        place, relation = _FIELD_OF[target], _RELATION.get(result, _holds_always)
-        found = False
-        for fields in self._compared(key, compare[4] if len(compare) > 4 else b"", target):
-            found = True
-            if not relation(fields[place], operand):
-                return False
-        if found:
-            return True
-        # For an absent key, all fields are 0, but it has no value: not even `!=` is true for that.
-        return target != CompareTarget.VALUE and relation(_ABSENT[place], operand)
-
-    def _compared(self, key: bytes, range_end: bytes, target: int) -> Iterator[Fields]:
-        if not range_end:
-            fields = self._fields(key, target)
-            if fields is not None:
-                yield fields
-            return
-        start, end = interval(key, range_end)
-        while keys := self._writer.index.keys.slice(start, end, COMPARE_SLICE_KEYS):
-            for name in keys:
-                fields = self._fields(name, target)
+    def _holds_for_all(self, compare: list[Any]) -> Steps[bool]:
+        """Evaluate a compare of an interval. Without keys, it is that of an absent key."""
+        pace, found = self._pace, False
+        pace.work += _RANGE_WORK
+        start, end = interval(compare[2], compare[4])
+        while keys := self._writer.index.slice(start, end, COMPARE_SLICE_KEYS, self._revision):
+            for key in keys:
+                fields = self._fields(key, compare[0])
                 if fields is not None:
-                    yield fields
+                    found = True
+                    if not _holds(compare, fields):
+                        return False
+                if pace.is_due(1):
+                    yield
             start = keys[-1] + b"\0"
+        return found or _holds(compare, None)
 
     def _fields(self, key: bytes, target: int) -> Fields | None:
-        state = self._writer.index.state(key)
+        """Return what a compare needs of a key, or None if it is absent."""
+        index = self._writer.index
+        state = index.latest(key)
         if state is None:
             return None
         mod, sub, create, version, lease = state
-        if target == CompareTarget.VALUE:
-            return decode_record(self._writer.read(mod, sub))
-        return key, create, mod, version, lease, b""
+        if mod > self._revision:
+            position = index.position_at(key, self._revision)
+        elif not version:
+            return None
+        elif target == _VALUE:
+            position = mod, sub
+        else:
+            return key, create, mod, version, lease, b""
+        if position is None:
+            return None
+        record = self._writer.read(*position)
+        self._pace.work += len(record) >> 10
+        return decode_record(record)
 
     def _check_put(self, arguments: list[Any]) -> None:
         # This is etcd's order. For a put outside a transaction, it is the reverse.
@@ -163,62 +200,111 @@ class Transactions:
         revision = arguments[3] if len(arguments) > 3 else 0
         if not revision:
             return
-        if revision > self._writer.revision:
+        if revision > self._revision:
             raise errors.future_revision()
         if revision < self._floor():
             raise errors.compacted(self._floor())
 
-    def _run(self, plan: Steps, parts: list[bytes]) -> None:
+    def _seen(self) -> int:
+        """Return the revision that an operation sees."""
+        return self._revision + 1 if self._writer.draft and not self._is_read else self._revision
+
+    def _run(self, plan: Plan) -> Steps[None]:
         succeeded, steps = plan
-        # The parts are joined once at the end. Otherwise, each level would copy the nested results again.
-        parts.append(b"\x82" + (b"\xf5" if succeeded else b"\xf4") + array_head(len(steps)))
-        writer = self._writer
-        put_done = b"".join((b"\x83", uint(_PUT), uint(writer.revision + 1), NULL))
+        writer, result, pace = self._writer, self._result, self._pace
+        result.add(b"\x82" + (b"\xf5" if succeeded else b"\xf4") + array_head(len(steps)))
+        put_head = b"\x83\x01" + uint(self._revision + 1)
+        put_done = put_head + NULL
         for op, arguments in steps:
-            if op == _PUT and len(arguments) == 2:
-                writer.put(arguments[0], arguments[1])
-                parts.append(put_done)
+            if op == _PUT:
+                if len(arguments) == 2:
+                    writer.put(arguments[0], arguments[1])
+                    result.add(put_done)
+                else:
+                    result.add(put_head + put(writer, arguments))
             elif op == _TXN:
                 # As in etcd, a nested transaction's header has no revision.
-                parts.append(b"\x83\x03\x00")
-                self._run(arguments, parts)
+                result.add(b"\x83\x03\x00")
+                yield from self._run(arguments)
             else:
-                parts.append(self._step(op, arguments))
+                place = len(result.parts)
+                yield from delete(writer, arguments, result) if op == _DELETE else self._range(arguments)
+                result.insert(place, b"\x83" + uint(op) + uint(self._seen()))
+            if pace.is_due():
+                yield
 
-    def _step(self, op: int, arguments: list[Any]) -> bytes:
-        if op == _PUT:
-            result = self.put(arguments)
-        elif op == _DELETE:
-            result = self.delete(arguments)
-        else:
-            request = RangeRequest(*arguments)
-            revision = self._writer.revision_seen
-            result = encode_range(run(self._ranges.steps(request, self._ranges.pin(request, revision))))
-        return b"".join((b"\x83", uint(op), uint(self._writer.revision_seen), result))
+    def _range(self, arguments: list[Any]) -> Steps[None]:
+        """Add the result of a range.
 
-    def put(self, arguments: list[Any]) -> bytes:
-        """Put a key in the open draft and return the encoded result. Raises `ApiError` if the state forbids it."""
-        writer = self._writer
-        if len(arguments) == 2:
-            writer.put(arguments[0], arguments[1])
-            return NULL
-        given: list[Any] = [*arguments, 0, False, False, False]
-        key, value, lease, want_previous, ignore_value, ignore_lease = given[:6]
-        if lease and lease not in writer.leases:
-            raise errors.lease_not_found()
-        if (ignore_value or ignore_lease) and writer.index.state(key) is None:
-            raise errors.key_not_found()
-        previous = writer.get(key) if want_previous or ignore_value or ignore_lease else None
-        if previous is not None and (ignore_value or ignore_lease):
-            fields = decode_record(previous)
-            value = fields[5] if ignore_value else value
-            lease = fields[4] if ignore_lease else lease
-        writer.put(key, value, lease)
-        return previous if want_previous and previous is not None else NULL
+        S15: a range above `REPLY_BYTES_MAX` fails the transaction. So every member measures it, with or without room.
+        """
+        request, result, pace = RangeRequest(*arguments), self._result, self._pace
+        revision = self._ranges.pin(request, self._seen())
+        pace.work += _RANGE_WORK if request.range_end else WRITE_WORK
+        if result.room < 0 and (request.count_only or not request.range_end):
+            return  # it cannot be too large
+        slices = self._ranges.slices(request, revision)
+        place, records, size = len(result.parts), 0, 0
+        while True:
+            try:
+                batch = next(slices)
+            except StopIteration as stop:
+                more, count = stop.value
+                break
+            part = b"".join(batch)
+            records += len(batch)
+            size += len(part)
+            result.add(part)
+            if size > REPLY_BYTES_MAX or (self._is_read and result.room < 0):
+                raise errors.answer_too_large()
+            if not batch or pace.is_due(len(batch) + (len(part) >> 10)):
+                yield
+        # The keys that a filter or a limit has left out were work too.
+        pace.work += 0 if request.count_only and revision == self._seen() else count >> 2
+        result.insert(place, b"\x83" + array_head(records))
+        result.add((b"\xf5" if more else b"\xf4") + uint(count))
 
-    def delete(self, arguments: list[Any]) -> bytes:
-        """Delete an interval in the open draft and return the encoded result."""
-        given: list[Any] = [*arguments, b"", False]
-        key, range_end, want_previous = given[:3]
-        deleted, records = self._writer.delete_range(key, range_end, want_previous=want_previous)
-        return b"".join((b"\x82", uint(deleted), array_head(len(records)), *records))
+
+def _holds(compare: list[Any], fields: Fields | None) -> bool:
+    """Evaluate a compare for one key, or for an absent one."""
+    target = compare[0]
+    # For an absent key, all fields are 0, but it has no value: not even `!=` is true for that.
+    if fields is None and target == _VALUE:
+        return False
+    # As in etcd, an unknown relation is always true.
+    return _RELATION.get(compare[1], _holds_always)((fields or _ABSENT)[_FIELD_OF[target]], compare[3])
+
+
+def put(writer: Writer, arguments: list[Any]) -> bytes:
+    """Put a key in the open draft and return the encoded result. Raises `ApiError` if the state forbids it."""
+    given: list[Any] = [*arguments, 0, False, False, False]
+    key, value, lease, want_previous, ignore_value, ignore_lease = given[:6]
+    if lease and lease not in writer.leases:
+        raise errors.lease_not_found()
+    if (ignore_value or ignore_lease) and writer.index.state(key) is None:
+        raise errors.key_not_found()
+    previous = writer.get(key) if want_previous or ignore_value or ignore_lease else None
+    if previous is not None and (ignore_value or ignore_lease):
+        fields = decode_record(previous)
+        value = fields[5] if ignore_value else value
+        lease = fields[4] if ignore_lease else lease
+    writer.put(key, value, lease)
+    return previous if want_previous and previous is not None else NULL
+
+
+def delete(writer: Writer, arguments: list[Any], result: Result) -> Steps[None]:
+    """Delete an interval in the open draft, and add the result."""
+    given: list[Any] = [*arguments, b"", False]
+    key, range_end, want_previous = given[:3]
+    pace, place, deleted = writer.pace, len(result.parts), 0
+    records = bytearray()
+    for name in writer.keys_in(key, range_end) if range_end else (key,):
+        if want_previous and len(records) <= result.room:
+            records += writer.get(name) or b""
+        deleted += writer.delete(name)
+        if pace.is_due():
+            result.add(bytes(records))
+            records.clear()
+            yield
+    result.add(bytes(records))
+    result.insert(place, b"\x82" + uint(deleted) + array_head(deleted if want_previous else 0))

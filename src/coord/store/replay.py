@@ -18,9 +18,9 @@ from coord.codec import decode_trusted, encode
 from coord.disk import Disk
 from coord.errors import ApiError, DamageError, NodeError
 from coord.limits import FLUSH_BYTES, IMPORT_PART_WRITES_MAX
-from coord.mvcc.machine import StateMachine
+from coord.mvcc.machine import Decoded, StateMachine, read_entry
 from coord.protocol.bodies import check_body, writes_of
-from coord.protocol.entries import NOTHING, Frame, decode_entry, proposed_at_ms, read_writes
+from coord.protocol.entries import NOTHING, Frame, proposed_at_ms
 from coord.protocol.ops import EntryKind
 from coord.store.contents import Counter
 from coord.store.lmdb_engine import open_engine
@@ -28,9 +28,6 @@ from coord.store.snapshot import Read, scan_snapshot
 from coord.store.store import Store, open_store
 from coord.wal.archive_reader import ArchiveReader
 from coord.wal.stretch import Stretch
-
-Decoded = tuple[int, Any, Any]
-"""Kind, header and body of an entry, as `StateMachine.apply` takes them."""
 
 Show = Callable[[int], object]
 """Takes the time of what was applied last."""
@@ -139,7 +136,7 @@ class _Replay:
         start = machine.applied_index
         for stretch in self.archive.after(start, machine.applied_term):
             for index, term, data in stretch.entries:
-                entry = _decode(data)
+                entry = read_entry(index, data)
                 time_ms = _time_of(entry, stretch, self._archived_ms)
                 if moment.time_ms and time_ms > moment.time_ms:
                     if not self.time_ms:
@@ -152,7 +149,6 @@ class _Replay:
             self._check(stretch)
             self._archived_ms = stretch.time_ms
             self.show(stretch.time_ms)
-            self._make_room()
         return 0 < moment.time_ms <= self._archived_ms
 
     def _apply(self, index: int, term: int, data: bytes, entry: Decoded) -> None:
@@ -161,11 +157,12 @@ class _Replay:
         most = IMPORT_PART_WRITES_MAX + 2 if entry[0] == EntryKind.IMPORT_STEP else len(data)
         is_near = 0 < self.moment.revision < machine.revision + most
         for part in _parts(machine, *entry) if is_near else [entry]:
-            applied = machine.apply(index, term, data, entry=part)
+            applied = machine.apply(index, term, data, entry=part, is_awaited=False)
             if applied.compacted:
                 for positions in machine.compaction_steps():
                     self.store.remove(positions)
                     self._make_room()
+            self._make_room()
             if self._has_arrived():
                 if part[0] == EntryKind.IMPORT_STEP:
                     self.is_within_import = decode_trusted(part[2])[0] in machine.imports.committed
@@ -197,7 +194,7 @@ class _Replay:
         for stretch in self.archive.before(index):
             for number, _, data in stretch.entries:
                 if number <= index:
-                    last_ms = _time_of(_decode(data), stretch, stretch.time_ms) or stretch.time_ms
+                    last_ms = _time_of(read_entry(number, data), stretch, stretch.time_ms) or stretch.time_ms
         if not 0 < last_ms <= self.moment.time_ms:
             raise NodeError(f"{self.name} is from after {self.moment}: take an older backup")
 
@@ -223,13 +220,6 @@ class _Replay:
             raise NodeError(
                 f"the archive in {archive.directory} ends before {moment}{damage}. {possible}; or add later files"
             )
-
-
-def _decode(data: bytes) -> Decoded:
-    kind, header, body = decode_entry(data)
-    if kind == EntryKind.WRITES:
-        return kind, *read_writes(header, body)
-    return kind, header, body
 
 
 def _time_of(entry: Decoded, stretch: Stretch, unknown_ms: int) -> int:

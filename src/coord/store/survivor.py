@@ -176,7 +176,7 @@ def _opened(disk: Disk, path: Path) -> Iterator[Survivor]:
                 pass
             log.check_store(store.applied_index)
             for entry in log.entries[store.applied_index - log.start_index :]:
-                machine.apply(*entry)
+                machine.apply(*entry, is_awaited=False)
             machine.flush_rows()
             if not machine.cluster_id:
                 raise DataDirError(f"{path} holds nothing yet: its member never came into a cluster")

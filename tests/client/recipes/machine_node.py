@@ -9,6 +9,7 @@ from coord.client.recipes.steps import Ask, AwaitChange, Reply
 from coord.client.responses import Header
 from coord.codec import decode, encode
 from coord.errors import ApiError
+from coord.mvcc.pace import run
 from coord.protocol.bodies import encode_body
 from coord.protocol.entries import Frame, WritesHeader, encode_writes
 from coord.protocol.ops import Method, Op
@@ -59,7 +60,7 @@ class MachineNode(FakeNode):
         if method == Method.RANGE:
             return self.rig.range(*arguments)
         if method == Method.TXN:
-            return decode(machine.read_txn(arguments, 128)[0]())
+            return decode(run(machine.read_txn(arguments, 128)[0]()))
         if method == Method.LEASE_KEEP_ALIVE:
             self.renewals.append(arguments[0])
             return [[lease, machine.lease_ttl(lease)] for lease in arguments[0]]

@@ -233,7 +233,7 @@ class Reader:
 
     def turn(self) -> bool:
         """Serve reads until the turn's time is up. Return True if more can go on at once."""
-        if self.is_held:
+        if self.is_held or self.machine.is_applying:
             return False
         if self._gone or self._canceled:
             self._drop_unwanted()

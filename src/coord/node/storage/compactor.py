@@ -115,7 +115,8 @@ class Compactor:
         A removal takes memory until it is flushed, and every scan of the store looks at it. So only some are open at a
         time. Like apply, this waits for the store, and does so before apply does.
         """
-        if self._is_to_rest():
+        # S39: a draft remembers what the index held, and reads the history of keys.
+        if self._is_to_rest() or self.machine.is_applying:
             return False
         if self._steps is None:
             if not self._next:

@@ -135,6 +135,9 @@ class StoreKeeper:
         return 1 if self.is_log_full() or self._is_log_long else self.sync_every_entries
 
     def _next_job(self) -> FlushJobPort | None:
+        if self.machine.is_applying:
+            # S39: half an entry is a state that never existed. The applier wakes the loop until the entry is whole.
+            return None
         # Rows are sealed with the records of the same entries. One without the other would be a state that never
         # existed (S6).
         if self.machine.applied_index > self._sealed_index:

@@ -46,7 +46,7 @@ class StateHasher:
 
     def turn(self) -> bool:
         """Hash a slice, unless it is time to rest."""
-        if self._steps is None or (began := self.clock()) < self._goes_on_at:
+        if self._steps is None or self.machine.is_applying or (began := self.clock()) < self._goes_on_at:
             return False
         if self.machine.compact_revision != self._compact_revision:
             self._end([])  # the state that the others have hashed is gone here

@@ -63,7 +63,7 @@ class Broadcaster:
     _next_ids: dict[Sink, int] = field(factory=dict)
     _leaving: list[dict[int, Watch]] = field(factory=list)
     """Watches of connections that have gone. They are still in the index."""
-    _inbox: list[tuple[int, list[RawEvent]]] = field(factory=list)
+    _inbox: list[tuple[int, Sequence[RawEvent]]] = field(factory=list)
     _stillborn: list[Watch] = field(factory=list)
     """Watches that start below the compacted revision. They end in the next turn, after the reply that creates them."""
     _asked: list[Asked] = field(factory=list)
@@ -88,7 +88,7 @@ class Broadcaster:
         """How many events were sent, counted for each watch."""
         return self.delivery.events_sent
 
-    def on_events(self, events: Sequence[tuple[int, list[RawEvent]]]) -> None:
+    def on_events(self, events: Sequence[tuple[int, Sequence[RawEvent]]]) -> None:
         """Queue the changes of an entry. This may be left out while nobody watches: a later watch starts after them."""
         self._inbox.extend(events)
 

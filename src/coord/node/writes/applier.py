@@ -1,6 +1,8 @@
 """The applier gives committed entries to the state machine, and answers those who wait for them.
 
 A turn is bounded in time. The applier waits for the store when too much is applied and not flushed yet (law 4).
+
+S39: a large entry takes many turns, one slice in each. Nobody sees its changes before the last.
 """
 
 from __future__ import annotations
@@ -14,14 +16,16 @@ from attrs import define, field
 
 from coord.codec import NULL
 from coord.limits import OVERLAY_BYTES_MAX, TURN_BUDGET_S
-from coord.mvcc.applied import Applied, PutRun
-from coord.mvcc.machine import StateMachine
+from coord.mvcc.applied import Answer, Applied, PutRun
+from coord.mvcc.machine import StateMachine, read_entry
+from coord.mvcc.pace import Steps
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_answer
 from coord.node.ports import Sink
 from coord.node.writes.audit import Audit
 from coord.node.writes.waiters import ANSWERED, Waiter, Waiters
 from coord.protocol.id_run import IdRun, reply_run
+from coord.protocol.ops import EntryKind
 from coord.raft.core import Raft
 from coord.raft.types import Entry
 from coord.store.port import StorePort
@@ -52,6 +56,9 @@ class Applier:
     is_held: bool = False
     """True while a snapshot replaces the state. Nothing is applied then."""
     _queue: deque[Entry] = field(factory=deque)
+    _steps: Steps[None] | None = None
+    """The rest of the first entry, if that is half applied."""
+    _was_awaited: bool = False
 
     def commit(self, entries: Sequence[Entry]) -> None:
         """Queue committed entries."""
@@ -60,6 +67,8 @@ class Applier:
     def drop(self) -> None:
         """Forget the queued entries, because a snapshot holds all of them."""
         self._queue.clear()
+        self._steps = None
+        self.waiters.lose_applying()
 
     @property
     def pending(self) -> Sequence[Entry]:
@@ -77,55 +86,63 @@ class Applier:
             return False
         ends = self.clock() + TURN_BUDGET_S
         index = 0
-        while self._queue and self.store.overlay_bytes < OVERLAY_BYTES_MAX:
-            index, term, data = self._queue.popleft()
-            is_awaited = self._apply(index, term, data)
-            if self.clock() >= ends:
+        while self._steps is not None or (self._queue and self.store.overlay_bytes < OVERLAY_BYTES_MAX):
+            is_sliced = self._steps is not None
+            self._steps = self._steps or self._apply(*self._queue[0])
+            if next(self._steps, self) is None:
                 break
-            if not is_awaited and self._queue:
+            index, self._steps = self.machine.applied_index, None
+            # Reads and flushes have waited for a sliced entry. They get their turn before the next can begin.
+            if is_sliced or self.clock() >= ends:
+                break
+            if not self._was_awaited and self._queue:
                 # Nobody waits here for this entry, but a client that was just answered elsewhere may need this
                 # processor.
                 os.sched_yield()
         if index:
             self.raft.applied(index)
-        return bool(self._queue) and self.store.overlay_bytes < OVERLAY_BYTES_MAX
+        return self._steps is not None or (bool(self._queue) and self.store.overlay_bytes < OVERLAY_BYTES_MAX)
 
-    def _apply(self, index: int, term: int, data: bytes) -> bool:
-        """Apply an entry. Return True if somebody waits for it here."""
-        waiters = self.waiters
-        if term > self.machine.applied_term:
+    def _apply(self, index: int, term: int, data: bytes) -> Steps[None]:
+        """Apply the first entry, and take it from the queue."""
+        waiters, machine = self.waiters, self.machine
+        if term > machine.applied_term:
             waiters.term_began(term)
         proposal = waiters.take_placed(term, index, data)
-        entry = proposal.decoded if proposal is not None else None
-        applied = self.machine.apply(index, term, data, entry=entry)
-        if proposal is None and applied.origin == self.member_id:
+        entry = proposal.decoded if proposal is not None else read_entry(index, data)
+        if proposal is None and entry[0] == EntryKind.WRITES and entry[1].origin == self.member_id:
             # The leader has not said yet where it put this entry.
-            proposal = waiters.take_applied(applied.number, data)
+            proposal = waiters.take_applied(entry[1].number, data)
+        waiters.applying = proposal
+        self._was_awaited = proposal is not None
+        applied = yield from machine.apply_steps(index, term, entry, is_awaited=self._was_awaited)
+        if self.audit.is_full or applied.is_denied:
+            yield from self.audit.applied(applied, data, None if proposal is None else proposal.waiters)
+        machine.finish(index, term)
+        self._queue.popleft()
+        waiters.applying = None
         self.applied_entries += 1
         if self.archive is not None:
             self.archive((index, term, data))
-        if self.audit.is_full or applied.is_denied:
-            self.audit.applied(applied, data, None if proposal is None else proposal.waiters)
         if proposal is not None:
             self._answer(applied, proposal.waiters)
         if applied.members_changed:
             self.on_members()
         self.on_applied(applied)
-        return proposal is not None
 
     def _answer(self, applied: Applied, waiters: Sequence[Waiter]) -> None:
         outcomes = applied.outcomes
         if len(outcomes) == 1 and isinstance(outcomes[0], PutRun):
             self._answer_puts(outcomes[0].first, waiters)
             return
-        answers, first = applied.answers, 0
+        answers, first, physical = applied.answers, 0, set(applied.physical)
         for waiter in waiters:
             sink, ids = waiter.sink, waiter.ids
             last = first + len(ids)
             if sink is None:
                 pass
             elif applied.physical or applied.compacted:
-                self._answer_later(applied, waiter, sink, first)
+                self._answer_later(physical, answers, waiter, sink, first)
             else:
                 reply = sink.reply
                 for (request_id, _), answer in zip(ids, answers[first:last], strict=True):
@@ -149,7 +166,7 @@ class Applier:
                 self.outbox.touch(sink)
             revision += len(ids)
 
-    def _answer_later(self, applied: Applied, waiter: Waiter, sink: Sink, first: int) -> None:
+    def _answer_later(self, physical: set[int], answers: list[Answer], waiter: Waiter, sink: Sink, first: int) -> None:
         """Answer a frame of an entry with a compaction. A physical compaction is answered when the rows are gone.
 
         S30: a member that learns of a compaction tells its watches how far they have come. If the answer came earlier
@@ -158,6 +175,6 @@ class Applier:
         for position, (request_id, _) in enumerate(waiter.ids, first):
             if request_id == ANSWERED:
                 continue
-            answer = applied.answers[position]
-            hold = self.hold_physical if position in applied.physical and answer[1] else self.hold_compaction
+            answer = answers[position]
+            hold = self.hold_physical if position in physical and answer[1] else self.hold_compaction
             hold(partial(self.outbox.reply, sink, reply_answer(request_id, answer)))

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import islice
 from typing import Any, Final
 
 from attrs import define
 
 from coord.codec import decode_trusted
 from coord.errors import ApiError, Code, Unavailable
-from coord.mvcc.applied import Answer, Applied, RawEvent
+from coord.mvcc.applied import Answer, Applied, Changes, RawEvent
 from coord.mvcc.auth import Login, is_about_login
+from coord.mvcc.clients import GONE_TEXT
+from coord.mvcc.pace import Pace, Steps
 from coord.node.clients.outbox import Outbox
 from coord.node.ports import Log, Sink
 from coord.node.writes.waiters import Waiter
@@ -21,6 +24,7 @@ from coord.protocol.ops import AUTH_CHANGES, EntryKind, Method, Op
 from coord.protocol.requests import SHAPES, accessed
 
 _KEYS_SHOWN: Final = 16
+_LINE_WORK: Final = 10
 _DONE: Final = "done"
 _OF_THE_LEADER: Final[dict[int, str]] = {EntryKind.EXPIRY: "lease_expire", EntryKind.IMPORT_STEP: "import"}
 """Entries that change keys while no client asks."""
@@ -55,8 +59,15 @@ class Audit:
         self.wake()
         return False
 
-    def applied(self, applied: Applied, data: bytes, waiters: Sequence[Waiter] | None) -> None:
+    def applied(self, applied: Applied, data: bytes, waiters: Sequence[Waiter] | None) -> Steps[None]:
         """Log what the writes of an entry did. `waiters` are this member's clients that made it, if they are known."""
+        pace = Pace()
+        for _ in self._lines(applied, data, waiters):
+            if pace.is_due(_LINE_WORK):
+                yield
+
+    def _lines(self, applied: Applied, data: bytes, waiters: Sequence[Waiter] | None) -> Iterator[None]:
+        """Yield after each line. The end of a lease has a line for every few of its keys."""
         if waiters is not None:
             made: Iterable[tuple[Frame, str]] = [(waiter.frame, waiter.address) for waiter in waiters]
         elif self.is_full and applied.origin == self.member_id and applied.index > self.replay_to:
@@ -66,13 +77,17 @@ class Audit:
         else:
             if self.is_full and applied.kind in _OF_THE_LEADER and self.is_leader():
                 for revision, events in applied.events:
-                    self._change(applied.importer, "", _OF_THE_LEADER[applied.kind], _keys_of(events), revision, _DONE)
+                    yield from self._change(
+                        applied.importer, "", _OF_THE_LEADER[applied.kind], _keys_of(events), revision, _DONE
+                    )
             return
+        changes = {change.revision: change for change in applied.changes if isinstance(change, Changes)}
         for frame, address, write, answer in _written(made, applied.answers):
             if self.is_full:
-                self._write(applied, frame.principal, address, write, answer)
+                yield from self._write(changes, frame.principal, address, write, answer)
             elif not answer[1] and (error := _error(answer))[0] == Code.PERMISSION_DENIED:
                 self.log("client.write.denied", peer=address, user=frame.principal, reason=error[1])
+                yield
 
     def asked(self, login: Login, method: int, arguments: Sequence[Any]) -> None:
         """Log an order that is no write of keys: to change the members, or to copy everything."""
@@ -95,32 +110,40 @@ class Audit:
                 reason=error.text,
             )
 
-    def _write(self, applied: Applied, user: str, address: str, write: list[Any], answer: Answer) -> None:
+    def _write(
+        self, changes: dict[int, Changes], user: str, address: str, write: list[Any], answer: Answer
+    ) -> Iterator[None]:
         _, op, _, arguments = write
         revision, is_done, _ = answer
         if op == Op.REGISTER:
             return
         name = SHAPES[op].name if op in SHAPES else str(op)
-        if not is_done:
-            self._change(user, address, name, [], revision, _error(answer)[1])
+        if not is_done and _error(answer)[1] != GONE_TEXT:
+            yield from self._change(user, address, name, [], revision, _error(answer)[1])
         elif op == Op.LEASE_REVOKE:
-            events = [events for at, events in applied.events if at == revision]
-            self._change(user, address, name, _keys_of(events[0] if events else ()), revision, _DONE)
+            yield from self._change(user, address, name, _keys_of(changes.get(revision, ())), revision, _DONE)
         else:
-            self._change(user, address, name, _about(op, arguments), revision, _DONE)
+            yield from self._change(user, address, name, _about(op, arguments), revision, _DONE)
 
-    def _change(self, user: str, address: str, name: str, keys: list[str], revision: int, outcome: str) -> None:
+    def _change(
+        self, user: str, address: str, name: str, keys: Iterable[str], revision: int, outcome: str
+    ) -> Iterator[None]:
         """Log a change, with more lines if it has many keys."""
-        for start in range(0, len(keys) or 1, _KEYS_SHOWN):
+        rest = iter(keys)
+        shown = list(islice(rest, _KEYS_SHOWN))
+        while True:
             self.log(
                 "client.change.made",
                 user=user,
                 peer=address,
                 operation=name,
-                keys=keys[start : start + _KEYS_SHOWN],
+                keys=shown,
                 revision=revision,
                 outcome=outcome,
             )
+            yield
+            if not (shown := list(islice(rest, _KEYS_SHOWN))):
+                return
 
 
 def _written(
@@ -137,8 +160,8 @@ def _error(answer: Answer) -> list[Any]:
     return error
 
 
-def _keys_of(events: Iterable[RawEvent]) -> list[str]:
-    return [_shown(key, key + b"\0") for key, *_ in events]
+def _keys_of(events: Iterable[RawEvent]) -> Iterator[str]:
+    return (_shown(key, key + b"\0") for key, *_ in events)
 
 
 def _about(op: int, arguments: list[Any]) -> list[str]:

@@ -102,6 +102,8 @@ class Waiters:
     sent: dict[int, Proposal] = field(factory=dict)
     placed_load: Load = field(factory=Load)
     sent_load: Load = field(factory=Load)
+    applying: Proposal | None = None
+    """The one that is half applied. Its outcome is certain, so its clients get that even after their deadline."""
 
     def __iter__(self) -> Iterator[Proposal]:
         yield from self.placed.values()
@@ -170,6 +172,12 @@ class Waiters:
         for skipped in [placed for placed in self.placed if placed <= index]:
             self._lose(self.placed.pop(skipped))
 
+    def lose_applying(self) -> None:
+        """Learn that a snapshot replaces the entry that is half applied. Its answers are not known here."""
+        if self.applying is not None:
+            self._answer_all(self.applying, LOST)
+            self.applying = None
+
     def lose_sent(self, error: ApiError) -> None:
         """Answer everything that was sent and has no place with `error`."""
         for number in list(self.sent):
@@ -188,7 +196,7 @@ class Waiters:
 
     def forget(self, sink: Sink) -> None:
         """Send no more answers to `sink`. Its writes go on."""
-        for proposal in self:
+        for proposal in self if self.applying is None else (*self, self.applying):
             for waiter in proposal.waiters:
                 if waiter.sink is sink:
                     waiter.sink = None
