@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from coord.transport.certificates import Tls
     from coord.types import Event, EventType, KeyValue, SortOrder, SortTarget, to_json
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 _MODULES = {"errors": "coord.errors", "op": "coord.client.op"}
 _HOMES = {

@@ -268,13 +268,13 @@ def test_check_says_which_members_are_down_and_that_there_is_no_leader(trial: Tr
     assert (alone[0], "cluster, has no leader, " in alone[1]) == (1, True)
 
 
-@pytest.mark.parametrize("release", ["0.3", "1", "0.0", "new", "-1", "2.0"])
+@pytest.mark.parametrize("release", ["0.4", "1", "0.0", "new", "-1", "2.0"])
 def test_a_release_that_is_not_known_gets_one_sentence(trial: Trial, release: str) -> None:
     for command in ("check", "status", "lower"):
         status, said, stderr = trial.coord(f"{command} --to={release}")
         assert (status, said) == (1, "")
         assert stderr.startswith(
-            f'Error: invalid argument "{release}" for "--to" flag: coord knows the releases 0.1 and'
+            f'Error: invalid argument "{release}" for "--to" flag: coord knows the releases 0.1, 0.2'
         )
 
 

@@ -9,6 +9,7 @@ import pytest
 
 from .cluster import NodeProcess
 from .processes import ProcessCluster
+from .releases import EARLIER, Release, unpack
 
 
 @pytest.fixture
@@ -75,3 +76,9 @@ def cluster(make_cluster: MakeCluster) -> ProcessCluster:
     cluster = make_cluster()
     cluster.start()
     return cluster
+
+
+@pytest.fixture(scope="session", params=EARLIER)
+def earlier(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
+    """Each earlier release."""
+    return unpack(EARLIER[request.param], tmp_path_factory.mktemp("earlier"))

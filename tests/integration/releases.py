@@ -18,6 +18,9 @@ from .cluster import NodeProcess
 
 FIRST: Final = "bb75cdaa7b09e60092732d44152d0d8bf1dc2d11"
 """The first release that people have stored data with."""
+SECOND: Final = "018c1798d0136572b260e94d80789074a03f7b97"
+"""Release 0.2.0."""
+EARLIER: Final = {"0.1": FIRST, "0.2": SECOND}
 _PROGRAM: Final = Path(__file__).with_name("release_program.py")
 _PROGRAM_TIMEOUT_S: Final = 120.0
 _REPOSITORY: Final = Path(__file__).parents[2]
@@ -64,13 +67,6 @@ class Release:
 
 
 TODAY: Final = Release("today")
-
-
-def before_today() -> list[str]:
-    """Return the first release, and the newest tagged one if it is another."""
-    command = ["git", "-C", str(_REPOSITORY), "tag", "--list", "v*", "--sort=-version:refname", "--merged", "HEAD~1"]
-    tags = subprocess.run(command, check=False, capture_output=True, text=True).stdout.split()
-    return [FIRST, *tags[:1]]
 
 
 def unpack(commit: str, directory: Path) -> Release:

@@ -5,12 +5,10 @@ from __future__ import annotations
 import random
 import time
 
-import pytest
-
 import coord
 
 from .cluster import NodeProcess
-from .releases import FIRST, TODAY, unpack
+from .releases import TODAY, Release
 
 STARTS = 8
 WITHIN_S = 0.9
@@ -18,11 +16,10 @@ WITHIN_S = 0.9
 
 
 def test_a_first_start_that_is_killed_leaves_the_data_whole_for_both_releases(
-    node: NodeProcess, tmp_path_factory: pytest.TempPathFactory
+    node: NodeProcess, earlier: Release
 ) -> None:
-    first = unpack(FIRST, tmp_path_factory.mktemp("first"))
     chance = random.Random(17)
-    first.put_on(node)
+    earlier.put_on(node)
     node.start()
     with coord.connect_sync(node.endpoint, timeout=60.0) as client:
         for number in range(200):
@@ -32,11 +29,11 @@ def test_a_first_start_that_is_killed_leaves_the_data_whole_for_both_releases(
         before = client.hash_kv(revision=revision).hash
         node.kill()
         for start in range(STARTS):
-            (TODAY if start % 2 == 0 else first).put_on(node)
+            (TODAY if start % 2 == 0 else earlier).put_on(node)
             node.spawn()
             time.sleep(chance.uniform(0, WITHIN_S))
             node.kill()
-        for release in (first, TODAY):
+        for release in (earlier, TODAY):
             release.put_on(node)
             node.start()
             assert client.hash_kv(revision=revision).hash == before

@@ -2,21 +2,13 @@
 
 from __future__ import annotations
 
-import pytest
-
 import coord
 
 from .conftest import MakeCluster
 from .processes import ProcessCluster, until
-from .releases import FIRST, TODAY, Release, unpack
+from .releases import TODAY, Release
 from .test_membership import CHANGE_TIMEOUT_S, members, votes
 from .test_three_nodes import outgrow_the_log
-
-
-@pytest.fixture(scope="module")
-def first(tmp_path_factory: pytest.TempPathFactory) -> Release:
-    """The first release."""
-    return unpack(FIRST, tmp_path_factory.mktemp("first"))
 
 
 def join(cluster: ProcessCluster, name: str, release: Release, leader: str) -> None:
@@ -32,12 +24,12 @@ def join(cluster: ProcessCluster, name: str, release: Release, leader: str) -> N
     until(lambda: votes(cluster, name), CHANGE_TIMEOUT_S, f"{name} votes")
 
 
-def test_members_of_either_release_join_while_the_other_one_leads(make_cluster: MakeCluster, first: Release) -> None:
+def test_members_of_either_release_join_while_the_other_one_leads(make_cluster: MakeCluster, earlier: Release) -> None:
     cluster = make_cluster()
     for name in ("n1", "n3"):
-        first.put_on(cluster[name])
+        earlier.put_on(cluster[name])
     cluster.start()
     outgrow_the_log(cluster)
-    join(cluster, "n4", first, leader="n2")
+    join(cluster, "n4", earlier, leader="n2")
     join(cluster, "n5", TODAY, leader="n1")
     cluster.check_agreement()

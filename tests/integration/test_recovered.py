@@ -14,7 +14,7 @@ from coord.store.survivor import open_survivor
 from .cluster import NodeProcess
 from .conftest import MakeCluster
 from .processes import ProcessCluster, until
-from .releases import FIRST, TODAY, unpack
+from .releases import TODAY, Release
 from .test_restored import add_user, run
 
 
@@ -82,10 +82,10 @@ def test_a_lost_majority(cluster: ProcessCluster, tmp_path: Path) -> None:
     assert "are two clusters" in n2.wait_for_event("peer.link.refused")["reason"], "an old member does not come back"
 
 
-def test_a_directory_of_the_first_release_is_recovered(make_cluster: MakeCluster, tmp_path: Path) -> None:
-    first, cluster = unpack(FIRST, tmp_path / "first"), make_cluster()
+def test_a_directory_of_an_earlier_release_is_recovered(make_cluster: MakeCluster, earlier: Release) -> None:
+    cluster = make_cluster()
     for node in cluster.nodes.values():
-        first.put_on(node)
+        earlier.put_on(node)
     cluster.start()
     last = cluster.put("kept", b"x")
     until(lambda: cluster.status("n3").header.revision >= last, 60, "n3 has the write")  # type: ignore[union-attr]

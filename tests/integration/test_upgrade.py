@@ -1,4 +1,4 @@
-"""Data, programs and clusters of the first release's users keep working with today's release."""
+"""Data, programs and clusters of earlier releases keep working with today's release."""
 
 from __future__ import annotations
 
@@ -9,20 +9,16 @@ from typing import Any
 import pytest
 
 import coord
+from coord.errors import PermissionDenied
 from tests.cli.players import clean_environ, run_here
 
 from .cluster import NodeProcess, free_port
 from .conftest import MakeCluster
 from .processes import LEADER_TIMEOUT_S, ProcessCluster, until
-from .releases import FIRST, TODAY, Release, before_today, unpack
+from .releases import EARLIER, FIRST, TODAY, Release, unpack
+from .test_mixed_members import join
 
 TIMEOUT_S = 60.0
-
-
-@pytest.fixture(scope="module", params=before_today())
-def first(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
-    """Each earlier release under test: the first one, and the one before today's."""
-    return unpack(request.param, tmp_path_factory.mktemp("before"))
 
 
 def content(client: coord.BlockingClient, revision: int) -> dict[str, Any]:
@@ -50,13 +46,13 @@ def write(client: coord.BlockingClient, name: str) -> int:
     return client.put(f"{name}/last", bytes(100_000))
 
 
-def test_a_data_directory_of_the_first_release_opens_whole_and_goes_back(node: NodeProcess, first: Release) -> None:
+def test_a_data_directory_of_an_earlier_release_opens_whole_and_goes_back(node: NodeProcess, earlier: Release) -> None:
     """Each life is killed, so the next life, of the other release, finds log entries that the store lacks."""
-    first.put_on(node)
+    earlier.put_on(node)
     node.start()
     with coord.connect_sync(node.endpoint, timeout=TIMEOUT_S) as client:
         client.member_add([f"http://127.0.0.1:{free_port()}"], is_learner=True)
-        for release in (TODAY, first, TODAY):
+        for release in (TODAY, earlier, TODAY):
             revision = write(client, release.name)
             registered = client._calls._core.once.numbering.client_id
             before = content(client, revision)
@@ -81,34 +77,37 @@ def replace(cluster: ProcessCluster, name: str, release: Release, *, is_killed: 
     node.start()
 
 
-def test_a_cluster_is_upgraded_node_by_node_and_back_again(make_cluster: MakeCluster, first: Release) -> None:
+def test_a_cluster_is_upgraded_node_by_node_and_back_again(make_cluster: MakeCluster, earlier: Release) -> None:
     """Meanwhile, programs of both releases hold locks, sessions and watches, and find each of their writes once."""
     cluster = make_cluster()
     for node in cluster.nodes.values():
-        first.put_on(node)
+        earlier.put_on(node)
     cluster.start()
     TODAY.run_program("once", cluster.endpoints)
-    with first.living(cluster.endpoints), TODAY.living(cluster.endpoints):
+    with earlier.living(cluster.endpoints), TODAY.living(cluster.endpoints):
         replace(cluster, "n1", TODAY)
         replace(cluster, "n2", TODAY, is_killed=True)
         replace(cluster, "n3", TODAY)
         cluster.check_agreement()
         back = [cluster.leader(), *cluster.followers()][:2]
         for name in back:
-            replace(cluster, name, first)
+            replace(cluster, name, earlier)
         cluster.check_agreement()
         for name in back:
             replace(cluster, name, TODAY)
-    first.run_program("once", cluster.endpoints)
+    earlier.run_program("once", cluster.endpoints)
     cluster.check_agreement()
 
 
-def test_the_command_leads_through_an_upgrade_and_back(make_cluster: MakeCluster, tmp_path: Path) -> None:
-    """Following each step of `coord upgrade` leads from the first release to today's, and back again."""
-    first = unpack(FIRST, tmp_path / "first")
+@pytest.mark.parametrize(("name", "version"), [("0.1", 1), ("0.2", 2)])
+def test_the_command_leads_through_an_upgrade_and_back(
+    make_cluster: MakeCluster, tmp_path: Path, name: str, version: int
+) -> None:
+    """Following each step of `coord upgrade` leads from an earlier release to today's, and back again."""
+    earlier = unpack(EARLIER[name], tmp_path / "earlier")
     cluster = make_cluster()
     for node in cluster.nodes.values():
-        first.put_on(node)
+        earlier.put_on(node)
     cluster.start()
     environ = clean_environ(COORD_ENDPOINTS=cluster.endpoints, COORD_COMMAND_TIMEOUT="60s")
 
@@ -127,19 +126,59 @@ def test_the_command_leads_through_an_upgrade_and_back(make_cluster: MakeCluster
             until(lambda: upgrade(f"check {to}")[0] == 0, LEADER_TIMEOUT_S, "that nothing is in the way")
             replace(cluster, found.group(1), release)
 
-    assert "needs coord 0.2 (unknown method 55)" in upgrade("finish")[1]
+    assert ("needs coord 0.2 (unknown method 55)" if version == 1 else "cluster version 2") in upgrade("finish")[1]
     replace_as_told(TODAY)
     status, told = upgrade("status")
     assert (status, "next: 'coord upgrade finish'" in told) == (1, True), told
     status, told = upgrade("finish")
-    assert (status, told.splitlines()[0]) == (0, "cluster version 2 (coord 0.2)"), told
+    assert (status, told.splitlines()[0]) == (0, "cluster version 3 (coord 0.3)"), told
     assert upgrade("status")[0] == 0
     cluster.put("written by", b"today")
 
-    status, told = upgrade("check --to 0.1")
-    assert (status, told.count("'coord upgrade lower --to 0.1'")) == (1, 4), told
-    status, told = upgrade("lower --to 0.1")
-    assert (status, told.splitlines()[0]) == (0, "cluster version 1 (coord 0.1)"), told
-    replace_as_told(first, "--to", "0.1")
-    assert upgrade("status --to 0.1")[0] == 0
+    status, told = upgrade(f"check --to {name}")
+    assert (status, told.count(f"'coord upgrade lower --to {name}'")) == (1, 4), told
+    status, told = upgrade(f"lower --to {name}")
+    assert (status, told.splitlines()[0]) == (0, f"cluster version {version} (coord {name})"), told
+    replace_as_told(earlier, "--to", name)
+    assert upgrade(f"status --to {name}")[0] == 0
     cluster.check_agreement()
+
+
+def test_members_of_the_first_release_join_after_users_were_tried_and_all_are_upgraded_again(
+    make_cluster: MakeCluster, tmp_path: Path
+) -> None:
+    """The first release knows no users. In a replay of the log, it would apply the write that was refused."""
+    first, cluster = unpack(FIRST, tmp_path / "first"), make_cluster()
+    cluster.start()
+    with coord.connect_sync(cluster.endpoints, timeout=TIMEOUT_S, user="root", password="secret") as root:
+        root.put("price", b"100")
+        for user in ("root", "guest"):
+            root.user_add(user, "secret")
+        root.user_grant("root", "root")
+        root.auth_enable(insecure=True)
+        with (
+            coord.connect_sync(cluster.endpoints, timeout=TIMEOUT_S, user="guest", password="secret") as guest,
+            pytest.raises(PermissionDenied),
+        ):
+            guest.put("price", b"0")
+        root.auth_disable()
+        for user in ("root", "guest"):
+            root.user_delete(user)
+    environ = clean_environ(COORD_ENDPOINTS=cluster.endpoints, COORD_COMMAND_TIMEOUT="60s")
+    status, _, stderr = run_here(["upgrade", "lower", "--to", "0.1"], environ)
+    assert status == 0, stderr
+    replace(cluster, "n1", first)
+    join(cluster, "n4", first, leader="n1")
+    join(cluster, "n5", first, leader="n2")
+    cluster.check_agreement()
+    for name in ("n1", "n4", "n5"):
+        replace(cluster, name, TODAY)
+    until(lambda: run_here(["upgrade", "finish"], environ)[0] == 0, TIMEOUT_S, "that the upgrade is finished")
+    with coord.connect_sync(cluster.endpoints, timeout=TIMEOUT_S) as client:
+        client.user_add("again", "secret")
+        assert client.alarms().alarms == []
+    revisions = set()
+    for node in cluster.nodes.values():
+        with coord.connect_sync(node.endpoint, timeout=TIMEOUT_S) as client:
+            revisions.add(client.auth_status().revision)
+    assert len(revisions) == 1

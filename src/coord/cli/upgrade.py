@@ -32,7 +32,7 @@ def release_value(text: str) -> str:
     """Read a release that this one knows, such as `0.1` or `0.1.0`; raises `ValueError` for anything else."""
     release = text.strip().removeprefix("v")
     if not release[:1].isdigit() or "." not in release or not known_by(release):
-        raise ValueError(f"coord knows the releases {' and '.join(RELEASES.values())}; a later one checks for itself")
+        raise ValueError(f"coord knows the releases {', '.join(RELEASES.values())}; a later one checks for itself")
     return release
 
 

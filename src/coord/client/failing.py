@@ -5,7 +5,6 @@ from __future__ import annotations
 from enum import Enum
 from typing import Any, Final
 
-from coord import __version__
 from coord.client.endpoints import Rotation
 from coord.errors import (
     ApiError,
@@ -24,11 +23,13 @@ from coord.errors import (
 )
 from coord.protocol.client_protocol import ServerHello
 from coord.protocol.release import numbers_of
+from coord.protocol.requests import SHAPES
 
 TIMEOUT_DEFAULT_S: Final = 5.0
 PATIENCE_S_MIN: Final = 0.25
 PATIENCE_S_MAX: Final = 1.0
 _PATIENCE_SHARE: Final = 0.25
+_KNOWS_ALL_CALLS: Final = max((shape.release for shape in SHAPES.values()), key=numbers_of)
 _LEADER_IS_OLDER: Final = "no member calls method"
 """The start of the answer if the leader does not know a method that another member has passed on."""
 
@@ -67,12 +68,11 @@ def error_of(reply: Any, node: ServerHello | None) -> ApiError:
         return error
     if error.text.startswith(_LEADER_IS_OLDER):
         who = f"the leader runs an earlier release than {node.name}"
-    elif numbers_of(node.server_version)[:2] < numbers_of(__version__)[:2]:
+    elif numbers_of(node.server_version) < numbers_of(_KNOWS_ALL_CALLS):
         who = f"{node.name} runs coord {node.server_version}"
     else:
         return error
-    release = ".".join(map(str, numbers_of(__version__)[:2]))
-    return Unimplemented(f"coord: {who}, and this call needs coord {release} ({error.text})")
+    return Unimplemented(f"coord: {who}, and this call needs coord {_KNOWS_ALL_CALLS} ({error.text})")
 
 
 def patience_s(timeout: float) -> float:

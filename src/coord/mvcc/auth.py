@@ -246,6 +246,11 @@ class AuthState:
         self.admitted = None
         self.backend.put_row(Table.AUTH, *state_row(self.is_on, self.revision, self.token_key))
 
+    def reset(self, revision: int) -> None:
+        """Replace what deleted users have left. Logins name a revision, so this one must be above all earlier ones."""
+        self.revision, self.token_key = revision, b""
+        self.backend.put_row(Table.AUTH, *state_row(self.is_on, self.revision, self.token_key))
+
     def _enable(self, token_key: bytes) -> None:
         root = self.users.get(ROOT)
         if root is None:

@@ -70,6 +70,8 @@ class StateMachine:
     auth: AuthState = field(init=False)
     """Users and roles. Only entries change them."""
     imports: Imports = field(init=False)
+    lowered_index: int = 0
+    """The last entry that lowered the cluster version in this process. It is not replicated state."""
     _writer: Writer = field(init=False)
     _ranges: RangeReader = field(init=False)
     _writes: WriteApplier = field(init=False)
@@ -319,13 +321,17 @@ class StateMachine:
         """Apply a no-op. It can set the cluster version, or mark a place for the state check."""
         applied.mark = read_mark(header)
         if type(header) is list and header[0] == NOOP_VERSION:
-            self._set_version(header[1])
+            self._set_version(applied, *header[1:3])
 
-    def _set_version(self, version: int) -> None:
+    def _set_version(self, applied: Applied, version: int, auth_revision: int = 0) -> None:
         if not USERS.is_on(version):
             if not self.auth.is_empty or not self.imports.is_empty:
                 return  # a release without them would let everybody in, or leave half an import
             self._clients.disown()
+        if auth_revision and not USERS.is_on(self.version):
+            self.auth.reset(auth_revision)
+        if version < self.version:
+            self.lowered_index = applied.index
         self._cluster.version = version
 
     def _apply_writes(self, applied: Applied, term: int, header: Any, body: Any) -> Steps[None]:

@@ -27,9 +27,10 @@ from coord.node.storage.archiver import Archiver
 from coord.node.storage.compactor import AutoCompaction, Compactor
 from coord.node.storage.keeper import StoreKeeper
 from coord.node.storage.log_writer import LogWriter
-from coord.node.storage.recovery import applied_entries
+from coord.node.storage.recovery import applied_entries, lowered_index
 from coord.node.storage.space import SpaceWatch
 from coord.node.storage.state_check import StateCheck
+from coord.node.storage.truncation import LogTruncation
 from coord.node.watches.broadcaster import Broadcaster
 from coord.node.writes.applier import Applier
 from coord.node.writes.audit import Audit
@@ -84,7 +85,7 @@ def connect(node: Node, wal: Wal, recovery: Recovery) -> None:
     connect_snapshots(node)
     _connect_clients(node)
     _connect_requests(node)
-    _connect_leader(node)
+    _connect_leader(node, recovery)
     _connect_state_check(node)
     node.space.measure()
     node.dial_members()
@@ -395,7 +396,7 @@ def _is_exposed(node: Node) -> bool:
     return not all(parse_url(url).is_loopback for url in (*told, *node.options.listen_urls))
 
 
-def _connect_leader(node: Node) -> None:
+def _connect_leader(node: Node, recovery: Recovery) -> None:
     options, seams = node.options, node.seams
     node.space = SpaceWatch(
         machine=node.machine,
@@ -423,7 +424,8 @@ def _connect_leader(node: Node) -> None:
         compare=lambda done: node.state_check.begin(done),
         is_leading=lambda: node.leadership.is_leading,
         is_linked=node.peers.is_linked,
-        sync=node.keeper.sync,
+        truncate_log=LogTruncation(node.store, node.raft.log, node.log_writer, node.keeper.sync).truncate,
+        lowered_index=lowered_index(node.store, recovery),
         delay_s=options.finish_upgrade_after_s,
         needs=options.needs,
         is_new=options.founds_newest and not options.is_joining and not node.raft.log.last_index,

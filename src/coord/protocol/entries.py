@@ -166,9 +166,10 @@ def encode_cluster(cluster_id: int, max_client_records: int, members: Sequence[M
     return encode_entry(EntryKind.CLUSTER, None, encode(body))
 
 
-def encode_version(cluster_version: int) -> bytes:
-    """Return the entry that sets the cluster version."""
-    return encode_entry(EntryKind.NOOP, [NOOP_VERSION, cluster_version], b"")
+def encode_version(cluster_version: int, auth_revision: int = 0) -> bytes:
+    """Return the entry that sets the cluster version. With `auth_revision`, authentication starts over from that."""
+    more = [auth_revision] if auth_revision else []
+    return encode_entry(EntryKind.NOOP, [NOOP_VERSION, cluster_version, *more], b"")
 
 
 def encode_import_step(lease: int, number: int, time_ms: int) -> bytes:

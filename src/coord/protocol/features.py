@@ -13,9 +13,9 @@ from typing import Final
 from attrs import frozen
 
 OLDEST: Final = 1
-NEWEST: Final = 2
+NEWEST: Final = 3
 
-RELEASES: Final[Mapping[int, str]] = {1: "0.1", 2: "0.2"}
+RELEASES: Final[Mapping[int, str]] = {1: "0.1", 2: "0.2", 3: "0.3"}
 """For each cluster version, the first release that knows it."""
 
 
@@ -121,6 +121,7 @@ IMPORTS: Final = Feature(
         "file store imports",
     ),
 )
+AUTH_RESET: Final = Feature("auth-reset", 3, ("coord.cddl version-header",))
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -142,6 +143,7 @@ FEATURES: Final = (
     BACKUP_AGE,
     PLAIN_LINKS,
     IMPORTS,
+    AUTH_RESET,
 )
 
 

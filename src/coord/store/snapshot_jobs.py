@@ -10,6 +10,7 @@ from attrs import define
 from coord.disk import Disk, File, remove_if_there
 from coord.errors import DamageError
 from coord.store.engine import Engine, View
+from coord.store.first_release import ForItsVersion
 from coord.store.snapshot import PART_SUFFIX, SUFFIX, Rest, SnapshotHead, file_name, read_snapshot, write_snapshot
 
 Translate = Callable[[View, File, Rest], None]
@@ -57,7 +58,7 @@ class SnapshotJob:
         remove_if_there(self._disk, part)
         with self._engine.view() as view:
             # S6: index and term come from the view itself. The applied state in memory is newer.
-            head = write_snapshot(self._disk, part, view, rest, is_backup=self._is_backup)
+            head = write_snapshot(self._disk, part, ForItsVersion(view), rest, is_backup=self._is_backup)
         publish(self._disk, part, head, rest)
         self._head = head
 

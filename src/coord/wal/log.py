@@ -94,20 +94,13 @@ class ReleaseJob:
             self._files.retire(number, size)
 
 
-@define
+@frozen
 class SegmentInfo:
-    """What the planning side knows of a segment. `index_max` is the highest index in it."""
+    """What the planning side knows of a segment. `start_index` is where the log ended when the segment began."""
 
     number: int
     bytes: int
-    index_max: int = 0
-
-    def add(self, entries: Sequence[Entry], snapshot: SnapshotMark | None) -> None:
-        """Note the contents of a batch in this segment."""
-        if entries:
-            self.index_max = max(self.index_max, entries[-1][0])
-        if snapshot is not None:
-            self.index_max = max(self.index_max, snapshot.index)
+    start_index: int
 
 
 @frozen
@@ -145,6 +138,26 @@ class Wal:
     def last_index(self) -> int:
         """The index of the last planned entry or, if it is later, of an installed snapshot."""
         return self._shape.last_index
+
+    @property
+    def start_index(self) -> int:
+        """The segments that are not released hold nothing of the log up to this index."""
+        return self._segments[0].start_index
+
+    @property
+    def hard_state(self) -> HardState:
+        """The hard state that was planned last."""
+        return self._hard_state
+
+    def end_segment(self, index: int) -> bool:
+        """Let the next write begin a segment, if this one may hold entries up to `index`. Return whether it will.
+
+        S16: it needs a spare file. On a full disk the write would wait for one, and all others behind it.
+        """
+        if self._segments[-1].start_index >= index or not self._files.spares:
+            return False
+        self._offset = self._segments[-1].bytes
+        return True
 
     def plan(self, entries: Sequence[Entry], hard_state: HardState, snapshot: SnapshotMark | None = None) -> WriteJob:
         """Plan to write the hard state, a mark for an installed snapshot, and the entries after it.
@@ -203,7 +216,6 @@ class Wal:
         job._steps.append(_Write(self._batch, self._offset, buffers))
         job.bytes += size
         self._offset += size
-        segment.add(entries, snapshot)
 
     def _plan_roll(self, job: WriteJob) -> None:
         number = self._segments[-1].number + 1 if self._segments else 1
@@ -222,7 +234,7 @@ class Wal:
         job._steps.append(_Roll(number, header.encode()))
         job.bytes += WAL_BLOCK_BYTES
         job.segments.append(number)
-        self._segments.append(SegmentInfo(number, self._files.segment_bytes))
+        self._segments.append(SegmentInfo(number, self._files.segment_bytes, header.last_index))
         self._offset = WAL_BLOCK_BYTES
 
     def plan_first_segment(self) -> WriteJob:
@@ -247,7 +259,7 @@ class Wal:
         freed: list[tuple[int, int]] = []
         # Keep the last segment that is in use on the disk, because it holds term, vote and commit (S5). Later segments
         # may be planned only.
-        while self._segments[0].number < self._files.number and self._segments[0].index_max <= index:
+        while self._segments[0].number < self._files.number and self._segments[1].start_index <= index:
             segment = self._segments.popleft()
             freed.append((segment.number, segment.bytes))
         if not freed:

@@ -214,15 +214,13 @@ class _Replay:
                 f"but it ends at {self.shape.last_index} of term {self.shape.last_term}",
             )
         self._hard_state = header.hard_state
-        segment = SegmentInfo(header.number, header.segment_bytes)
-        self.segments.append(segment)
+        self.segments.append(SegmentInfo(header.number, header.segment_bytes, header.last_index))
         offset = WAL_BLOCK_BYTES
         for batch in contents.batches:
             try:
                 self._take_batch(batch)
             except ValueError as error:
                 raise damage(contents.path, offset, str(error)) from error
-            segment.add(batch.entries, batch.snapshot)
             offset += batch.blocks_bytes
 
     def _take_batch(self, batch: Batch) -> None:

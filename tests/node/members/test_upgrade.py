@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 import trio
 
@@ -9,8 +11,9 @@ from coord.errors import DataDirError, FailedPrecondition, Unavailable
 from coord.node.node import Node
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import Method, Op
-from coord.protocol.release import FIRST
+from coord.protocol.release import FIRST, Release
 from coord.testing.sim_node import SimClient, SimHost
+from coord.wal.recovery import read_log
 from tests.node.cluster_rig import NAMES, Trial, play_three, until
 from tests.node.conftest import play
 
@@ -165,7 +168,7 @@ def test_an_older_release_can_be_put_back_until_then_and_is_refused_by_its_direc
         await trial.kill("n1")
         host = trial.hosts["n1"]
         host.release = FIRST
-        with pytest.raises(DataDirError, match=r"it needs coord 0.2 or later"):
+        with pytest.raises(DataDirError, match=r"it needs coord 0.3 or later"):
             host.open_directory()
 
     play_three(story)
@@ -184,6 +187,86 @@ def test_it_is_lowered_when_somebody_asks_and_then_the_older_release_starts() ->
         await trial.agree()
 
     play_three(story)
+
+
+async def use_a_role_and_lower(trial: Trial, version: int = 1) -> int:
+    """Return the index of the last entry that the first release does not know."""
+    await ask(trial, "n1")
+    await until(lambda: versions(trial) == {(NEWEST, NEWEST)})
+    await trial.client("n1").write(Op.ROLE_ADD, ["app"])
+    await trial.client("n1").write(Op.ROLE_DELETE, ["app"])
+    index = trial.nodes["n1"].machine.applied_index
+    await ask(trial, "n1", version)
+    return index
+
+
+def log_starts(trial: Trial) -> set[int]:
+    """Return where the members' logs begin, in memory and on disk."""
+    on_disk = [read_log(host.disk, Path("/data/wal"), host.directory.identity.member) for host in trial.hosts.values()]
+    return {log.start_index for log in on_disk} | {node.raft.log.base_index for node in trial.nodes.values()}
+
+
+@pytest.mark.parametrize("version", [1, 2])
+@pytest.mark.parametrize("killed_after_s", [None, 0.0, 0.5, 1.5])
+def test_a_directory_lets_an_older_release_in_only_when_its_log_has_no_newer_entries(
+    version: int, killed_after_s: float | None
+) -> None:
+    async def story(trial: Trial) -> None:
+        index = await use_a_role_and_lower(trial, version)
+        if killed_after_s is not None:
+            await trio.sleep(killed_after_s)
+            await restart_as(trial, "n1", trial.hosts["n1"].release)
+        await until(lambda: versions(trial) == {(version, version)})
+        assert min(log_starts(trial)) > index
+        await trial.agree()
+
+    play_three(story)
+
+
+def test_a_log_that_the_second_release_has_left_after_lowering_is_truncated(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(trial: Trial) -> None:
+        with monkeypatch.context() as patch:
+            patch.setattr("coord.node.storage.log_writer.LogWriter.roll", lambda *_: None)
+            index = await use_a_role_and_lower(trial)
+            await trio.sleep(3)
+            for host in trial.hosts.values():
+                host.directory.need(1)
+            for name in NAMES:
+                await trial.kill(name)
+        for name in NAMES:
+            await trial.start(name)
+        await until(lambda: min(log_starts(trial)) > index)
+
+    play_three(story)
+
+
+def test_members_that_differ_only_in_what_deleted_users_have_left_start_over_from_a_higher_revision() -> None:
+    async def story(trial: Trial) -> None:
+        await use_a_role_and_lower(trial)
+        await until(lambda: versions(trial) == {(1, 1)})
+        before = trial.nodes["n1"].machine.auth.revision
+        trial.nodes["n2"].machine.auth.revision = 1  # as after a snapshot from the first release
+        with pytest.raises(FailedPrecondition, match="differ in what deleted users have left"):
+            await ask(trial, "n1", 2)
+        await ask(trial, "n1")
+        await until(lambda: versions(trial) == {(NEWEST, NEWEST)})
+        await restart_as(trial, "n2", trial.hosts["n2"].release)
+        await until(lambda: versions(trial) == {(NEWEST, NEWEST)})
+        (revision,) = {node.machine.auth.revision for node in trial.nodes.values()}
+        assert revision > before, "an earlier login must not fit a later user"
+        assert not any(node.machine.alarms for node in trial.nodes.values())
+
+    play_three(story)
+
+
+def test_with_a_member_of_the_second_release_it_rises_to_that_version() -> None:
+    async def story(trial: Trial) -> None:
+        name = trial.followers()[0]
+        await restart_as(trial, name, Release("0.2.0", 2))
+        await trio.sleep(2 * DAY_S)
+        assert versions(trial) == {(2, 2)}
+
+    play_three(story, options=OPTIONS)
 
 
 def test_a_member_joins_a_cluster_whose_upgrade_is_finished() -> None:
@@ -209,8 +292,8 @@ def test_a_member_that_is_blank_and_old_is_turned_away_and_both_sides_name_the_r
         host.release = FIRST
         with pytest.raises(BaseExceptionGroup) as error:
             await trial.start("n4")
-        assert error.group_contains(DataDirError, match="needs coord 0.2 or later")
+        assert error.group_contains(DataDirError, match="needs coord 0.3 or later")
         refused = [event for name in NAMES for event in trial.hosts[name].log.of("peer.hello.refused")]
-        assert any("needs coord 0.2 or later" in event["reason"] for event in refused)
+        assert any("needs coord 0.3 or later" in event["reason"] for event in refused)
 
     play_three(story)

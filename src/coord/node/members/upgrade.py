@@ -18,12 +18,14 @@ from coord.node.members.checks import NotLeader
 from coord.node.ports import Log, VersionKeeper
 from coord.node.storage.state_check import Comparison
 from coord.protocol.entries import encode_version
-from coord.protocol.features import IMPORTS, RELEASES, USERS, Feature
+from coord.protocol.features import AUTH_RESET, IMPORTS, RELEASES, USERS, Feature
 from coord.protocol.ops import Method
 from coord.protocol.release import Release
 from coord.protocol.requests import check_request
 
 NOT_BY_ITSELF: Final = -1
+_WRITES_PER_ENTRY_MAX: Final = 1 << 20
+"""No entry holds more changes of users. So its index times this is above every auth revision until then."""
 
 
 @define(eq=False)
@@ -41,14 +43,16 @@ class Upgrade:
     """Lets all members hash their states, and calls back with the result."""
     is_leading: Callable[[], bool]
     is_linked: Callable[[int], bool]
-    sync: Callable[[Callable[[], None]], None]
-    """Calls back when everything that is applied now is durable in the store."""
+    truncate_log: Callable[[int], bool]
+    """Works to drop the log up to an index, and tells whether that is done."""
     delay_s: float
     """How long all members must have run before the version rises by itself. With 0 it does not."""
     needs: int
     """The cluster version that the data directory needs."""
     is_new: bool = False
     """True while a new cluster has its first version. It rises as soon as all members know the next one."""
+    lowered_index: int = 0
+    """The log up to here may hold entries that the release of the cluster version does not know."""
     _started_at: float = 0.0
     _version: int = field(init=False)
     _changed_at: float = 0.0
@@ -56,12 +60,13 @@ class Upgrade:
     """What each other member runs, and since when by this member's clock."""
     _asked: list[tuple[int, Done]] = field(factory=list)
     """The requests that wait, each with the version that it asked for."""
-    _is_lowering: bool = False
     _is_rising: bool = False
     """True while this leader raises the version by itself."""
 
     def __attrs_post_init__(self) -> None:
         self._version = self.machine.version
+        if self._version < self.needs:
+            self.lowered_index = self.machine.applied_index
 
     def start(self) -> None:
         """Start to count the time."""
@@ -95,8 +100,13 @@ class Upgrade:
 
         def compared(found: Comparison) -> None:
             names = ", ".join(map(self._name, sorted(found.differ or found.silent)))
-            if found.is_equal:
+            if found.is_equal and not found.needs_auth_reset:
                 self._propose(version, done)
+            elif found.is_equal and AUTH_RESET.is_on(version):
+                self._propose(version, done, found.index * _WRITES_PER_ENTRY_MAX)
+            elif found.is_equal:
+                remedy = f"install coord {RELEASES[AUTH_RESET.since]} on all, then run 'coord upgrade finish'"
+                done(_refused(version, f"the members differ in what deleted users have left: {remedy}"))
             elif found.differ:
                 done(_refused(version, f"the members' states differ at index {found.index}: {names}"))
             else:
@@ -117,14 +127,14 @@ class Upgrade:
         else:
             self._propose(version, done)
 
-    def _propose(self, version: int, done: Done) -> None:
+    def _propose(self, version: int, done: Done, auth_revision: int = 0) -> None:
         if not self.is_leading():
             done(NotLeader())
         elif behind := self._behind(version):
             done(_refused(version, "; ".join(behind)))
         elif version == self.machine.version:
             done(version)
-        elif self.propose(encode_version(version)):
+        elif self.propose(encode_version(version, auth_revision)):
             self._asked.append((version, done))
         else:
             done(_refused(version, "the leader takes no entries now; try again"))
@@ -138,7 +148,9 @@ class Upgrade:
         return max(0, round(last_change + self.delay_s - self.clock()))
 
     def _next(self) -> int:
-        return self.machine.version if self._behind(self.release.knows) else self.release.knows
+        """Return the newest version that all members know, or the current one."""
+        later = range(self.release.knows, self.machine.version, -1)
+        return next((version for version in later if not self._behind(version)), self.machine.version)
 
     @property
     def is_beginning(self) -> bool:
@@ -179,6 +191,8 @@ class Upgrade:
             self.log(
                 "cluster.version.changed", version=version, before=self._version, release=RELEASES.get(version, "")
             )
+            if version < self._version:
+                self.lowered_index = self.machine.applied_index  # it may have come in a snapshot
             self._version, self._changed_at, self.is_new = version, self.clock(), False
             self.check()
         if self._asked and (version in {wanted for wanted, _ in self._asked} or not self.is_leading()):
@@ -190,35 +204,27 @@ class Upgrade:
 
     def check(self) -> None:
         """Note which version the data need. A leader also raises the version in time. Call it about once a second."""
-        version = self.machine.version
-        if version > self.needs:
-            self._note(version)
-        elif version < self.needs and not self._is_lowering:
-            # Before this sync, a restart would go on from data that the older release cannot read.
-            self._is_lowering = True
-            self.sync(self._lowered)
+        # S36: before this, the older release would find entries or a store that it cannot read.
+        is_truncated = self.truncate_log(max(self.lowered_index, self.machine.lowered_index))
+        if self._version > self.needs or (self._version < self.needs and is_truncated):
+            self._note(self._version)
         self.begin()
         if self.rises_in_s() == 0 and not self._is_rising:
             self._is_rising = True
-            self.change(self.release.knows, self._risen)
+            self.change(self._next(), self._risen)
 
     def begin(self) -> None:
         """Raise the version of a new cluster, if this member leads it and all others have come."""
         if self.is_new and self.is_leading() and not self._is_rising and self._next() != self.machine.version:
             # Nothing older has written here, so there is nothing to compare or to go back to.
             self._is_rising = True
-            self._propose(self.release.knows, self._risen)
+            self._propose(self._next(), self._risen)
 
     def _risen(self, result: Any) -> None:
         self._is_rising = False
         if isinstance(result, ApiError) and not isinstance(result, NotLeader):
             self.log("cluster.version.refused", reason=result.text)
             self._changed_at = self.clock()  # try again after the same delay
-
-    def _lowered(self) -> None:
-        self._is_lowering = False
-        if self.machine.version < self.needs:
-            self._note(self.machine.version)
 
     def _note(self, version: int) -> None:
         try:

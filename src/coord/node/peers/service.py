@@ -55,7 +55,7 @@ class PeerSide:
             knowledge=node.returning.knowledge(),
             gone_back=node.seams.memory.past.gone_back,
             went_on_without=node.raft.log.went_on_without,
-            cluster_version=machine.version,
+            cluster_version=max(machine.version, node.upgrade.needs),  # S36: the log may still hold newer entries
             release=node.upgrade.told(),
             can_do_without=node.returning.can_do_without,
             applied_index=machine.applied_index,

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from attrs import define, field
+from attrs import Factory, define, field
 
 from coord.errors import DiskFullError
 from coord.node.ports import Log, Worker
@@ -66,6 +66,8 @@ class LogWriter:
     written_entries: int = 0
     is_write_full: bool = False
     """True while a write waits for space."""
+    start_index: int = field(default=Factory(lambda writer: writer.wal.start_index, takes_self=True))
+    """A restart finds no entry up to this index on the disk."""
     _is_prepare_full: bool = False
     _last: tuple[int, int] = (0, 0)
     """(term, index) of the last entry handed to the disk."""
@@ -109,6 +111,12 @@ class LogWriter:
         """Drop segments that hold nothing above `index`. The store has synced everything up to it (S4)."""
         self._release_index = max(self._release_index, index)
         self._may_prepare = True
+
+    def roll(self, index: int) -> None:
+        """Begin a new segment, so that the entries up to `index` can be released. They must be durable."""
+        if self.wal.end_segment(index) and not self._queue:
+            self.append((), self.wal.hard_state)
+            self.wake()
 
     def writing_for_s(self, now: float) -> float:
         """Return how long the current write has taken so far, or 0 if there is none."""
@@ -218,6 +226,8 @@ class LogWriter:
             elif error is not None:
                 self._failure = error
                 self.log("wal.sync.failed", error=error)
+            elif isinstance(job, ReleaseJob):
+                self.start_index = self.wal.start_index
             self.wake()
 
         self.preparer.submit(job.run, done)

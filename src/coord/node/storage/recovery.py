@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from coord.protocol.entries import encode_version
+from coord.protocol.features import OLDEST
 from coord.raft.log import RaftLog
 from coord.raft.types import Entry
 from coord.store.port import StorePort
@@ -36,6 +38,15 @@ def applied_entries(store: StorePort, recovery: Recovery) -> tuple[tuple[int, in
     if _place(recovery, count) != applied:
         return applied, []  # see `recovered_log`
     return _place(recovery, 0), recovery.entries[:count]
+
+
+def lowered_index(store: StorePort, recovery: Recovery) -> int:
+    """Return the index of the last applied entry that lowered the cluster version to the oldest, or 0.
+
+    Release 0.2 left the entries before it in the log.
+    """
+    lowering = encode_version(OLDEST)
+    return max((index for index, _, data in applied_entries(store, recovery)[1] if data == lowering), default=0)
 
 
 def _place(recovery: Recovery, count: int) -> tuple[int, int]:

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 
 from coord.codec import encode
 from coord.limits import STATE_CHECK_INTERVAL_S_DEFAULT
@@ -19,6 +19,7 @@ from coord.mvcc.machine import StateMachine
 from coord.node.ports import Log
 from coord.node.storage.state_hasher import StateHasher
 from coord.protocol.entries import Mark, encode_entry, encode_mark
+from coord.protocol.features import USERS
 from coord.protocol.messages import StateReport
 from coord.protocol.ops import AlarmAction, EntryKind
 from coord.types import AlarmType
@@ -46,6 +47,8 @@ class Comparison:
     agree: frozenset[int]
     differ: frozenset[int]
     silent: frozenset[int]
+    needs_auth_reset: bool = False
+    """True if the cluster version has no users, and the members differ in what deleted users have left."""
 
     @property
     def is_equal(self) -> bool:
@@ -218,7 +221,12 @@ class StateCheck:
             self._begin()
             return
         self._is_under_way = False
-        self._end(compare(own.index, members, hashes), hashes)
+        found = compare(own.index, members, hashes)
+        if found.differ and not USERS.is_on(self.machine.version):
+            # S36: release 0.1 does not pass on what deleted users have left, and nothing depends on it yet.
+            rest = {member: hashed[: PARTS.index("users")] for member, hashed in hashes.items()}
+            found = evolve(compare(own.index, members, rest), needs_auth_reset=True)
+        self._end(found, hashes)
 
     def _end(self, found: Comparison, hashes: Mapping[int, Sequence[int]]) -> None:
         silent = sorted(found.silent)

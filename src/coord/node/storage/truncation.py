@@ -1,0 +1,43 @@
+"""Truncates the log, so that an older release never meets the entries of a newer one (S36).
+
+A member that joins replays the log from its start if the leader still has it. An older release would apply a write
+there that the newer one refused. Without these entries, the leader sends a snapshot.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from attrs import define
+
+from coord.node.storage.log_writer import LogWriter
+from coord.raft.log import RaftLog
+from coord.store.port import StorePort
+
+
+@define
+class LogTruncation:
+    """Owned by the node's loop."""
+
+    store: StorePort
+    raft_log: RaftLog
+    log_writer: LogWriter
+    sync: Callable[[Callable[[], None]], None]
+    """Syncs the store, releases the segments that it covers, and calls back."""
+    _is_syncing: bool = False
+
+    def truncate(self, index: int) -> bool:
+        """Take the next step to drop the applied entries up to `index`. Return True once memory and disk have none."""
+        # S4: only what an explicit sync has covered may leave the log.
+        if self.store.synced_index >= index and self.raft_log.applied >= index:
+            self.raft_log.release(min(index, self.raft_log.persisted_index))
+            if min(self.raft_log.base_index, self.log_writer.start_index) >= index:
+                return True
+            self.log_writer.roll(index)
+        if not self._is_syncing:
+            self._is_syncing = True
+            self.sync(self._synced)
+        return False
+
+    def _synced(self) -> None:
+        self._is_syncing = False
