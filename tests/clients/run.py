@@ -21,7 +21,18 @@ from attrs import frozen
 from tests.integration.processes import ProcessCluster
 from tests.integration.secured import SecuredCluster
 
-from . import run_curl, run_etcd_files, run_etcdctl, run_go, run_java, run_mirror, run_node, run_patroni, run_rust
+from . import (
+    run_bbolt,
+    run_curl,
+    run_etcd_files,
+    run_etcdctl,
+    run_go,
+    run_java,
+    run_mirror,
+    run_node,
+    run_patroni,
+    run_rust,
+)
 from .etcd import EtcdCluster
 from .tools import Fault, find
 
@@ -47,6 +58,7 @@ CLIENTS = {
     "etcdctl": Client(run_etcdctl.check_installed, ("etcdctl", "etcd")),
     "etcdctl-newest": Client(run_etcdctl.check_newest, ("go",)),
     "etcdctl-secured": Client(run_etcdctl.check_secured, ("go",), is_secured=True),
+    "bbolt": Client(run_bbolt.check, ("go",)),
     "etcd-files": Client(run_etcd_files.check_installed, ("etcdctl", "etcd")),
     "etcd-files-newest": Client(run_etcd_files.check_newest, ("go",)),
     "mirror": Client(run_mirror.check_installed, ("etcd",)),

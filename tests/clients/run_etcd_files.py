@@ -26,6 +26,7 @@ FILL = (
 )  # fmt: skip
 MANY = 3000
 """Keys that fill several levels of pages."""
+LEFT = ["app/after", "app/color", "app/next", "leased", "other"]
 
 
 class Tools:
@@ -76,9 +77,19 @@ def move(tools: Tools, cluster: ProcessCluster) -> None:
                 run(tools.restore, "snapshot", "restore", str(way), *founded(new))
                 compare(f"etcd, from {way.name}", expected, state(tools, started(new, nodes)))
                 tools.ask(new, "put app/next 1", ALICE)
+                shrink(tools, new)
         finally:
             for node in nodes:
                 node.cleanup()
+
+
+def shrink(tools: Tools, node: NodeProcess) -> None:
+    """Delete and compact, so that etcd has to change the pages of the file."""
+    for words in ("put app/after 2", "put leased 2", "del --prefix many/"):
+        revision = json.loads(tools.ask(node, f"{words} -w json", ROOT))["header"]["revision"]
+        tools.ask(node, f"compaction {revision} --physical", ROOT)
+    if (left := tools.ask(node, "get --prefix --keys-only", "", ROOT).split()) != LEFT:
+        raise Fault(f"after deletes and compactions, etcd has {left}")
 
 
 def place(directory: str, name: str) -> Path:

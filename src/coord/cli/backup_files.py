@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import shutil
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -15,7 +14,9 @@ from coord.cli.etcd_files import read_etcd
 from coord.cli.failure import CommandError, bad_arguments
 from coord.cli.flags import Parsed
 from coord.errors import NodeError
+from coord.etcd.files.bolt import size_of
 from coord.etcd.files.pages import is_like_meta
+from coord.limits import MIB
 from coord.store.snapshot import Read
 
 PIPE: Final = "-"
@@ -29,6 +30,7 @@ def file_of(line: Parsed) -> str:
 
 
 _TEXT_BYTES: Final = 32
+_SPARE_BYTES: Final = 256 * MIB
 _FOREIGN: Final = (
     (0, b"\x1f\x8b", "it is compressed", "gunzip < {0} | coord snapshot verify -"),
     (0, b"age-encryption.org", "it is encrypted", "age -d -i KEY {0} | coord snapshot verify -"),
@@ -89,8 +91,14 @@ def _piped(pipe: BinaryIO, name: str, is_checked: bool) -> Iterator[Read]:
         yield read
         return
     with tempfile.TemporaryFile() as file:
-        file.write(start)
-        shutil.copyfileobj(pipe, file)
+        # The pipe may have no end. The file says how long it is, but one of a data directory has room to grow.
+        piece = start + pipe.read(MIB)
+        size_max = size_of(piece) + _SPARE_BYTES
+        while piece:
+            if file.tell() + len(piece) > size_max:
+                raise CommandError(f"{name} goes on far behind its last page", hint="take the snapshot again")
+            file.write(piece)
+            piece = pipe.read(MIB)
         file.seek(0)
         yield read_etcd(file, name, is_checked=is_checked) or file.read
 

@@ -51,6 +51,7 @@ def export_etcd(path: Path, settings: Settings) -> None:
     summary = {"file": str(path), "revision": revision, "totalKey": contents.keys, "totalSize": size}
     summary |= asdict(counts)
     words = [f"Saved at {path} for etcd: revision {revision}, {contents.keys} keys, {counts}, {human_bytes(size)}"]
+    words += contents.notes
     show(printer.report(Report("export", (), (), summary, words)))
 
 

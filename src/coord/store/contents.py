@@ -24,7 +24,7 @@ class Contents:
     meta: Meta
     keys: int
     notes: Sequence[str] = ()
-    """What a restore has to tell the operator."""
+    """What a restore or an export has to tell the operator."""
 
     @property
     def hash(self) -> int:

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from io import BytesIO
 from pathlib import Path
 from struct import Struct
+from struct import error as StructError  # noqa: N812
 from struct import pack as struct_pack
 from struct import unpack as struct_unpack
 from typing import Any, Final, Protocol
@@ -38,7 +39,7 @@ MAGIC: Final = b"coord-snapshot\r\n"
 PART_SUFFIX: Final = ".part"
 SUFFIX: Final = ".snapshot"
 _FRAME: Final = Struct(">II")
-_CHUNK_BYTES_MAX: Final = SNAPSHOT_CHUNK_BYTES + 4 * MIB
+_CHUNK_BYTES_MAX: Final = SNAPSHOT_CHUNK_BYTES + 16 * MIB
 """The last pair of a chunk can exceed its size, and can be a record of the largest request."""
 
 Rest = Callable[[], object]
@@ -217,7 +218,7 @@ def scan_snapshot(read: Read, name: str, taker: Taker | None = None, rest: Rest 
     """
     try:
         return _scan(read, name, taker, rest)
-    except (DecodeError, ValueError, TypeError, IndexError) as error:
+    except (DecodeError, ValueError, TypeError, IndexError, StructError) as error:
         raise DamageError(f"{name} is not a complete snapshot: {error}; fetch or take it again") from error
 
 

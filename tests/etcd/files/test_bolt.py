@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import tracemalloc
+from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ from coord.etcd.files.bolt import Bolt
 from coord.etcd.files.bolt_writer import PAGE_BYTES
 from coord.etcd.files.pages import BRANCH, HEAD, read_meta
 from coord.limits import MIB
+from simulators.etcd_files import check_trees, rows_for
 from tests.etcd.files.files import RELEASES, contents, made, opened, real, written
 
 
@@ -125,3 +127,22 @@ def test_a_tree_in_circles_ends(tmp_path: Path) -> None:
 def test_no_other_file_is_taken_for_one(tmp_path: Path) -> None:
     with pytest.raises(AssertionError):
         opened(written(tmp_path / "file", b"coord-snapshot\r\n" + bytes(9000)))
+
+
+@pytest.mark.parametrize(
+    ("key_bytes", "sizes"), [(17, (0, 1, 2, *range(121, 127))), (900, range(40)), (5000, range(12))]
+)
+def test_trees_of_all_sizes_are_as_bbolt_needs_them(tmp_path: Path, key_bytes: int, sizes: Iterable[int]) -> None:
+    for leaves in sizes:
+        rows = list(rows_for(leaves, key_bytes))
+        data = made(tmp_path / "file", {b"key": rows, b"meta": []}).read_bytes()
+        check_trees(data)
+        assert contents(of(data)) == {b"key": rows, b"meta": []}
+
+
+def test_rows_that_share_their_bytes_are_damage(tmp_path: Path) -> None:
+    """A page of some MiB could else become rows of many GiB."""
+    data = bytearray(made(tmp_path / "file", {b"key": [(b"a", b"1"), (b"b", b"2")]}).read_bytes())
+    pages.ROW.pack_into(data, 3 * PAGE_BYTES + HEAD.size, 0, 2 * pages.ROW.size, 1, 3)
+    with pytest.raises(DamageError, match=r"page 3 .* row 1 is not well-formed"):
+        contents(of(bytes(data)))

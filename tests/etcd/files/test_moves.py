@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
 from pathlib import Path
+from typing import Any, cast
 
 import pytest
 
@@ -11,6 +13,7 @@ from coord.errors import DamageError, DataDirError
 from coord.etcd.files.bolt import Pair, open_bolt
 from coord.etcd.files.counts import Counts
 from coord.etcd.files.incoming import EtcdSnapshot, EtcdView
+from coord.etcd.files.key_values import row_key
 from coord.etcd.files.living import living
 from coord.etcd.files.outgoing import write_etcd
 from coord.etcd.protobuf import read, write
@@ -18,7 +21,10 @@ from coord.mvcc.records import decode_record
 from coord.mvcc.restored import JUMP
 from coord.protocol.passwords import is_password
 from coord.store.restore import restore
+from tests.clients.etcd import EtcdNode
+from tests.clients.run_etcd_files import founded, place, started
 from tests.etcd.files.files import RELEASES, contents, made, opened, real, written
+from tests.integration.mirrors import Side, text
 from tests.store.test_restore import FOUNDERS, random64
 from tests.store.test_restore import opened as opened_directory
 
@@ -137,3 +143,26 @@ def test_counts_tell_two_files_apart(tmp_path: Path) -> None:
         view = EtcdView(bolt, 1)
         assert len(list(view.pairs("records"))) == 1
         assert view.counts == Counts(changes=1)
+
+
+@pytest.mark.conformance
+@pytest.mark.parametrize("count", [490, 494, 498])
+def test_a_real_etcd_writes_and_compacts_in_the_file(tmp_path: Path, count: int) -> None:
+    """Four of these keys fill a leaf, and 123 leaves a branch page."""
+    keys = [f"k{number:03}" for number in range(count)]
+    rows = [
+        (row_key(2, sub), write("KeyValue", [key.encode(), 2, 2, 1, bytes(950), 0])) for sub, key in enumerate(keys)
+    ]
+    write_etcd(snapshot(etcd_file(tmp_path / "file", key=rows)), "etcd", RealDisk().create(tmp_path / "back"))
+    node = EtcdNode(place(str(tmp_path), "etcd"), wrapper=("etcd",))
+    restoring = ["etcdctl", "snapshot", "restore", str(tmp_path / "back"), *founded(node)]
+    subprocess.run(restoring, check=True, capture_output=True, timeout=60)
+    try:
+        etcd = Side(cast(Any, {"n1": started(node, [])}))
+        for key in reversed(keys[-8:]):
+            etcd.call("kv/compaction", revision=etcd.put(key, "new"), physical=True)
+        revision = etcd.call("kv/deleterange", key=text("k"), range_end=text(keys[-1]))["header"]["revision"]
+        etcd.call("kv/compaction", revision=revision, physical=True)
+        assert etcd.values() == {keys[-1]: "new"}
+    finally:
+        node.cleanup()

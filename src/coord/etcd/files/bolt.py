@@ -37,6 +37,8 @@ _UNIT_BYTES: Final = 512
 """All page sizes are multiples of this. So a file with a checksum at its end can be told from one without."""
 _PIECE_BYTES: Final = 1 << 20
 _DEPTH_MAX: Final = 32
+_PAGE_BYTES_MAX: Final = 128 << 20
+"""With those on which it continues. bbolt splits a page that has more than four rows, and etcd's have some MiB."""
 
 
 def open_bolt(file: BinaryIO, name: str) -> Bolt | None:
@@ -58,6 +60,12 @@ def open_bolt(file: BinaryIO, name: str) -> Bolt | None:
         if is_like_meta(read(offset, META_BYTES)):
             raise DamageError(f"{name} is damaged or cut off in the page at byte {offset}; take the snapshot again")
     return None
+
+
+def size_of(start: bytes) -> int:
+    """Return how many bytes the pages of a file have that begins like this, or 0 if that cannot be told."""
+    metas = _metas(lambda offset, length: start[offset : offset + length])
+    return max((meta.end * meta.page_size for meta in metas), default=0)
 
 
 def _metas(read: ReadAt) -> Iterator[Meta]:
@@ -156,7 +164,7 @@ class Bolt:
             self._fail(page, "it cannot be part of a tree")
         data = self.read(page * size, size)
         own, _, _, more = HEAD.unpack_from(data)
-        if own != page or page + more >= self._meta.end:
+        if own != page or page + more >= self._meta.end or more * size > _PAGE_BYTES_MAX:
             self._fail(page, f"it begins like page {own} with {more} more")
         return data + self.read((page + 1) * size, more * size) if more else data
 
@@ -166,11 +174,13 @@ class Bolt:
         at, size = HEAD_BYTES, len(data)
         if at + count * ENTRY_BYTES > size:
             self._fail(page, f"{count} rows do not fit")
+        end = 0
         for kind, place, key_bytes, value_bytes in ROW.iter_unpack(data[at : at + count * ENTRY_BYTES]):
-            begin = at + place
+            # Rows that share their bytes could fill any memory.
+            begin, free = at + place, end
             middle = begin + key_bytes
             end = middle + value_bytes
-            if end > size or kind != flags:
+            if begin < free or end > size or kind != flags:
                 self._fail(page, f"row {len(rows)} is not well-formed")
             rows.append((data[begin:middle], data[middle:end]))
             at += ENTRY_BYTES

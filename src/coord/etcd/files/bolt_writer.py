@@ -29,6 +29,8 @@ from coord.etcd.files.pages import (
 PAGE_BYTES: Final = 4096
 _FREELIST_PAGE: Final = 2
 _PIECE_BYTES: Final = 1 << 20
+_CHILDREN_MIN: Final = 2
+"""bbolt panics when it deletes below a branch page with fewer children. Its checker lets such a page pass."""
 
 
 @define
@@ -99,8 +101,8 @@ class Tree:
         """Write the pages that are not full. Return the number of the root page."""
         self._end_leaf()
         level = 0
-        while len(self._levels[level].children) > 1 or level + 1 < len(self._levels):
-            self._end_branch(level)
+        while len(self._levels[level].children) > 1:
+            self._end_branch(level, len(self._levels[level].children))
             level += 1
         return self._levels[level].children[0][1]
 
@@ -118,15 +120,16 @@ class Tree:
         if number == len(self._levels):
             self._levels.append(_Level())
         level = self._levels[number]
-        more = ENTRY_BYTES + len(first)
-        if level.size_bytes + more > PAGE_BYTES and len(level.children) > 1:
-            self._end_branch(number)
-            level = self._levels[number]
         level.children.append((first, page))
-        level.size_bytes += more
+        level.size_bytes += ENTRY_BYTES + len(first)
+        # Enough children stay for the next page, because no more may come.
+        if level.size_bytes > PAGE_BYTES and len(level.children) >= 2 * _CHILDREN_MIN:
+            self._end_branch(number, len(level.children) - _CHILDREN_MIN)
 
-    def _end_branch(self, number: int) -> None:
-        children, self._levels[number] = self._levels[number].children, _Level()
+    def _end_branch(self, number: int, count: int) -> None:
+        level = self._levels[number]
+        children, level.children = level.children[:count], level.children[count:]
+        level.size_bytes -= sum(ENTRY_BYTES + len(first) for first, _ in children)
         heads, place = [], len(children) * ENTRY_BYTES
         for first, page in children:
             heads.append(CHILD.pack(place, len(first), page))

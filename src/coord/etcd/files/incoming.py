@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from attrs import define, evolve, field
@@ -12,7 +13,9 @@ from coord.errors import DamageError, DataDirError, DecodeError
 from coord.etcd.files.bolt import Bolt, Pair
 from coord.etcd.files.counts import Counts
 from coord.etcd.files.key_values import read_row_key, record_of
+from coord.etcd.files.rights import permissions_of
 from coord.etcd.protobuf import read
+from coord.limits import LEASE_TTL_S_MAX, USER_NAME_BYTES_MAX
 from coord.mvcc.auth_rows import StoredAuth, User
 from coord.mvcc.backend import Table
 from coord.mvcc.machine import META_KEY
@@ -62,7 +65,7 @@ class EtcdView:
             yield from (_sealed(key, row) for key, row in self.auth().rows())
 
     def _records(self) -> Iterator[Pair]:
-        try:
+        with self._decoding("keys"):
             for rows in self.bolt.pairs(self._buckets[b"key"]):
                 # An empty row only raises the revision: `etcdutl snapshot restore --bump-revision` makes one.
                 records = [record_of(row, value) for row, value in rows if value]
@@ -70,40 +73,60 @@ class EtcdView:
                 yield from zip(*stored_records(records), strict=True)
                 if rows:
                     self._revision = read_row_key(rows[-1][0])[0]
-        except DecodeError as error:
-            raise DamageError(f"{self.bolt.name} is damaged in its keys, {error}; take the snapshot again") from error
 
     def _meta(self) -> Meta:
         compacted = [value for key, value in self._rows(b"meta") if key == FINISHED]
         # The last revision can be compacted away, if it was a delete.
-        revision = max([self._revision, *(read_row_key(value)[0] for value in compacted)])
+        with self._decoding("facts"):
+            revision = max([self._revision, *(read_row_key(value)[0] for value in compacted)])
         return Meta(revision, self.chance >> 1, OLDEST if self.auth().is_empty else USERS.since)
 
     def leases(self) -> Iterator[tuple[int, int]]:
-        """Yield the id and the TTL in seconds of each lease."""
-        for _, value in self._rows(b"lease"):
-            lease, ttl_s, _ = read("Lease", value)
-            yield lease, ttl_s
+        """Yield the id and the TTL in seconds of each lease. Raises `DataDirError` for one that coord cannot have."""
+        with self._decoding("leases"):
+            for _, value in self._rows(b"lease"):
+                lease, ttl_s, _ = read("Lease", value)
+                if lease <= 0 or not 0 < ttl_s <= LEASE_TTL_S_MAX:
+                    raise self._refusal(f"cannot have the lease {lease:x} with a TTL of {ttl_s} s: revoke it in etcd")
+                yield lease, ttl_s
 
     def auth(self) -> StoredAuth:
-        """Return users and roles. Raises `DataDirError` for a password that coord cannot check."""
+        """Return users and roles. Raises `DataDirError` for a name or a password that coord cannot take."""
         facts = dict(self._rows(b"auth"))
         is_on = facts.get(b"authEnabled") == b"\1"
-        revision = int.from_bytes(facts.get(b"authRevision", b"\1"), "big")
+        revision = int.from_bytes(facts.get(b"authRevision", b"\1")[-8:], "big")
         auth = StoredAuth(is_on, revision)
-        for _, value in self._rows(b"authUsers"):
-            name, password, roles, _ = read("User", value)
-            if password and not is_hash(password.decode()):
-                raise DataDirError(
-                    f"{self.bolt.name}: coord cannot check the password of user {name.decode()!r}: change it in etcd, "
-                    "with --bcrypt-cost=10, and save a new snapshot"
-                )
-            auth.users[name.decode()] = User(revision, password.decode(), tuple(sorted(roles)))
-        for _, value in self._rows(b"authRoles"):
-            name, permissions = read("Role", value)
-            auth.roles[name.decode()] = {(key, end): kind for kind, key, end in permissions}
+        with self._decoding("users and roles"):
+            for _, value in self._rows(b"authUsers"):
+                name, password, roles, options = read("User", value)
+                # etcd stores a new password for a user without one too, but never lets it in by that.
+                hashed = "" if options and options[0] else password.decode("ascii", "replace")
+                if hashed and not is_hash(hashed):
+                    remedy = "change it in etcd, with --bcrypt-cost=10"
+                    raise self._refusal(f"cannot check the password of user {self._name(name)!r}: {remedy}")
+                auth.users[self._name(name)] = User(revision, hashed, tuple(sorted(roles)))
+            for _, value in self._rows(b"authRoles"):
+                name, permissions = read("Role", value)
+                auth.roles[self._name(name)] = permissions_of(permissions)
         self.counts.users, self.counts.roles = len(auth.users), len(auth.roles)
         return auth
+
+    def _name(self, name: bytes) -> str:
+        text = name.decode("utf-8", "surrogateescape")
+        if not 0 < len(name) <= USER_NAME_BYTES_MAX or not text.isprintable():
+            shown, why = text[:USER_NAME_BYTES_MAX], f"a name has at most {USER_NAME_BYTES_MAX} bytes, all printable"
+            raise self._refusal(f"cannot have the user or role {shown!r}, as {why}: delete it in etcd")
+        return text
+
+    def _refusal(self, why: str) -> DataDirError:
+        return DataDirError(f"{self.bolt.name}: coord {why}, and save a new snapshot")
+
+    @contextmanager
+    def _decoding(self, what: str) -> Iterator[None]:
+        try:
+            yield
+        except DecodeError as error:
+            raise DamageError(f"{self.bolt.name} is damaged in its {what}, {error}; take the snapshot again") from error
 
     def _rows(self, bucket: bytes) -> Iterator[Pair]:
         if bucket in self._buckets:

@@ -24,8 +24,10 @@ _VARINTS: Final = tuple(varint(number) for number in range(1 << 14))
 def read_row_key(row: bytes) -> tuple[int, int, bool]:
     """Return `(revision, sub, whether the row is a delete)`. Raises `DecodeError`."""
     if len(row) < ROW_BYTES or row[ROW_BYTES:] not in (b"", _DELETE):
-        raise DecodeError(f"{row!r} is no revision")
+        raise DecodeError(f"{row[:64]!r} is no revision")
     revision, _, sub = _ROW.unpack_from(row)
+    if revision >> 63 or sub >> 32:
+        raise DecodeError(f"{row!r} is no revision")
     return revision, sub, len(row) > ROW_BYTES
 
 
@@ -89,6 +91,8 @@ def read_key_value(data: bytes) -> tuple[bytes, int, int, int, bytes]:
                 while (byte := data[place]) >= 0x80:
                     number |= (byte & 0x7F) << shift
                     shift += 7
+                    if shift > 63:
+                        raise DecodeError("a number of a KeyValue has more than 64 bits")
                     place += 1
                 number |= byte << shift
                 place += 1

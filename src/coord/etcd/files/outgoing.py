@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Sequence
 from typing import Final
 
-from attrs import define, field
+from attrs import define, evolve, field
 
 from coord.codec import decode_trusted
 from coord.disk import File
@@ -14,14 +14,16 @@ from coord.etcd.files.bolt_writer import BoltWriter
 from coord.etcd.files.counts import Counts
 from coord.etcd.files.incoming import FINISHED
 from coord.etcd.files.key_values import row_key, rows_of
+from coord.etcd.files.rights import notes_for_etcd, role_rows, user_rows
 from coord.etcd.protobuf import write
-from coord.mvcc.auth_rows import StoredAuth, permission_list
+from coord.mvcc.auth_rows import StoredAuth
 from coord.mvcc.backend import Table
 from coord.mvcc.restored import read_meta
 from coord.store.contents import Contents, Counter
 from coord.store.engine import View
 from coord.store.layout import CHECKSUM_BYTES, CONTENT, RECORDS, check_values
 from coord.store.snapshot import Read, Rest, batches, no_rest, scan_snapshot
+from coord.store.unfinished import UnfinishedImports
 from coord.types import NEVER_COMPACTED
 
 _BUCKETS: Final = b"alarm auth authRoles authUsers cluster key lease members members_removed meta".split()
@@ -37,6 +39,8 @@ class _Rows:
     auth: StoredAuth = field(factory=StoredAuth)
     counts: Counts = field(factory=Counts)
     compact_revision: int = NEVER_COMPACTED
+    is_within_import: bool = False
+    _imports: UnfinishedImports = field(factory=UnfinishedImports)
 
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
         """See `Taker`."""
@@ -51,25 +55,22 @@ class _Rows:
                 self.writer.bucket(b"lease").add(key, write("Lease", [int.from_bytes(key, "big"), ttl_s, 0]))
         elif name == Table.AUTH:
             self.auth.take(zip(keys, rows, strict=True))
+        elif name == Table.IMPORTS:
+            self.is_within_import |= bool(list(self._imports.kept(zip(keys, values, strict=True))))
         elif name == Table.META:
             self.compact_revision = read_meta(rows[0]).compact_revision
 
     def finish(self, rest: Rest) -> None:
         """Add what belongs to the whole, and the SHA-256 of all before it."""
         bucket, auth = self.writer.bucket, self.auth
-        self.counts.users, self.counts.roles = len(auth.users), len(auth.roles)
+        roles = list(role_rows(auth))
+        self.counts.users, self.counts.roles = len(auth.users), len(roles)
         for name in _BUCKETS:
             bucket(name)
         bucket(b"auth").add(b"authEnabled", b"\1" if auth.is_on else b"\0")
         bucket(b"auth").add(b"authRevision", auth.revision.to_bytes(8, "big"))
-        for user_name, user in sorted(auth.users.items()):
-            key = user_name.encode()
-            fields = [key, user.password.encode(), list(user.roles), [not user.password]]
-            bucket(b"authUsers").add(key, write("User", fields))
-        for role_name, role in sorted(auth.roles.items()):
-            key = role_name.encode()
-            permissions = [[kind, start, end] for start, end, kind in permission_list(role)]
-            bucket(b"authRoles").add(key, write("Role", [key, permissions]))
+        bucket(b"authUsers").extend(user_rows(auth))
+        bucket(b"authRoles").extend(roles)
         bucket(b"meta").add(b"consistent_index", bytes(8))
         if self.compact_revision > 0:
             compacted = row_key(self.compact_revision, 0)
@@ -100,4 +101,7 @@ def write_etcd(read: Read, name: str, file: File) -> tuple[Contents, Counts]:
     counter = Counter(name, rows)
     contents = counter.result(scan_snapshot(read, name, counter))
     rows.finish(no_rest)
-    return contents, rows.counts
+    notes = list(notes_for_etcd(rows.auth))
+    if rows.is_within_import:
+        notes.append("An import was written in part, and the file lacks its rest. Export again when it has ended.")
+    return evolve(contents, notes=notes), rows.counts
