@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
+from attrs import evolve
 
 from coord.cli.output.documents import JsonPrinter
 from coord.cli.output.fields import FieldsPrinter
@@ -16,7 +18,7 @@ from coord.client.pages import PAGE_BYTES, Bookmark, pages, read, whole
 from coord.client.responses import Header, RangeResponse
 from coord.client.verbs import RangeOptions, range_arguments
 from coord.codec import encode
-from coord.errors import Compacted, ResourceExhausted, answer_too_large, compacted, too_many_requests
+from coord.errors import Compacted, DeadlineExceeded, ResourceExhausted, answer_too_large, compacted, too_many_requests
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.ranges import run
 from coord.mvcc.records import decode_record
@@ -84,6 +86,26 @@ def test_values_as_large_as_an_answer_come_one_by_one() -> None:
     store.bytes_max = 900
     with pytest.raises(ResourceExhausted):
         list(pages(Bookmark.of("k", {"prefix": True}), store.fetch))
+
+
+def test_a_command_asks_for_less_after_a_timeout_and_a_program_gets_the_error() -> None:
+    store, late = Store([pair(number) for number in range(300)]), []
+
+    def fetch(start: bytes, options: RangeOptions, most: int = 20) -> RangeResponse:
+        if options["limit"] > most:
+            late.append(options["limit"])
+            raise DeadlineExceeded("late")
+        return store.fetch(start, options)
+
+    def bookmark() -> Bookmark:
+        return evolve(Bookmark.of("k", {"prefix": True}), shrinks_when_late=True)
+
+    assert [kv for page in pages(bookmark(), fetch) for kv in page.kvs] == store.kvs
+    with pytest.raises(DeadlineExceeded):
+        list(pages(bookmark(), partial(fetch, most=0)))
+    with pytest.raises(DeadlineExceeded):
+        list(pages(Bookmark.of("k", {"prefix": True}), fetch))
+    assert late == [250, 250, 1, 250]
 
 
 def test_no_other_refusal_is_taken_for_one_of_the_size() -> None:

@@ -72,6 +72,19 @@ def test_it_catches_up_after_a_pause_deletes_included(two: Two, is_compacted: bo
     assert target.pairs()["a/3"]["version"] == "1", "what is equal is not written again"
 
 
+def test_a_delete_is_not_missed_when_history_is_compacted_to_it(two: Two) -> None:
+    source, target = two
+    source.txn("gone", "stays")
+    with mirror(source, target):
+        wait_equal(source, target)
+    source.delete("gone")
+    source.compact()
+    source.put("later")
+    with mirror(source, target):
+        until(lambda: "later" in target.values(), TIMEOUT_S, "the copy of the last key")
+        assert list(target.values()) == ["later", "stays"]
+
+
 def test_killed_at_any_moment_it_loses_and_doubles_nothing(two: Two) -> None:
     source, target = two
     chance = random.Random(7)

@@ -119,8 +119,8 @@ class Losing(Cluster):
 
     count = 0
 
-    def ask(self, path: str, body: Json) -> Json:
-        answer = super().ask(path, body)
+    def ask(self, path: str, body: Json, bytes_max: int = 1 << 30) -> Json:
+        answer = super().ask(path, body, bytes_max)
         self.count += path == "kv/txn"
         if path == "kv/txn" and not self.count % 4:
             raise Trouble("lost", is_passing=True)

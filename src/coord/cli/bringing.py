@@ -12,11 +12,12 @@ from coord.cli.batch import Batch, Item
 from coord.client.blocking import BlockingClient
 from coord.client.op import get
 from coord.client.responses import RangeResponse
+from coord.errors import DeadlineExceeded, ResourceExhausted
 from coord.protocol.ops import Op
 from coord.types import KeyValue
 
 _READ_AT_ONCE: Final = 32
-"""Values of the largest size still fit into one reply."""
+"""With the default limits, the largest values still fit into one reply. If it does not come, each is read alone."""
 _COMPARED_AT_ONCE: Final = 100
 _KEYS_KNOWN_MAX: Final = 100_000
 """If a cluster has no more keys, a large import reads their names first. Then it only asks for values that exist."""
@@ -106,8 +107,17 @@ def existing_keys(client: BlockingClient) -> set[bytes] | None:
 def _current(client: BlockingClient, keys: list[bytes]) -> dict[bytes, KeyValue]:
     """Return the present pairs of those keys that exist."""
     found = {}
-    for start in range(0, len(keys), _READ_AT_ONCE):
-        for response in client.txn(then=[get(key) for key in keys[start : start + _READ_AT_ONCE]]).responses:
+    at_once = _READ_AT_ONCE
+    while keys:
+        try:
+            responses = client.txn(then=[get(key) for key in keys[:at_once]]).responses
+        except (ResourceExhausted, DeadlineExceeded):
+            if min(at_once, len(keys)) == 1:
+                raise
+            at_once = 1
+            continue
+        for response in responses:
             assert isinstance(response, RangeResponse)
             found.update({pair.key: pair for pair in response.kvs})
+        keys = keys[at_once:]
     return found

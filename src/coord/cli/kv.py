@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import os
 import sys
-from typing import Final, NoReturn
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final, NoReturn
 
 from attrs import frozen
 
@@ -18,10 +19,14 @@ from coord.cli.failure import EXIT_FEATURE, CommandError, bad_arguments
 from coord.cli.flags import Flag, Parsed, int_value, plain_int, text_value
 from coord.cli.global_flags import Settings, show
 from coord.cli.quoting import quote
-from coord.client.pages import is_in_key_order
+from coord.client.pages import Bookmark, is_in_key_order, pages
+from coord.client.responses import RangeResponse
 from coord.client.verbs import RangeOptions
 from coord.errors import ApiError, ClientError
 from coord.types import SortOrder, SortTarget, prefix_end
+
+if TYPE_CHECKING:
+    from coord.client.blocking import BlockingClient
 
 _PREFIX_OR_FROM: Final = "`--prefix` and `--from-key` cannot be set at the same time, choose one"
 _ONE_KEY: Final = "too many arguments, only accept one argument when `--prefix` or `--from-key` is set"
@@ -211,6 +216,13 @@ def _put(line: Parsed, settings: Settings) -> None:
     show(printer.put(response))
 
 
+def pages_of(client: BlockingClient, key: bytes, options: RangeOptions) -> Iterator[RangeResponse]:
+    """Read a range as `range_pages` does. After a page that takes too long, smaller ones follow."""
+    bookmark = Bookmark.of(key, options)
+    bookmark.shrinks_when_late = True
+    return pages(bookmark, lambda first, some: client._page(first, some, None))
+
+
 def _get(line: Parsed, settings: Settings) -> None:
     asked = get_line(line)
     value_only = line.on("print-value-only")
@@ -223,7 +235,7 @@ def _get(line: Parsed, settings: Settings) -> None:
             return
         is_begun = False
         try:
-            for part in printer.get_pages(client.range_pages(asked.key, **asked.options)):
+            for part in printer.get_pages(pages_of(client, asked.key, asked.options)):
                 show(part)
                 is_begun = True
         except (ApiError, ClientError) as error:

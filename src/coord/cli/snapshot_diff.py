@@ -12,6 +12,7 @@ from coord.cli.command import Command
 from coord.cli.failure import CommandError, bad_arguments
 from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings, show
+from coord.cli.kv import pages_of
 from coord.cli.output.printer import Report
 from coord.codec import decode_trusted
 from coord.store.contents import Counter
@@ -88,7 +89,7 @@ def _in_file(name: str, prefix: bytes) -> Values:
 
 def _in_cluster(settings: Settings, prefix: bytes) -> Values:
     with settings.client() as client:
-        return {pair.key: hash(pair.value) for pair in client.range(prefix, prefix=True)}
+        return {pair.key: hash(pair.value) for page in pages_of(client, prefix, {"prefix": True}) for pair in page.kvs}
 
 
 diff = Command(

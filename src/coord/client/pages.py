@@ -15,7 +15,7 @@ from attrs import define, field
 from coord.client.responses import RangeResponse
 from coord.client.txn import Key, interval
 from coord.client.verbs import RangeOptions
-from coord.errors import Compacted, CoordError, ResourceExhausted, answer_too_large
+from coord.errors import Compacted, CoordError, DeadlineExceeded, ResourceExhausted, answer_too_large
 from coord.limits import MIB
 from coord.types import KeyValue, SortOrder, SortTarget
 
@@ -54,6 +54,8 @@ class Bookmark:
     left: int = 0
     """How many more keys are wanted; 0 means all."""
     is_last: bool = False
+    shrinks_when_late: bool = False
+    """For commands: a page that times out is asked for again, smaller. A program's timeout is not prolonged."""
     _keys: int = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -84,6 +86,11 @@ class Bookmark:
                 if limit == 1 or not is_too_large(error):
                     raise
                 self._keys = max(limit // _FEWER, 1)
+            except DeadlineExceeded:
+                if limit == 1 or not self.shrinks_when_late:
+                    raise
+                # One key next, so that a cluster that is down costs only one more timeout.
+                self._keys, self.page = 1, max(limit // _FEWER, 1)
         self.is_last = not response.more or limit == self.left
         if not self.is_last:
             self._go_on_behind(response)

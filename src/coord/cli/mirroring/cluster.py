@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import json
 import queue
+import re
 import socket
 import ssl
 import threading
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
-from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection, RemoteDisconnected
+from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection, IncompleteRead, RemoteDisconnected
 from typing import Any, Final, TypeVar
 
 from attrs import define, field
 
 from coord.cli.explain import explain
 from coord.cli.failure import CommandError
+from coord.cli.mirroring.plan import PageSize
 from coord.client.endpoints import Endpoint
 from coord.errors import (
     ApiError,
@@ -45,8 +47,11 @@ PASSING: Final = ("etcdserver: too many requests", "etcdserver: mvcc: database s
 """Refusals that can end by themselves."""
 _CLOSED: Final = "the connection was closed"
 _TOLD_BYTES: Final = 100
-_PAGE_KEYS_FIRST: Final = 16
-_PAGE_KEYS_MAX: Final = 1_000
+_PAGE_BYTES_MAX: Final = 8 * MIB
+"""No more is read of a page with several keys."""
+_ANSWER_BYTES_MAX: Final = 128 * MIB
+_KEEPS_DELETES: Final = (3, 6)
+"""From this release of etcd on, a watch gets the deletes of the revision to which history was compacted."""
 _SILENCE_S: Final = 900.0
 """Nodes tell a quiet watch their revision every ten minutes. One that does not is dead."""
 _MESSAGES_WAITING: Final = 4
@@ -85,13 +90,27 @@ class Cluster:
         """The one that is called."""
         return self.endpoints[self._next]
 
-    def ask(self, path: str, body: Json) -> Json:
+    def ask(self, path: str, body: Json, bytes_max: int = _ANSWER_BYTES_MAX) -> Json:
         """Make a call. Raises `Compacted`, `ResourceExhausted` for what is too large, and else `Trouble`."""
-        return self._tried(lambda: self._ask(path, body))
+        return self._tried(lambda: self._ask(path, body, bytes_max))
 
-    def revision(self, prefix: bytes) -> int:
-        """Return the present revision. The user needs no more than the right to read keys with this prefix."""
-        return int(self.ask("kv/range", {"key": text(prefix or b"\0"), "keys_only": True})["header"]["revision"])
+    def revision(self, prefix: bytes, kept: int = 0) -> int:
+        """Return the present revision. The user needs no more than the right to read keys with this prefix.
+
+        Raises `Compacted` if history no longer has the revision `kept`.
+        """
+        asked = {"key": text(prefix or b"\0"), "keys_only": True, "revision": str(kept)}
+        return int(self.ask("kv/range", asked)["header"]["revision"])
+
+    def may_omit_deletes(self) -> bool:
+        """Tell whether a watch may lack the deletes of a revision, if history is compacted to exactly that one."""
+        try:
+            release = str(self.ask("maintenance/status", {}).get("version"))
+        except Trouble as trouble:
+            if trouble.is_passing:
+                raise
+            return True
+        return tuple(map(int, re.findall(r"[0-9]+", release))) < _KEEPS_DELETES
 
     def get(self, key: bytes) -> tuple[bytes, int] | None:
         """Return a key's value and the revision of its last change, or None."""
@@ -102,22 +121,31 @@ class Cluster:
     def pairs(self, prefix: bytes, revision: int = 0, *, keys_only: bool = False) -> Iterator[Pair]:
         """Yield the pairs with a prefix in the order of their keys, page by page."""
         asked: Json = {**interval(prefix), "revision": str(revision), "keys_only": keys_only}
-        limit = _PAGE_KEYS_FIRST
+        size = PageSize()
         while True:
-            try:
-                answer = self.ask("kv/range", {**asked, "limit": str(limit)})
-            except ResourceExhausted as error:
-                if limit == 1:
-                    raise self._trouble(error) from error
-                limit = max(limit // 4, 1)
-                continue
+            answer = self._page(prefix, asked, size)
             pairs = [_pair(one) for one in answer.get("kvs", ())]
             yield from pairs
             if not answer.get("more"):
                 return
             asked["key"] = text(pairs[-1][0] + b"\0")
-            size = sum(len(key) + len(value) for key, value, _ in pairs)
-            limit = min(max(MIB * len(pairs) // max(size, 1), 1), _PAGE_KEYS_MAX)
+            size.saw(sum(len(key) + len(value) for key, value, _ in pairs))
+
+    def _page(self, prefix: bytes, asked: Json, size: PageSize) -> Json:
+        """Read a page, and make it smaller until it comes."""
+        while size.keys > 1:
+            try:
+                return self.ask("kv/range", {**asked, "limit": str(size.keys)}, _PAGE_BYTES_MAX)
+            except ResourceExhausted:
+                pass
+            except Trouble:
+                # If a small call is answered, the page took too long, or something on the way refused its size.
+                self.revision(prefix)
+            size.shrink()
+        try:
+            return self.ask("kv/range", {**asked, "limit": "1"})
+        except ResourceExhausted as error:
+            raise self._trouble(error) from error
 
     @contextmanager
     def watch(self, prefix: bytes, since: int) -> Iterator[Stream]:
@@ -194,17 +222,20 @@ class Cluster:
             hint = hint.replace(", or COORD_USER", "").replace("--user", f"--{self.flag_prefix}user")
         return Trouble(f"the {self.role} refuses: {told}", hint, is_passing=error.text in PASSING)
 
-    def _ask(self, path: str, body: Json) -> Json:
+    def _ask(self, path: str, body: Json, bytes_max: int = _ANSWER_BYTES_MAX) -> Json:
         is_old, self._connection = self._connection is not None, self._connection or self._connect()
         try:
-            response = self._post(self._connection, path, body)
-            data = response.read()
+            with self._post(self._connection, path, body) as response:
+                data = _body(response, bytes_max)
+        except ResourceExhausted:
+            self.close()
+            raise
         except (OSError, HTTPException):
             self.close()
             if not is_old:
                 raise
             # The node may have closed it long ago. What the mirror writes is guarded, so it may be sent twice.
-            return self._ask(path, body)
+            return self._ask(path, body, bytes_max)
         return self._read(response, data)
 
     def _connect(self) -> HTTPConnection:
@@ -229,7 +260,7 @@ class Cluster:
     def _read(self, response: HTTPResponse, data: bytes) -> Json:
         try:
             answer: Json = json.loads(data)
-        except ValueError:
+        except (ValueError, RecursionError):
             told = data[:_TOLD_BYTES].decode("utf-8", "replace").strip()
             raise Trouble(
                 f"the {self.role} has no JSON gateway at {self.endpoint}: HTTP status {response.status}, {told}",
@@ -251,7 +282,7 @@ class Cluster:
                 sock.settimeout(_SILENCE_S)
             response = self._post(connection, path, body)
             if response.status != 200:
-                self._read(response, response.read())
+                self._read(response, _body(response, _PAGE_BYTES_MAX))
             for option, value in _ALIVE:
                 sock.setsockopt(*option, value)
             sock.settimeout(_SILENCE_S)
@@ -331,9 +362,9 @@ class Stream:
     def _read(self) -> None:
         why = _CLOSED
         try:
-            while not self._is_closed and (line := self._response.readline()):
+            while not self._is_closed and (line := self._response.readline(_ANSWER_BYTES_MAX)):
                 self._messages.put(json.loads(line))
-        except (OSError, HTTPException, ValueError) as error:
+        except (OSError, HTTPException, ValueError, RecursionError) as error:
             why = _why(error)
         if not self._is_closed:
             self._messages.put(why)
@@ -347,6 +378,18 @@ def text(data: bytes) -> str:
 def interval(prefix: bytes) -> Json:
     """Return the fields of a request that mean all keys with a prefix."""
     return {"key": text(prefix or b"\0"), "range_end": text(prefix_end(prefix))}
+
+
+def _body(response: HTTPResponse, bytes_max: int) -> bytes:
+    """Read an answer. Raises `ResourceExhausted` if it is too long, and `IncompleteRead` if it is cut off."""
+    data = bytearray()
+    while piece := response.read(MIB):
+        data += piece
+        if len(data) > bytes_max:
+            raise ResourceExhausted(f"an answer has more than {bytes_max // MIB} MiB")
+    if response.length:
+        raise IncompleteRead(b"", response.length)
+    return bytes(data)
 
 
 def _pair(wire: Json) -> Pair:

@@ -142,13 +142,19 @@ class Mirror:
     def _follow(self, stream: Stream) -> None:
         """Write what the watch tells. Return if its node no longer answers, but another one does."""
         gathering, backlog = Gathering(), Backlog(self.room)
-        asked_at_s = 0.0
+        asked_at_s, is_doubtful = 0.0, self.source.may_omit_deletes()
+        whole = self.mark.since - 1
         while stream.endpoint == self.source.endpoint:
             message = stream.next(TICK_S)
+            if is_doubtful and not (message and message.get("created")):
+                # Such an etcd omits the deletes of a revision that it compacts before the watch has it, and does not
+                # say so. Nothing is omitted while the last revision that the target has whole can still be read.
+                self.source.revision(self.route.source, kept=whole)
             if message is None:
                 self.lag.reached(max(self.lag.newest, self.mark.revision))
             else:
                 self._take(message, gathering, backlog)
+            whole = max(whole, self.lag.newest if message is None else 0, self.mark.since - 1)
             if (now_s := time.monotonic()) - asked_at_s >= TICK_S:
                 asked_at_s = now_s
                 self.lag.saw(self.source.revision(self.route.source), now_s)

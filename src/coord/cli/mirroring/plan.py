@@ -9,10 +9,14 @@ from typing import Final
 
 from attrs import define, evolve, field, frozen
 
+from coord.limits import MIB
+
 MARKS: Final = b"coord/mirror/"
 """Keys with this prefix say how far a mirror is. They are never mirrored."""
 CHANGE_BYTES: Final = 32
 """What a change takes in a request besides key and value."""
+PAGE_BYTES: Final = MIB
+PAGE_KEYS_MAX: Final = 500
 
 
 @frozen
@@ -221,6 +225,26 @@ class Backlog:
             step, changes = self._steps.popleft(), both
             keys.update(change.key for change in more)
         return Batch(changes, step.revision, 0)
+
+
+@define
+class PageSize:
+    """How many keys the next page of a range asks for, to get about `PAGE_BYTES`.
+
+    etcd limits a page only by its keys, and tells no sizes beforehand. Small values say little of the next ones, so a
+    page grows slowly, and shrinks at once.
+    """
+
+    keys: int = 8
+
+    def saw(self, size_bytes: int) -> None:
+        """Take the size of a page that was full."""
+        fitting = PAGE_BYTES * self.keys // max(size_bytes, 1)
+        self.keys = max(min(fitting, self.keys + max(self.keys // 8, 1), PAGE_KEYS_MAX), 1)
+
+    def shrink(self) -> None:
+        """Take that a page has not come."""
+        self.keys = max(self.keys // 8, 1)
 
 
 def differences(wanted: Iterable[tuple[bytes, bytes]], found: Iterable[tuple[bytes, bytes | None]]) -> Iterator[Change]:

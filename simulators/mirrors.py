@@ -1,0 +1,150 @@
+"""Runs a mirror between two clusters in memory. The source behaves like etcd 3.4. Each try raises `AssertionError`."""
+
+from __future__ import annotations
+
+import random
+from base64 import b64decode
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, cast
+
+from attrs import define, field
+
+from coord.cli.mirroring import engine
+from coord.cli.mirroring.cluster import Cluster, Json, Stream, Trouble, text
+from coord.cli.mirroring.plan import MARKS, Mark, Room, Route
+from coord.client.endpoints import parse_endpoints
+from coord.errors import Compacted
+from coord.limits import MIB
+
+
+class Stopped(Exception):
+    """Ends the mirror."""
+
+
+@define(eq=False)
+class InMemory(Cluster):
+    """Answers the calls of a mirror. `before` runs before each. An answer above `late_bytes` takes too long."""
+
+    before: Callable[[], None] = lambda: None
+    late_bytes: int = 1 << 62
+    largest_bytes: int = 0
+    history: list[dict[bytes, bytes | None]] = field(factory=lambda: [{}, {}])
+    """The changes of each revision."""
+    compacted: int = 0
+    watched: int = 0
+    """The next revision of the watch."""
+
+    @classmethod
+    def new(cls, role: str) -> InMemory:
+        """Return an empty one."""
+        return cls(role, parse_endpoints(role), 1, 1)
+
+    @property
+    def newest(self) -> int:
+        """The present revision."""
+        return len(self.history) - 1
+
+    def at(self, revision: int = 0) -> dict[bytes, tuple[bytes, int]]:
+        """Return the value and the last revision of each key."""
+        changes = enumerate(self.history[: (revision or self.newest) + 1])
+        found = {key: (value, number) for number, some in changes for key, value in some.items()}
+        return {key: (value, number) for key, (value, number) in sorted(found.items()) if value is not None}
+
+    def values(self) -> dict[bytes, bytes]:
+        """Return what a mirror copies."""
+        return {key: value for key, (value, _) in self.at().items() if not key.startswith(MARKS)}
+
+    def ask(self, path: str, body: Json, bytes_max: int = 0) -> Json:
+        """See `Cluster`."""
+        self.before()
+        answer: Json = {"version": "3.4.23", "succeeded": True}
+        if path == "kv/range":
+            answer = self._range(body)
+        elif path == "kv/txn":
+            writes = [one.get("request_put") or one["request_delete_range"] for one in body["success"]]
+            self.history.append({b64decode(w["key"]): b64decode(w["value"]) if "value" in w else None for w in writes})
+        return {**answer, "header": {"revision": self.newest}}
+
+    def _range(self, body: Json) -> Json:
+        revision, key = int(body.get("revision", 0)), b64decode(body["key"])
+        if 0 < revision < self.compacted:
+            raise Compacted("compacted")
+        found = [one for one in self.at(revision).items() if (one[0] >= key if "range_end" in body else one[0] == key)]
+        page = found[: int(body.get("limit", 1))]
+        size_bytes = sum(len(value) for _, (value, _) in page)
+        self.largest_bytes = max(self.largest_bytes, size_bytes)
+        if size_bytes > self.late_bytes:
+            raise Trouble("no answer in time", is_passing=True)
+        kvs = [{"key": text(key), "value": text(value), "mod_revision": number} for key, (value, number) in page]
+        return {"kvs": kvs, "more": len(page) < len(found)}
+
+    @contextmanager
+    def watch(self, prefix: bytes, since: int) -> Iterator[Stream]:
+        """See `Cluster`. It is its own stream."""
+        self.watched = since
+        yield cast(Stream, self)
+
+    def next(self, timeout_s: float) -> Json | None:
+        """See `Stream`."""
+        self.before()
+        while (revision := self.watched) <= self.newest:
+            if revision < self.compacted:
+                raise Compacted("compacted")
+            self.watched += 1
+            events: list[Any] = [
+                {"type": "DELETE" if value is None else "PUT", "kv": kv | {"value": text(value or b"")}}
+                for key, value in self.history[revision].items()
+                if (kv := {"key": text(key), "mod_revision": revision})
+                if value is not None or revision > self.compacted
+            ]
+            if events:
+                return {"events": events, "header": {"revision": self.newest}}
+        return None
+
+
+def try_compactions(chance: random.Random) -> None:
+    """The target becomes equal, whenever the source compacts, and whenever the mirror is stopped."""
+    source, target = InMemory.new("source"), InMemory.new("target")
+    calls_left = 0
+
+    def write() -> None:
+        present = list(source.values())
+        keys = chance.sample([b"%d" % number for number in range(8)], chance.choice((1, 1, 4)))
+        source.history.append({key: None if key in present else b"%d" % source.newest for key in keys})
+
+    def go_on(writes: float) -> None:
+        nonlocal calls_left
+        if (calls_left := calls_left - 1) < 0:
+            raise Stopped
+        while chance.random() < writes:
+            write()
+        if chance.random() < writes / 3:
+            source.compacted = max(source.compacted, source.newest - chance.randrange(3))
+
+    tick_s, engine.TICK_S = engine.TICK_S, 0.0  # type: ignore[misc]
+    try:
+        for calls, writes in (*((chance.randrange(30), 0.3) for _ in range(3)), (100, 0.0)):
+            calls_left, source.before = calls, lambda writes=writes: go_on(writes)  # type: ignore[misc]
+            mirror = engine.Mirror(source, target, Route(b"", b""), Room(3, MIB), lambda _: None, "m", lambda _: None)
+            found = target.get(MARKS)
+            mirror.begin(*((Mark.from_value(found[0]), found[1]) if found else (Mark(0, b"", "m"), 0)))
+            with suppress(Stopped):
+                mirror.run()
+    finally:
+        engine.TICK_S = tick_s  # type: ignore[misc]
+    assert target.values() == source.values(), "the target is not as the source"
+
+
+def try_pages(chance: random.Random) -> None:
+    """Large values behind small ones come in small pages, also if large answers take too long."""
+    source, small = InMemory.new("source"), chance.randrange(100)
+    large = bytes(MIB // 4)
+    source.history.append({b"%03d" % number: b"" if number < small else large for number in range(small + 40)})
+    source.late_bytes = chance.choice((len(large), 1 << 62))
+    try:
+        keys = [key for key, _, _ in source.pairs(b"")]
+    except Trouble:
+        raise AssertionError("a page that took too long has ended the reading") from None
+    assert keys == list(source.values()), "the pages have other keys"
+    assert source.largest_bytes <= 20 * len(large), f"a page had {source.largest_bytes // len(large)} large values"
