@@ -83,7 +83,8 @@ def count_items(data: bytes) -> int:
     """Return how many items `data` has, without decoding them.
 
     A frame of a megabyte can hold a million empty arrays. Their objects would take half a second and 60 MB. Raises
-    `DecodeError` if there are more than `CBOR_ITEMS_MAX`, or if `data` is cut off.
+    `DecodeError` if there are more than `CBOR_ITEMS_MAX`, or if `data` is cut off. It refuses maps, which no message
+    has: with keys of equal hashes, decoding one takes minutes.
     """
     position, items, end = 0, 0, len(data)
     while position < end:
@@ -101,8 +102,10 @@ def count_items(data: bytes) -> int:
             position += size
         else:
             raise DecodeError("malformed CBOR: indefinite lengths are not part of the protocol")
-        if head >> 5 in (2, 3):
+        if 0x40 <= head < 0x80:
             position += value
+        elif 0xA0 <= head < 0xC0:
+            raise DecodeError("malformed CBOR: maps are not part of the protocol")
     if position != end:
         raise DecodeError("malformed CBOR: cut off")
     return items

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from hypothesis import given
+from typing import Any
+
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from coord.codec import decode, encode
 from coord.errors import ApiError
 from coord.protocol.intervals import Union, check_intervals
+from coord.testing.model import Model
 
 KEYS = st.binary(min_size=0, max_size=2).map(lambda key: bytes(byte % 4 for byte in key))
 INTERVALS = st.lists(st.tuples(KEYS, st.none() | KEYS), max_size=12)
@@ -67,3 +71,38 @@ def test_a_put_in_a_sibling_deletes_interval_is_found() -> None:
         except ApiError:
             found = True
         assert found == is_double
+
+
+_KEY = st.sampled_from([b"a", b"a\0", b"b", b"c", b"d"])
+_WRITE = st.tuples(st.just(1), st.tuples(_KEY, st.just(b""))) | st.tuples(
+    st.just(2), st.tuples(_KEY) | st.tuples(_KEY, _KEY | st.sampled_from([b"", b"\0"]))
+)
+BRANCHES = st.recursive(
+    st.lists(_WRITE, max_size=2),
+    lambda inner: st.lists(_WRITE | st.tuples(st.just(3), st.tuples(st.just([]), inner, inner)), max_size=3),
+    max_leaves=6,
+)
+
+
+@settings(max_examples=300)
+@given(BRANCHES)
+def test_a_branch_is_refused_exactly_if_the_model_refuses_it(drawn: list[Any]) -> None:
+    branch = decode(encode(drawn))
+    try:
+        check_intervals(branch)
+        found = False
+    except ApiError:
+        found = True
+    assert found != Model().write(3, None, [[], branch, []]).ok
+
+
+def test_levels_above_many_writes_add_no_work() -> None:
+    def compared(levels: int) -> int:
+        branch: list[Any] = [[1, [CountedKey(b"k%04d" % number), b""]] for number in range(500)]
+        for level in range(levels):
+            branch = [[2, [b"d%d" % level]], [3, [[], branch, []]]]
+        CountedKey.compared = 0
+        check_intervals(branch)
+        return CountedKey.compared
+
+    assert compared(40) < 2 * compared(1)

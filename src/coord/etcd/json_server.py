@@ -66,6 +66,7 @@ class JsonServer:
         self._has_begun = False
         self._is_in_message = False
         self._is_over = False
+        self._is_head = False
         self._origin = ""
         self._pieces: Pieces | None = None
         """The incomplete body of a call with several messages."""
@@ -103,6 +104,11 @@ class JsonServer:
         return bool(self._events) or (self._http.their_state is h11.IDLE and bool(self._http.trailing_data[0]))
 
     @property
+    def is_full(self) -> bool:
+        """Return True if further requests wait for the answer to this one. Then `receive` would only pile them up."""
+        return not self._is_over and len(self._http.trailing_data[0]) > HTTP_HEAD_BYTES_MAX
+
+    @property
     def is_busy(self) -> bool:
         """Return True if the client waits for an answer."""
         return self._is_open
@@ -111,7 +117,7 @@ class JsonServer:
         self._stream += 1
         self._is_open, self._has_begun, self._has_message = True, False, False
         self._pieces, self._body = None, bytearray()
-        self._origin = ""
+        self._origin, self._is_head = "", event.method == b"HEAD"
         try:
             request = request_of(event)
             page = self._plain(request)
@@ -247,7 +253,8 @@ class JsonServer:
             return  # the answer has begun already, so only closing is left
         headers = [*self._headers(content_type), ("Content-Length", str(len(body))), *more]
         self._write(h11.Response(status_code=status, headers=headers, reason=_PHRASES.get(status, b"")))
-        self._write(h11.Data(data=body))
+        if not self._is_head:
+            self._write(h11.Data(data=body))
         self._write(h11.EndOfMessage())
         self._close_stream()
 
@@ -272,6 +279,7 @@ class JsonServer:
         """Get ready for the next request, after the last one is read and answered."""
         if self._http.our_state is h11.DONE and self._http.their_state is h11.DONE:
             self._http.start_next_cycle()
+            self._is_head = False
         elif self._http.our_state in (h11.MUST_CLOSE, h11.CLOSED):
             self._end()
 

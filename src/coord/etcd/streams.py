@@ -27,6 +27,7 @@ class CallStream(ABC):
     def __init__(self, connection: EtcdConnection, stream: int, metadata: Mapping[str, str]) -> None:
         self.connection = connection
         self.stream = stream
+        self.metadata = metadata
 
     def take(self, data: bytes) -> None:
         """Handle a message of the client."""

@@ -62,6 +62,9 @@ class Guest(Protocol):
 class LoginsPort(Protocol):
     """What the server may know of users."""
 
+    def admit(self, login: Login) -> None:
+        """Raise `ApiError` if users count and this login does not, before a long request is decoded."""
+
     def has_password(self, name: str) -> bool:
         """Return True if there is such a user, and it is not one for certificates alone."""
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from collections.abc import Iterator
+from itertools import chain
 from typing import Any, Final
 
 from attrs import define, field
@@ -32,7 +34,7 @@ def interval(key: bytes, range_end: bytes) -> Interval:
 class Union:
     """The keys of several intervals, kept as disjoint intervals in order.
 
-    A lookup is a binary search. Comparing each put of a large request with each delete would block a node for minutes.
+    A lookup is a binary search. Comparing each key of a large request with each interval would take minutes.
     """
 
     _starts: list[bytes] = field(factory=list)
@@ -84,37 +86,66 @@ class Union:
         return end is None or end >= start
 
 
-def check_intervals(operations: list[Any]) -> tuple[set[bytes], Union]:
-    """Check that no key is put twice, or put and deleted. Return all puts and deletes.
+def check_intervals(operations: list[Any]) -> None:
+    """Check that no key is put twice, or put and deleted. Raises `duplicate_key`.
 
     The two branches of a nested transaction may change the same key, since only one of them runs. As in etcd, a put of
-    a nested transaction is compared with the deletes of this level and of the nested transactions before it. Raises
-    `duplicate_key`.
+    a nested transaction is compared with the deletes of this level and of the nested transactions before it.
     """
-    puts: set[bytes] = set()
-    deletes = Union()
+    keys: list[bytes] = []
+    has_deletes = False
+    for op, arguments in each_operation(operations):
+        if op == _PUT:
+            keys.append(arguments[0])
+        elif op == _DELETE:
+            has_deletes = True
+    distinct = dict.fromkeys(keys)
+    if keys and (has_deletes or len(distinct) < len(keys)):
+        keys = sorted(distinct)
+        _changed(operations, keys, {key: place for place, key in enumerate(keys)})
+
+
+def _changed(operations: list[Any], keys: list[bytes], places: dict[bytes, int]) -> tuple[int, int]:
+    """Check a branch, and return which of the sorted `keys` it may put and delete, as bits at their `places`.
+
+    Each level passes on all changes below it. With sets, a hundred levels above many writes would take seconds.
+    """
+    puts = deletes = 0
     for op, arguments in operations:
         range_end = arguments[1] if op == _DELETE and len(arguments) > 1 else b""
         # As in etcd, a delete to the end of the keyspace is not checked. The order of the operations decides.
         if op == _DELETE and range_end != FROM_KEY:
-            deletes.add(*interval(arguments[0], range_end))
+            first, end = bisect_left(keys, arguments[0]), range_end or arguments[0] + b"\0"
+            if first < len(keys) and keys[first] < end:
+                deletes |= ((1 << (bisect_left(keys, end, first) - first)) - 1) << first
     for op, arguments in operations:
-        if op != _TXN:
-            continue
-        puts_then, deletes_then = check_intervals(arguments[1])
-        puts_else, deletes_else = check_intervals(arguments[2])
-        puts_then |= puts_else
-        for key in puts_then:
-            _add(key, puts, deletes)
-        deletes.update(deletes_then)
-        deletes.update(deletes_else)
-    for op, arguments in operations:
-        if op == _PUT:
-            _add(arguments[0], puts, deletes)
-    return puts, deletes
-
-
-def _add(key: bytes, puts: set[bytes], deletes: Union) -> None:
-    if key in puts or key in deletes:
+        if op == _TXN:
+            puts_then, deletes_then = _changed(arguments[1], keys, places)
+            puts_else, deletes_else = _changed(arguments[2], keys, places)
+            if (puts_then or puts_else) and (puts_then | puts_else) & (puts | deletes):
+                raise errors.duplicate_key()
+            puts |= puts_then | puts_else
+            deletes |= deletes_then | deletes_else
+    put_here = [places[arguments[0]] for op, arguments in operations if op == _PUT]
+    own = 0
+    for place in put_here:
+        own |= 1 << place
+    if own and (own & (puts | deletes) or len(set(put_here)) < len(put_here)):
         raise errors.duplicate_key()
-    puts.add(key)
+    return puts | own, deletes
+
+
+def each_operation(*branches: list[Any]) -> Iterator[list[Any]]:
+    """Yield the operations of checked branches in order. Those of a nested transaction follow it.
+
+    Recursive generators would pass each operation through every level above it.
+    """
+    rest = [chain(*branches)]
+    while rest:
+        for operation in rest[-1]:
+            yield operation
+            if operation[0] == _TXN:
+                rest.append(chain(*operation[1][1:]))
+                break
+        else:
+            rest.pop()

@@ -10,8 +10,9 @@ from functools import lru_cache
 from itertools import repeat
 from typing import Any, Final
 
-from coord.codec import array_head, bytes_head, decode, encode, uint
-from coord.errors import DecodeError
+from coord.codec import array_head, bytes_head, count_items, decode, encode, uint
+from coord.errors import DecodeError, InvalidArgument
+from coord.limits import CBOR_ITEMS_MAX
 from coord.protocol.messages import (
     Append,
     AppendReply,
@@ -93,6 +94,7 @@ _APPEND: Final = (
 _PROPOSE: Final = (_KIND, Field("numbers", LIST), Field("entries", LIST))
 _PROPOSED: Final = (_KIND, Field("leader", UINT), Field("results", LIST))
 _CALL: Final = (_KIND, Field("id", UINT), Field("method", UINT), Field("timeout_ms", UINT), Field("arguments", LIST))
+_ITEMS_AROUND_CALL: Final = 16
 _CALL_REPLY: Final = (_KIND, Field("id", UINT), Field("is_unhandled", BOOL))
 _STATE_REPORT: Final = (_KIND, Field("index", UINT), Field("hashes", LIST))
 _ERROR: Final = (Field("code", TEXT), Field("text", TEXT), Field("details", LIST))
@@ -169,6 +171,15 @@ def _splice(entries: list[bytes], parts: list[bytes]) -> None:
 
 def _encode_proposed(message: Proposed, parts: list[bytes]) -> None:
     parts.append(encode([int(PeerKind.PROPOSED), message.leader, [list(result) for result in message.results]]))
+
+
+def check_call(arguments: list[Any]) -> None:
+    """Raise `InvalidArgument` if the leader could not decode a call with these arguments, and would end the link."""
+    try:
+        if count_items(encode(arguments)) > CBOR_ITEMS_MAX - _ITEMS_AROUND_CALL:
+            raise DecodeError("it has too many items")
+    except DecodeError as error:
+        raise InvalidArgument(f"coord: this request cannot be passed to the leader: {error}") from None
 
 
 def _encode_call(message: Call, parts: list[bytes]) -> None:

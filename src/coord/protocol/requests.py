@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from attrs import field, frozen
 
-from coord.protocol.intervals import Interval, interval
+from coord.protocol.intervals import Interval, each_operation, interval
 from coord.protocol.ops import Method, Op
 from coord.protocol.shapes import BOOL, BYTES, INT, LIST, TEXT, UINT, Field, check_fields
 
@@ -200,6 +200,16 @@ SHAPES: Final[Mapping[int, Shape]] = {
 }
 """By `Op` or `Method`. Their codes differ, except for a range, which is the same in both."""
 
+_PUT_CODE, _TXN_CODE = int(Op.PUT), int(Op.TXN)
+_REVEALING: Final[Mapping[int, slice]] = {Op.PUT: slice(3, 5), Op.DELETE_RANGE: slice(2, 3)}
+"""The fields `prev_kv` and `ignore_value`. They return or keep the old value, which reveals it."""
+_USES: Final = {
+    int(code): (shape.access, code != Op.PUT, _REVEALING.get(code, slice(0)))
+    for code, shape in SHAPES.items()
+    if shape.access is not None
+}
+"""For requests with keys: their access, whether they have a `range_end`, and their revealing fields."""
+
 
 def check_request(code: int, arguments: Any) -> None:
     """Check the types and the number of the arguments, but not their values.
@@ -212,24 +222,17 @@ def check_request(code: int, arguments: Any) -> None:
 
 def accessed(code: int, arguments: list[Any]) -> Iterator[tuple[Access, Interval]]:
     """Yield the keys that a checked request may read and write. For a transaction, these include both branches."""
-    if code in (Op.TXN, Method.TXN):
-        compares, *branches = arguments
-        for _, _, key, _, *range_end in compares:
-            yield Access.READ, interval(key, range_end[0] if range_end else b"")
-        for branch in branches:
-            for op, inner in branch:
-                yield from accessed(op, inner)
-        return
-    shape = SHAPES[code]
-    if shape.access is None:
-        return
-    given = dict(zip((one.name for one in shape.fields), arguments, strict=False))
-    # An empty key is the first one, which only a watch may ask for.
-    keys = interval(given.get("key") or b"\0", given.get("range_end", b"") if code != Op.PUT else b"")
-    yield shape.access, keys
-    # The old value is returned or kept, which reveals it.
-    if shape.access is Access.WRITE and (given.get("prev_kv") or given.get("ignore_value")):
-        yield Access.READ, keys
+    for op, inner in each_operation([[_TXN_CODE if code == Method.TXN else code, arguments]]):
+        if op == _TXN_CODE:
+            for compare in inner[0]:
+                yield Access.READ, interval(compare[2], compare[4] if len(compare) > 4 else b"")
+        elif (use := _USES.get(op)) is not None:
+            access, has_end, revealing = use
+            # An empty key is the first one, which only a watch may ask for.
+            keys = interval((inner and inner[0]) or b"\0", inner[1] if has_end and len(inner) > 1 else b"")
+            yield access, keys
+            if any(inner[revealing]):
+                yield Access.READ, keys
 
 
 def leased(code: int, arguments: list[Any]) -> Iterator[tuple[Access, int]]:
@@ -241,9 +244,9 @@ def leased(code: int, arguments: list[Any]) -> Iterator[tuple[Access, int]]:
         if len(arguments) > 2 and arguments[2]:
             yield Access.WRITE, arguments[2]
     elif code in (Op.TXN, Method.TXN):
-        for branch in arguments[1:]:
-            for op, inner in branch:
-                yield from leased(op, inner)
+        for op, inner in each_operation(*arguments[1:]):
+            if op == _PUT_CODE and len(inner) > 2 and inner[2]:
+                yield Access.WRITE, inner[2]
     elif code == Op.LEASE_REVOKE:
         yield Access.WRITE, arguments[0]
     elif code == Method.LEASE_KEEP_ALIVE:

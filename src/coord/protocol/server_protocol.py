@@ -6,14 +6,14 @@ of the message, or to id 0 if it has none. Replies and notifications are joined 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from attrs import define, frozen
 
 from coord.codec import array_head, decode, encode, uint
 from coord.errors import ApiError, DecodeError, InvalidArgument, Unimplemented
-from coord.limits import CLIENT_WINDOW, REQUESTS_OPEN_PER_CONNECTION
+from coord.limits import CLIENT_WINDOW, REQUESTS_OPEN_PER_CONNECTION, SHORT_MESSAGE_BYTES
 from coord.protocol.bodies import check_body
 from coord.protocol.id_run import IdRun, Ids
 from coord.protocol.ops import PROTOCOL_VERSION, ClientMessage, ServerMessage
@@ -23,6 +23,8 @@ _UINT64: Final = 1 << 64
 _HELLO: Final = int(ClientMessage.HELLO)
 _REQUESTS: Final = int(ClientMessage.REQUESTS)
 _WRITES: Final = int(ClientMessage.WRITES)
+_IDS_MAX: Final = 2 * REQUESTS_OPEN_PER_CONNECTION
+"""In one message. If there are more than can be open, each gets an error. So their number needs a limit."""
 
 
 @frozen
@@ -67,8 +69,11 @@ class Refused:
 Message = ClientHello | Requests | Writes | Refused
 
 
-def decode_message(data: bytes) -> Message:
-    """Decode a message and check its form. It raises nothing, whatever a client sends."""
+def decode_message(data: bytes, admit: Callable[[], None] = lambda: None) -> Message:
+    """Decode a message and check its form. It raises nothing, whatever a client sends.
+
+    `admit` is called before a long body of writes is decoded. It may raise the `ApiError` that answers all of them.
+    """
     try:
         message = decode(data)
     except DecodeError as error:
@@ -78,7 +83,7 @@ def decode_message(data: bytes) -> Message:
     kind = message[0]
     if type(kind) is int:
         if kind == _WRITES:
-            return _take_writes(message)
+            return _take_writes(message, admit)
         if kind == _REQUESTS:
             return _take_requests(message)
         if kind == _HELLO:
@@ -87,11 +92,13 @@ def decode_message(data: bytes) -> Message:
     return Refused([], InvalidArgument(f"coord: the kind of a message must be an integer, not {name_of(kind)}"))
 
 
-def _take_writes(message: list[Any]) -> Message:
+def _take_writes(message: list[Any], admit: Callable[[], None]) -> Message:
     ids = write_ids(message[3]) if len(message) > 3 else None
     if ids is None:
         text = "coord: a writes message must be [2, client, low, [[id, timeout_ms], …] or a run of ids, body]"
         return Refused([], InvalidArgument(text))
+    if len(ids) > _IDS_MAX:
+        return _too_many(len(ids))
     if isinstance(ids, IdRun) and not (len(message) == 5 and type(message[4]) is bytes and len(ids) <= len(message[4])):
         # Otherwise, a few bytes could name any number of ids, and each would get an answer.
         return Refused([], InvalidArgument(f"coord: a run of {len(ids)} ids needs a body of as many writes"))
@@ -104,6 +111,8 @@ def _take_writes(message: list[Any]) -> Message:
             _check_uint("low", low)
         if type(body) is not bytes:
             raise InvalidArgument(f"coord: the body of writes must be a byte string, not {name_of(body)}")
+        if len(body) > SHORT_MESSAGE_BYTES:
+            admit()
         try:
             decoded = decode(body)
         except DecodeError as error:
@@ -139,8 +148,7 @@ def _id_run(items: list[Any]) -> IdRun | None:
     if len(items) != 3 or not all(type(item) is int and 0 <= item < _UINT64 for item in items):
         return None
     first, timeout_ms, count = items
-    # If there are more ids than can be open, each gets an error. So their number needs a limit.
-    if not 0 < count <= 2 * REQUESTS_OPEN_PER_CONNECTION or first + count > _UINT64:
+    if not 0 < count <= _IDS_MAX or first + count > _UINT64:
         return None
     return IdRun(range(first, first + count), timeout_ms)
 
@@ -149,6 +157,8 @@ def _take_requests(message: list[Any]) -> Message:
     if len(message) != 2 or type(message[1]) is not list or not message[1]:
         text = "coord: a requests message must be [1, [[id, method, timeout_ms, arguments], …]]"
         return Refused([], InvalidArgument(text))
+    if len(message[1]) > _IDS_MAX:
+        return _too_many(len(message[1]))
     requests: list[tuple[int, int, int, list[Any]]] = []
     refused: list[tuple[int, ApiError]] = []
     for item in message[1]:
@@ -167,6 +177,10 @@ def _take_requests(message: list[Any]) -> Message:
                 continue
         refused.append(_refuse_request(item))
     return Requests(requests, refused)
+
+
+def _too_many(count: int) -> Refused:
+    return Refused([], InvalidArgument(f"coord: a message has at most {_IDS_MAX} requests, not {count}: split it"))
 
 
 def _refuse_request(item: Any) -> tuple[int, ApiError]:

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from coord.codec import decode
+from coord.codec import decode_trusted
 from coord.errors import ApiError, FailedPrecondition
-from coord.limits import MIB, PROGRAM_NAME_CHARACTERS_MAX, SEND_BUFFER_HIGH_BYTES
+from coord.limits import MIB, PROGRAM_NAME_CHARACTERS_MAX, SEND_BUFFER_HIGH_BYTES, SHORT_MESSAGE_BYTES
 from coord.mvcc.auth import STRANGER, Login
 from coord.node.clients.conversation import Conversation
 from coord.node.ports import NodePort
@@ -27,12 +27,14 @@ from coord.protocol.server_protocol import (
     goodbye,
     reply_id,
 )
+from coord.transport.intake import Steps, take_in_turns
 from coord.transport.link import CLOSE_POLICY, Link, LinkClosed
 
 FRAME_SPLIT_BYTES: Final = MIB
 """Replies that are larger together leave in several frames, so that a client can begin with the first."""
 
 _IS_ERROR: Final = 0x84
+_REQUESTS_AT_ONCE: Final = 16
 
 
 class Connection(Conversation):
@@ -58,8 +60,7 @@ class Connection(Conversation):
     async def serve(self) -> LinkClosed:
         """Handle messages until the link ends. Return how it ended. The caller closes the link."""
         try:
-            # While a client does not read its answers, nothing is read from it either.
-            return await self.link.deliver(self._take_all, SEND_BUFFER_HIGH_BYTES)
+            return await take_in_turns(self.link, self._take_all, self._send_refusals)
         finally:
             self.end()
 
@@ -73,22 +74,44 @@ class Connection(Conversation):
 
     # ---- from the client
 
-    def _take_all(self, messages: list[bytes]) -> None:
+    def _take_all(self, messages: list[bytes]) -> Steps:
         metrics = self.metrics
         metrics.client_frames_received_total += len(messages)
         for data in messages:
             metrics.client_received_bytes_total += len(data)
-            message = decode_message(data)
+            if len(data) > SHORT_MESSAGE_BYTES or len(messages) > 1:
+                yield None
+            message = decode_message(data, self._admit)
+            if len(data) > SHORT_MESSAGE_BYTES:
+                yield None
             if type(message) is Writes:
                 self.take_writes(message.client, message.low, message.ids, message.body, message.decoded)
             elif type(message) is Requests:
-                self.take_requests(message.requests)
-                for request_id, error in message.refused:
-                    self.refuse([0 if request_id in self.open else request_id], error)
+                if len(message.requests) > _REQUESTS_AT_ONCE or message.refused:
+                    yield from self._take_many(message)
+                else:
+                    self.take_requests(message.requests)
             elif type(message) is Refused:
-                self.refuse(message.ids or [0], message.error)
+                self.refuse(message.ids[:1] or [0], message.error)
+                for request_id in message.ids[1:]:
+                    self.turn_away([request_id], message.error)
+                    yield None
             elif type(message) is ClientHello:
                 self._take_hello(message)
+
+    def _take_many(self, message: Requests) -> Steps:
+        for start in range(0, len(message.requests), _REQUESTS_AT_ONCE):
+            self.take_requests(message.requests[start : start + _REQUESTS_AT_ONCE])
+            yield None
+        for request_id, error in message.refused:
+            self.refuse([0 if request_id in self.open else request_id], error)
+            yield None
+
+    def _admit(self) -> None:
+        if self.node.is_auth_on:
+            self.node.logins.admit(self.login)
+
+    def _send_refusals(self) -> None:
         if self.has_refused:
             self.has_refused = False
             self.flush()
@@ -118,12 +141,12 @@ class Connection(Conversation):
         self._bytes += len(reply)
         head = reply[0]
         if head == REPLY_RUN_HEAD:
-            first, _, _, _, count = decode(reply)
+            first, _, _, _, count = decode_trusted(reply)
             self.open.difference_update(range(first, first + count))
             return
         self.open.discard(reply_id(reply))
         if head == _IS_ERROR:
-            self.metrics.client_errors_total[decode(reply)[3][0]] += 1
+            self.metrics.client_errors_total[decode_trusted(reply)[3][0]] += 1
 
     def notify(self, notification: bytes) -> None:
         """See `Sink.notify`."""

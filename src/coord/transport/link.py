@@ -171,6 +171,10 @@ class Link(ABC):
     async def recv(self) -> bytes:
         """Return the next message. This is slower than `recv_many`, and is for handshakes and tests."""
 
+    async def recv_short(self, bytes_max: int) -> bytes:
+        """Return the first message of a stranger. A link over a socket ends rather than buffer a longer one."""
+        return await self.recv()
+
     @abstractmethod
     async def wait_drained(self, to_bytes: int = 0) -> None:
         """Wait until at most `to_bytes` are buffered. Raises `LinkClosed` if the link ends first."""

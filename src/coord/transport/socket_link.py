@@ -135,6 +135,23 @@ class SocketLink(SocketStream):
 
     # ---- receiving
 
+    async def recv_short(self, bytes_max: int) -> bytes:
+        """See `Link.recv_short`."""
+        usual, self._max_message_bytes = self._max_message_bytes, bytes_max
+        # The head of a frame may have come with the handshake. It is judged again.
+        self._needed = 0
+        self._renew_machine()
+        try:
+            return await self.recv()
+        finally:
+            self._max_message_bytes = usual
+            self._renew_machine()
+
+    def _renew_machine(self) -> None:
+        """Have `_machine` take over a new limit. A message that has begun in fragments ends the link."""
+        if self.closed is None:
+            self._made_machine = None
+
     def _feed(self, data: bytes | bytearray) -> None:
         """Read the messages in `data`. Whole ones are decoded here, and other frames by `_machine`.
 

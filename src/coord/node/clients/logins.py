@@ -95,6 +95,15 @@ class Logins:
             return False
         return True
 
+    def admit(self, login: Login) -> None:
+        """See `LoginsPort`."""
+        if self.machine.auth.is_on:
+            try:
+                self.machine.auth.admit(login)
+            except ApiError as error:
+                self._refused(login.name, login.address, error)
+                raise
+
     # ---- passwords
 
     def has_password(self, name: str) -> bool:

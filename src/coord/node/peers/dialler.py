@@ -12,11 +12,18 @@ from typing import Final
 import trio
 from attrs import define, field
 
+from coord.codec import encode
 from coord.errors import NodeError
-from coord.limits import PEER_FRAME_BYTES, PEER_REDIAL_S_MAX, PEER_REDIAL_S_MIN, PEER_SEND_BUFFER_HIGH_BYTES
+from coord.limits import (
+    CBOR_ITEMS_MAX,
+    PEER_FRAME_BYTES,
+    PEER_REDIAL_S_MAX,
+    PEER_REDIAL_S_MIN,
+    PEER_SEND_BUFFER_HIGH_BYTES,
+)
 from coord.node.ports import Switchboard
 from coord.protocol.hello import Purpose, Refusal, RefusalCode
-from coord.protocol.messages import Append, PeerMessage, Propose
+from coord.protocol.messages import Append, Call, PeerMessage, Propose
 from coord.protocol.peer_protocol import encode_frame
 from coord.transport.link import CLOSE_GOING_AWAY, CLOSE_PROTOCOL_ERROR, Link, LinkClosed, LinkEnd, LinkFailed
 
@@ -27,6 +34,8 @@ CHECK_S_MIN: Final = 0.005
 STOOD_S: Final = 0.25
 """After a link that lasted so long, the next dial is at once. A shorter one may end again and again."""
 _MESSAGE_BYTES: Final = 64
+_ITEM_BYTES: Final = PEER_FRAME_BYTES // CBOR_ITEMS_MAX
+"""Each byte of a call can be an item, and a frame with too many items would end the link."""
 _REMINDER_S_MIN: Final = 5.0
 _REMINDER_S_MAX: Final = 60.0
 
@@ -247,6 +256,8 @@ def _frames(messages: list[PeerMessage]) -> Iterator[list[PeerMessage]]:
         size_bytes = _MESSAGE_BYTES
         if isinstance(message, Append | Propose):
             size_bytes += sum(len(entry[-1]) for entry in message.entries)
+        elif isinstance(message, Call):
+            size_bytes += _ITEM_BYTES * (len(encode(message.arguments)) + _MESSAGE_BYTES)
         if frame and frame_bytes + size_bytes > PEER_FRAME_BYTES:
             yield frame
             frame, frame_bytes = [], 0

@@ -15,7 +15,7 @@ import trio
 from attrs import define, evolve, field
 
 from coord.errors import DecodeError, DiskFullError, NodeError, ProtocolViolation
-from coord.limits import PEER_DIAL_TIMEOUT_S
+from coord.limits import PEER_DIAL_TIMEOUT_S, PEER_HELLO_BYTES_MAX
 from coord.node.peers.certificates import judge_names
 from coord.node.peers.dialler import Dialler, HelloRefused
 from coord.node.peers.hello import (
@@ -320,7 +320,7 @@ class Peers:
         hello: Hello | None = None
         try:
             with trio.move_on_after(PEER_DIAL_TIMEOUT_S):
-                hello = decode_hello(await link.recv())
+                hello = decode_hello(await link.recv_short(PEER_HELLO_BYTES_MAX))
         except LinkClosed as error:
             # A port check, a scan, or a dialler that was cut off. These are frequent, and nobody was refused.
             self.log("peer.hello.missing", peer=link.peer, reason=str(error))

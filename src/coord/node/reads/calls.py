@@ -22,6 +22,7 @@ from coord.node.clients.replies import reply_error
 from coord.node.ports import Refused, Sink
 from coord.protocol.messages import Call, CallReply, PeerMessage
 from coord.protocol.ops import CLUSTER_CHANGES, Method
+from coord.protocol.peer_protocol import check_call
 
 REPEATABLE: Final = frozenset((Method.LEASE_KEEP_ALIVE, Method.LEASE_TIME_TO_LIVE))
 """Methods whose requests may be sent twice."""
@@ -118,6 +119,7 @@ class Calls:
             return
         if self.open_count >= READS_PENDING_MAX:
             raise errors.too_many_requests()
+        check_call(arguments)
         # If this member is the leader, it has only just begun or is about to stop. So wait for the next tick.
         turned_away_by = self.member_id if self.is_here else 0
         self._waiting.append(_Pending(sink, request_id, deadline, method, arguments, 0, turned_away_by))
