@@ -11,6 +11,7 @@ import pytest
 from coord.errors import PermissionDenied
 from coord.mvcc.auth import AuthState
 from coord.mvcc.leases import LeaseTable
+from coord.mvcc.pace import run
 from coord.protocol.ops import Op
 from simulators.stores.memory_backend import MemoryBackend
 
@@ -33,12 +34,12 @@ def requests() -> Iterator[tuple[int, list[Any]]]:
 
 def state(reads: tuple[bytes, ...], writes: tuple[bytes, ...]) -> AuthState:
     auth = AuthState(MemoryBackend(), LeaseTable())
-    auth.change(Op.USER_ADD, ["ann", ""])
+    run(auth.change(Op.USER_ADD, ["ann", ""]))
     for kind, keys in enumerate((reads, writes)):
-        auth.change(Op.ROLE_ADD, [str(kind)])
-        auth.change(Op.USER_GRANT, ["ann", str(kind)])
+        run(auth.change(Op.ROLE_ADD, [str(kind)]))
+        run(auth.change(Op.USER_GRANT, ["ann", str(kind)]))
         if keys:
-            auth.change(Op.ROLE_GRANT, [str(kind), kind, *keys])
+            run(auth.change(Op.ROLE_GRANT, [str(kind), kind, *keys]))
     return auth
 
 

@@ -66,7 +66,7 @@ class History(Rig):
 def hashes(machine: StateMachine) -> object:
     """Return hashes of everything that is replicated."""
     state = machine.copy_state()
-    return run(machine.hash_kv(machine.revision)), run(digest_steps(state)), hash_users(state)
+    return run(machine.hash_kv(machine.revision)), run(digest_steps(state)), run(hash_users(state))
 
 
 def fill(history: History) -> None:

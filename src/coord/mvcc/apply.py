@@ -270,6 +270,8 @@ class WriteApplier:
             if self.cluster.corrupt and op != _ALARM:
                 raise errors.corrupt()
             if self.auth.is_on:
+                if writer.leases.large:
+                    yield from self.auth.prepare(current.user, op, arguments)
                 self.auth.check(current.user, op, arguments, guard)
             if guard is not None:
                 self._check_guard(guard)
@@ -385,10 +387,10 @@ class WriteApplier:
             # S15: this is the answer of a release that does not know the feature.
             raise errors.Unimplemented(f"coord: this release knows no write with op {int(op)}")
 
-    def _change_auth(self, op: int, current: Current, arguments: list[Any]) -> bytes:
+    def _change_auth(self, op: int, current: Current, arguments: list[Any]) -> Steps[bytes]:
         self._check_feature(USERS, op)
         settled = current.settled
-        self.auth.change(op, arguments, settled[1] if settled is not None else b"")
+        yield from self.auth.change(op, arguments, settled[1] if settled is not None else b"")
         current.applied.auth_changed = True
         return NULL
 

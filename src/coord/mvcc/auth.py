@@ -1,17 +1,17 @@
 """Users, roles and rights. They are replicated rows, and every judgement depends on these alone (S15).
 
 etcd's members judged from copies of their own, and so came to hold different keys. Here, the merged rights of a user
-are made from the rows when they are first needed, and dropped with each change.
+are made from the rows when they are first needed, and follow each change that concerns the user.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Any, Final
 
 from attrs import define, evolve, field, frozen
 
-from coord.codec import encode
 from coord.errors import (
     ApiError,
     Code,
@@ -25,6 +25,7 @@ from coord.errors import (
 from coord.limits import PERMISSIONS_MAX, USERS_MAX
 from coord.mvcc.auth_rights import Rights
 from coord.mvcc.auth_rows import (
+    RowWriter,
     StoredAuth,
     User,
     permission_list,
@@ -36,6 +37,7 @@ from coord.mvcc.auth_rows import (
 )
 from coord.mvcc.backend import Backend, Table
 from coord.mvcc.leases import LeaseTable
+from coord.mvcc.pace import Pace, Steps
 from coord.protocol.intervals import interval
 from coord.protocol.ops import Method, OldPassword, Op
 from coord.protocol.requests import SHAPES, Access, Right, accessed, leased
@@ -47,6 +49,8 @@ BACKUP: Final = "backup"
 """The role that may read and save everything, and change nothing. A role that users have made under this name wins."""
 _HIGH_KEY: Final = b"\xff" * 8
 _KEY_BYTES_SHOWN: Final = 64
+_WIDENED_MAX: Final = 1_000
+"""A new permission is added to the merged rights of this many users. Those of more users are dropped instead."""
 
 
 @frozen
@@ -91,6 +95,7 @@ class AuthState:
 
     backend: Backend
     leases: LeaseTable
+    pace: Pace = field(factory=Pace, kw_only=True)
     is_on: bool = False
     revision: int = 1
     """Rises with each change, as in etcd."""
@@ -103,7 +108,13 @@ class AuthState:
     """The last login that `admit` has let pass. Requests come in frames, so most are of this one."""
     gets: dict[str, tuple[bytes, bytes]] = field(factory=dict)
     """By user, keys that it may certainly get, as `start <= key < end`. For other keys, `check` decides."""
+    rows: RowWriter = field(init=False)
     _rights: dict[str, Rights] = field(factory=dict)
+    _holders: dict[str, dict[str, None]] = field(factory=dict)
+    """By role, the users that have it."""
+
+    def __attrs_post_init__(self) -> None:
+        self.rows = RowWriter(self.backend, self.pace)
 
     @property
     def is_empty(self) -> bool:
@@ -115,12 +126,18 @@ class AuthState:
         stored = StoredAuth(self.is_on, self.revision, self.token_key, self.users, self.roles)
         stored.take(self.backend.rows(Table.AUTH))
         self.is_on, self.revision, self.token_key = stored.is_on, stored.revision, stored.token_key
+        for name, user in self.users.items():
+            for role in user.roles:
+                self._holders.setdefault(role, {})[name] = None
 
     def copy(self) -> bytes:
         """Return all state as bytes that are equal on all members."""
-        users = [[name, user_row(user)] for name, user in sorted(self.users.items())]
-        roles = [[name, permission_list(role)] for name, role in sorted(self.roles.items())]
-        return encode([self.is_on, self.revision, self.token_key, users, roles])
+        return b"".join(self.stored().parts())
+
+    def stored(self) -> StoredAuth:
+        """Return a copy of all state."""
+        roles = {name: role.copy() for name, role in self.roles.items()}
+        return StoredAuth(self.is_on, self.revision, self.token_key, self.users.copy(), roles)
 
     # Judging.
 
@@ -170,6 +187,14 @@ class AuthState:
         for access, lease in leased(code, arguments):
             self.check_lease(name, access, lease)
 
+    def prepare(self, name: str, code: int, arguments: list[Any]) -> Steps[None]:
+        """Look at the keys of large leases in slices, so that `check` of this write is quick (S39)."""
+        if name not in self.users:
+            return
+        for _, lease in leased(code, arguments):
+            if lease in self.leases.large and not (yield from self._rights_of(name).look_at(lease, self.pace)):
+                return
+
     def check_root(self, name: str, what: str) -> None:
         """Check whether a user has the role `root`. Raises `ApiError`."""
         if not self._rights_of(name).is_root:
@@ -202,10 +227,23 @@ class AuthState:
     def _rights_of(self, name: str) -> Rights:
         rights = self._rights.get(name)
         if rights is None:
-            rights = self._rights[name] = self._merged(name)
-            start, end = rights.gets
-            self.gets[name] = start or b"\0", _HIGH_KEY if end is None else end
+            rights = self._merged(name)
+            self._keep(name, rights)
         return rights
+
+    def _keep(self, name: str, rights: Rights) -> None:
+        self._rights[name] = rights
+        start, end = rights.gets
+        self.gets[name] = start or b"\0", _HIGH_KEY if end is None else end
+
+    def _judged(self, role: str) -> set[str]:
+        """Return the users with this role whose rights are merged."""
+        return self._holders.get(role, {}).keys() & self._rights.keys()
+
+    def _drop_rights(self, names: Iterable[str]) -> None:
+        for name in names:
+            self._rights.pop(name, None)
+            self.gets.pop(name, None)
 
     def _merged(self, name: str) -> Rights:
         if name == ITSELF.name:
@@ -219,17 +257,16 @@ class AuthState:
         if BACKUP in user.roles and BACKUP not in self.roles:
             rights.may_copy = True
             rights.reads.add(b"", None)
-        for role in user.roles:
-            for (key, range_end), kind in self.roles.get(role, {}).items():
-                if kind != PermissionType.WRITE:
-                    rights.reads.add(*interval(key, range_end))
-                if kind != PermissionType.READ:
-                    rights.writes.add(*interval(key, range_end))
+        for role in () if rights.is_root else user.roles:
+            permissions = self.roles.get(role, {})
+            self.pace.work += len(permissions)
+            for (key, range_end), kind in permissions.items():
+                rights.add(kind, *interval(key, range_end))
         return rights.settle()
 
     # Changing.
 
-    def change(self, op: int, arguments: list[Any], token_key: bytes = b"") -> None:
+    def change(self, op: int, arguments: list[Any], token_key: bytes = b"") -> Steps[None]:
         """Apply a write that has passed `check_write`. Raises `ApiError` if the state forbids it; nothing changes then.
 
         The conditions and texts are etcd's.
@@ -239,10 +276,11 @@ class AuthState:
         elif op == Op.AUTH_DISABLE:
             self.revision += self.is_on
             self.is_on = False
+        elif op == Op.ROLE_DELETE:
+            yield from self._delete_role(*arguments)
+            self.revision += 1
         elif _CHANGES[op](self, *arguments):
             self.revision += 1
-        self._rights.clear()
-        self.gets.clear()
         self.admitted = None
         self.backend.put_row(Table.AUTH, *state_row(self.is_on, self.revision, self.token_key))
 
@@ -270,10 +308,13 @@ class AuthState:
         return True
 
     def _delete_user(self, name: str) -> bool:
-        self._user(name)
+        user = self._user(name)
         self._protect(name == ROOT)
+        for role in dict.fromkeys(user.roles):
+            self._release(name, role)
         del self.users[name]
-        self.backend.put_row(Table.AUTH, user_key(name), None)
+        self._drop_rights([name])
+        self.rows.delete(user_key(name))
         return True
 
     def _set_password(self, name: str, password: str, old: int = OldPassword.ENDS) -> bool:
@@ -295,50 +336,75 @@ class AuthState:
         user = self._user(name)
         if role not in (ROOT, BACKUP):
             self._role(role)
-        if role in user.roles:
+        if name in self._holders.get(role, ()):
             return False
         self._set_user(name, evolve(user, roles=tuple(sorted((*user.roles, role)))))
+        self._holders.setdefault(role, {})[name] = None
         return True
 
     def _revoke(self, name: str, role: str) -> bool:
         user = self._user(name)
         self._protect(name == role == ROOT)
-        if role not in user.roles:
+        if name not in self._holders.get(role, ()):
             raise _failed("role is not granted to the user")
-        self._set_user(name, evolve(user, roles=tuple(one for one in user.roles if one != role)))
+        self._take_role(name, user, role)
         return True
+
+    def _take_role(self, name: str, user: User, role: str) -> None:
+        self._set_user(name, evolve(user, roles=tuple(one for one in user.roles if one != role)))
+        self._release(name, role)
+
+    def _release(self, name: str, role: str) -> None:
+        del self._holders[role][name]
+        if not self._holders[role]:
+            del self._holders[role]
 
     def _add_role(self, name: str) -> bool:
         if name in self.roles:
             raise _failed("role name already exists")
         _check_room(self.roles, USERS_MAX, "roles")
-        self._set_role(name, {})
+        self.roles[name] = {}
+        self._save_role(name)
+        self._drop_rights(self._judged(name))  # it may replace the role `backup`
         return True
 
-    def _delete_role(self, name: str) -> bool:
+    def _delete_role(self, name: str) -> Steps[None]:
         self._protect(name == ROOT)
         self._role(name)
+        # The users come first. Between two slices, those of a deleted role `backup` would have the built-in one.
+        for holder in list(self._holders.get(name, ())):
+            self._take_role(holder, self.users[holder], name)
+            if self.pace.is_due(2):
+                yield
         del self.roles[name]
-        self.backend.put_row(Table.AUTH, role_key(name), None)
-        for holder, user in sorted(self.users.items()):
-            if name in user.roles:
-                self._set_user(holder, evolve(user, roles=tuple(one for one in user.roles if one != name)))
-        return True
+        self.rows.delete(role_key(name))
 
     def _permit(self, name: str, kind: int, key: bytes, range_end: bytes = b"") -> bool:
         role = self._role(name)
-        if role.get((key, range_end)) == kind:
+        before = role.get((key, range_end))
+        if before == kind:
             return False
-        if (key, range_end) not in role:
+        if before is None:
             _check_room(role, PERMISSIONS_MAX, "permissions in a role")
-        self._set_role(name, {**role, (key, range_end): kind})
+        role[key, range_end] = kind
+        self._save_role(name)
+        judged = self._judged(name)
+        self.pace.work += len(judged)
+        if before is not None or len(judged) > _WIDENED_MAX:
+            self._drop_rights(judged)
+            return True
+        # S39: to merge a large role again after each grant would take quadratic time.
+        for holder in judged:
+            rights = self._rights[holder]
+            rights.add(kind, *interval(key, range_end))
+            self._keep(holder, rights.settle())
         return True
 
     def _forbid(self, name: str, key: bytes, range_end: bytes = b"") -> bool:
-        role = self._role(name)
-        if (key, range_end) not in role:
+        if self._role(name).pop((key, range_end), None) is None:
             raise _failed("permission is not granted to the role")
-        self._set_role(name, {keys: kind for keys, kind in role.items() if keys != (key, range_end)})
+        self._save_role(name)
+        self._drop_rights(self._judged(name))
         return True
 
     def _user(self, name: str) -> User:
@@ -357,11 +423,12 @@ class AuthState:
 
     def _set_user(self, name: str, user: User) -> None:
         self.users[name] = user
-        self.backend.put_row(Table.AUTH, user_key(name), user_row(user))
+        self._drop_rights([name])
+        self.rows.put(user_key(name), len(user.roles), partial(user_row, user))
 
-    def _set_role(self, name: str, role: dict[tuple[bytes, bytes], int]) -> None:
-        self.roles[name] = role
-        self.backend.put_row(Table.AUTH, role_key(name), role_row(role))
+    def _save_role(self, name: str) -> None:
+        role = self.roles[name]
+        self.rows.put(role_key(name), len(role), partial(role_row, role))
 
     def permissions(self, name: str) -> list[list[Any]]:
         """Return the permissions of a role, as `[key, range_end, type]`, by key. Raises `ApiError`.
@@ -384,7 +451,6 @@ _CHANGES: Final[dict[int, Callable[..., bool]]] = {
     Op.USER_GRANT: AuthState._grant,
     Op.USER_REVOKE: AuthState._revoke,
     Op.ROLE_ADD: AuthState._add_role,
-    Op.ROLE_DELETE: AuthState._delete_role,
     Op.ROLE_GRANT: AuthState._permit,
     Op.ROLE_REVOKE: AuthState._forbid,
 }

@@ -12,9 +12,11 @@ from typing import Any, Final
 from attrs import define, field
 
 from coord.mvcc.leases import NEVER, LeaseTable, Mark
+from coord.mvcc.pace import Pace, Steps
 from coord.protocol.intervals import FROM_KEY, Interval, Union
 from coord.protocol.ops import Method, Op
 from coord.protocol.requests import Access
+from coord.types import PermissionType
 
 LEASES_KNOWN_MAX: Final = 10_000
 _PUT: Final = int(Op.PUT)
@@ -42,6 +44,16 @@ class Rights:
     """The first interval of each. Most users have no other, and so one look is enough."""
     _held: dict[int, Mark] = field(factory=dict)
     """Leases of which the user may write all keys up to a mark."""
+    _barred: tuple[int, bytes] = (0, b"")
+    """A lease, and a key that it had when `look_at` found that the user may not write that key."""
+
+    def add(self, kind: int, start: bytes, end: bytes | None) -> None:
+        """Add a permission."""
+        self._barred = (0, b"")
+        if kind != PermissionType.WRITE:
+            self.reads.add(start, end)
+        if kind != PermissionType.READ:
+            self.writes.add(start, end)
 
     def settle(self) -> Rights:
         """Get ready for questions."""
@@ -67,13 +79,29 @@ class Rights:
         known, mark = self._held.get(lease, NEVER), self.leases.mark(lease)
         if known == mark:
             return True
+        if self._barred[0] == lease and self.leases.has(*self._barred):
+            return False
         keys = self.leases.joined(lease, known)
         if not self.is_root and not all(self.may_put(key, key) or key in self.writes for key in keys):
             return False
+        self._hold(lease)
+        return True
+
+    def look_at(self, lease: int, pace: Pace) -> Steps[bool]:
+        """Return `may_hold` in slices, and remember the result for it. No key may be attached in between."""
+        for key in () if self.is_root else self.leases.joined(lease, self._held.get(lease, NEVER)):
+            if not self.may_put(key, key) and key not in self.writes:
+                self._barred = lease, key
+                return False
+            if pace.is_due(1):
+                yield
+        self._hold(lease)
+        return True
+
+    def _hold(self, lease: int) -> None:
         if len(self._held) >= LEASES_KNOWN_MAX:
             self._held.clear()
-        self._held[lease] = mark
-        return True
+        self._held[lease] = self.leases.mark(lease)
 
     def allows(self, op: int, arguments: Sequence[Any]) -> bool:
         """Return True if the user may certainly make this checked write or read."""

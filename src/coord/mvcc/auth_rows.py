@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 from attrs import define, field, frozen
 
-from coord.codec import decode_trusted, encode
+from coord.codec import array_head, decode_trusted, encode
+from coord.mvcc.backend import Backend, Table
+from coord.mvcc.pace import Pace
 
 Permissions = dict[tuple[bytes, bytes], int]
 """The type of each permission of a role, by `(key, range_end)`."""
@@ -16,6 +18,9 @@ Row = tuple[bytes, bytes]
 _STATE: Final = b"state"
 _USER: Final = b"user/"
 _ROLE: Final = b"role/"
+_FEW_ITEMS: Final = 16
+_LATE_ITEMS_MAX: Final = 64_000
+"""A flush encodes this many permissions in about 80 ms."""
 
 
 @frozen
@@ -70,6 +75,61 @@ class StoredAuth:
         users = [(user_key(name), user_row(user)) for name, user in self.users.items()]
         roles = [(role_key(name), role_row(role)) for name, role in self.roles.items()]
         return sorted([state_row(self.is_on, self.revision, self.token_key), *users, *roles])
+
+    def parts(self) -> Iterator[bytes]:
+        """Yield all state in parts. Together they are one CBOR array, which is equal on all members."""
+        yield array_head(5) + b"".join(map(encode, (self.is_on, self.revision, self.token_key)))
+        yield array_head(len(self.users))
+        for name in sorted(self.users):
+            yield encode([name, user_row(self.users[name])])
+        yield array_head(len(self.roles))
+        for name in sorted(self.roles):
+            yield encode([name, permission_list(self.roles[name])])
+
+
+@define
+class RowWriter:
+    """Writes the rows of users and roles. A long one waits for the next flush.
+
+    S39: a row holds all permissions of a role, or all roles of a user. To encode it for each grant would take quadratic
+    time.
+    """
+
+    backend: Backend
+    pace: Pace
+    _late: dict[bytes, tuple[int, Callable[[], bytes]]] = field(factory=dict)
+    _late_items: int = 0
+
+    def put(self, key: bytes, items: int, make: Callable[[], bytes]) -> None:
+        """Set a row of so many items to what `make` returns, now or by the next `flush`."""
+        self._cancel(key)
+        self._late[key] = items, make
+        self._late_items += items
+        self.pace.work += 1 + (items >> 7)
+        if items <= _FEW_ITEMS:
+            self._write(key)
+        while self._late_items > _LATE_ITEMS_MAX and len(self._late) > 1:
+            self._write(next(iter(self._late)))
+
+    def delete(self, key: bytes) -> None:
+        """Delete a row."""
+        self._cancel(key)
+        self.backend.put_row(Table.AUTH, key, None)
+
+    def flush(self) -> None:
+        """Write the rows that wait."""
+        for key in list(self._late):
+            self._write(key)
+
+    def _write(self, key: bytes) -> None:
+        items, make = self._late[key]
+        self._cancel(key)
+        self.pace.work += items >> 2
+        self.backend.put_row(Table.AUTH, key, make())
+
+    def _cancel(self, key: bytes) -> None:
+        if key in self._late:
+            self._late_items -= self._late.pop(key)[0]
 
 
 def state_row(is_on: bool, revision: int, token_key: bytes) -> Row:

@@ -17,9 +17,11 @@ from attrs import frozen
 
 from coord.codec import encode
 from coord.mvcc.auth import AuthState
+from coord.mvcc.auth_rows import StoredAuth
 from coord.mvcc.clients import ClientTable
 from coord.mvcc.cluster import ClusterState
 from coord.mvcc.leases import LeaseTable
+from coord.mvcc.pace import Pace
 
 PARTS: Final = ("cluster", "leases", "clients", "keys", "users")
 """What the hashes of a member cover, in order. That of the keys is `StateMachine.hash_kv`, the last is `hash_users`."""
@@ -38,7 +40,7 @@ class StateCopy:
     cluster: bytes
     leases: Iterable[tuple[int, int, int, int]]
     clients: Iterable[tuple[int, int, int, int, int]]
-    users: bytes
+    users: StoredAuth
 
 
 def copy_state(
@@ -70,7 +72,7 @@ def copy_state(
         sorted(cluster.outgoing),
         sorted(cluster.removed),
     ]
-    return StateCopy(encode(told), leases.copy(), clients.copy(), auth.copy())
+    return StateCopy(encode(told), leases.copy(), clients.copy(), auth.stored())
 
 
 def digest_steps(state: StateCopy) -> Generator[None, None, list[int]]:
@@ -80,9 +82,14 @@ def digest_steps(state: StateCopy) -> Generator[None, None, list[int]]:
     return [_hash(state.cluster), leases, clients]
 
 
-def hash_users(state: StateCopy) -> int:
-    """Return the hash of users and roles."""
-    return _hash(state.users)
+def hash_users(state: StateCopy) -> Generator[None, None, int]:
+    """Return the hash of users and roles. Yields between slices."""
+    hasher, pace = _HASHER.copy(), Pace()
+    for part in state.users.parts():
+        hasher.update(part)
+        if pace.is_due(1 + (len(part) >> 7)):
+            yield
+    return int.from_bytes(hasher.digest(), "big")
 
 
 def _hash_rows(rows: Iterable[tuple[int, ...]], layout: Struct) -> Generator[None, None, int]:

@@ -22,7 +22,7 @@ _RUN_KEYS: Final = 4_096
 class LeaseTable:
     """All leases. The keys of a lease are found in the records, and not stored again."""
 
-    __slots__ = ("_granted", "_joined", "_keys", "_remaining", "_ttl")
+    __slots__ = ("_granted", "_joined", "_keys", "_remaining", "_ttl", "large")
 
     def __init__(self) -> None:
         self._granted: dict[int, int] = {}
@@ -31,6 +31,8 @@ class LeaseTable:
         self._keys: dict[int, dict[bytes, None]] = {}
         self._joined: dict[int, int] = {}
         """How often a key was attached to a lease."""
+        self.large: set[int] = set()
+        """Leases that have, or once had, too many keys to look at in one step. It can differ between members."""
 
     def __len__(self) -> int:
         return len(self._ttl)
@@ -103,6 +105,10 @@ class LeaseTable:
                 yield
         return runs[0] if len(runs) == 1 else merge(*runs)
 
+    def has(self, lease: int, key: bytes) -> bool:
+        """Return True if the key is attached to the lease."""
+        return key in self._keys.get(lease, ())
+
     def attached(self, lease: int) -> Iterable[bytes]:
         """Return the attached keys in any order, which can differ between members."""
         return self._keys.get(lease, ())
@@ -128,11 +134,15 @@ class LeaseTable:
                 if not keys:
                     del self._keys[old]
         if new:
-            self._keys.setdefault(new, {})[key] = None
+            keys = self._keys.setdefault(new, {})
+            keys[key] = None
+            if len(keys) > _RUN_KEYS:
+                self.large.add(new)
             self._joined[new] = self._joined.get(new, 0) + 1
 
     def revoke(self, lease: int) -> None:
         """Remove a lease. Its keys must be deleted already."""
         del self._ttl[lease], self._granted[lease]
         self._joined.pop(lease, None)
+        self.large.discard(lease)
         self._remaining.pop(lease, None)

@@ -86,7 +86,7 @@ class StateMachine:
         cluster = self._cluster
         self._writer = Writer(self.backend, self.index, self._leases, Pace())
         self._ranges = RangeReader(self.index, self._writer.read_many, cluster.floor)
-        self.auth = AuthState(self.backend, self._leases)
+        self.auth = AuthState(self.backend, self._leases, pace=self._writer.pace)
         self.imports = Imports(self.backend, self._leases, self.auth)
         self._writes = WriteApplier(
             self.backend, self._writer, self._ranges, self._clients, cluster, self.auth, self.imports
@@ -196,6 +196,7 @@ class StateMachine:
 
         Call it before each seal, so that a busy row is written once.
         """
+        self.auth.rows.flush()
         for client, row in self._clients.take_dirty():
             self.backend.put_row(Table.CLIENTS, ID_KEY.pack(client), row)
         cluster = self._cluster
@@ -256,6 +257,10 @@ class StateMachine:
         Raises `compacted` and `future_revision`, at once or in a later step.
         """
         return self._ranges.steps(request, self._ranges.pin(request, self.revision))
+
+    def value_bytes(self, key: bytes) -> int:
+        """Return about the size of a key's newest value, or 0. It may be from an entry that is half applied."""
+        return len(self._writer.get(key) or b"")
 
     def read_txn(self, arguments: Any, max_txn_ops: int) -> tuple[Callable[[], Steps[bytes]], bool]:
         """Return a function that runs a transaction without writes, and whether all its ranges are serializable.

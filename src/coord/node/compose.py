@@ -238,6 +238,7 @@ def _connect_consensus(node: Node) -> None:
         waiters=node.waiters,
         forwarder=node.forwarder,
         settle_users=lambda op, arguments: node.logins.settle(op, arguments),
+        value_bytes=node.machine.value_bytes,
         why_not=lambda feature, what: node.upgrade.why_not(feature, what),
     )
 

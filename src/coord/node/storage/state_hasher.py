@@ -66,7 +66,7 @@ class StateHasher:
     def _hash_all(self, state: StateCopy, revision: int) -> Generator[None, None, list[int]]:
         hashes = yield from digest_steps(state)
         value, _ = yield from self.machine.hash_kv(revision, STATE_HASH_SLICE_RECORDS)
-        return [*hashes, value, hash_users(state)]
+        return [*hashes, value, (yield from hash_users(state))]
 
     def _end(self, hashes: list[int]) -> None:
         self._steps = None

@@ -27,6 +27,7 @@ from coord.mvcc.txn import has_put
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error
 from coord.node.ports import Log, Sink
+from coord.node.writes.copies import Copied, Copies, divided
 from coord.node.writes.forwarding import Forwarder
 from coord.node.writes.waiters import Waiter, Waiters, Waiting
 from coord.protocol.bodies import is_run, writes_of
@@ -100,10 +101,13 @@ class Consensus:
     """Returns what is settled for a change of users, if anything."""
     why_not: Callable[[Feature, str], ApiError | None] = lambda feature, what: None
     """Returns the refusal for writes that need a feature which is not on yet."""
+    value_bytes: Callable[[bytes], int] = lambda key: 0
+    """Returns about the size of a key's value."""
     refused: int = 0
     leader_changes: int = 0
     is_stopping: bool = False
     _last_number: int = field(init=False)
+    _copies: Copies = field(init=False)
     _known_leader: int = 0
     _is_tick_due: bool = False
     _inbox: deque[tuple[Sink, int, int, Ids, bytes, list[Any]]] = field(factory=deque)
@@ -114,6 +118,7 @@ class Consensus:
 
     def __attrs_post_init__(self) -> None:
         self._last_number = self.settings.first_number
+        self._copies = Copies(self.value_bytes, self.has_space, self.forwarder.pending, self.settings.max_request_bytes)
 
     @property
     def pending_count(self) -> int:
@@ -273,9 +278,10 @@ class Consensus:
         def deadline(timeout_ms: float) -> float:
             return min(now + timeout_ms / 1000, latest) if timeout_ms else default
 
+        self._copies.begin()
         while self._inbox:
             sink, client, low, ids, body, decoded = self._inbox.popleft()
-            settled = self._judge(sink, ids, decoded, len(body))
+            settled, copied = self._judge(sink, ids, decoded, len(body))
             if settled is None:
                 continue
             waiting: Waiting
@@ -283,24 +289,28 @@ class Consensus:
                 waiting = IdRun(ids.ids, deadline(ids.each))
             else:
                 waiting = [(request_id, deadline(timeout_ms)) for request_id, timeout_ms in ids]
-            self._last_number += 1
             frame = Frame(client, low, sink.login.name, settled, body, decoded, is_checked=True)
-            self.forwarder.submit(Waiter(self._last_number, sink, waiting, frame, sink.login.address))
+            whole = Waiter(0, sink, waiting, frame, sink.login.address)
+            for waiter in divided(whole, copied) if copied else (whole,):
+                waiter.number = self._last_number = self._last_number + 1
+                self.forwarder.submit(waiter)
 
-    def _judge(self, sink: Sink, ids: Ids, decoded: list[Any], size: int) -> Settling | None:
-        """Return what is settled for a frame. If nothing in it can be proposed, answer it and return None."""
+    def _judge(
+        self, sink: Sink, ids: Ids, decoded: list[Any], size: int
+    ) -> tuple[Settling | None, dict[int, Copied] | None]:
+        """Return what is settled for a frame, and what its writes copy. If none can be proposed, answer them."""
         refusal = self._refusal(size)
         if refusal is not None:
             self.refused += len(ids)
             self.outbox.refuse(sink, ids, refusal)
-            return None
-        settled = self._settle(decoded, len(ids), size)
+            return None, None
+        settled, copied = self._settle(decoded, len(ids), size)
         if len(settled) == len(ids) and all(what[0] == Settled.REFUSED for what in settled.values()):
             # No entry is needed: what the check refuses once, it refuses always.
             for position, (request_id, _) in enumerate(ids):
                 self.outbox.reply(sink, reply_error(request_id, 0, ApiError.from_wire(settled[position][1])))
-            return None
-        return settled
+            return None, None
+        return settled, copied
 
     def _refusal(self, size: int) -> ApiError | None:
         if self.is_stopping:
@@ -310,7 +320,7 @@ class Consensus:
             return errors.too_many_requests()
         return None
 
-    def _settle(self, decoded: list[Any], count: int, size: int) -> Settling:
+    def _settle(self, decoded: list[Any], count: int, size: int) -> tuple[Settling, dict[int, Copied] | None]:
         """Check each of `count` writes, and settle what depends on this node, by position (S15).
 
         S16: without space, only writes that grow the store are refused. Deletes in the same frame go on.
@@ -323,7 +333,7 @@ class Consensus:
             # Most frames are runs of plain puts. These pass the check, and need nothing but space.
             has_space = self.has_space(size + 256 * count)
             if has_space:
-                return NOTHING
+                return NOTHING, None
         settled: dict[int, tuple[Any, ...]] = {}
         for position, write in enumerate(writes_of(decoded)):
             error = check_write(write, max_txn_ops)
@@ -344,4 +354,4 @@ class Consensus:
                 settled[position] = (Settled.LEASE, lease or self.new_lease_id(), ttl_s)
             elif write[1] in AUTH_CHANGES and (what := self.settle_users(write[1], write[3])) is not None:
                 settled[position] = what
-        return settled
+        return settled, self._copies.judge(decoded, settled) if has_space and not is_run(decoded) else None

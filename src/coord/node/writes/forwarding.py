@@ -14,7 +14,7 @@ empty `Propose` says that the member knows.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from time import time
 
@@ -23,6 +23,7 @@ from attrs import define, field
 from coord.errors import ApiError, OutcomeUnknown
 from coord.limits import APPEND_BYTES_MAX, ENTRY_BYTES_SHARED_MAX, ENTRY_FRAMES_MAX, FORWARD_BYTES_MAX
 from coord.node.ports import Sink
+from coord.node.writes.copies import ENTRY_COPIED_BYTES_MAX
 from coord.node.writes.waiters import Proposal, Waiter, Waiters
 from coord.protocol.bodies import registers
 from coord.protocol.entries import WritesHeader, encode_writes
@@ -85,6 +86,12 @@ class Forwarder:
     def is_idle(self) -> bool:
         """True if every frame has been proposed or answered."""
         return not self._queue and not self.waiters.sent
+
+    def pending(self) -> Iterator[Waiter]:
+        """Yield the frames that are not applied yet."""
+        yield from self._queue
+        for proposal in self.waiters:
+            yield from proposal.waiters
 
     def submit(self, waiter: Waiter) -> None:
         """Queue a frame for the log."""
@@ -236,13 +243,14 @@ class Forwarder:
     def _merge(self) -> Proposal:
         """Return the entry that the next frames of the queue make up. They stay in the queue until `_take`."""
         queue = self._queue
-        count, size = 0, 0
+        count = size = copied = 0
         for waiter in islice(queue, ENTRY_FRAMES_MAX):
             frame = waiter.frame
             # S17: the index of the entry becomes the client's id, so a registration has an entry of its own.
             is_alone = registers(frame.decoded)
             size += len(frame.body)
-            if count and (is_alone or size > ENTRY_BYTES_SHARED_MAX):
+            copied += waiter.copied_bytes_max
+            if count and (is_alone or size > ENTRY_BYTES_SHARED_MAX or copied > ENTRY_COPIED_BYTES_MAX):
                 break
             count += 1
             if is_alone:

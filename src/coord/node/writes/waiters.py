@@ -42,6 +42,9 @@ class Waiter:
     frame: Frame
     address: str = ""
     """Where the client is. It may hang up before the answer."""
+    copied_bytes: int = 0
+    copied_bytes_max: int = 0
+    """What its puts with `ignore_value` copy, probably and at most (`copies.py`)."""
 
     @property
     def is_answered(self) -> bool:

@@ -1,0 +1,112 @@
+"""Bounds what the puts with `ignore_value` of one entry copy (S39).
+
+Such a put is a few bytes long, and stores its key's value once more. So one frame can write gigabytes, which every
+member must hold until the entry is whole. Apply cannot refuse it, because older releases would not (S15). The proposer
+spreads such puts over several entries, and counts their values against the quota.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+from attrs import define, field
+
+from coord import errors
+from coord.codec import decode_trusted, encode
+from coord.errors import ResourceExhausted
+from coord.limits import MAX_REQUEST_BYTES_DEFAULT, MAX_TXN_OPS_DEFAULT, MIB
+from coord.node.writes.waiters import Waiter
+from coord.protocol.entries import Settling
+from coord.protocol.ops import Op, Settled
+
+ENTRY_COPIED_BYTES_MAX: Final = MAX_TXN_OPS_DEFAULT * MAX_REQUEST_BYTES_DEFAULT
+"""The values that the puts with `ignore_value` of one entry store again: as much as one transaction can by default."""
+_PUT: Final = int(Op.PUT)
+_TXN: Final = int(Op.TXN)
+_TOO_MUCH: Final = ResourceExhausted(
+    f"coord: the puts with ignore_value of this transaction would copy more than {ENTRY_COPIED_BYTES_MAX // MIB} MiB: "
+    "split it"
+)
+
+
+class Copied(NamedTuple):
+    """What a write copies: by the present values, and if the largest ones replace these before it is applied."""
+
+    size_bytes: int
+    worst_bytes: int
+
+
+@define
+class Copies:
+    """Judges the frames of one turn. Call `begin` before each turn."""
+
+    value_bytes: Callable[[bytes], int]
+    has_space: Callable[[int], bool]
+    pending: Callable[[], Iterable[Waiter]]
+    """Returns the frames of this member that are not applied yet."""
+    max_request_bytes: int
+    _sizes: dict[bytes, int] = field(factory=dict)
+    _read_bytes: int = 0
+    _pending_bytes: int | None = None
+
+    def begin(self) -> None:
+        """Forget what was measured."""
+        if self._pending_bytes is not None:
+            self._sizes, self._read_bytes, self._pending_bytes = {}, 0, None
+
+    def judge(self, writes: Sequence[list[Any]], settled: dict[int, Any]) -> dict[int, Copied]:
+        """Return what checked writes copy, by position. Refuse in `settled` those that copy too much."""
+        copied: dict[int, Copied] = {}
+        for position, (_, op, _, arguments) in enumerate(writes):
+            if position in settled or not (keys := _copied_keys(op, arguments)):
+                continue
+            if self._pending_bytes is None:
+                self._pending_bytes = sum(waiter.copied_bytes for waiter in self.pending())
+            size_bytes = sum(map(self._size, keys))
+            if size_bytes > ENTRY_COPIED_BYTES_MAX:
+                settled[position] = (Settled.REFUSED, _TOO_MUCH.to_wire())
+            elif not self.has_space(self._pending_bytes + size_bytes):
+                settled[position] = (Settled.REFUSED, errors.no_space().to_wire())
+            else:
+                self._pending_bytes += size_bytes
+                copied[position] = Copied(size_bytes, len(keys) * self.max_request_bytes)
+        return copied
+
+    def _size(self, key: bytes) -> int:
+        if key not in self._sizes:
+            if self._read_bytes > ENTRY_COPIED_BYTES_MAX:
+                return self.max_request_bytes  # to read more would stall the loop
+            self._sizes[key] = self.value_bytes(key)
+            self._read_bytes += self._sizes[key]
+        return self._sizes[key]
+
+
+def divided(whole: Waiter, copied: dict[int, Copied]) -> Iterator[Waiter]:
+    """Yield the parts of a frame, each of which copies no more than an entry may, or has one write that copies."""
+    begin = size_bytes = worst_bytes = 0
+    for position, one in copied.items():
+        if worst_bytes and worst_bytes + one.worst_bytes > ENTRY_COPIED_BYTES_MAX:
+            yield _part(whole, begin, position, size_bytes, worst_bytes)
+            begin, size_bytes, worst_bytes = position, 0, 0
+        size_bytes += one.size_bytes
+        worst_bytes += one.worst_bytes
+    yield _part(whole, begin, len(whole.ids), size_bytes, worst_bytes)
+
+
+def _part(whole: Waiter, begin: int, end: int, size_bytes: int, worst_bytes: int) -> Waiter:
+    frame = whole.frame
+    if end - begin < len(whole.ids):
+        body = encode(frame.decoded[begin:end])
+        settled: Settling = {at - begin: frame.settled[at] for at in range(begin, end) if at in frame.settled}
+        frame = frame._replace(settled=settled, body=body, decoded=decode_trusted(body))
+    return Waiter(0, whole.sink, list(whole.ids)[begin:end], frame, whole.address, size_bytes, worst_bytes)
+
+
+def _copied_keys(op: int, arguments: list[Any]) -> Sequence[bytes]:
+    if op == _PUT:
+        return arguments[:1] if len(arguments) > 4 and arguments[4] else ()
+    if op != _TXN:
+        return ()
+    # Plain puts have two arguments, and transactions three.
+    return [key for branch in arguments[1:] for one in branch if len(one[1]) > 2 for key in _copied_keys(*one)]

@@ -1,0 +1,66 @@
+"""Applies logs, and tells all that each entry did. It runs with today's state machine, and with that of 0.2.
+
+python -m tests.mvcc.outcomes RANGE_BYTES < logs > outcomes
+"""
+
+from __future__ import annotations
+
+import hashlib
+import pickle
+import sys
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from coord.mvcc import ranges
+from coord.mvcc.applied import Applied
+from coord.mvcc.digest import digest_steps
+from coord.mvcc.machine import StateMachine
+from simulators.stores.memory_backend import MemoryBackend
+
+from .rig import run
+
+Apply = Callable[[StateMachine, int, bytes], Applied]
+RESTART_EVERY = 37
+ROWS_EVERY = 3
+"""Rows are written late, so this must not happen after each entry."""
+
+
+def whole(machine: StateMachine, index: int, data: bytes) -> Applied:
+    """Apply an entry in one step, as the member that answers it."""
+    return machine.apply(index, 1, data)
+
+
+def outcomes(log: Sequence[bytes], apply: Apply = whole) -> list[dict[str, Any]]:
+    """Return the answers, the events and the stored state after each entry. The member restarts now and then."""
+    backend = MemoryBackend()
+    machine = StateMachine(backend)
+    told: list[dict[str, Any]] = []
+    for index, data in enumerate(log, 1):
+        applied = apply(machine, index, data)
+        one: dict[str, Any] = {
+            "answers": [(revision, ok, _short(payload)) for revision, ok, payload in applied.answers],
+            "events": [(at, [(*event[:2], _short(event[2]), event[3]) for event in its]) for at, its in applied.events],
+            "news": [applied.leases_revoked, applied.compacted, applied.physical, applied.is_denied, applied.notes],
+            "state": [machine.revision, run(digest_steps(machine.copy_state())), machine.auth.copy()],
+        }
+        if applied.compacted:
+            for positions in machine.compaction_steps():
+                backend.remove(positions)
+        if index % ROWS_EVERY == 0 or index % RESTART_EVERY == 0 or index == len(log):
+            machine.flush_rows()
+            one["rows"] = {str(table): dict(rows) for table, rows in backend.tables.items()}
+            one["records"] = run(machine.hash_kv(machine.revision))
+        if index % RESTART_EVERY == 0:
+            machine = StateMachine(backend)
+            run(machine.load())
+        told.append(one)
+    return told
+
+
+def _short(data: bytes) -> bytes:
+    return data if len(data) <= 1_024 else hashlib.sha256(data).digest().ljust(1_025)
+
+
+if __name__ == "__main__":
+    ranges.REPLY_BYTES_MAX = int(sys.argv[1])
+    sys.stdout.buffer.write(pickle.dumps([outcomes(log) for log in pickle.load(sys.stdin.buffer)]))

@@ -1,0 +1,285 @@
+"""An entry of any size is applied in steps of bounded work, and in bounded memory (S39)."""
+
+from __future__ import annotations
+
+import sys
+import tracemalloc
+from collections.abc import Callable, Generator
+from typing import Any
+
+import pytest
+
+from coord.codec import decode, encode
+from coord.errors import Compacted, ResourceExhausted
+from coord.limits import MIB
+from coord.mvcc import auth, auth_rows, leases, machine, pace, ranges, writes
+from coord.mvcc.clients import GONE_TEXT
+from coord.mvcc.machine import read_entry
+from coord.protocol.entries import encode_entry, encode_import_step, encode_version
+from coord.protocol.features import NEWEST
+from coord.protocol.ops import EntryKind, Op
+
+from .drawn_logs import entry_of
+from .rig import ALL, COMPACT, DELETE, GRANT, PUT, RANGE, REVOKE, TXN, Rig, frame, opened, run
+from .test_auth import change, must
+
+KEYS = 3_000
+LEASE = 5
+CALLS_MAX = 6_000
+"""Of Python's functions and built-in ones, in one step. To look at each key once takes more."""
+
+
+@pytest.fixture
+def crowd(monkeypatch: pytest.MonkeyPatch) -> Rig:
+    """Many keys with one lease. Slices are small, so that the keys are many times a slice."""
+    monkeypatch.setattr(pace, "SLICE_WORK", 20)
+    for module, name in ((ranges, "RANGE_SLICE_KEYS"), (writes, "_COMMIT_RECORDS"), (leases, "_RUN_KEYS")):
+        monkeypatch.setattr(module, name, 100)
+    rig = Rig()
+    rig.apply(encode_version(NEWEST))
+    rig.write(GRANT, 60, LEASE)
+    rig.entry(*[[0, PUT, None, [b"k%05d" % (number * 7 % KEYS), b"v", LEASE]] for number in range(KEYS)])
+    return rig
+
+
+def most_calls(steps: Generator[Any, None, Any]) -> int:
+    """Run steps, and return how many calls the longest made."""
+    calls = most = 0
+
+    def count(frame: Any, event: str, argument: Any) -> None:
+        nonlocal calls
+        calls += event in ("call", "c_call")
+
+    before = sys.getprofile()
+    sys.setprofile(count)
+    try:
+        for _ in steps:
+            calls, most = 0, max(most, calls)
+    finally:
+        sys.setprofile(before)
+    return max(most, calls)
+
+
+def applying(rig: Rig, data: bytes, *, is_awaited: bool = True) -> Generator[None, None, None]:
+    """Apply an entry, and check that nothing of it shows before its end."""
+    member = rig.machine
+    before = member.applied_index, member.revision, member.compact_revision
+    steps = member.apply_steps(before[0] + 1, 1, read_entry(0, data), is_awaited=is_awaited)
+    while True:
+        try:
+            next(steps)
+        except StopIteration as stop:
+            rig.last = stop.value
+            break
+        assert member.is_applying
+        assert (member.applied_index, member.revision, member.compact_revision) == before
+        yield
+    member.finish(before[0] + 1, 1)
+
+
+def one(op: int, *arguments: Any, user: str = "") -> bytes:
+    return entry_of(frame([0, int(op), None, list(arguments)], user=user))
+
+
+EVERY_VALUE = [3, 0, b"k", b"v", b"l"]
+LARGE: dict[str, tuple[bytes, int]] = {
+    "a delete": (one(DELETE, *ALL, True), 0),
+    "a revoke": (one(REVOKE, LEASE), 0),
+    "an expiry": (encode_entry(EntryKind.EXPIRY, None, encode([1, 99, [LEASE]])), 0),
+    "compares": (one(TXN, [EVERY_VALUE, [0, 0, b"k", 1, b"l"]], [[DELETE, [b"k00000"]]], []), KEYS - 1),
+    "ranges": (one(TXN, [], [[DELETE, [b"k00000"]], [RANGE, ALL], [RANGE, [*ALL, 5, 0, 2, 4]]], []), KEYS - 1),
+    "a count in the past": (
+        one(TXN, [], [[DELETE, [b"k00000"]], [RANGE, [*ALL, 0, 9, 0, 0, False, False, True]]], []),
+        KEYS - 1,
+    ),
+    "a delete that is undone": (one(TXN, [], [[DELETE, ALL], [PUT, [b"k00000", b"", 0, False, True]]], []), KEYS),
+    "many writes": (entry_of(frame(*[[0, DELETE, None, [b"k%05d" % at]] for at in range(500)])), KEYS - 500),
+    "a compaction, then a delete": (entry_of(frame([0, COMPACT, None, [9]], [0, DELETE, None, ALL])), 0),
+}
+
+
+@pytest.mark.parametrize("name", LARGE)
+def test_no_step_looks_at_all_keys(crowd: Rig, name: str) -> None:
+    data, left = LARGE[name]
+    assert most_calls(applying(crowd, data)) < CALLS_MAX
+    assert len(crowd.keys()) == len(crowd.machine.lease_keys(LEASE)) == left
+
+
+def test_a_lease_loses_its_keys_in_order(crowd: Rig) -> None:
+    keys = crowd.keys()
+    crowd.write(REVOKE, LEASE)
+    ((_, events),) = crowd.last.events
+    assert [event[0] for event in events] == keys
+    assert [events[-1]] == events[KEYS - 1 :] == list(events)[-1:]
+
+
+def test_a_large_revision_is_hashed_in_steps(crowd: Rig) -> None:
+    crowd.write(DELETE, *ALL)
+    assert most_calls(crowd.machine.hash_kv(crowd.machine.revision, 100)) < CALLS_MAX
+
+
+def test_imports_are_in_steps(crowd: Rig) -> None:
+    for lease in (8, 9):
+        crowd.write(GRANT, 60, lease)
+    crowd.entry(*[[0, int(Op.IMPORT_PART), None, [8, number, [], []]] for number in range(KEYS)])
+    assert most_calls(applying(crowd, one(REVOKE, 8))) < CALLS_MAX
+    must(crowd.write(int(Op.IMPORT_PART), 9, 0, [], [[DELETE, ALL]]))
+    must(crowd.write(int(Op.IMPORT_COMMIT), 9, 1))
+    assert most_calls(applying(crowd, encode_import_step(9, 0, 0))) < CALLS_MAX
+    assert crowd.machine.imports.is_empty
+    assert not crowd.keys()
+
+
+def with_users(rig: Rig, end: bytes = b"l") -> None:
+    for op, *arguments in (
+        (Op.USER_ADD, "root", ""),
+        (Op.USER_GRANT, "root", "root"),
+        (Op.USER_ADD, "ann", ""),
+        (Op.ROLE_ADD, "app"),
+        (Op.ROLE_GRANT, "app", 2, b"k", end),
+        (Op.USER_GRANT, "ann", "app"),
+        (Op.AUTH_ENABLE,),
+    ):
+        must(change(rig, op, *arguments))
+
+
+def test_rights_on_the_keys_of_a_lease_are_judged_in_steps(crowd: Rig) -> None:
+    last = b"k00000"
+    with_users(crowd)
+    must(change(crowd, Op.ROLE_REVOKE, "app", b"k", b"l"))
+    must(change(crowd, Op.ROLE_GRANT, "app", 2, b"k00001", b"l"))
+    assert most_calls(applying(crowd, one(REVOKE, LEASE, user="ann"))) < CALLS_MAX
+    assert "has keys that this user may not write" in opened(crowd.last.answers[0]).result[1]
+    must(change(crowd, Op.PUT, last, b"without the lease"))
+    assert most_calls(applying(crowd, one(REVOKE, LEASE, user="ann"))) < CALLS_MAX
+    assert crowd.last.leases_revoked == [LEASE]
+
+
+def test_a_role_leaves_many_users_in_steps(crowd: Rig) -> None:
+    must(change(crowd, Op.ROLE_ADD, "all"))
+    for op, second in ((Op.USER_ADD, ""), (Op.USER_GRANT, "all")):
+        crowd.entry(*[[0, int(op), None, [f"user{number}", second]] for number in range(1_000)])
+    assert most_calls(applying(crowd, one(Op.ROLE_DELETE, "all"))) < CALLS_MAX
+    crowd.reload()
+    assert {user.roles for user in crowd.machine.auth.users.values()} == {()}
+
+
+def test_grants_neither_encode_nor_merge_the_whole_role_each_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    rig = Rig()
+    rig.apply(encode_version(NEWEST))
+    with_users(rig)
+    handled = 0
+
+    def counting(honest: Callable[..., Any], count: Callable[..., int]) -> Callable[..., Any]:
+        def counted(*arguments: Any) -> Any:
+            nonlocal handled
+            handled += count(*arguments)
+            return honest(*arguments)
+
+        return counted
+
+    monkeypatch.setattr(auth_rows, "permission_list", counting(auth_rows.permission_list, len))
+    monkeypatch.setattr(auth.Rights, "add", counting(auth.Rights.add, lambda *_: 1))
+    for number in range(300):
+        key = b"p%03d" % number
+        assert not change(rig, Op.PUT, key, b"", user="ann").ok
+        must(change(rig, Op.ROLE_GRANT, "app", 1, key))
+        must(change(rig, Op.PUT, key, b"", user="ann"))
+    rig.reload()
+    assert handled < 3 * 300
+    assert len(rig.machine.auth.roles["app"]) == 301
+
+
+# ---- memory
+
+
+@pytest.fixture
+def heavy(monkeypatch: pytest.MonkeyPatch) -> Rig:
+    """Values of 2 MB in all, and bounds of a sixteenth of the real ones."""
+    monkeypatch.setattr(machine, "ENTRY_ANSWER_BYTES_MAX", 6 * MIB)
+    for module in ("coord.mvcc.txn", "coord.mvcc.apply"):
+        monkeypatch.setattr(f"{module}.ANSWER_BYTES_MAX", 4 * MIB)
+    rig = Rig()
+    for number in range(20):
+        rig.put(b"k%02d" % number, bytes(100_000))
+    return rig
+
+
+def peak_mib(steps: Generator[Any, None, Any]) -> float:
+    tracemalloc.start()
+    try:
+        run(steps)
+        return tracemalloc.get_traced_memory()[1] / MIB
+    finally:
+        tracemalloc.stop()
+
+
+GETS = [[RANGE, ALL]] * 30
+GREEDY = {
+    "many ranges": [[0, TXN, None, [[], [[PUT, [b"z", b""]], *GETS], []]]],
+    "nested ranges": [[0, TXN, None, [[], [[TXN, [[], GETS[:6], []]]] * 6, []]]],
+    "many transactions": [[0, TXN, None, [[], [[PUT, [b"z", b""]], GETS[0]], []]]] * 30,
+    "many gets of a key": [[0, TXN, None, [[], [[PUT, [b"z", b""]], *[[RANGE, [b"k00"]]] * 10], []]]] * 60,
+}
+
+
+@pytest.mark.parametrize("name", GREEDY)
+@pytest.mark.parametrize(("is_awaited", "most_mib"), [(True, 11), (False, 4)])
+def test_the_results_of_an_entry_share_a_bound(heavy: Rig, name: str, is_awaited: bool, most_mib: int) -> None:
+    """Each of these asks for 60 MB or more."""
+    assert peak_mib(applying(heavy, entry_of(frame(*GREEDY[name])), is_awaited=is_awaited)) < most_mib
+    assert opened(heavy.last.answers[-1]).result[1] == GONE_TEXT
+    assert len(heavy.last.answers) == len(GREEDY[name])
+
+
+def test_a_member_that_does_not_answer_reads_no_previous_values(heavy: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    read = []
+    honest = heavy.backend.read
+    monkeypatch.setattr(heavy.backend, "read", lambda *position: (read.append(position), honest(*position))[1])
+    run(applying(heavy, one(DELETE, *ALL, True), is_awaited=False))
+    assert len(read) == 1
+    assert not heavy.keys()
+
+
+def test_a_small_result_is_made_after_the_room_is_used_up(heavy: Rig) -> None:
+    *large, small = heavy.entry(*GREEDY["many transactions"], [0, DELETE, None, [b"z", b"", True]])
+    assert [answer.ok for answer in large] == [True] * 3 + [False] * 27
+    assert small.result[1][0][0] == b"z"
+
+
+# ---- transactions that only read
+
+
+def reading(rig: Rig, compares: list[Any], operations: list[Any]) -> Generator[None, None, bytes]:
+    return rig.machine.read_txn([compares, operations, []], 128)[0]()
+
+
+def test_a_transaction_that_reads_too_much_is_refused(heavy: Rig) -> None:
+    def refused() -> Generator[None, None, None]:
+        with pytest.raises(ResourceExhausted, match="read it in pages"):
+            yield from reading(heavy, [], GETS)
+
+    assert peak_mib(refused()) < 8
+
+
+def test_a_transaction_that_reads_stays_at_its_revision(crowd: Rig) -> None:
+    compares = [EVERY_VALUE, [4, 0, b"k", LEASE, b"l"], [0, 0, b"new", 0], [3, 0, b"k02999", b"v"]]
+    operations = [[RANGE, ALL], [RANGE, [*ALL, 0, 0, 0, 0, False, False, True]], [RANGE, [b"new"]]]
+    wanted = run(reading(crowd, compares, operations))
+    assert decode(wanted)[0] is True
+    assert most_calls(reading(crowd, compares, operations)) < CALLS_MAX
+    steps = reading(crowd, compares, operations)
+    next(steps)
+    crowd.entry([0, DELETE, None, [b"k02", b"k029"]], [0, PUT, None, [b"k02999", b"w"]], [0, PUT, None, [b"new", b""]])
+    crowd.put(b"k01000+", b"w")
+    assert run(steps) == wanted
+
+
+def test_a_compaction_ends_a_transaction_that_reads_below_it(crowd: Rig) -> None:
+    steps = reading(crowd, [EVERY_VALUE], [])
+    next(steps)
+    crowd.put(b"k02999", b"w")
+    crowd.write(COMPACT, crowd.machine.revision)
+    crowd.compact_physically()
+    with pytest.raises(Compacted):
+        run(steps)

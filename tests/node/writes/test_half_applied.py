@@ -1,0 +1,194 @@
+"""While an entry is half applied, the member goes on, and nobody sees or stores a part of it (S39)."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Any
+
+import pytest
+import trio
+
+from coord.errors import AnswerGone, OutcomeUnknown
+from coord.mvcc import pace
+from coord.mvcc.applied import Applied
+from coord.mvcc.machine import StateMachine
+from coord.node.node import Node
+from coord.protocol.ops import Method, Op
+from coord.testing.sim_node import SimClient
+from tests.node.cluster_rig import Trial, play_three, until
+
+KEYS = 200
+PREFIX = [b"k", b"l"]
+COUNT = [*PREFIX, 0, 0, 0, 0, True, False, True]
+"""Serializable, so that it needs no read round."""
+
+
+class Pauses:
+    """Stops the appliers of chosen members within their next large entry, so that virtual time can pass."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self._nodes: list[Node] = []
+        honest = StateMachine.apply_steps
+
+        def apply_steps(machine: StateMachine, *arguments: Any, is_awaited: bool) -> Generator[None, None, Applied]:
+            steps = honest(machine, *arguments, is_awaited=is_awaited)
+            for number in range(1_000_000):
+                try:
+                    next(steps)
+                except StopIteration as stop:
+                    return stop.value
+                for node in self._nodes:
+                    if node.machine is machine and number == 5:
+                        node.applier.is_held = True
+                yield
+            raise AssertionError
+
+        monkeypatch.setattr(pace, "SLICE_WORK", 20)
+        monkeypatch.setattr(StateMachine, "apply_steps", apply_steps)
+
+    def stop(self, *nodes: Node) -> None:
+        self._nodes += nodes
+
+    async def reached(self) -> None:
+        await until(lambda: all(node.applier.is_held and node.machine.is_applying for node in self._nodes))
+
+    def go_on(self) -> None:
+        for node in self._nodes:
+            node.applier.is_held = False
+            node.loop.wake()
+        self._nodes = []
+
+
+@pytest.fixture
+def pauses(monkeypatch: pytest.MonkeyPatch) -> Pauses:
+    return Pauses(monkeypatch)
+
+
+async def filled(trial: Trial) -> SimClient:
+    client = trial.client(await trial.leader())
+    await client.write_many([[0, int(Op.PUT), None, [b"k%03d" % number, b"v" * 20]] for number in range(KEYS)])
+    await trial.agree()
+    return client
+
+
+def test_heartbeats_go_on_and_readers_see_all_or_nothing(pauses: Pauses) -> None:
+    async def story(trial: Trial) -> None:
+        client = await filled(trial)
+        term, revision = client.node.raft.term, client.node.revision
+        counts: list[int] = []
+
+        async def count(name: str) -> None:
+            counts.append((await trial.client(name).request(Method.RANGE, COUNT, timeout_ms=60_000))[2])
+
+        async def delete() -> None:
+            # This takes longer than the request's timeout.
+            assert (await client.write(Op.DELETE_RANGE, PREFIX))[0] == KEYS
+
+        pauses.stop(*trial.nodes.values())
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(delete)
+            await pauses.reached()
+            for name in trial.nodes:
+                nursery.start_soon(count, name)
+            await trio.sleep(8)
+            assert {(node.raft.term, node.revision) for node in trial.nodes.values()} == {(term, revision)}
+            pauses.go_on()
+        assert counts == [0, 0, 0]
+        await trial.agree()
+
+    play_three(story)
+
+
+def test_a_member_that_dies_meanwhile_has_stored_no_part_of_the_entry(pauses: Pauses) -> None:
+    async def story(trial: Trial) -> None:
+        client = await filled(trial)
+        name = trial.followers()[0]
+        pauses.stop(trial.nodes[name])
+        await client.put(b"not flushed yet", b"")
+        await client.write_many([[0, int(Op.LEASE_GRANT), None, [60, 9]], [0, int(Op.DELETE_RANGE), None, PREFIX]])
+        await pauses.reached()
+        trial.nodes[name].keeper.sync(lambda: None)
+        await trio.sleep(2)
+        await trial.kill(name, power=False)
+        await trial.start(name)
+        await trial.agree()
+        assert trial.nodes[name].machine.copy_state().cluster == client.node.machine.copy_state().cluster
+
+    play_three(story)
+
+
+def test_nothing_is_compacted_under_a_draft(pauses: Pauses) -> None:
+    async def story(trial: Trial) -> None:
+        client = await filled(trial)
+        await filled(trial)
+        node = trial.nodes[trial.followers()[0]]
+        node.applier.is_held = True
+        await client.write(Op.COMPACT, [client.node.revision])
+        undone = [[int(Op.DELETE_RANGE), [b"k", b"\0"]], [int(Op.PUT), [b"k000", b"", 0, False, True]]]
+        with pytest.raises(Exception, match="key not found"):
+            await client.write(Op.TXN, [[], undone, []])
+        await until(lambda: node.applier.lag >= 2)
+        pauses.stop(node)
+        node.applier.is_held = False
+        node.loop.wake()
+        await pauses.reached()
+        await trio.sleep(2)
+        assert not node.compactor.removed
+        pauses.go_on()
+        await until(lambda: node.compactor.removed == KEYS)
+        await trial.agree()
+
+    play_three(story)
+
+
+def test_a_snapshot_replaces_the_entry_and_its_client_learns_that(pauses: Pauses) -> None:
+    async def story(trial: Trial) -> None:
+        client = await filled(trial)
+        name = trial.followers()[0]
+        node = trial.nodes[name]
+        client.node.keeper.catch_up_entries = client.node.keeper.catch_up_entries_max = 0
+
+        async def delete() -> None:
+            with pytest.raises(OutcomeUnknown):
+                await trial.client(name).write(Op.DELETE_RANGE, PREFIX)
+
+        pauses.stop(node)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(delete)
+            await pauses.reached()
+            for other in trial.nodes.keys() - {name}:
+                trial.network.cut(other, name)
+                trial.network.cut(name, other)
+            for number in range(30):
+                await client.put(b"later%d" % number, b"")
+                await trio.sleep(0.2)
+            trial.network.heal()
+            await until(lambda: node.installation.installed == 1, 60)
+        assert not node.machine.is_applying
+        await trial.client(name).put(b"k000", b"again")
+        await trial.agree()
+
+    play_three(story)
+
+
+def test_only_the_member_that_answers_makes_a_large_result() -> None:
+    async def story(trial: Trial) -> None:
+        await filled(trial)
+        name = trial.followers()[0]
+        sizes: dict[str, int] = {}
+        for other, node in trial.nodes.items():
+
+            def on_applied(applied: Applied, other: str = other, node: Node = node) -> None:
+                sizes[other] = max(sizes.get(other, 0), *(len(answer[2]) for answer in applied.answers), 0)
+                node.on_applied(applied)
+
+            node.applier.on_applied = on_applied
+        client = trial.client(name)
+        client.client, client.low = await client.write(Op.REGISTER, []), 1
+        assert len((await client.write(Op.DELETE_RANGE, [*PREFIX, True], number=1))[1]) == KEYS
+        await trial.agree()
+        assert [other for other, size in sizes.items() if size > 1_024] == [name]
+        with pytest.raises(AnswerGone):
+            await client.write(Op.DELETE_RANGE, [*PREFIX, True], number=1)
+
+    play_three(story)
