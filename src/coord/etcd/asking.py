@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
@@ -11,6 +12,7 @@ from coord.limits import KIB
 from coord.mvcc.auth import STRANGER, Login
 from coord.node.clients.conversation import Conversation
 from coord.node.ports import NodePort
+from coord.node.reads.views import SlicedSink, View
 from coord.observe.metrics import Metrics
 from coord.protocol.bodies import Write, encode_body
 from coord.protocol.id_run import REPLY_RUN_HEAD, IdRun, Ids, each_reply
@@ -20,7 +22,8 @@ from coord.protocol.server_protocol import reply_id
 Then = Callable[[int, Any, ApiError | None], None]
 """Takes the revision, the result and the error of an answer."""
 
-LARGE_REPLY_BYTES: Final = 256 * KIB
+LARGE_REPLY_BYTES: Final = 64 * KIB
+_REPLY_OK: Final = 0x83
 _WRITES: Final = frozenset(map(int, Op)) - {int(Op.RANGE)}
 
 
@@ -34,13 +37,27 @@ class Outlet(Protocol):
         """Return True if so much waits to be sent that watches should read from history."""
 
 
-class Asker(Conversation):
+class ThenInSlices(ABC):
+    """A `Then` that can also take an answer that is too large to decode at once."""
+
+    __slots__ = ()
+
+    @abstractmethod
+    def __call__(self, revision: int, result: Any, error: ApiError | None) -> None:
+        """See `Then`."""
+
+    @abstractmethod
+    def take_large(self, answer: View | bytes) -> bool:
+        """Take a view or an encoded reply. Return False if the reply is to be decoded after all."""
+
+
+class Asker(Conversation, SlicedSink):
     """Collects writes, and sends them together. Call `send` after the last `ask`.
 
     `notified` gets the notifications of watches that were created here.
     """
 
-    __slots__ = ("_last_id", "_notified", "_outlet", "_take_large", "_waiting", "_writes")
+    __slots__ = ("_last_id", "_notified", "_outlet", "_waiting", "_writes")
 
     def __init__(
         self,
@@ -54,21 +71,13 @@ class Asker(Conversation):
         self._outlet = outlet
         self._notified = notified
         self._waiting: dict[int, Then] = {}
-        self._take_large: dict[int, Callable[[bytes], None]] = {}
         self._writes: list[tuple[int, Write]] = []
         self._last_id = 0
 
-    def ask(
-        self, code: int, arguments: list[Any], then: Then, take_large: Callable[[bytes], None] | None = None
-    ) -> int:
-        """Send the request for an `Op` or a `Method`, and return its id. `then` is called with the answer.
-
-        If the reply is large, `take_large` gets it undecoded instead.
-        """
+    def ask(self, code: int, arguments: list[Any], then: Then) -> int:
+        """Send the request for an `Op` or a `Method`, and return its id. `then` is called with the answer."""
         self._last_id = request_id = self._last_id + 1
         self._waiting[request_id] = then
-        if take_large is not None:
-            self._take_large[request_id] = take_large
         if code in _WRITES:
             self._writes.append((request_id, [0, code, None, arguments]))
         else:
@@ -92,20 +101,31 @@ class Asker(Conversation):
 
     def reply(self, reply: bytes) -> None:
         """See `Sink`."""
-        if self._take_large:
-            request_id = reply_id(reply)
-            take_large = self._take_large.pop(request_id, None)
-            if take_large is not None and len(reply) > LARGE_REPLY_BYTES and not self.is_gone:
-                self.open.discard(request_id)
-                del self._waiting[request_id]
-                take_large(reply)
-                return
+        if len(reply) > LARGE_REPLY_BYTES and reply[0] == _REPLY_OK and self._pass_on(reply_id(reply), reply):
+            return
         replies = [decode_trusted(reply)]
         for request_id, revision, result, *error in each_reply(replies) if reply[0] == REPLY_RUN_HEAD else replies:
             self.open.discard(request_id)
             then = self._waiting.pop(request_id, None)
             if then is not None and not self.is_gone:
                 then(revision, result, ApiError.from_wire(error[0]) if error else None)
+
+    def takes_view(self, request_id: int) -> bool:
+        """See `SlicedSink`."""
+        return isinstance(self._waiting.get(request_id), ThenInSlices)
+
+    def reply_from(self, request_id: int, view: View) -> None:
+        """See `SlicedSink`."""
+        if not self._pass_on(request_id, view):
+            view.close()
+
+    def _pass_on(self, request_id: int, answer: View | bytes) -> bool:
+        then = self._waiting.get(request_id)
+        if self.is_gone or not isinstance(then, ThenInSlices) or not then.take_large(answer):
+            return False
+        self.open.discard(request_id)
+        del self._waiting[request_id]
+        return True
 
     def notify(self, notification: bytes) -> None:
         """See `Sink`."""

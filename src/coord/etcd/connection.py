@@ -11,21 +11,24 @@ from functools import partial
 from typing import Any, Final
 
 import trio
+from attrs import define
 
 from coord.errors import ApiError, DecodeError
-from coord.etcd.asking import Asker
+from coord.etcd.asking import Asker, ThenInSlices
 from coord.etcd.calls import CALLS, Call
 from coord.etcd.form import Form
 from coord.etcd.json_server import JsonServer
-from coord.etcd.large import translated
+from coord.etcd.large import LargeAnswer
 from coord.etcd.link import ByteLink, JsonLink
 from coord.etcd.local import LOCAL
-from coord.etcd.replies import INTERNAL, UNIMPLEMENTED, status_of
+from coord.etcd.pieces import RESULTS
+from coord.etcd.replies import UNIMPLEMENTED, status_of
 from coord.etcd.services import STREAMS
 from coord.etcd.streams import CallStream
 from coord.limits import SEND_BUFFER_HIGH_BYTES
 from coord.mvcc.auth import STRANGER, Login
 from coord.node.ports import NodePort
+from coord.node.reads.views import View
 from coord.observe.metrics import Metrics
 from coord.protocol.ops import Method
 from coord.transport.http2.events import Called, Cancelled, Ended, Event, HalfClosed, Message
@@ -39,6 +42,25 @@ UNWRITTEN_BYTES_MAX: Final = SEND_BUFFER_HIGH_BYTES // 4
 delay all other streams, and stop the reading of requests."""
 _RANGE: Final = int(Method.RANGE)
 _GET: Final = CALLS["/etcdserverpb.KV/Range"]
+
+
+@define
+class _Unary(ThenInSlices):
+    """A unary call that waits for the node."""
+
+    connection: EtcdConnection
+    stream: int
+    call: Call
+
+    def __call__(self, revision: int, result: Any, error: ApiError | None) -> None:
+        self.connection.answer_call(self.stream, self.call, revision, result, error)
+
+    def take_large(self, answer: View | bytes) -> bool:
+        """See `ThenInSlices`."""
+        is_taken = isinstance(answer, View) or self.call.gives in RESULTS
+        if is_taken:
+            self.connection.answer_in_slices(self.stream, self.call, answer)
+        return is_taken
 
 
 class EtcdConnection:
@@ -68,7 +90,6 @@ class EtcdConnection:
         self._askers: dict[str, Asker] = {}
         """By token."""
         self._speaker = speaker
-        self._one_at_a_time = trio.Lock()
         self._called: dict[int, tuple[Call, Asker]] = {}
         """By stream: calls whose message has not arrived yet."""
         self._streams: dict[int, CallStream] = {}
@@ -175,8 +196,7 @@ class EtcdConnection:
         except ApiError as error:
             self.finish(stream, *status_of(error))
         else:
-            take_large = partial(self._take_large, stream) if code == _RANGE and len(arguments) > 1 else None
-            request_id = asker.ask(code, arguments, partial(self._answer, stream, call), take_large)
+            request_id = asker.ask(code, arguments, _Unary(self, stream, call))
             if request_id in asker.open:
                 self._reads[stream] = asker, request_id
 
@@ -205,7 +225,8 @@ class EtcdConnection:
 
     # ---- to the client
 
-    def _answer(self, stream: int, call: Call, revision: int, result: Any, error: ApiError | None) -> None:
+    def answer_call(self, stream: int, call: Call, revision: int, result: Any, error: ApiError | None) -> None:
+        """Translate and send the answer to a unary call."""
         if self._reads:
             self._reads.pop(stream, None)
         if error is not None:
@@ -222,22 +243,14 @@ class EtcdConnection:
         if error is None and result[0]:
             self._speaker.answer(stream, self.form.found(revision, result[0][0]))
         else:
-            self._answer(stream, _GET, revision, result, error)
+            self.answer_call(stream, _GET, revision, result, error)
 
-    def _take_large(self, stream: int, reply: bytes) -> None:
+    def answer_in_slices(self, stream: int, call: Call, answer: View | bytes) -> None:
+        """Begin to send a large answer to a unary call."""
         self._reads.pop(stream, None)
-        trio.lowlevel.spawn_system_task(self._answer_slowly, stream, reply, name="coord.etcd.range")
-
-    async def _answer_slowly(self, stream: int, reply: bytes) -> None:
-        """Answer a range of many keys step by step, so that the node can do other work in between."""
-        try:
-            async with self._one_at_a_time:
-                message = await translated(reply, self.form)
-        except Exception as error:
-            self._speaker.finish(stream, INTERNAL, repr(error))
-        else:
-            self._speaker.answer(stream, message)
-        self.flush()
+        self._streams[stream] = LargeAnswer(self, stream, call.gives, answer)
+        if not self.is_open(stream):
+            self._forget(stream)
 
     def answer(self, stream: int, message: bytes) -> None:
         """Send the whole answer to a successful call."""

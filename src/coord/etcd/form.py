@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any, Protocol
+from typing import Any, ClassVar, Protocol
 
 from attrs import define
 
 from coord.errors import DecodeError
 from coord.etcd.protobuf import Message, read, varint, write, write_found
 from coord.etcd.replies import INTERNAL
+from coord.etcd.schema import MESSAGES, Field
 from coord.node.ports import NodePort
 
 
 class Form(Protocol):
     """Encodes and decodes the messages of `schema`. Only `header` makes and reads headers."""
+
+    separator: ClassVar[bytes]
+    """What stands between fields, and between items."""
 
     def read(self, name: str, data: bytes) -> Message:
         """Decode a message into the values of its fields. Raises `DecodeError`."""
@@ -40,11 +44,17 @@ class Form(Protocol):
     def found(self, revision: int, record: Message) -> bytes:
         """Return the answer to such a request, from a record of coord."""
 
-    def pairs(self, pairs: Sequence[Message]) -> bytes:
-        """Encode some pairs of a range, for `joined`."""
+    def field(self, name: str, place: int, value: Any) -> bytes:
+        """Encode one field of a message that is written in pieces."""
 
-    def joined(self, revision: int, parts: Sequence[bytes], more: bool, count: int) -> bytes:
-        """Return a `RangeResponse` with encoded parts."""
+    def items(self, name: str, place: int, items: Sequence[Any]) -> bytes:
+        """Encode some items of a repeated field."""
+
+    def around_items(self, field: Field) -> tuple[bytes, bytes]:
+        """Return what stands before and after all items of a repeated field."""
+
+    def around_message(self, field: Field | None, size_bytes: int) -> tuple[bytes, bytes]:
+        """Return what stands before and after the fields of a message. It is in `field`, or by itself."""
 
     def events(self, revision: int, watches: Sequence[int], events: Message, is_fragment: bool) -> Iterator[bytes]:
         """Yield a `WatchResponse` for each watch that gets the same events."""
@@ -62,6 +72,7 @@ class Protobuf:
     _header: bytes = b""
     """The last header. Answers that are sent together share it."""
 
+    separator: ClassVar[bytes] = b""
     read = staticmethod(read)
     write = staticmethod(write)
 
@@ -96,13 +107,23 @@ class Protobuf:
         """See `Form`."""
         return write_found(self.header(revision), record)
 
-    def pairs(self, pairs: Sequence[Message]) -> bytes:
-        """See `Form`. Encoded parts of a message can simply be joined."""
-        return write("RangeResponse", [None, pairs, False, 0])
-
-    def joined(self, revision: int, parts: Sequence[bytes], more: bool, count: int) -> bytes:
+    def field(self, name: str, place: int, value: Any) -> bytes:
         """See `Form`."""
-        return b"".join((self.only_header(revision), *parts, write("RangeResponse", [None, None, more, count])))
+        values: Message = [None] * len(MESSAGES[name])
+        values[place] = value
+        return write(name, values)
+
+    def items(self, name: str, place: int, items: Sequence[Any]) -> bytes:
+        """See `Form`. Encoded parts of a message can simply be joined."""
+        return self.field(name, place, items)
+
+    def around_items(self, field: Field) -> tuple[bytes, bytes]:
+        """See `Form`."""
+        return b"", b""
+
+    def around_message(self, field: Field | None, size_bytes: int) -> tuple[bytes, bytes]:
+        """See `Form`."""
+        return b"" if field is None else varint(field.number << 3 | 2) + varint(size_bytes), b""
 
     def events(self, revision: int, watches: Sequence[int], events: Message, is_fragment: bool) -> Iterator[bytes]:
         """See `Form`. The events are encoded once."""

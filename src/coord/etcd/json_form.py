@@ -10,7 +10,7 @@ from base64 import b64encode, urlsafe_b64decode
 from binascii import Error as Base64Error
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 import orjson
 from attrs import define, frozen
@@ -38,6 +38,7 @@ class Json:
     """The encoding of the JSON gateway: see `Form`."""
 
     node: NodePort
+    separator: ClassVar[bytes] = b","
 
     def read(self, name: str, data: bytes) -> Message:
         """See `Form`."""
@@ -72,14 +73,21 @@ class Json:
         """See `Form`."""
         return self.write("RangeResponse", [self.header(revision), [key_value(record)], False, 1])
 
-    def pairs(self, pairs: Sequence[Message]) -> bytes:
+    def field(self, name: str, place: int, value: Any) -> bytes:
         """See `Form`."""
-        return orjson.dumps([_write("KeyValue", pair) for pair in pairs])[1:-1]
+        return self.write(name, [*[None] * place, value])[1:-1]
 
-    def joined(self, revision: int, parts: Sequence[bytes], more: bool, count: int) -> bytes:
+    def items(self, name: str, place: int, items: Sequence[Any]) -> bytes:
         """See `Form`."""
-        head, tail = self.only_header(revision)[:-1], self.write("RangeResponse", [None, None, more, count])[1:]
-        return b"".join((head, b',"kvs":[', b",".join(parts), b"],", tail))
+        return orjson.dumps(list(map(_to_json(MESSAGES[name][place].type), items)))[1:-1]
+
+    def around_items(self, field: Field) -> tuple[bytes, bytes]:
+        """See `Form`."""
+        return b'"%b":[' % field.name.encode(), b"]"
+
+    def around_message(self, field: Field | None, size_bytes: int) -> tuple[bytes, bytes]:
+        """See `Form`."""
+        return b"{" if field is None or field.is_repeated else b'"%b":{' % field.name.encode(), b"}"
 
     def events(self, revision: int, watches: Sequence[int], events: Message, is_fragment: bool) -> Iterator[bytes]:
         """See `Form`."""

@@ -273,6 +273,10 @@ class StateMachine:
             raise InvalidArgument("coord: a transaction that writes must be sent as a write")
         return partial(self._read_txn, arguments), all_serializable(arguments)
 
+    def read_branch(self, arguments: list[Any]) -> Steps[tuple[bool, list[RangeRequest]]]:
+        """Evaluate the compares of a transaction that `read_txn` has accepted: see `Transaction.branch`."""
+        return Transaction(self._writer, self._ranges, self._cluster.floor, self.revision).branch(arguments)
+
     def _read_txn(self, arguments: list[Any]) -> Steps[bytes]:
         return (yield from Transaction(self._writer, self._ranges, self._cluster.floor, self.revision).read(arguments))
 

@@ -15,7 +15,7 @@ from typing import Any, Final
 from coord import errors
 from coord.codec import NULL, array_head, uint
 from coord.limits import ANSWER_BYTES_MAX, REPLY_BYTES_MAX
-from coord.mvcc.pace import WRITE_WORK, Pace, Steps
+from coord.mvcc.pace import WRITE_WORK, Pace, Steps, T
 from coord.mvcc.ranges import RangeReader
 from coord.mvcc.records import Fields, decode_record
 from coord.mvcc.results import Result, TooLarge
@@ -97,15 +97,27 @@ class Transaction:
 
     def read(self, arguments: list[Any]) -> Steps[bytes]:
         """Run a transaction of ranges, and return its encoded result. Raises `ApiError`."""
+        result = yield from self._reading(self.apply(arguments, ANSWER_BYTES_MAX))
+        if isinstance(result, TooLarge):
+            raise errors.answer_too_large()
+        return result
+
+    def branch(self, arguments: list[Any]) -> Steps[tuple[bool, list[RangeRequest]]]:
+        """Return whether the compares of a transaction of ranges succeed, and the ranges that it would then read."""
+        ranges: list[list[Any]] = []
+        succeeded, _ = yield from self._reading(self._plan(arguments, [], ranges))
+        for request in ranges:
+            self._check_revision(request)
+        return succeeded, [RangeRequest(*request) for request in ranges]
+
+    def _reading(self, steps: Steps[T]) -> Steps[T]:
+        """Run steps between which entries may be applied."""
         self._pace, self._is_read = Pace(), True
-        steps = self.apply(arguments, ANSWER_BYTES_MAX)
         while self._revision >= self._floor():
             try:
                 next(steps)
             except StopIteration as stop:
-                result: bytes | TooLarge = stop.value
-                if isinstance(result, TooLarge):
-                    raise errors.answer_too_large() from None
+                result: T = stop.value
                 return result
             yield
         raise errors.compacted(self._floor())  # S7

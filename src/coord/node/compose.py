@@ -9,6 +9,7 @@ from coord.config.addresses import parse_url
 from coord.limits import LEARNER_LAG_ENTRIES_MAX, LOG_BYTES_OPEN_MAX, STORE_SYNC_ENTRIES_MAX
 from coord.node.clients.logins import Logins
 from coord.node.leases.reaper import LeaseReaper
+from coord.node.leases.unapplied import Unapplied
 from coord.node.loop import Loop, Turn
 from coord.node.members.changes import Changes
 from coord.node.members.membership import Membership
@@ -164,6 +165,7 @@ def _connect_waiting(node: Node) -> None:
         election_s=options.election_s,
         on_leaderless=node.on_leaderless,
         gone_back=lambda: node.returning.blank(),
+        start_round=lambda: node.reader.start_round(),
         why_unheard=node.peer_side.why_unheard,
         is_outdated=lambda: raft.committed_place > (raft.log.last_term, raft.log.last_index),
     )
@@ -176,6 +178,7 @@ def _connect_waiting(node: Node) -> None:
         has_leader=lambda: raft.leader_id != 0,
         no_leader=node.standing.no_leader,
         on_refused=node.audit.refused,
+        on_confirmed=node.standing.confirmed,
     )
     node.waiters = Waiters(node.outbox)
     node.forwarder = Forwarder(
@@ -307,6 +310,7 @@ def _connect_storage(node: Node, wal: Wal, recovery: Recovery) -> None:
         flush=node.keeper.flush,
         work_done=lambda: node.applier.applied_entries + node.reader.ranges_served,
         is_level=node.caught_up.is_set,
+        is_needed=node.reader.views.need,
     )
     node.applier = Applier(
         machine=node.machine,
@@ -388,7 +392,9 @@ def _connect_requests(node: Node) -> None:
         backups=node.backups,
         logins=node.logins,
         audit=node.audit,
+        unapplied=Unapplied(machine, node.raft.log, seams.clock, node.loop.wake, node.leases),
     )
+    node.reader.look_ahead = node.requests.unapplied.look
 
 
 def _is_exposed(node: Node) -> bool:

@@ -2,7 +2,7 @@
 
 Renewals are not log entries. But for a lease that missed a renewal, the leader writes a *checkpoint* into the log: the
 time that is left. The next leader counts from it (S23). If there is a checkpoint, applied or proposed, a renewal is
-acknowledged only after the entry that clears it is applied. Otherwise the lease could end early (P10). A session that
+acknowledged only after the entry that clears it is committed. Otherwise the lease could end early (P10). A session that
 renews with half of its TTL left never has a checkpoint, and costs no entry.
 
 A member that no longer leads acknowledges nothing, and passes requests on (S9).
@@ -23,6 +23,7 @@ from coord.limits import LEASES_CHECKPOINTED_PER_ENTRY, LEASES_EXPIRED_PER_ENTRY
 from coord.mvcc.applied import Applied
 from coord.mvcc.machine import StateMachine
 from coord.node.leases.looks import Looks
+from coord.node.leases.stalls import Stalls
 from coord.node.ports import Log
 from coord.protocol.entries import encode_entry
 from coord.protocol.ops import EntryKind
@@ -56,18 +57,21 @@ class LeaseReaper:
     renewed: int = 0
     checkpointed: int = 0
     _deadlines: dict[int, float] = field(factory=dict)
+    """Without what a lease gains by stalls."""
+    _stalls: Stalls = field(factory=Stalls)
+    _stalls_before: dict[int, float] = field(factory=dict)
+    """The total of stalls when each deadline was set."""
     _looks: Looks = field(init=False)
-    _ended: dict[int, None] = field(factory=dict)
-    """Leases that were past their deadline at their last look. A renewal still saves them."""
+    _ended: dict[int, float] = field(factory=dict)
+    """Leases that were past their deadline at their last look, with its time. A renewal still saves them."""
     _expiring: set[int] = field(factory=set)
     _with_checkpoint: set[int] = field(factory=set)
     """Leases for which a new leader may find a checkpoint: one is applied or proposed, and not cleared yet."""
-    _clearing: set[int] = field(factory=set)
-    """Those whose checkpoint is to be cleared. A renewal waits for that."""
+    _clearing: dict[int, int] = field(factory=dict)
+    """Leases whose clearing is wanted and not applied, with the applied index then. They get no new checkpoint."""
     _to_clear: dict[int, None] = field(factory=dict)
     """Those for which the clearing is not proposed yet."""
     _confirming_until: float = 0.0
-    _stalled_s: float = 0.0
     _last_tick: float | None = None
     is_leading: bool = False
     """True if this member leads and has applied everything of earlier leaders. Then it counts, and may renew."""
@@ -86,11 +90,11 @@ class LeaseReaper:
         self.is_leading = True
         self._led_term = self.term()
         self._last_tick = self.clock()
-        now = self._now()
+        now = self.clock()
         self._looks.begin(now)
         for lease, ttl_s in self.machine.leases():
             if remaining_ms := self.machine.lease_remaining_ms(lease):
-                self._deadlines[lease] = now + remaining_ms / 1000
+                self._set(lease, now + remaining_ms / 1000)
                 self._with_checkpoint.add(lease)
                 self._look_again(lease, now)
             else:
@@ -101,11 +105,11 @@ class LeaseReaper:
         """Stop counting. Only the leader's clock says what expires."""
         self.is_leading = False
         self._deadlines.clear()
+        self._stalls_before.clear()
         self._looks.begin(0.0)
         for leases in (self._ended, self._expiring, self._with_checkpoint, self._clearing, self._to_clear):
             leases.clear()
         self._confirming_until = 0.0
-        self._stalled_s = 0.0
 
     def on_applied(self, applied: Applied) -> None:
         """Follow grants, revocations and checkpoints."""
@@ -113,7 +117,7 @@ class LeaseReaper:
             return
         for lease in applied.leases_revoked:
             self._forget(lease)
-        now = self._now()
+        now = self.clock()
         for lease, ttl_s in applied.leases_granted:
             # One entry may revoke a lease and grant it anew, or the other way round.
             if self.machine.lease_ttl(lease):
@@ -121,20 +125,30 @@ class LeaseReaper:
         for lease in applied.leases_kept:
             if lease in self._expiring:
                 self._expiring.discard(lease)
-                self._ended[lease] = None
+                self._ended[lease] = now
         for lease, remaining_ms in applied.leases_checkpointed:
             if not remaining_ms:
                 self._with_checkpoint.discard(lease)
-                self._clearing.discard(lease)
+                self._clearing.pop(lease, None)
+
+    def on_committed(self, term: int, seen_index: int, checkpoints: list[list[int]]) -> None:
+        """Learn of checkpoints that are committed but not applied. Every later leader applies them before it counts."""
+        for lease, remaining_ms in checkpoints:
+            # An earlier entry may be for an earlier lease with this id.
+            if not remaining_ms and term == self._led_term and self._clearing.get(lease, math.inf) <= seen_index:
+                self._with_checkpoint.discard(lease)
 
     def tick(self) -> None:
-        """Look at the leases that are due, and start a round if some have ended. Call it every `interval_s`."""
+        """Look at the leases that are due, and start a round if some have ended. Call it every `interval_s`.
+
+        Also call it after each stall. Several stalls between two calls would count as one.
+        """
         now = self.clock()
         late_s = now - self._last_tick - self.interval_s if self._last_tick is not None else 0.0
         self._last_tick = now
         if late_s > _STALL_S:
             # S22: clients could not renew while this process stood still, so that time does not count against them.
-            self._stalled_s += late_s
+            self._stalls.add(late_s)
             self.log("lease.clock.delayed", ms=round(late_s * 1000, 1))
         if not self.is_leading:
             return
@@ -143,7 +157,7 @@ class LeaseReaper:
             # S22: the round begins after the deadlines. Every keep-alive that arrives before it is confirmed is handled
             # first, because both share the reader's queue. Leases that end during the round wait for the next.
             self._confirming_until = now + _CONFIRM_S
-            self.start_round(partial(self._expire, self._led_term, self._now()))
+            self.start_round(partial(self._expire, self._led_term, now))
 
     def turn(self) -> bool:
         """Clear the checkpoints that renewals of this pass wait for, in as few entries as possible."""
@@ -161,6 +175,10 @@ class LeaseReaper:
         """How many leases are counted."""
         return len(self._deadlines)
 
+    def is_counted(self, lease: int) -> bool:
+        """Tell whether the time of a lease is counted here."""
+        return lease in self._deadlines
+
     def is_expiring(self, leases: Sequence[int]) -> int:
         """Return the first of `leases` whose expiry is proposed, or 0."""
         return next((lease for lease in leases if lease in self._expiring), 0)
@@ -173,22 +191,22 @@ class LeaseReaper:
         """
         if self._with_checkpoint.isdisjoint(leases):
             return 0
-        now = self._now()
+        now = self.clock()
         found = [lease for lease in leases if lease in self._with_checkpoint]
         for lease in found:
             self._extend(lease, now + self.machine.lease_ttl(lease))
             if lease not in self._clearing:
-                self._clearing.add(lease)
+                self._clearing[lease] = self.machine.applied_index
                 self._to_clear[lease] = None
         return found[0]
 
     def is_clearing(self, lease: int) -> bool:
         """Tell whether a lease's checkpoint is being cleared, since this member leads."""
-        return lease in self._clearing
+        return lease in self._clearing and lease in self._with_checkpoint
 
     def renew(self, leases: Sequence[int]) -> list[list[int]]:
         """Renew leases. Return `[lease, ttl_s]` for each; a TTL of 0 means that there is no such lease."""
-        now = self._now()
+        now = self.clock()
         renewed = []
         for lease in leases:
             ttl_s = self.machine.lease_ttl(lease)
@@ -200,47 +218,50 @@ class LeaseReaper:
 
     def remaining_s(self, lease: int) -> int:
         """Return the whole seconds that a lease has left. This is 0 or less while its expiry is under way."""
-        deadline = self._deadlines.get(lease)
-        return int(deadline - self._now()) if deadline is not None else self.machine.lease_ttl(lease)
+        return int(self._deadline(lease) - self.clock()) if lease in self._deadlines else self.machine.lease_ttl(lease)
 
-    def ordered(self) -> list[int]:
-        """Return the ids of all leases. The leader gives the next to expire first, others sort by id."""
-        ids = (lease for lease, _ in self.machine.leases())
-        return sorted(ids, key=lambda lease: (self._deadlines.get(lease, 0.0), lease))
+    def order(self) -> Callable[[int], tuple[float, int]]:
+        """Return a key that sorts leases as of now. The leader gives the next to expire first, others sort by id."""
+        deadlines = self._deadlines.copy()
+        return lambda lease: (deadlines.get(lease, 0.0), lease)
 
-    def _now(self) -> float:
-        return self.clock() - self._stalled_s
+    def _deadline(self, lease: int) -> float:
+        credit_s = self._stalls.credit_s(self._stalls_before[lease], self.machine.lease_ttl(lease))
+        return self._deadlines[lease] + credit_s
+
+    def _set(self, lease: int, deadline: float) -> None:
+        self._deadlines[lease] = deadline
+        self._stalls_before[lease] = self._stalls.total_s
 
     def _count(self, lease: int, deadline: float) -> None:
         """Begin to count a lease that has all of its time."""
-        self._deadlines[lease] = deadline
+        self._set(lease, deadline)
         self._looks.set(lease, deadline - self.machine.lease_ttl(lease) / 2)
 
     def _extend(self, lease: int, deadline: float) -> None:
         # Only the next look finds the new deadline, so a renewal costs no more than this.
-        self._deadlines[lease] = deadline
+        self._set(lease, deadline)
         if lease in self._ended:
             del self._ended[lease]
             self._count(lease, deadline)
 
     def _forget(self, lease: int) -> None:
-        self._deadlines.pop(lease, None)
         self._looks.discard(lease)
-        self._ended.pop(lease, None)
-        self._to_clear.pop(lease, None)
-        for leases in (self._expiring, self._with_checkpoint, self._clearing):
-            leases.discard(lease)
+        for table in (self._deadlines, self._stalls_before, self._ended, self._clearing, self._to_clear):
+            table.pop(lease, None)
+        self._expiring.discard(lease)
+        self._with_checkpoint.discard(lease)
 
     def _look(self) -> None:
         """Look at the leases that are due: past their deadline, past half of their time, or with an old checkpoint."""
-        now = self._now()
+        now = self.clock()
         missed: list[int] = []
-        deadlines, ttl_s = self._deadlines, self.machine.lease_ttl
+        ttl_s = self.machine.lease_ttl
         for lease in self._looks.take(now, LEASES_PER_TICK):
-            deadline = deadlines[lease]
+            deadline = self._deadline(lease)
             half = deadline - ttl_s(lease) / 2
             if deadline <= now:
-                self._ended[lease] = None
+                self._ended[lease] = now
             elif half >= now:
                 self._looks.set(lease, half)
             elif lease in self._clearing:
@@ -253,7 +274,7 @@ class LeaseReaper:
     def _checkpoint(self, leases: list[int], now: float) -> None:
         """Propose checkpoints of leases that missed a renewal."""
         # Rounded up: a new leader may count a little more, but never less.
-        left = [[lease, math.ceil((self._deadlines[lease] - now) * 1000)] for lease in leases]
+        left = [[lease, math.ceil((self._deadline(lease) - now) * 1000)] for lease in leases]
         if self._propose(EntryKind.CHECKPOINT, left):
             self._with_checkpoint.update(leases)
             self.checkpointed += len(leases)
@@ -267,7 +288,7 @@ class LeaseReaper:
     def _look_again(self, lease: int, now: float) -> None:
         """Look again at a lease that missed a renewal when it ends, or when its checkpoint is old."""
         again = now + max(self.machine.lease_ttl(lease) / 8, _CHECKPOINT_AGAIN_S)
-        self._looks.set(lease, min(self._deadlines[lease], again))
+        self._looks.set(lease, min(self._deadline(lease), again))
 
     def _propose(self, kind: EntryKind, what: Iterable[object]) -> bool:
         # The term in which this member leads, not the newest that Raft knows: a late entry is void, whoever leads then.
@@ -279,7 +300,7 @@ class LeaseReaper:
         if not self.is_leading or term != self._led_term or term != self.term():
             return
         self._confirming_until = 0.0
-        ended = (lease for lease in self._ended if self._deadlines[lease] <= now)
+        ended = (lease for lease, found_at in self._ended.items() if found_at <= now)
         due = list(islice(ended, LEASES_EXPIRED_PER_ENTRY))
         # If there is no room, they stay for the next round.
         if due and self._propose(EntryKind.EXPIRY, due):

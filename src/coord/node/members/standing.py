@@ -1,4 +1,4 @@
-"""Follows whether this member has a leader, which members it misses, and whether it has caught up.
+"""Follows whether this member has a leader, whether that confirms its read rounds, and which members it misses.
 
 Clients, health checks and logs all get the reason for a missing leader from here.
 """
@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 
-from attrs import define
+from attrs import define, field
 
 from coord import errors
 from coord.errors import ApiError, Unavailable
@@ -15,6 +15,8 @@ from coord.node.ports import Log
 
 REMIND_S = 30.0
 """A member that stays without a leader logs that again after this time."""
+_ROUND_INTERVAL_S_MIN = 1.0
+"""With a short election timeout, a busy machine would otherwise not be ready now and then."""
 
 
 @define
@@ -32,17 +34,41 @@ class Standing:
     log: Log
     election_s: float
     on_leaderless: Callable[[str], None]
-    """Called with the reason at every tick, once there has been no leader for an election timeout (S30)."""
+    """Called with the reason at every tick, once this member has been cut off for an election timeout (S30, S41)."""
     gone_back: Callable[[], Collection[int]] = frozenset
     """Returns the members that count in no quorum, because their disks went back in time (S1)."""
     is_outdated: Callable[[], bool] = lambda: False
     """Tells whether this member's log lacks an entry that others know to be committed."""
     why_unheard: Callable[[], str] = str
     """Returns why no other member dials this one, though they may answer it. Empty if one does."""
+    start_round: Callable[[], None] = lambda: None
+    """Starts a read round unless one is under way. `confirmed` reports its success."""
     has_caught_up: bool = False
     """A leader has confirmed, since this start, that everything applied here was current (S29)."""
     _leaderless_since: float | None = None
     _told_at: float | None = None
+    _confirmed_at: float = field(init=False)
+    """When the last round began that was confirmed."""
+    _unconfirmed_s: float = 0.0
+    """For how long since then this member has run and known a leader."""
+    _ticked_at: float = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._confirmed_at = self._ticked_at = self.clock()
+
+    @property
+    def _round_interval_s(self) -> float:
+        """A member without reads asks for a round this often. The round then has as long again to be confirmed."""
+        return max(self.election_s, _ROUND_INTERVAL_S_MIN)
+
+    @property
+    def is_cut_off(self) -> bool:
+        """True if this member knows a leader, but has not been ready for an election timeout (S41)."""
+        return self._unconfirmed_s >= 2 * self._round_interval_s + self.election_s
+
+    def confirmed(self, began_at: float) -> None:
+        """Note that a read round of this member was confirmed. Its entries need not be applied yet."""
+        self._confirmed_at, self._unconfirmed_s = began_at, 0.0
 
     def caught_up(self) -> None:
         """Note that a read round was confirmed and applied here."""
@@ -57,6 +83,8 @@ class Standing:
         return errors.no_leader(self._why_no_leader())
 
     def _why_no_leader(self) -> str:
+        if self.leader_id() and self.is_cut_off:
+            return self._why_unconfirmed()
         missing, others = self.missing(), self.others()
         reached = {member for member in others if self.is_linked(member)}
         if reached and (unheard := self.why_unheard()):
@@ -76,25 +104,42 @@ class Standing:
             return f"{self.name} waits for {names}: committed entries are missing here"
         return f"an election is under way, {self.name} does not reach {names}"
 
+    def _why_unconfirmed(self) -> str:
+        missing = self.missing()
+        why = f": it does not reach {', '.join(missing)}" if missing else ""
+        return f"no quorum has confirmed a read of {self.name} for {self.clock() - self._confirmed_at:.0f} s{why}"
+
     def why_not_ready(self) -> ApiError | None:
         """Return why linearizable requests cannot be served here now, or None."""
         if not self.leader_id():
             return self.no_leader()
         if not self.has_caught_up:
             return Unavailable(f"etcdserver: {self.name} has not caught up with the leader since it started")
+        # S41: a member that hears heartbeats may still be unable to call anybody.
+        if self.clock() - self._confirmed_at > 2 * self._round_interval_s:
+            return errors.no_leader(self._why_unconfirmed())
         return None
 
     def tick(self) -> None:
-        """Report it if there has been no leader for an election timeout."""
-        if self.leader_id():
-            self._leaderless_since = self._told_at = None
-            return
+        """Ask for a round if none was confirmed lately. Report it if this member is cut off."""
         now = self.clock()
-        if self._leaderless_since is None:
+        # S11: a member that stood still has had no chance to ask.
+        passed_s, self._ticked_at = min(now - self._ticked_at, self.election_s / 4), now
+        if self.leader_id():
+            self._leaderless_since = None
+            self._unconfirmed_s += passed_s
+            if now - self._confirmed_at >= self._round_interval_s:
+                self.start_round()
+            if self.is_cut_off:
+                self._tell(now, now - self._confirmed_at)
+            else:
+                self._told_at = None
+        elif self._leaderless_since is None:
             self._leaderless_since = now
-        since_s = now - self._leaderless_since
-        if since_s < self.election_s:
-            return
+        elif now - self._leaderless_since >= self.election_s:
+            self._tell(now, now - self._leaderless_since)
+
+    def _tell(self, now: float, since_s: float) -> None:
         self.on_leaderless(errors.no_leader().text)
         if self._told_at is None or now - self._told_at >= REMIND_S:
             self._told_at = now

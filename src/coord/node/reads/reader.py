@@ -2,6 +2,8 @@
 
 If the leader goes, the reads of its round wait for the next one, until their deadlines. Long ranges run in slices, so
 that a scan of the whole store does not block the loop. Their revision is pinned when they start (S7).
+
+A read also waits until the index of its round is applied. Renewals of leases do not, because that can take seconds.
 """
 
 from __future__ import annotations
@@ -22,9 +24,11 @@ from coord.mvcc.ranges import encode_range
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_ok
 from coord.node.ports import Refused, Sink
+from coord.node.reads.slices import Slices, Steps
+from coord.node.reads.views import Views
 from coord.protocol.ranges import RangeRequest
 
-Serve = Callable[[], bytes | Generator[None, None, bytes] | None]
+Serve = Callable[[], bytes | Steps | None]
 """Makes the reply: at once, in slices, or later by itself (None)."""
 
 _BEHIND_S = 1.0
@@ -86,6 +90,8 @@ class Read:
     """What the client has asked for. Whether it may is judged when it is served, by the state that it would see."""
     key: bytes = b""
     """The key, if this is a plain get. Most reads are, and so two comparisons judge them."""
+    is_due: Callable[[int], bool] | None = None
+    """Makes a read urgent: it is served when this is true for the index of its round, whatever is applied."""
 
 
 @define
@@ -102,6 +108,10 @@ class Reader:
     no_leader: Callable[[], ApiError] = errors.no_leader
     """Makes the error for reads that wait for a leader until their deadline."""
     on_refused: Refused = lambda login, method, error: None
+    on_confirmed: Callable[[float], None] = lambda began_at: None
+    look_ahead: Callable[[], int] = int
+    """Prepares the answers of `is_due` and `is_over`. Returns up to which index it knows the committed entries."""
+    views: Views = field(init=False)
     waiting: list[Read] = field(factory=list)
     ranges_served: int = 0
     local_reads: int = 0
@@ -111,27 +121,38 @@ class Reader:
     """True while a snapshot replaces the state. Nothing may look at it then."""
     _has_lost: bool = False
     """True after a round was lost. The next one waits for a tick, so that a leader is not asked in a loop."""
+    _is_round_urgent: bool = False
+    """True if the next round must not wait until the reads of earlier ones are served."""
     _round_began: float = 0.0
     _old_count: int = 0
     """How many of `waiting` were there at the last check of `leaderless`."""
+    _backlog: int = 0
+    """How many reads of confirmed rounds waited at the last check of deadlines."""
     _looked_at: float = 0.0
     _next_expiry: float = 0.0
     _rounds: dict[int, list[Read]] = field(factory=dict)
-    _confirmed: deque[tuple[int, int]] = field(factory=deque)
+    _confirmed: deque[tuple[int, list[Read]]] = field(factory=deque)
+    """The index and the reads of each confirmed round, until that index is applied."""
+    _urgent: deque[tuple[int, Read]] = field(factory=deque)
+    """The urgent reads of confirmed rounds, with their index."""
     _serving: deque[Read] = field(factory=deque)
     """Reads that may be served now. What does not fit into a turn waits for the next."""
-    _slices: deque[tuple[Read, Generator[None, None, bytes]]] = field(factory=deque)
+    _slices: Slices = field(init=False)
     _behind: list[Read] = field(factory=list)
     _parked: list[tuple[Read, Callable[[], bool]]] = field(factory=list)
-    _retried_index: int = 0
+    _retried_at: tuple[int, int] = (0, 0)
     _gone: set[Sink] = field(factory=set)
     _canceled: set[tuple[Sink, int]] = field(factory=set)
+
+    def __attrs_post_init__(self) -> None:
+        self.views = Views(self.machine, self.clock)
+        self._slices = Slices(self.machine, self._succeed, self._fail)
 
     @property
     def open_count(self) -> int:
         """How many reads have not been answered."""
         in_rounds = sum(map(len, self._rounds.values()))
-        held = len(self._behind) + len(self._parked)
+        held = len(self._behind) + len(self._parked) + self._confirmed_count()
         return len(self.waiting) + in_rounds + len(self._serving) + len(self._slices) + held
 
     @property
@@ -145,10 +166,12 @@ class Reader:
             self._canceled.discard((read.sink, read.request_id))
         if self.is_stopping:
             self._fail(read, errors.server_stopped())
-        elif len(self.waiting) + len(self._slices) >= READS_PENDING_MAX and read.sink is not NOBODY:
+        elif len(self.waiting) + len(self._slices) + self._backlog >= READS_PENDING_MAX and read.sink is not NOBODY:
             # S11: there is always room for the rounds that the node itself needs.
             self._fail(read, errors.too_many_requests())
         else:
+            if read.is_due is not None:
+                self._is_round_urgent = True
             self.waiting.append(read)
             self.wake()
 
@@ -167,7 +190,7 @@ class Reader:
         self.wake()
 
     def park(self, read: Read, is_over: Callable[[], bool]) -> None:
-        """Hold a read until an applied entry makes `is_over` true. Then it needs a new round."""
+        """Hold a read until a committed entry makes `is_over` true. Then it needs a new round."""
         self._parked.append((read, is_over))
 
     def after_round(self, resume: Callable[[], None], deadline: float) -> None:
@@ -178,10 +201,17 @@ class Reader:
         """Call `go_on` when a read round shows that the others know what is committed now, or soon in any case."""
         self.linearizable(Read(_Whoever(go_on), 0, self.clock() + _HEARD_S, lambda: NULL))
 
+    def start_round(self) -> None:
+        """Start a round even if no read waits, unless one is under way (S41)."""
+        if not self._rounds:
+            self._is_round_urgent = True
+            self.wake()
+
     def wants_round(self) -> int:
         """Start a round for the reads that wait, and return its id. Return 0 if one is open or none can succeed."""
-        if not self.waiting or self._rounds or self._serving or self._has_lost or not self.has_leader():
+        if not self._is_round_due():
             return 0
+        self._is_round_urgent = False
         round_id = self.new_round()
         self._rounds[round_id] = self.waiting
         self._round_began = self.clock()
@@ -190,13 +220,22 @@ class Reader:
 
     def confirmed(self, reads: Sequence[tuple[int, int]]) -> None:
         """Learn that rounds are confirmed at an index."""
-        self._confirmed.extend(reads)
+        for round_id, index in reads:
+            if (confirmed := self._rounds.pop(round_id, None)) is None:
+                continue
+            self.on_confirmed(self._round_began)
+            if urgent := [(index, read) for read in confirmed if read.is_due is not None]:
+                self._urgent.extend(urgent)
+                confirmed = [read for read in confirmed if read.is_due is None]
+            if confirmed:
+                self._confirmed.append((index, confirmed))
 
     def lost(self, rounds: Sequence[int]) -> None:
         """Learn that nobody will confirm these rounds. Their reads wait for a new one."""
         for round_id in rounds:
-            if reads := self._rounds.pop(round_id, None):
+            if (reads := self._rounds.pop(round_id, None)) is not None:
                 self.waiting[:0] = reads
+                self._is_round_urgent |= any(read.is_due is not None for read in reads)
                 self._has_lost = True
 
     def leaderless(self, now: float, patience_s: float) -> None:
@@ -221,10 +260,8 @@ class Reader:
     def hold(self) -> None:
         """Stop looking at the state until `go_on`, because it is being replaced. Reads in slices then start again."""
         self.is_held = True
-        slices, self._slices = self._slices, deque()
-        for read, running in slices:
-            running.close()
-            self._serving.append(read)
+        self.views.fail_all()
+        self._slices.postpone_all()
 
     def go_on(self) -> None:
         """Serve from the new state."""
@@ -233,31 +270,45 @@ class Reader:
 
     def turn(self) -> bool:
         """Serve reads until the turn's time is up. Return True if more can go on at once."""
-        if self.is_held or self.machine.is_applying:
+        if self.is_held:
             return False
         if self._gone or self._canceled:
             self._drop_unwanted()
-        while self._confirmed and self._confirmed[0][1] <= self.machine.applied_index:
-            round_id, _ = self._confirmed.popleft()
-            self._serving.extend(self._rounds.pop(round_id, ()))
-        if (self._behind or self._parked) and self._retried_index != self.machine.applied_index:
+        known = self.look_ahead() if self._urgent or self._parked else 0
+        if (self._behind or self._parked) and self._retried_at != (self.machine.applied_index, known):
+            self._retried_at = self.machine.applied_index, known
             self._retry()
-        if self._serving or self._slices:
+        # S22: renewals come first, because the reaper's round may be among the others.
+        if self._urgent and self._serve_urgent():
+            return True
+        if self.machine.is_applying:
+            return self._is_round_due()
+        if self.views.waiting:
+            self.views.resume()
+        while self._confirmed and self._confirmed[0][0] <= self.machine.applied_index:
+            self._serving.extend(self._confirmed.popleft()[1])
+        if self._slices.postponed and (again := self._slices.take_postponed()) is not None:
+            self._serving.append(again)
+        is_busy = bool(self._serving) or self._slices.is_running
+        if is_busy:
             ends = self.clock() + TURN_BUDGET_S
             self._serve_until(ends)
-            self._run_slices(ends)
-        is_round_due = self.waiting and not self._rounds and not self._has_lost and self.has_leader()
-        return bool(self._serving or self._slices or is_round_due)
+            self._slices.run(self.clock, ends)
+            is_busy = bool(self._serving or self._slices)
+        return is_busy or self._is_round_due()
 
     def expire(self, now: float) -> None:
         """Answer reads past their deadline, and repeat a round that was not confirmed. Call it at every tick."""
         self._has_lost = False
-        if self._rounds and not self._confirmed and now - self._round_began >= _ROUND_RETRY_S:
+        if self._slices.postponed:
+            self.wake()  # nothing else tells that a client has taken its replies
+        if self._rounds and now - self._round_began >= _ROUND_RETRY_S:
             self.lost(list(self._rounds))
             self._has_lost = False
         if now < self._next_expiry:
             return
         self._next_expiry = now + _EXPIRY_INTERVAL_S
+        self._backlog = self._confirmed_count()
         for read in self._drop(lambda read: read.deadline <= now):
             if read.min_revision > self.machine.revision:
                 text = f"this node is at revision {self.machine.revision}, the client has seen {read.min_revision}"
@@ -285,6 +336,27 @@ class Reader:
         self.ranges_served += 1
         return encode_range((yield from self.machine.range(request)))
 
+    def _confirmed_count(self) -> int:
+        return sum(len(reads) for _, reads in self._confirmed) + len(self._urgent)
+
+    def _is_round_due(self) -> bool:
+        # While earlier reads are not served, later ones collect for one round.
+        is_wanted = self._is_round_urgent or (self.waiting and not self._serving and not self._confirmed)
+        return bool(is_wanted) and not self._rounds and not self._has_lost and self.has_leader()
+
+    def _serve_urgent(self) -> bool:
+        """Serve the urgent reads that are due. Return True if the turn's time was up before all were looked at."""
+        ends = self.clock() + TURN_BUDGET_S
+        for _ in range(len(self._urgent)):
+            index, read = item = self._urgent.popleft()
+            if read.is_due is not None and not read.is_due(index):
+                self._urgent.append(item)
+                continue
+            self._serve(read)
+            if self.clock() >= ends:
+                return True
+        return False
+
     def _serve_until(self, ends: float) -> None:
         serving = self._serving
         while serving:
@@ -306,35 +378,14 @@ class Reader:
             self.on_refused(read.sink.login, read.method, error)
             self._fail(read, error)
             return
+        read.revision = 0
         if isinstance(served, bytes):
             self._succeed(read, served)
         elif served is not None:
-            read.revision = 0
-            self._slices.append((read, served))
-
-    def _run_slices(self, ends: float) -> None:
-        """Run slices until the turn's time is up. A range that is not done then waits behind the others."""
-        while self._slices:
-            read, slices = self._slices.popleft()
-            # S7: the first step pins the revision. A client that was told a later one would go on reading from there,
-            # and miss changes.
-            read.revision = read.revision or self.machine.revision
-            try:
-                while True:
-                    next(slices)
-                    if self.clock() >= ends:
-                        self._slices.append((read, slices))
-                        return
-            except StopIteration as stop:
-                self._succeed(read, stop.value)
-            except ApiError as error:
-                self._fail(read, error)
-            if self.clock() >= ends:
-                return
+            self._slices.add(read, served)
 
     def _retry(self) -> None:
         """Find the reads that can go on, now that more entries are applied."""
-        self._retried_index = self.machine.applied_index
         revision = self.machine.revision
         self._serving.extend(read for read in self._behind if read.min_revision <= revision)
         self._behind = [read for read in self._behind if read.min_revision > revision]
@@ -363,16 +414,13 @@ class Reader:
             dropped.append(read)
             return False
 
-        for reads in (self.waiting, self._behind, *self._rounds.values()):
+        for reads in (self.waiting, self._behind, *self._rounds.values(), *(reads for _, reads in self._confirmed)):
             reads[:] = filter(stays, reads)
         self._serving = deque(filter(stays, self._serving))
+        self._confirmed = deque(item for item in self._confirmed if item[1])
+        self._urgent = deque(item for item in self._urgent if stays(item[1]))
         self._parked = [parked for parked in self._parked if stays(parked[0])]
-        slices, self._slices = self._slices, deque()
-        for item in slices:
-            if stays(item[0]):
-                self._slices.append(item)
-            else:
-                item[1].close()
+        self._slices.keep(stays)
         return dropped
 
     def _succeed(self, read: Read, result: bytes) -> None:

@@ -16,18 +16,22 @@ from attrs import define, field
 from coord import errors
 from coord.codec import encode
 from coord.errors import ApiError, InvalidArgument, Unimplemented
-from coord.limits import REQUEST_TIMEOUT_MS_MAX
+from coord.limits import PEER_SEND_BUFFER_HIGH_BYTES, RANGE_SLICE_KEYS, REPLY_BYTES_MAX, REQUEST_TIMEOUT_MS_MAX
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.ranges import encode_range
 from coord.node.clients.logins import Logins
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_value
 from coord.node.leases.reaper import LeaseReaper
+from coord.node.leases.unapplied import Unapplied
 from coord.node.members.changes import Changes
 from coord.node.ports import Sink
-from coord.node.reads.calls import Calls
+from coord.node.reads.calls import Caller, Calls
+from coord.node.reads.lists import sorted_list
 from coord.node.reads.reader import Read, Reader
+from coord.node.reads.slices import Steps
 from coord.node.reads.users import SHOWING, show
+from coord.node.reads.views import SlicedSink
 from coord.node.snapshots.backups import Backups
 from coord.node.watches.broadcaster import Broadcaster
 from coord.node.watches.delivery import Life, Watch
@@ -66,6 +70,7 @@ class Requests:
     backups: Backups
     logins: Logins
     audit: Audit
+    unapplied: Unapplied
     _handlers: dict[int, _Handler] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -118,7 +123,9 @@ class Requests:
             self.reader.linearizable(read)
             return
         request = parse_range(arguments)
-        read = Read(sink, request_id, deadline, partial(self._serve_range, request), request.min_revision)
+        read = Read(
+            sink, request_id, deadline, partial(self._serve_range, sink, request_id, request), request.min_revision
+        )
         read.method, read.arguments = Method.RANGE, arguments
         if request.serializable:
             self.reader.serializable(read)
@@ -130,12 +137,36 @@ class Requests:
         record = self.machine.get(key)
         return encode_range(([], False, 0) if record is None else ([record], False, 1))
 
-    def _serve_range(self, request: RangeRequest) -> bytes | Generator[None, None, bytes]:
-        return self._get(request.key) if request.is_plain_get else self.reader.range(request)
+    def _serve_range(self, sink: Sink, request_id: int, request: RangeRequest) -> bytes | Steps:
+        if request.is_plain_get:
+            return self._get(request.key)
+        steps = self.reader.range(request)
+        if isinstance(sink, SlicedSink) and sink.takes_view(request_id):
+            return self._from_view(sink, request_id, steps, request)
+        return steps
+
+    def _from_view(self, sink: SlicedSink, request_id: int, steps: Steps, asked: RangeRequest | list[Any]) -> Steps:
+        """Answer a range or a transaction at once if one step is enough. Otherwise give the sink a view to read."""
+        try:
+            next(steps)
+        except StopIteration as stop:
+            reply: bytes = stop.value
+            return reply
+        steps.close()
+        revision = self.machine.revision
+        if isinstance(asked, RangeRequest):
+            view = self.reader.views.open(revision, [asked])
+        else:
+            succeeded, ranges = yield from self.machine.read_branch(asked)
+            view = self.reader.views.open(revision, ranges, succeeded)
+        sink.reply_from(request_id, view)
+        return None
 
     def _txn(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
         serve, is_serializable = self.machine.read_txn(arguments, self.max_txn_ops)
         read = Read(sink, request_id, deadline, serve, method=Method.TXN, arguments=arguments)
+        if isinstance(sink, SlicedSink) and sink.takes_view(request_id):
+            read.serve = lambda: self._from_view(sink, request_id, serve(), arguments)
         if is_serializable:
             ranges = [inner for branch in arguments[1:] for _, inner in branch]
             read.min_revision = max(inner[13] if len(inner) > 13 else 0 for inner in ranges)
@@ -146,26 +177,31 @@ class Requests:
     def _time_to_live(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
         lease, with_keys = arguments if len(arguments) > 1 else (arguments[0], False)
 
-        def serve() -> bytes | None:
+        def serve() -> Steps:
             if not self.leases.is_leading:
                 self._elsewhere(sink, request_id, deadline, Method.LEASE_TIME_TO_LIVE, arguments)
                 return None
             granted_s = self.machine.lease_ttl(lease)
             if not granted_s:
                 return encode([lease, -1, 0, []])
-            keys = self.machine.lease_keys(lease) if with_keys else []
-            return encode([lease, self.leases.remaining_s(lease), granted_s, keys])
+            keys = list(self.machine.auth.leases.attached(lease)) if with_keys else []
+            head = encode([lease, self.leases.remaining_s(lease), granted_s, None])[:-1]
+            # A larger answer would break the link to the member that asks.
+            bytes_max = PEER_SEND_BUFFER_HIGH_BYTES if isinstance(sink, Caller) else REPLY_BYTES_MAX
+            return head + (yield from sorted_list(keys, bytes_max))
 
         self._on_leader(Read(sink, request_id, deadline, serve), Method.LEASE_TIME_TO_LIVE, arguments)
 
     def _lease_list(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
 
-        def serve() -> bytes:
-            leases = self.leases.ordered()
-            if self.machine.auth.is_on:
-                for lease in leases:
-                    self.machine.auth.check_lease(sink.login.name, Access.READ, lease)
-            return encode(leases)
+        def serve() -> Steps:
+            auth, order = self.machine.auth, self.leases.order()
+            leases = [lease for lease, *_ in auth.leases.copy()]
+            for number, lease in enumerate(leases if auth.is_on else (), 1):
+                auth.check_lease(sink.login.name, Access.READ, lease)
+                if number % RANGE_SLICE_KEYS == 0:
+                    yield
+            return (yield from sorted_list(leases, REPLY_BYTES_MAX, order))
 
         self.reader.linearizable(Read(sink, request_id, deadline, serve, method=Method.LEASE_LEASES))
 
@@ -174,7 +210,13 @@ class Requests:
         if not ids or not all(type(lease) is int for lease in ids):
             raise InvalidArgument("lease-keep-alive needs a list of lease ids")
         read = Read(sink, request_id, deadline, lambda: self._renew(read, arguments))
+        read.is_due = partial(self._may_renew, ids, sink.login.name)
         self._on_leader(read, Method.LEASE_KEEP_ALIVE, arguments)
+
+    def _may_renew(self, leases: list[int], user: str, index: int) -> bool:
+        if self.leases.is_leading:
+            return self.unapplied.lets_renew(leases, user, index)
+        return self.machine.applied_index >= index
 
     def _on_leader(self, read: Read, method: Method, arguments: list[Any]) -> None:
         """Serve a read on the leader, because only the leader counts the time of leases."""

@@ -56,6 +56,8 @@ class Compactor:
     is_level: Callable[[], bool]
     """Tells whether this member has caught up with its leader. If not, a snapshot may replace what it compacts, and
     other members may need the same processors."""
+    is_needed: Callable[[int], bool] = lambda revision: False
+    """Tells whether something that was compacted at a revision is still being sent to a client (S7)."""
     removed: int = 0
     """Records removed by all compactions since the start."""
     _steps: Generator[Sequence[Position], None, None] | None = None
@@ -122,6 +124,8 @@ class Compactor:
             if not self._next:
                 return False
             self._start()
+        if self.is_needed(self._revision):
+            return False
         began = self.clock()
         while self._unflushed < COMPACTION_FLUSH_RECORDS and self.store.overlay_bytes < OVERLAY_BYTES_MAX // 2:
             positions = next(self._steps, None) if self._steps is not None else None

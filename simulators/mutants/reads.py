@@ -1,0 +1,72 @@
+"""Bugs planted in the renewal of leases (S22) and in readiness (S41). Their scenes must find them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from simulators.mutants.hunt import Hunted, Mutant, Patch
+
+SEEDS_MAX: Final = 3
+
+
+def _mutant(name: str, rule: str, scene: str, module: str, old: str, new: str) -> Mutant:
+    return Mutant(name, rule, (Patch(f"coord.node.{module}", old, new),), SEEDS_MAX, setting=scene)
+
+
+MUTANTS: Final = (
+    _mutant(
+        "add all stalls to a lease",
+        "S22",
+        "all_members_are_starved",
+        "leases.stalls",
+        "min(self.total_s - since, longest_s + ttl_s)",
+        "self.total_s - since",
+    ),
+    _mutant(
+        "renew a lease whose revoke is committed",
+        "S22",
+        "a_revoke_is_committed_but_not_applied",
+        "leases.unapplied",
+        "if any((_Effect.ENDS_LEASE, lease) in self._effects for lease in leases):",
+        "if False:",
+    ),
+    _mutant(
+        "let renewals wait for apply",
+        "S22",
+        "a_revoke_is_committed_but_not_applied",
+        "reads.requests",
+        "        if self.leases.is_leading:\n            return self.unapplied",
+        "        if False:\n            return self.unapplied",
+    ),
+    _mutant(
+        "be ready by heartbeats alone",
+        "S41",
+        "a_member_is_called_but_cannot_call",
+        "members.standing",
+        "if self.clock() - self._confirmed_at > 2 * self._round_interval_s:",
+        "if False:",
+    ),
+    _mutant(
+        "keep watches by heartbeats alone",
+        "S41",
+        "a_member_is_called_but_cannot_call",
+        "members.standing",
+        "            if self.is_cut_off:\n",
+        "            if False:\n",
+    ),
+)
+
+
+def hunt(seed: int, setting: str = "") -> Hunted:
+    """Run one seed of a scene."""
+    from simulators.nodes.read_scenes import READ_SCENES
+    from simulators.nodes.scenes import play
+
+    try:
+        play(READ_SCENES[setting], seed)
+    except Exception as error:
+        inner: BaseException = error
+        while isinstance(inner, BaseExceptionGroup):
+            inner = inner.exceptions[0]
+        return Hunted(0, repr(inner))
+    return Hunted(1, "")

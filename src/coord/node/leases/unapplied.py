@@ -1,0 +1,153 @@
+"""Looks through the entries that are committed but not applied, for what concerns the renewal of leases.
+
+A large delete takes seconds to apply, and leases must be renewed meanwhile. So a renewal does not wait for entries that
+cannot change its answer (S22). Whether a write will succeed is not known here: a renewal waits for it in any case.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
+from enum import Enum, auto
+from typing import Any, Final
+
+from attrs import define, field
+
+from coord.codec import decode_trusted
+from coord.errors import ApiError
+from coord.limits import TURN_BUDGET_S
+from coord.mvcc.machine import StateMachine
+from coord.node.leases.reaper import LeaseReaper
+from coord.protocol.bodies import check_body, is_run
+from coord.protocol.check import check_write
+from coord.protocol.entries import Frame, decode_entry, read_writes
+from coord.protocol.ops import EntryKind, Method, Op
+from coord.protocol.requests import leased
+from coord.raft.log import RaftLog
+
+
+class _Effect(Enum):
+    """What an entry may do."""
+
+    ENDS_LEASE = auto()
+    GRANTS_LEASE = auto()
+    ATTACHES_KEY = auto()
+    """Whoever renews a lease must be allowed to write all of its keys."""
+    RESTRICTS_USER = auto()
+    RESTRICTS_ROLE = auto()
+    RESTRICTS_ALL = auto()
+    ENABLES_AUTH = auto()
+
+
+_OF_FIRST_ARGUMENT: Final[dict[int, _Effect]] = {
+    Op.LEASE_REVOKE: _Effect.ENDS_LEASE,
+    **dict.fromkeys((Op.USER_DELETE, Op.USER_PASSWORD, Op.USER_REVOKE), _Effect.RESTRICTS_USER),
+    # A new permission replaces that of the same keys.
+    **dict.fromkeys((Op.ROLE_DELETE, Op.ROLE_GRANT, Op.ROLE_REVOKE), _Effect.RESTRICTS_ROLE),
+}
+_OF_ALL: Final[dict[int, _Effect]] = {Op.LEASE_GRANT: _Effect.GRANTS_LEASE, Op.AUTH_ENABLE: _Effect.ENABLES_AUTH}
+_SEVERAL: Final = ""
+
+
+@define
+class Unapplied:
+    """Reads the leader's log ahead of apply, while renewals wait."""
+
+    machine: StateMachine
+    log: RaftLog
+    clock: Callable[[], float]
+    wake: Callable[[], None]
+    reaper: LeaseReaper
+    _seen: int = 0
+    _effects: OrderedDict[tuple[_Effect, Any], tuple[int, str]] = field(factory=OrderedDict)
+    """By effect and its subject: the last entry that has it, and the user behind all such entries. Oldest first."""
+
+    def look(self) -> int:
+        """Read committed entries for one turn. Return the index of the last one that is read or applied."""
+        applied, effects = self.machine.applied_index, self._effects
+        while effects and next(iter(effects.values()))[0] <= applied:
+            effects.popitem(last=False)
+        self._seen = max(self._seen, applied)
+        ends = self.clock() + TURN_BUDGET_S
+        # The log begins behind the applied index while a snapshot is installed.
+        while self.log.base_index <= self._seen < self.log.committed:
+            if self.clock() >= ends:
+                self.wake()
+                break
+            self._seen += 1
+            ((_, term, data),) = self.log.slice(self._seen, self._seen)
+            self._read(term, data)
+        return self._seen
+
+    def lets_renew(self, leases: Sequence[int], user: str, index: int) -> bool:
+        """Return True if a renewal can be answered now, after a round that was confirmed at `index`. Call `look` first.
+
+        The answer is then the one that it would get with `index` applied.
+        """
+        if self._seen < self.log.committed:
+            return False
+        # S22: the holder would rely on a lease whose end is decided.
+        if any((_Effect.ENDS_LEASE, lease) in self._effects for lease in leases):
+            return False
+        if self.machine.applied_index >= index and not self.machine.is_applying:
+            return True
+        if (_Effect.GRANTS_LEASE, None) in self._effects and not all(map(self.reaper.is_counted, leases)):
+            return False
+        return self._keeps_rights(leases, user)
+
+    def _keeps_rights(self, leases: Sequence[int], user: str) -> bool:
+        """Return True if the user may renew these leases now, and also after all committed entries."""
+        auth, effects = self.machine.auth, self._effects
+        if (_Effect.ENABLES_AUTH, None) in effects:
+            return False
+        if not auth.is_on:
+            return True
+        try:
+            auth.check(user, Method.LEASE_KEEP_ALIVE, [leases])
+        except ApiError:
+            return False  # an entry may grant what is missing
+        roles = ((_Effect.RESTRICTS_ROLE, role) for role in auth.roles_of(user))
+        if any(one in effects for one in ((_Effect.RESTRICTS_ALL, None), (_Effect.RESTRICTS_USER, user), *roles)):
+            return False
+        # A user can only attach keys that it may write.
+        return all(effects.get((_Effect.ATTACHES_KEY, lease), (0, user))[1] == user for lease in leases)
+
+    def _read(self, term: int, data: bytes) -> None:
+        kind, header, body = decode_entry(data)
+        if kind == EntryKind.WRITES:
+            writes, frames = read_writes(header, body)
+            for frame in frames:
+                self._read_frame(frame, writes.max_txn_ops)
+        elif kind == EntryKind.EXPIRY:
+            for lease in decode_trusted(body)[2]:
+                self._note(_Effect.ENDS_LEASE, lease)
+        elif kind == EntryKind.CHECKPOINT:
+            proposed_in, seen_index, checkpoints = decode_trusted(body)
+            if proposed_in == term:
+                self.reaper.on_committed(term, seen_index, checkpoints)
+        elif kind == EntryKind.IMPORT_STEP:
+            self._note(_Effect.GRANTS_LEASE)
+            self._note(_Effect.RESTRICTS_ALL)
+
+    def _read_frame(self, frame: Frame, max_txn_ops: int) -> None:
+        try:
+            check_body(frame.decoded)
+        except ApiError:
+            return
+        if is_run(frame.decoded):
+            return
+        for write in frame.decoded:
+            if check_write(write, max_txn_ops) is not None:
+                continue
+            _, op, _, arguments = write
+            if op in _OF_FIRST_ARGUMENT:
+                self._note(_OF_FIRST_ARGUMENT[op], arguments[0])
+            elif op in _OF_ALL:
+                self._note(_OF_ALL[op])
+            else:
+                for _, lease in leased(op, arguments):
+                    self._note(_Effect.ATTACHES_KEY, lease, frame.principal)
+
+    def _note(self, effect: _Effect, subject: Any = None, user: str = _SEVERAL) -> None:
+        _, before = self._effects.pop((effect, subject), (0, user))
+        self._effects[effect, subject] = self._seen, user if before == user else _SEVERAL

@@ -1,0 +1,123 @@
+"""Runs the reads that may take several steps, in turns.
+
+Each collects its reply in memory. So only a few may go on for longer than a turn, and one for each connection. The
+others begin again later, as do those whose client has not taken its earlier replies.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Generator
+from typing import TYPE_CHECKING, Final
+
+from attrs import define, field
+
+from coord.errors import ApiError
+from coord.limits import RANGES_COLLECTED_MAX
+from coord.mvcc.machine import StateMachine
+from coord.node.ports import Sink
+from coord.node.reads.views import SlicedSink
+
+if TYPE_CHECKING:
+    from coord.node.reads.reader import Read
+
+Steps = Generator[None, None, bytes | None]
+"""Returns the encoded result, or None if the request is answered in another way."""
+
+_LOOKED_AT_MAX: Final = 256
+"""How many postponed reads a turn looks at."""
+
+
+@define
+class Slices:
+    """Owns the reads that are under way, and those that were postponed."""
+
+    machine: StateMachine
+    succeed: Callable[[Read, bytes], None]
+    fail: Callable[[Read, ApiError], None]
+    postponed: deque[Read] = field(factory=deque)
+    _running: deque[tuple[Read, Steps]] = field(factory=deque)
+    _long: dict[Sink, Read] = field(factory=dict)
+
+    def __len__(self) -> int:
+        return len(self._running) + len(self.postponed)
+
+    @property
+    def is_running(self) -> bool:
+        """True if a read can go on at once."""
+        return bool(self._running)
+
+    def add(self, read: Read, steps: Steps) -> None:
+        """Queue the steps of a read."""
+        self._running.append((read, steps))
+
+    def take_postponed(self) -> Read | None:
+        """Return a read that can begin again, or None."""
+        for _ in range(min(len(self.postponed), _LOOKED_AT_MAX)):
+            read = self.postponed.popleft()
+            if self._has_place(read.sink) and not _is_slow(read.sink):
+                return read
+            self.postponed.append(read)
+        return None
+
+    def run(self, clock: Callable[[], float], ends: float) -> None:
+        """Run steps until the turn's time is up. A read that is not done then waits behind the others."""
+        while self._running:
+            read, steps = self._running.popleft()
+            if read.sink in self._long and self._long[read.sink] is read:
+                del self._long[read.sink]
+            elif _is_slow(read.sink):
+                self._postpone(read, steps)
+                continue
+            # S7: the first step pins the revision. A client that was told a later one would go on reading from there,
+            # and miss changes.
+            read.revision = read.revision or self.machine.revision
+            try:
+                while True:
+                    next(steps)
+                    if clock() >= ends:
+                        self._interrupt(read, steps)
+                        return
+            except StopIteration as stop:
+                if stop.value is not None:
+                    self.succeed(read, stop.value)
+            except ApiError as error:
+                self.fail(read, error)
+            if clock() >= ends:
+                return
+
+    def keep(self, stays: Callable[[Read], bool]) -> None:
+        """Drop all reads but the chosen ones."""
+        self.postponed = deque(filter(stays, self.postponed))
+        running, self._running = self._running, deque()
+        for read, steps in running:
+            if stays(read):
+                self._running.append((read, steps))
+                continue
+            steps.close()
+            if self._long.get(read.sink) is read:
+                del self._long[read.sink]
+
+    def postpone_all(self) -> None:
+        """Let all reads begin again, because the state is replaced."""
+        self._long.clear()
+        while self._running:
+            self._postpone(*self._running.popleft())
+
+    def _has_place(self, sink: Sink) -> bool:
+        return len(self._long) < RANGES_COLLECTED_MAX and sink not in self._long
+
+    def _interrupt(self, read: Read, steps: Steps) -> None:
+        if self._has_place(read.sink):
+            self._long[read.sink] = read
+            self._running.append((read, steps))
+        else:
+            self._postpone(read, steps)
+
+    def _postpone(self, read: Read, steps: Steps) -> None:
+        steps.close()
+        self.postponed.append(read)
+
+
+def _is_slow(sink: Sink) -> bool:
+    return not isinstance(sink, SlicedSink) and sink.is_slow()

@@ -1,0 +1,120 @@
+"""Read views (S7): a revision that stays readable while a large answer is sent at its client's pace.
+
+The answer is read from the store again as the client takes it, and so needs little memory. Its records must stay until
+then. So the compactor waits for views, though not for ever.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+
+from attrs import define, field
+
+from coord import errors
+from coord.errors import ApiError, Unavailable
+from coord.limits import COMPACTION_HELD_S_MAX
+from coord.mvcc.machine import StateMachine
+from coord.mvcc.ranges import RangeReader, RangeSlices
+from coord.protocol.ranges import RangeRequest
+
+
+@define(eq=False)
+class View:
+    """The ranges of one request, each with the revision that it reads. Its owner must `close` it.
+
+    `succeeded` is the outcome of a transaction's compares, or None for a range by itself.
+    """
+
+    views: Views
+    revision: int
+    ranges: Sequence[tuple[RangeRequest, int]]
+    succeeded: bool | None
+    error: ApiError | None = None
+    """Why nothing can be read any more."""
+
+    @property
+    def is_readable(self) -> bool:
+        """False while an entry is half applied. No step of a range may run then."""
+        return not self.views.machine.is_applying
+
+    def when_readable(self, resume: Callable[[], None]) -> None:
+        """Call `resume` when the entry is applied."""
+        self.views.waiting.append(resume)
+
+    def slices(self, request: RangeRequest, revision: int) -> RangeSlices:
+        """Read one of the ranges, with the same result each time. Call `check` before each step."""
+        machine = self.views.machine
+        return RangeReader(machine.index, machine.backend.read_many, int).slices(request, revision)
+
+    def check(self) -> None:
+        """Raise `ApiError` if records of the view may be gone."""
+        if self.error is not None:
+            raise self.error
+
+    def close(self) -> None:
+        """Let the compactor go on."""
+        self.views.open_views.discard(self)
+
+
+class SlicedSink(ABC):
+    """A sink that can send an answer of any size."""
+
+    __slots__ = ()
+
+    @abstractmethod
+    def takes_view(self, request_id: int) -> bool:
+        """Return True if this request may be answered by a view."""
+
+    @abstractmethod
+    def reply_from(self, request_id: int, view: View) -> None:
+        """Answer a request from a view, and close that in the end."""
+
+
+@define
+class Views:
+    """Owns the open views of a node."""
+
+    machine: StateMachine
+    clock: Callable[[], float]
+    open_views: set[View] = field(factory=set)
+    waiting: list[Callable[[], None]] = field(factory=list)
+    _held_revision: int = 0
+    _held_until: float = 0.0
+
+    def open(self, revision: int, requests: Sequence[RangeRequest], succeeded: bool | None = None) -> View:
+        """Return a view of the state at `revision`. Raises `compacted` and `future_revision`."""
+        machine = self.machine
+        reader = RangeReader(machine.index, machine.backend.read_many, lambda: machine.compact_revision)
+        view = View(self, revision, [(request, reader.pin(request, revision)) for request in requests], succeeded)
+        self.open_views.add(view)
+        return view
+
+    def resume(self) -> None:
+        """Let the views go on that waited for an entry to be applied."""
+        waiting, self.waiting = self.waiting, []
+        for resume in waiting:
+            resume()
+
+    def need(self, revision: int) -> bool:
+        """Return True if the removal of what was compacted at `revision` must wait.
+
+        Views that hold it up for too long fail, so that a client that does not read cannot fill the disk.
+        """
+        if revision != self._held_revision:
+            self._held_revision, self._held_until = revision, self.clock() + COMPACTION_HELD_S_MAX
+        older = [view for view in self.open_views if any(at < revision for _, at in view.ranges)]
+        if older and self.clock() < self._held_until:
+            return True
+        self._fail(older, errors.compacted(revision))
+        return False
+
+    def fail_all(self) -> None:
+        """End all views, because a snapshot replaces the state."""
+        self._fail(list(self.open_views), Unavailable("coord: this member is installing a snapshot: ask again"))
+        self.resume()
+
+    def _fail(self, views: Sequence[View], error: ApiError) -> None:
+        for view in views:
+            view.error = error
+            view.close()

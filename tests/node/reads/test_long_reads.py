@@ -1,0 +1,93 @@
+"""Long reads keep little in memory together, and long lists are made in steps."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+
+from coord.codec import NULL, decode
+from coord.errors import Compacted, ResourceExhausted, Unavailable
+from coord.limits import COMPACTION_HELD_S_MAX, RANGE_SLICE_KEYS, RANGES_COLLECTED_MAX
+from coord.mvcc.auth import STRANGER
+from coord.mvcc.pace import run
+from coord.node.reads.lists import sorted_list
+from coord.node.reads.reader import Read
+from coord.node.reads.slices import Steps
+from coord.node.reads.views import Views
+from coord.protocol.ranges import RangeRequest
+from tests.mvcc.rig import Rig as Machine
+
+from .test_rounds import Rig
+
+
+class Client:
+    login = STRANGER
+
+    def __init__(self) -> None:
+        self.unread = self.answered = 0
+
+    def reply(self, reply: bytes) -> None:
+        self.unread += 1
+        self.answered += 1
+
+    def notify(self, notification: bytes) -> None: ...
+    def flush(self) -> None: ...
+    def is_slow(self) -> bool:
+        return self.unread > 0
+
+
+def test_few_long_reads_collect_at_a_time_and_none_for_a_client_that_does_not_read() -> None:
+    rig, clients = Rig(), [Client() for _ in range(10)]
+    collecting: list[Client] = []
+    most = 0
+
+    def collect(client: Client) -> Steps:
+        nonlocal most
+        rig.now += 0.01
+        yield
+        assert client not in collecting
+        collecting.append(client)
+        most = max(most, len(collecting))
+        for _ in range(20):
+            rig.now += 0.01
+            yield
+        collecting.remove(client)
+        return NULL
+
+    for number, client in enumerate(clients * 3):
+        rig.reader.serializable(Read(client, number, float("inf"), partial(collect, client)))
+    for answered in (1, 2, 3):
+        while rig.reader.turn():
+            pass
+        assert [client.answered for client in clients] == [answered] * 10
+        for client in clients:
+            client.unread = 0
+    assert (most, rig.reader.open_count) == (RANGES_COLLECTED_MAX, 0)
+
+
+def test_a_long_list_is_sorted_in_steps_and_bounded() -> None:
+    items = [number * 7919 % 10_007 for number in range(3 * RANGE_SLICE_KEYS)]
+    assert decode(run(sorted_list(items, 1 << 20))) == sorted(items)
+    assert sum(1 for _ in sorted_list(items, 1 << 20)) == 4
+    with pytest.raises(ResourceExhausted):
+        run(sorted_list(items, 1_000))
+
+
+def test_a_view_holds_up_the_removal_of_its_records_but_not_for_ever() -> None:
+    rig, now = Machine(), [0.0]
+    for _ in range(5):
+        rig.put(b"k")
+    views = Views(rig.machine, lambda: now[0])
+    old, new = (views.open(rig.machine.revision, [RangeRequest(b"k", revision=at)]) for at in (3, 0))
+    assert not views.need(3)
+    assert views.need(4)
+    old.check()
+    now[0] += COMPACTION_HELD_S_MAX
+    assert not views.need(4)
+    with pytest.raises(Compacted):
+        old.check()
+    new.check()
+    views.fail_all()
+    with pytest.raises(Unavailable):
+        new.check()
