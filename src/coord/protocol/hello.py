@@ -128,10 +128,14 @@ class Welcome:
 
 @frozen
 class Refusal:
-    """The other answer to a hello. `text` tells the operator of the refused member what to do."""
+    """The other answer to a hello. `text` tells the operator of the refused member what to do.
+
+    A member that is refused for its past gets `knowledge` all the same, because it needs that most (S33).
+    """
 
     code: RefusalCode
     text: str
+    knowledge: Knowledge | None = None
 
 
 _HELLO: Final = (
@@ -237,7 +241,8 @@ def decode_hello(data: bytes) -> Hello:
 def encode_answer(answer: Welcome | Refusal) -> bytes:
     """Return the answer to a hello."""
     if isinstance(answer, Refusal):
-        return encode([int(PeerFrame.REFUSAL), PEER_PROTOCOL_VERSION, str(answer.code), answer.text])
+        told = [] if answer.knowledge is None else [answer.knowledge.to_wire()]
+        return encode([int(PeerFrame.REFUSAL), PEER_PROTOCOL_VERSION, str(answer.code), answer.text, *told])
     return encode(
         [
             int(PeerFrame.WELCOME),
@@ -260,8 +265,9 @@ def decode_answer(data: bytes) -> Welcome | Refusal:
     items = decode(data)
     if type(items) is list and items and items[0] == PeerFrame.REFUSAL:
         _, _, code, text = read_fields("the refusal", items, _REFUSAL)
+        knowledge = read_knowledge("the refusal", items, len(_REFUSAL))
         try:
-            return Refusal(RefusalCode(code), text)
+            return Refusal(RefusalCode(code), text, knowledge)
         except ValueError:
             # A newer release can have other reasons. Treat them as temporary.
             return Refusal(RefusalCode.NOT_READY, text)

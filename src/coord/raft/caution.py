@@ -1,73 +1,102 @@
-"""What a voter considers besides its own log, because its disk may have gone back in time (S1).
+"""What a member considers besides its own disk, because that may have gone back in time (S33).
 
-Such a member has forgotten entries that it acknowledged, and votes that it gave. Raft's rule for votes looks only at
-the voter's own log, so the voter could elect a member that lacks the same entries. Instead, it asks the other voters
-before its first vote, and remembers what they know to be committed.
+Such a member has forgotten entries that it acknowledged, votes that it gave, and terms that it entered. By Raft's rules
+alone it could confirm a leader that was replaced, or elect one that lacks the same entries. It cannot tell a restart
+from that. So after each restart it first asks the other voters, and their answers bind its vote.
 
 This does not hinder elections among intact disks. A member that lacks a committed entry cannot win anyway.
 """
 
 from __future__ import annotations
 
+from typing import Final
+
 from attrs import define, field
 
-from coord.protocol.messages import VoteRequest
+from coord.protocol.knowledge import Knowledge, Place
+from coord.protocol.messages import RaftMessage, VoteRequest
 from coord.raft.state import State
 
-Place = tuple[int, int]
-"""The `(term, index)` of an entry. Of two logs, the one whose last entry is greater is newer (thesis §3.6.1)."""
-
-_HEEDS_TIMEOUTS = 2
-"""For this many election timeouts after the start, the voter prefers the longest log that it can reach."""
+_FEW_VOTERS: Final = 2
+"""A cluster that has grown from so few can have decided without all of them but one."""
 
 
 @define(eq=False)
 class Caution:
-    """What the other voters said. It waits for none of them unless the node calls `await_others`."""
+    """What the other members said. It waits for none of them unless the node calls `await_others`."""
 
     _state: State
     committed: Place = (0, 0)
     """The highest entry that a member knows to be committed."""
-    _awaited: set[int] = field(factory=set)
-    """The voters that have neither answered nor failed since the start."""
-    _longest: dict[int, Place] = field(factory=dict)
-    """For each voter in reach, the last entry of its log when it was asked."""
-    _held: dict[int, VoteRequest] = field(factory=dict)
-    """For each sender, the last vote request that came too early to be answered."""
+    in_reach: set[int] = field(factory=set)
+    """The members that have answered, and have not failed to since."""
+    until: int = 0
+    """The tick at which all waiting ends."""
+    _listen_ticks: int = 0
+    _ends: dict[int, Place] = field(factory=dict)
+    """For each member that has answered: the lowest end of its log since this start. What this member acknowledged
+    before the start is not above it."""
+    _voters: set[int] = field(factory=set)
+    """The members that call themselves voters. The configuration on an old disk may not know that."""
+    _held: dict[tuple[int, type], RaftMessage] = field(factory=dict)
+    """The last message of each sender and kind that came too early. Raft sends the others again."""
 
-    def await_others(self) -> None:
-        """Give no vote until each of the other voters was asked, or an election timeout has passed."""
+    def await_others(self, listen_ticks: int) -> None:
+        """Handle no message until each other voter has answered, or an election timeout has passed.
+
+        S34: members that were added since an old disk was copied cannot be asked. One of few voters gives them
+        `listen_ticks` to dial.
+        """
+        self.until, self._listen_ticks = max(self._state.options.election_ticks, listen_ticks), listen_ticks
+
+    @property
+    def is_asking(self) -> bool:
+        """True while this member confirms nothing, because it has not heard the others yet."""
         state = self._state
-        self._awaited = set(state.configuration.all_voters - {state.member_id})
+        if state.ticks >= self.until or state.leader_id:
+            return False
+        voters = state.configuration.all_voters
+        if state.ticks < self._listen_ticks and len(voters) <= _FEW_VOTERS and state.member_id in voters:
+            return True
+        # A refused connection is no answer: that member may be starting too.
+        return state.ticks < state.options.election_ticks and bool(voters - {state.member_id} - self._ends.keys())
 
-    def told(self, member: int, committed: Place, last: Place) -> None:
-        """Take what `member` knows to be committed, and the end of its log."""
-        self.committed = max(self.committed, committed)
-        if self._state.ticks < _HEEDS_TIMEOUTS * self._state.options.election_ticks:
-            self._longest[member] = last
-        self._awaited.discard(member)
+    def told(self, member: int, knowledge: Knowledge) -> int:
+        """Take what `member` knows. Return the last term in which this member may have voted and forgotten it."""
+        log = self._state.log
+        term, index = knowledge.committed
+        if index > log.committed and not log.holds(index, term):
+            self.committed = max(self.committed, knowledge.committed)
+        # A candidate may still count a vote from before this start. Later it campaigns for new ones.
+        campaigned = knowledge.term if self.until and member not in self._ends else 0
+        self._ends[member] = min(self._ends.get(member, knowledge.last), knowledge.last)
+        self.in_reach.add(member)
+        if knowledge.is_voter:
+            self._voters.add(member)
+        return max(term, knowledge.last[0], campaigned)
 
-    def out_of_reach(self, member: int) -> None:
-        """Note that `member` does not answer at present."""
-        self._longest.pop(member, None)
-        self._awaited.discard(member)
+    def asked(self, request: VoteRequest) -> None:
+        """Note where a candidate's log ends. A leader may have cut it since its hello."""
+        if request.sender in self._ends:
+            self._ends[request.sender] = min(self._ends[request.sender], (request.last_term, request.last_index))
 
-    def holds_back(self, request: VoteRequest) -> bool:
-        """Return True if it is too early to answer a request. `let_go` returns the request later."""
-        if self._is_hearing:
-            self._held[request.sender] = request
-        return self._is_hearing
+    def holds_back(self, message: RaftMessage) -> bool:
+        """Return True if it is too early for a message. `let_go` returns it later."""
+        if not self.is_asking:
+            return False
+        self._held[message.sender, type(message)] = message
+        return True
 
-    def let_go(self) -> list[VoteRequest]:
-        """Return the requests that can be answered now."""
-        if not self._held or self._is_hearing:
+    def let_go(self) -> list[RaftMessage]:
+        """Return the messages that can be handled now."""
+        if not self._held or self.is_asking:
             return []
         held, self._held = self._held, {}
         return list(held.values())
 
     def obstacle(self) -> str:
         """Return why this member must not campaign, or an empty string."""
-        if self._is_hearing:
+        if self.is_asking:
             return "it has just started, and first asks the others what they know"
         log = self._state.log
         return self.refusal((log.last_term, log.last_index))
@@ -77,14 +106,11 @@ class Caution:
         if last < self.committed:
             term, index = self.committed
             return f"that log lacks entry {index} of term {term}, which is committed"
-        if self._longest and self._state.ticks < _HEEDS_TIMEOUTS * self._state.options.election_ticks:
-            configuration = self._state.configuration
-            able = configuration.all_voters - configuration.blank
-            longest = max((end for member, end in self._longest.items() if member in able), default=last)
-            if last < longest:
-                return f"a voter in reach has a longer log: it ends with entry {longest[1]} of term {longest[0]}"
+        # A voter may hold an acknowledged write and not know it: only the leader knew, and that was this member. But
+        # the tail of a dead one must not block an election, nor that of a member that cannot lead.
+        configuration = self._state.configuration
+        able = (configuration.all_voters - configuration.blank | self._voters) & self.in_reach
+        longest = max((self._ends[member] for member in able), default=last)
+        if last < longest:
+            return f"a voter in reach has a longer log: it ends with entry {longest[1]} of term {longest[0]}"
         return ""
-
-    @property
-    def _is_hearing(self) -> bool:
-        return bool(self._awaited) and self._state.ticks < self._state.options.election_ticks

@@ -15,6 +15,7 @@ from typing import Any
 
 from attrs import define
 
+from coord.protocol.knowledge import Knowledge, Place
 from coord.protocol.messages import (
     VOTE_GRANTED,
     Append,
@@ -170,41 +171,42 @@ class Raft:
 
         Only committed entries count. Entries that were not committed can be cut from a log legitimately.
         """
-        return last_index >= self.acknowledged().get(member, 0)
+        return last_index >= self.acknowledged().get(member, (0, 0))[1]
 
-    def acknowledged(self) -> Mapping[int, int]:
-        """Return the highest committed index that each other member is known to have acknowledged (S1)."""
+    def acknowledged(self) -> Mapping[int, Place]:
+        """Return the highest committed entry that each other member is known to have acknowledged (S31)."""
         return self._roles.replication.settled()
+
+    def restarted(self, member: int) -> None:
+        """Find out anew what `member` holds, because another process answers for it (S31)."""
+        self._roles.replication.restarted(member)
 
     def forget(self, member: int) -> None:
         """Forget what `member` acknowledged, because it has a new data directory or its disk went back in time."""
         self._roles.replication.forget(member)
 
-    # What the other members know, in case this member's disk has gone back in time (S1).
+    # What the other members know, in case this member's disk has gone back in time (S33).
 
-    def await_others(self) -> None:
-        """Vote for nobody until all other voters were asked: see `caution`."""
-        self._roles.caution.await_others()
+    def await_others(self, listen_ticks: int = 0) -> None:
+        """Confirm nothing until the other voters have answered: see `Caution.await_others`."""
+        self._roles.caution.await_others(listen_ticks)
 
-    def told(self, member: int, committed: tuple[int, int], last: tuple[int, int]) -> None:
-        """Take `(term, index)` of the last entry that `member` knows to be committed, and of the last in its log."""
-        state, log = self._state, self._state.log
-        term, index = committed
-        self._roles.know_leadership(max(term, last[0]), member)
-        if index <= log.committed or log.holds(index, term):
-            committed = (0, 0)
-        self._roles.caution.told(member, committed, last)
-        if state.role is Role.LEADER and self._roles.caution.obstacle():
-            self._roles.become_follower(state.term, 0, "its log lacks an entry that is committed")
+    def told(self, member: int, knowledge: Knowledge) -> None:
+        """Take what `member` said at a hello."""
+        self._roles.told(member, knowledge)
         self._answer_held()
 
     def out_of_reach(self, member: int) -> None:
         """Note that `member` cannot be asked at present."""
-        self._roles.caution.out_of_reach(member)
-        self._answer_held()
+        self._roles.caution.in_reach.discard(member)
 
     @property
-    def committed_place(self) -> tuple[int, int]:
+    def are_all_in_reach(self) -> bool:
+        """True if every other voter answers."""
+        return self.configuration.all_voters - {self.member_id} <= self._roles.caution.in_reach
+
+    @property
+    def committed_place(self) -> Place:
         """The `(term, index)` of the last entry that this member knows to be committed, possibly only from others."""
         log = self._state.log
         return max((log.term_at(log.committed), log.committed), self._roles.caution.committed)
@@ -213,7 +215,9 @@ class Raft:
 
     def step(self, message: RaftMessage) -> None:
         """Handle a message from another member."""
-        term = self._state.hard_state.term
+        caution, term = self._roles.caution, self._state.hard_state.term
+        if self._state.ticks < caution.until and caution.holds_back(message):
+            return
         if message.term > term:
             if not self._roles.take_term(message):
                 return
@@ -279,7 +283,7 @@ class Raft:
         if configuration == state.configuration:
             return
         state.configuration = configuration
-        self._note_configuration()
+        state.note_configuration()
         # Save the commit index at once, so that it survives a restart (S12). The next entry, which would carry it to
         # the disk, can be long in coming. Without it, a member that was blank until now would refuse to vote (S1).
         state.hard_state = self.state_to_save()
@@ -378,7 +382,8 @@ class Raft:
         """
         state = self._state
         if message.term > state.term:
-            self._roles.become_follower(message.term, message.sender, "a snapshot of a higher term came")
+            leader = 0 if self._roles.caution.is_asking else message.sender
+            self._roles.become_follower(message.term, leader, "a snapshot of a higher term came")
         if state.role is Role.LEADER or not self._roles.following.install(message):
             return False
         self._handed_commit = state.log.committed
@@ -443,8 +448,8 @@ class Raft:
         return HardState(state.hard_state.term, state.hard_state.vote, state.log.committed)
 
     def _answer_held(self) -> None:
-        for request in self._roles.caution.let_go():
-            self.step(request)
+        for message in self._roles.caution.let_go():
+            self.step(message)
 
     # Replication.
 
@@ -487,12 +492,3 @@ class Raft:
         roles.become_follower(state.term, 0, "too few voters were heard for an election timeout")
         roles.election.restart_clock()
 
-    def _note_configuration(self) -> None:
-        configuration = self._state.configuration
-        self._state.note(
-            "raft.configuration.applied",
-            voters=sorted(configuration.voters),
-            outgoing=sorted(configuration.outgoing),
-            learners=sorted(configuration.learners),
-            blank=sorted(configuration.blank),
-        )

@@ -54,7 +54,10 @@ class Following:
         The answer need not wait for the disk. It only says that this member had not voted for a later leader yet.
         """
         state = self._state
-        self._commit(min(message.commit, state.log.last_index))
+        # S31: the heartbeat names an index alone. Only a log with an entry of this leader is known to be its log. A
+        # leader of 0.2 goes by what this member acknowledged before its disk went back in time.
+        if state.log.last_term == state.term:
+            self._commit(min(message.commit, state.log.last_index))
         state.messages.append(
             HeartbeatReply(state.member_id, message.sender, state.term, message.round, state.is_watched)
         )

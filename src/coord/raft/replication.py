@@ -11,6 +11,7 @@ from typing import Final
 
 from attrs import define, field
 
+from coord.protocol.knowledge import Place
 from coord.protocol.messages import Append, AppendReply, Heartbeat, HeartbeatReply
 from coord.raft.catching_up import CatchingUp
 from coord.raft.progress import Progress, Stage
@@ -34,8 +35,8 @@ class Replication:
     """Once a tick: also tell members of a commit if nobody there waits for it."""
     _reached: dict[int, int] = field(factory=dict)
     """The last index that each member holds on its disk, this member included."""
-    _settled: dict[int, int] = field(factory=dict)
-    """The highest committed index that each member has acknowledged to this one, in any term (S1)."""
+    _settled: dict[int, Place] = field(factory=dict)
+    """The highest committed entry that each member has acknowledged to this one, in any term (S31)."""
     _blank: frozenset[int] = frozenset()
     """The blank members of the last configuration."""
     _catching_up: CatchingUp = field(init=False)
@@ -181,16 +182,21 @@ class Replication:
             self._probe(member, progress, "it could not be sent a snapshot")
             progress.is_paused = True
 
-    def settled(self) -> Mapping[int, int]:
-        """Return the highest committed index that each other member is known to have acknowledged (S1)."""
+    def settled(self) -> Mapping[int, Place]:
+        """Return the highest committed entry that each other member is known to have acknowledged (S31)."""
         for member, progress in self.progress.items():
             self._settle(member, progress)
         return self._settled
 
     def forget(self, member: int) -> None:
-        """Forget what is known of `member`'s log."""
+        """Forget all that is known of `member`'s log."""
+        self.restarted(member)
         self._settled.pop(member, None)
-        if self.progress.pop(member, None) is not None:
+
+    def restarted(self, member: int) -> None:
+        """Forget `member`'s match (S31). An older disk may have other entries up to there."""
+        if (progress := self.progress.pop(member, None)) is not None:
+            self._settle(member, progress)
             del self._reached[member]
             self.configure(self._state.configuration)
 
@@ -300,6 +306,8 @@ class Replication:
         self._state.note("raft.peer.probing", peer=member, match=progress.match, reason=reason)
 
     def _settle(self, member: int, progress: Progress) -> None:
-        settled = min(progress.match, self._state.log.committed)
-        if settled > self._settled.get(member, 0):
-            self._settled[member] = settled
+        log, (term, index) = self._state.log, self._settled.get(member, (0, 0))
+        settled = min(progress.match, log.committed)
+        if settled > index:
+            # If the entry was released, its term is at least that of an earlier one.
+            self._settled[member] = log.term_at(settled) if settled >= log.base_index else term, settled

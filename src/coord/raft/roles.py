@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from attrs import define, field
 
+from coord.protocol.knowledge import Knowledge
 from coord.protocol.messages import (
     VOTE_GRANTED,
     Append,
@@ -119,17 +120,20 @@ class Roles:
         else:
             self.lose_leader(reason)
 
-    def know_leadership(self, term: int, peer: int) -> None:
-        """Note that `term` had a leader, because an entry of it exists. This member must not vote in that term (S1).
+    def told(self, member: int, knowledge: Knowledge) -> None:
+        """Take what `member` said at a hello (S33).
 
-        It may have voted already and forgotten that with its disk. To withhold the vote does no harm: a term has one
-        leader.
+        This member gives no vote in a term that had a leader or a candidate before its start. It may have voted in it,
+        and forgotten that with its disk.
         """
         state = self.state
+        term = self.caution.told(member, knowledge)
         if term > state.term:
-            self.become_follower(term, 0, "an entry of that term exists", peer)
+            self.become_follower(term, 0, "another member knows of that term", member)
         if term and term == state.term and not state.hard_state.vote:
             self._enter(HardState(term, state.member_id, state.log.committed))
+        if state.role is Role.LEADER and self.caution.obstacle():
+            self.become_follower(state.term, 0, "its log lacks an entry that is committed")
 
     def hear(self, leader: int) -> None:
         """Follow `leader`, which sent what only the leader of this term sends."""
@@ -267,8 +271,7 @@ class Roles:
 
     def on_vote_request(self, request: VoteRequest) -> None:
         """Answer a candidate."""
-        if self.caution.holds_back(request):
-            return
+        self.caution.asked(request)
         if self.election.vote(request):
             # S10: a member that gave its vote does not campaign itself.
             self.prompt.cancel()

@@ -74,6 +74,17 @@ class State:
         self.reads, self.lost_reads, self.snapshots_wanted = [], [], []
         self.notes = []
 
+    def note_configuration(self) -> None:
+        """Add the log event for a new configuration."""
+        configuration = self.configuration
+        self.note(
+            "raft.configuration.applied",
+            voters=sorted(configuration.voters),
+            outgoing=sorted(configuration.outgoing),
+            learners=sorted(configuration.learners),
+            blank=sorted(configuration.blank),
+        )
+
     def note(self, name: str, **fields: Any) -> None:
         """Add a log event with the current term."""
         self.notes.append((name, {"term": self.hard_state.term, **fields}))

@@ -12,6 +12,8 @@ from typing import Any, Final
 
 from attrs import evolve, field, frozen
 
+from coord.protocol.knowledge import Place
+
 PAST_FORMAT: Final = 1
 _FORMER_MAX: Final = 100
 
@@ -22,25 +24,28 @@ class Past:
 
     `former` are the incarnations that this directory had before it went back in time. `committed` is the `(term,
     index)` of the highest committed entry that others named and that was missing in this member's log. `acknowledged`
-    holds, for each other member, its incarnation and the last committed index that it acknowledged. `gone_back` holds,
+    holds, for each other member, its incarnation and the last committed entry that it acknowledged. `gone_back` holds,
     for each other member, the incarnations whose disks went back in time.
     """
 
     former: tuple[int, ...] = ()
-    committed: tuple[int, int] = (0, 0)
-    acknowledged: Mapping[int, tuple[int, int]] = field(factory=dict)
+    committed: Place = (0, 0)
+    acknowledged: Mapping[int, tuple[int, Place]] = field(factory=dict)
     gone_back: Mapping[int, tuple[int, ...]] = field(factory=dict)
 
     def leave_behind(self, incarnation: int) -> Past:
         """Return the past with `incarnation` as a former one, for a directory that gets a new one."""
         return evolve(self, former=_with(self.former, incarnation))
 
-    def with_acknowledged(self, member: int, incarnation: int, index: int) -> Past:
+    def with_acknowledged(self, member: int, incarnation: int, place: Place) -> Past:
         """Return the past with what a member acknowledged, or this object if nothing is new."""
-        known, known_index = self.acknowledged.get(member, (0, 0))
-        if known == incarnation and known_index >= index:
-            return self
-        return evolve(self, acknowledged={**self.acknowledged, member: (incarnation, index)})
+        known, (term, index) = self.acknowledged.get(member, (0, (0, 0)))
+        if known == incarnation:
+            # Terms never fall along a log. Release 0.2 tells the index alone, with term 0.
+            place = max(term, place[0]), max(index, place[1])
+            if place == (term, index):
+                return self
+        return evolve(self, acknowledged={**self.acknowledged, member: (incarnation, place)})
 
     def with_gone_back(self, member: int, incarnation: int) -> Past:
         """Return the past with a member that went back in time, or this object if that is known."""
@@ -54,7 +59,7 @@ class Past:
         return [
             list(self.former),
             list(self.committed),
-            [[member, *self.acknowledged[member]] for member in sorted(self.acknowledged)],
+            [[member, known, index, term] for member, (known, (term, index)) in sorted(self.acknowledged.items())],
             [[member, list(self.gone_back[member])] for member in sorted(self.gone_back)],
         ]
 
@@ -65,7 +70,7 @@ class Past:
         return cls(
             tuple(former),
             (term, index),
-            {member: (incarnation, index) for member, incarnation, index, *_ in acknowledged},
+            {member: (known, (later[0] if later else 0, at)) for member, known, at, *later in acknowledged},
             {member: tuple(incarnations) for member, incarnations, *_ in gone_back},
         )
 

@@ -152,7 +152,6 @@ class _Stranger:
             removed=frozenset(),
             peers=self.directory.peers,
             leader_id=0,
-            check_last_index=lambda member, index: True,
             release=self.release,
         )
 

@@ -7,21 +7,31 @@ A member that is told so goes on under a new incarnation. It does not vote, coun
 not even after a restart. The leader then publishes the new incarnation, in an entry that is committed without the
 member. So a majority without it holds everything that was committed before, and has no candidate that an older vote of
 it could still help. From then on it is a voter like the others.
+
+If every voter answers and yet nobody leads, the others need such a member. Then all count again (S35). That is safe,
+because each has heard all the others: see `raft.caution`. docs/internals/old_disks.md has the whole protocol.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from typing import Final
 
 from attrs import define, evolve, field
 
 from coord.errors import DiskFullError
+from coord.limits import PEER_REDIAL_S_MAX
 from coord.mvcc.machine import StateMachine
 from coord.node.ports import Log, PastKeeper
 from coord.protocol.entries import Member
-from coord.protocol.knowledge import Knowledge
+from coord.protocol.knowledge import Knowledge, Place
 from coord.raft.core import Raft
 from coord.store.past import Past
+
+LISTEN_S: Final = 1.5 * PEER_REDIAL_S_MAX
+"""How long one of few voters waits after a restart for members that it does not know (S34)."""
+_LEADERLESS_TIMEOUTS: Final = 2
+"""After so many election timeouts, members that can elect a leader by themselves have done so."""
 
 
 @define(eq=False)
@@ -38,21 +48,28 @@ class Returning:
     on_gone_back: Callable[[], None]
     """Called when this member's disk went back in time. It then counts in no quorum, and its links must begin anew."""
     on_others: Callable[[], None]
-    """Called when another member no longer counts in any quorum."""
+    """Called when `blank` has changed."""
     pass_on: Callable[[], None]
     """Called when the others should be told what this member has learned."""
     is_published: Callable[[], bool]
     """Tells whether another member has applied this member's incarnation."""
+    readmit: Callable[[int, int, int], None]
+    """Has a member's incarnation replaced by a new one, when this member leads."""
+    election_s: float
+    do_all_count: bool = False
+    """True while members that went back in time count all the same (S35)."""
     why: str = ""
     """What the others said of this member's past. Empty once it has come back."""
     _is_unwritten: bool = False
     """This member was told that it went back in time, but its disk was too full to record that."""
+    _stuck_since: float | None = None
+    """Since when nobody leads, although every voter answers."""
     _members: Mapping[int, Member] = field(factory=dict)
     """The members at the last call of `follow_members`."""
 
     def __attrs_post_init__(self) -> None:
         self._members = self.machine.members
-        self.raft.told(0, self.memory.past.committed, (0, 0))
+        self.raft.told(0, Knowledge(self.memory.past.committed))
         if self.is_away:
             self.why = "its disk was put back to an older copy before this start"
 
@@ -69,29 +86,41 @@ class Returning:
         log = self.raft.log
         past = self._past()
         rows = tuple((member, *known) for member, known in sorted(past.acknowledged.items()))
-        last = log.last_term, log.last_index
-        return Knowledge(self.raft.committed_place, last, self.is_away, past.former, rows)
+        return Knowledge(
+            committed=self.raft.committed_place,
+            last=(log.last_term, log.last_index),
+            is_away=self.is_away,
+            former=past.former,
+            acknowledged=rows,
+            term=self.raft.term,
+            is_voter=self.member_id in self.raft.configuration.all_voters and bool(self._incarnation_of(self.member_id)),
+            held=(log.term_at(log.committed), log.committed),
+        )
 
-    def log_check(self) -> Callable[[int, int], bool]:
-        """Return a check whether a member's log may end at an index: not below what it is known now to have had."""
+    def acknowledged(self) -> dict[int, Place]:
+        """Return the last committed entry that each member is known to have acknowledged."""
         rows = self._past().acknowledged.items()
-        least = {member: index for member, (incarnation, index) in rows if incarnation == self._incarnation_of(member)}
-        return lambda member, last_index: last_index >= least.get(member, 0)
+        return {member: place for member, (incarnation, place) in rows if incarnation == self._incarnation_of(member)}
 
     def heard(self, member: int, knowledge: Knowledge | None) -> None:
         """Take what another member said at a hello. It is None if that member's release says nothing."""
-        if knowledge is None:
-            self.raft.out_of_reach(member)
-            return
+        knowledge = knowledge or Knowledge()
         past = self.memory.past
-        for about, incarnation, index in knowledge.acknowledged:
+        for about, incarnation, place in knowledge.acknowledged:
             if about != self.member_id and self._incarnation_of(about) == incarnation:
-                past = past.with_acknowledged(about, incarnation, index)
+                past = past.with_acknowledged(about, incarnation, place)
         before = self.raft.committed_place
-        self.raft.told(member, knowledge.committed, knowledge.last)
+        self.raft.told(member, knowledge)
         if self.raft.committed_place > before:
             past = evolve(past, committed=self.raft.committed_place)
         self._remember(past)
+
+    def out_of_reach(self, member: int) -> None:
+        """Learn that a member does not answer. It may be the only one that has what another has forgotten."""
+        self.raft.out_of_reach(member)
+        if not self.raft.are_all_in_reach:
+            self._stuck_since = None
+            self._count_all(False)
 
     def parted(self, member: int) -> None:
         """Learn that a link with a member broke. It may have died, and may come back with an older disk."""
@@ -127,8 +156,58 @@ class Returning:
             self._remember(past)
             self.on_others()
 
+    def other_returns(self, member: int, incarnation: int) -> None:
+        """Learn that a member went back in time, and waits until this new incarnation is published."""
+        former = self._incarnation_of(member)
+        if former not in (0, incarnation):
+            if member != self.member_id:
+                self.other_gone_back(member, former)
+            self.readmit(member, former, incarnation)
+
     def blank(self) -> frozenset[int]:
         """Return the members that count in no quorum because their disks went back in time."""
+        return frozenset() if self.do_all_count else self._gone_back()
+
+    def can_do_without(self, member: int) -> bool:
+        """Tell whether a majority of the voters is left without this member.
+
+        If not, it is not told of its past: with two members, or after most disks were put back at once. It would have
+        to count all the same, and a member of 0.2 never does so again by itself.
+        """
+        voters = self.raft.configuration.all_voters
+        return 2 * len((self._gone_back() | {member}) & voters) < len(voters)
+
+    def check(self, now: float) -> None:
+        """Let all members count if nobody leads for long, although every voter answers (S35). Call it each second."""
+        if self.raft.leader_id or not self.raft.are_all_in_reach or not self._gone_back():
+            self._stuck_since = None
+        elif self._stuck_since is None:
+            self._stuck_since = now
+        elif now - self._stuck_since >= _LEADERLESS_TIMEOUTS * self.election_s:
+            self._count_all(True)
+        if self.do_all_count and self.is_away:
+            # This member may have the longest log, and then has to publish itself.
+            self.other_returns(self.member_id, self.incarnation)
+
+    def follow_members(self) -> None:
+        """Forget what was known of data directories that no longer belong to the members."""
+        before, self._members = self._members, self.machine.members
+        past = self.memory.past
+        for member, row in self._members.items():
+            if member in before and before[member].incarnation not in (0, row.incarnation):
+                self.raft.forget(member)
+                if member != self.member_id and row.incarnation:
+                    # The same copy may be put back again. It must not be taken for another member's directory.
+                    past = past.with_gone_back(member, before[member].incarnation)
+        self._remember(past)
+        if not self._gone_back():
+            self.do_all_count = False
+        if self.why and not self.is_away:
+            self.log("node.past.regained", incarnation=self.incarnation)
+            self.why = ""
+
+    def _gone_back(self) -> frozenset[int]:
+        """Return the members whose disks went back in time, and that are not published anew."""
         gone = {
             member
             for member, incarnations in self.memory.past.gone_back.items()
@@ -136,31 +215,19 @@ class Returning:
         }
         return frozenset(gone | {self.member_id} if self.is_away else gone)
 
-    def can_do_without(self, member: int) -> bool:
-        """Tell whether a majority of the voters is left without this member.
-
-        If not, the cluster could never let it in again: with two members, or after most disks were put back at once.
-        Then it still counts, and all are bound by what others know to be committed.
-        """
-        voters = self.raft.configuration.all_voters
-        return 2 * len((self.blank() | {member}) & voters) < len(voters)
-
-    def follow_members(self) -> None:
-        """Forget what was known of data directories that no longer belong to the members."""
-        before, self._members = self._members, self.machine.members
-        for member, row in self._members.items():
-            if member in before and before[member].incarnation not in (0, row.incarnation):
-                self.raft.forget(member)
-        if self.why and not self.is_away:
-            self.log("node.past.regained", incarnation=self.incarnation)
-            self.why = ""
+    def _count_all(self, do_all_count: bool) -> None:
+        if do_all_count != self.do_all_count:
+            self.do_all_count = do_all_count
+            if do_all_count:
+                self.log("node.past.needed", members=sorted(self._gone_back()))
+            self.on_others()
 
     def _past(self) -> Past:
         """Return what the disk remembers, and what this member has learned since as a leader."""
         past = self.memory.past
-        for member, index in self.raft.acknowledged().items():
+        for member, place in self.raft.acknowledged().items():
             if incarnation := self._incarnation_of(member):
-                past = past.with_acknowledged(member, incarnation, index)
+                past = past.with_acknowledged(member, incarnation, place)
         return past
 
     def _incarnation_of(self, member: int) -> int:

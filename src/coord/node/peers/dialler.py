@@ -21,6 +21,7 @@ from coord.limits import (
     PEER_REDIAL_S_MIN,
     PEER_SEND_BUFFER_HIGH_BYTES,
 )
+from coord.node.peers.hello import ABOUT_A_LIFE
 from coord.node.ports import Switchboard
 from coord.protocol.hello import Purpose, Refusal, RefusalCode
 from coord.protocol.messages import Append, Call, PeerMessage, Propose
@@ -43,13 +44,15 @@ _REMINDER_S_MAX: Final = 60.0
 class HelloRefused(LinkFailed):
     """A hello was refused. `refusal` says why, and what to do.
 
-    `is_theirs` is true if the other member refused, and false if this one hung up.
+    `is_theirs` is true if the other member refused, and false if this one hung up. `is_answer` is true if the member
+    is there, and only the past of one of the two is in the way.
     """
 
     def __init__(self, url: str, refusal: Refusal, *, is_theirs: bool) -> None:
         super().__init__(f"{url}: {refusal.text}")
         self.refusal = refusal
         self.is_theirs = is_theirs
+        self.is_answer = refusal.code in ABOUT_A_LIFE or refusal.knowledge is not None
 
 
 @define
@@ -172,7 +175,9 @@ class Dialler:
         if self._attempts:
             least_s = CHECK_S_MIN if self._is_checking() else PEER_REDIAL_S_MIN
             pause_s = min(least_s * 2.0 ** min(self._attempts - 1, 16), PEER_REDIAL_S_MAX)
-            with trio.move_on_after(pause_s * self._board.chance.uniform(0.5, 1.0)):
+            # S34: a dial that hung has waited already. A member that starts listens only so long.
+            left_s = self._dialled_at + PEER_REDIAL_S_MAX - self._board.clock()
+            with trio.move_on_after(max(0.0, min(pause_s * self._board.chance.uniform(0.5, 1.0), left_s))):
                 await self._wake.wait()
             await trio.sleep(max(0.0, self._dialled_at + least_s / 2 - self._board.clock()))
         self._wake = trio.Event()
@@ -208,7 +213,8 @@ class Dialler:
 
     def _note_failure(self, error: LinkFailed) -> None:
         now = self._board.clock()
-        self._board.out_of_reach(self.member)
+        if not isinstance(error, HelloRefused) or not error.is_answer:
+            self._board.out_of_reach(self.member)
         if error.is_refused and self._is_checking():
             self._is_gone = True
             self._board.log("peer.process.gone", member=self.member, name=self.name, error=str(error))

@@ -14,13 +14,14 @@ from attrs import evolve, field, frozen
 from coord.protocol.entries import Member
 from coord.protocol.features import RELEASES
 from coord.protocol.hello import Claimant, Hello, Purpose, Refusal, RefusalCode, Welcome
-from coord.protocol.knowledge import Knowledge
+from coord.protocol.knowledge import Knowledge, Place
 from coord.protocol.release import FIRST, Release
 
 Triple = tuple[int, int, int]
 """`(incarnation, boot, nonce)`: one start of one data directory."""
 
 ABOUT_A_LIFE = {RefusalCode.OLD_BOOT, RefusalCode.LOST_ENTRIES, RefusalCode.RETURNING}
+_ABOUT_A_DISK = {*ABOUT_A_LIFE, RefusalCode.OTHER_INCARNATION}
 _REMEDY = "remove it with 'coord member remove {0:x}', empty its --data-dir, and add it anew with 'coord member add'"
 _RETURN = "it recovers by itself once the other members have a leader"
 _NO_RETURN = (
@@ -34,8 +35,7 @@ class LocalView:
 
     `bootstrap_id` is 0 if this node joined an existing cluster. `cluster_id` is 0 while it has no cluster, and
     `member_id` is 0 until it is told its id. `members` are the applied ones; before there are any, they come from the
-    flags or from other members. `peers` are the triples on this node's disk. `check_last_index(member, last_index)` is
-    false if the member was known, when this view was made, to have acknowledged a committed entry above that index.
+    flags or from other members. `peers` are the triples on this node's disk.
     """
 
     cluster_id: int
@@ -49,7 +49,8 @@ class LocalView:
     removed: frozenset[int]
     peers: Mapping[int, Triple]
     leader_id: int
-    check_last_index: Callable[[int, int], bool]
+    acknowledged: Mapping[int, Place] = field(factory=dict)
+    """By member: the last committed entry that it was known to have acknowledged when this view was made."""
     knowledge: Knowledge | None = None
     gone_back: Mapping[int, tuple[int, ...]] = field(factory=dict)
     """By member: the incarnations whose disks are known to have gone back in time."""
@@ -59,6 +60,8 @@ class LocalView:
     release: Release = FIRST
     can_do_without: Callable[[int], bool] = lambda member: True
     """False if the cluster could never publish that member anew, because too few others remember what was decided."""
+    do_all_count: bool = False
+    """True if members that went back in time are let in before they are published anew (S35)."""
     applied_index: int = 0
     """The last applied entry, which `members` already reflect."""
 
@@ -75,6 +78,7 @@ class Introduction:
     client_urls: tuple[str, ...]
     last_index: int
     release: Release = FIRST
+    knowledge: Knowledge | None = None
 
 
 @frozen
@@ -83,13 +87,18 @@ class Resident:
 
     url: str
     life: Triple
-    last_index: int = 0
-    """Where its log ended when it answered. 0 if its release does not say."""
+    knowledge: Knowledge | None = None
 
 
 def life_of(hello: Hello) -> Triple:
     """Return which start of which data directory says hello."""
     return hello.incarnation, hello.boot, hello.nonce
+
+
+def introduction_of(hello: Hello) -> Introduction:
+    """Return what the node needs to know of a hello that was let in."""
+    who = hello.member, hello.incarnation, hello.boot, hello.name, hello.peer_urls, hello.client_urls
+    return Introduction(*who, hello.last_index, hello.release, hello.knowledge)
 
 
 def bootstrap_id(token: str, initial_cluster: Sequence[tuple[str, Sequence[str]]]) -> int:
@@ -128,7 +137,7 @@ def judge(hello: Hello, local: LocalView, resident: Resident | None = None) -> W
         else:
             your_member = found
     if refusal is not None:
-        return refusal
+        return evolve(refusal, knowledge=local.knowledge) if refusal.code in _ABOUT_A_DISK else refusal
     is_member = bool(local.cluster_id)
     return Welcome(
         cluster_id=local.cluster_id,
@@ -158,22 +167,39 @@ def is_in_question(hello: Hello, answer: Welcome | Refusal, local: LocalView) ->
     return isinstance(answer, Welcome) or answer.code in ABOUT_A_LIFE
 
 
+def has_forgotten(acknowledged: Place | None, last_index: int, knowledge: Knowledge | None) -> bool:
+    """Tell whether a log lacks a committed entry that its member has acknowledged.
+
+    S31: an old log can be as long, with entries that were never committed. The first release does not tell its term.
+    """
+    term, index = acknowledged or (0, 0)
+    return last_index < index or (knowledge is not None and knowledge.last[0] < term)
+
+
 def renewed(hello: Hello, resident: Resident | None) -> Hello:
-    """Return the hello with the last index that its sender has told since, as the resident."""
-    if resident is None or resident.life != life_of(hello):
+    """Return the hello with what its sender has told since, as the resident."""
+    if resident is None or resident.life != life_of(hello) or resident.knowledge is None:
         return hello
-    return evolve(hello, last_index=max(hello.last_index, resident.last_index))
+    return evolve(hello, last_index=resident.knowledge.last[1], knowledge=resident.knowledge)
 
 
 def rejudge(hello: Hello, before: LocalView, local: LocalView, resident: Resident | None) -> Welcome | Refusal:
     """Return the answer to a `renewed` hello. `before` is what this node knew before it asked for the resident.
 
-    S1: a member goes on taking entries while its words are under way. So only an acknowledgement that was known before
-    it spoke proves that it has lost entries. A member that is wrongly told so leaves the quorum.
+    S32: a member goes on taking entries while its words are under way. So only its answer to this question proves a
+    loss, and only of what was known before. A member that is wrongly told so leaves the quorum.
     """
     answer = judge(hello, local, resident)
-    if _has_lost_entries(answer) and before.check_last_index(hello.member, hello.last_index):
-        return Refusal(RefusalCode.NOT_READY, "this hello is older than the member's last acknowledgement: try again")
+    is_answered = resident is not None and resident.life == life_of(hello)
+    if _has_lost_entries(answer):
+        is_fresh = is_answered and hello.knowledge is not None
+        if not is_fresh or not has_forgotten(before.acknowledged.get(hello.member), hello.last_index, hello.knowledge):
+            way_back = "" if hello.knowledge else f". If its disk was put back, {_way_back(hello.member, None)}"
+            why = f"this hello is older than the member's last acknowledgement: try again{way_back}"
+            return Refusal(RefusalCode.NOT_READY, why, local.knowledge)
+    if isinstance(answer, Welcome) and local.do_all_count and not is_answered:
+        # The caller would be published, and it may be a copy.
+        return Refusal(RefusalCode.NOT_READY, "the member does not answer at its peer URLs: try again", local.knowledge)
     return answer
 
 
@@ -286,47 +312,44 @@ def _judge_sender(hello: Hello, local: LocalView, resident: Resident | None) -> 
         return Refusal(RefusalCode.COPIED, copied(member, resident))
     if refusal := _judge_past(member, life, hello.knowledge, local):
         return refusal
-    if not local.check_last_index(member, hello.last_index) and local.can_do_without(member):
+    if has_forgotten(local.acknowledged.get(member), hello.last_index, hello.knowledge) and local.can_do_without(member):
         # S1: committed entries may rest on its acknowledgement. Others may be cut from its log.
         return Refusal(
             RefusalCode.LOST_ENTRIES,
-            f"the log of member {member:x} ends at {hello.last_index}, below what it acknowledged: its disk was put "
-            f"back to an older copy; {_way_back(member, hello.knowledge)}",
+            f"the log of member {member:x} ends at {hello.last_index}, below what it acknowledged or in an earlier "
+            f"term: its disk was put back to an older copy; {_way_back(member, hello.knowledge)}",
         )
     return None
 
 
 def _judge_past(member: int, life: Triple, knowledge: Knowledge | None, local: LocalView) -> Refusal | None:
-    # A member that was only told of an entry has a log that ends below it.
-    if knowledge is not None and knowledge.committed <= knowledge.last and local.went_on_without(*knowledge.committed):
+    if knowledge is not None and local.went_on_without(*knowledge.held):
         # S1: two histories must not be mixed unnoticed. It would answer with writes that the others do not have.
-        term, index = knowledge.committed
+        term, index = knowledge.held
         return Refusal(
             RefusalCode.OTHER_INCARNATION,
             f"member {member:x} has committed entry {index} of term {term}, and the others went on without it: their "
             "disks were put back to older copies, and no member that knew of the entry was up. Keep a copy of its "
             f"--data-dir, because nothing else has the lost writes; then {_REMEDY.format(member)}",
         )
-    refusal = _judge_return(member, life, knowledge, local) or _judge_life(member, life, knowledge, local)
-    if refusal is not None and refusal.code is RefusalCode.OLD_BOOT and not local.can_do_without(member):
-        # Its vote is still bound by what others know to be committed: see `raft.caution`.
-        return None
-    return refusal
-
-
-def _judge_return(member: int, life: Triple, knowledge: Knowledge | None, local: LocalView) -> Refusal | None:
-    """S1: a member that went back in time is let in once the cluster has published its new incarnation."""
-    row = local.members.get(member)
-    if row is None or not row.incarnation or life[0] == row.incarnation:
-        return None
-    earlier = local.gone_back.get(member, ())
-    if life[0] in earlier:
+    if life[0] in local.gone_back.get(member, ()):
+        # A verdict stands until the member has taken it. Otherwise it would count nowhere, and never learn why.
         return Refusal(
             RefusalCode.OLD_BOOT,
             f"the data directory of member {member:x} was put back to an older copy; {_way_back(member, knowledge)}",
         )
-    if knowledge is None or not knowledge.is_away:
+    row = local.members.get(member)
+    if knowledge is not None and knowledge.is_away and row is not None and row.incarnation not in (0, life[0]):
+        # S33, S35: it is let in once the cluster has published its new incarnation, or cannot do so without it.
+        return None if local.do_all_count else _returning(member)
+    refusal = _judge_life(member, life, knowledge, local)
+    if refusal is not None and refusal.code is RefusalCode.OLD_BOOT and not local.can_do_without(member):
+        # Its vote is still bound by what the others know: see `raft.caution`.
         return None
+    return refusal
+
+
+def _returning(member: int) -> Refusal:
     return Refusal(
         RefusalCode.RETURNING,
         f"the data directory of member {member:x} was put back to an older copy; it recovers by itself "

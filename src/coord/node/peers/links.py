@@ -20,10 +20,11 @@ from coord.node.peers.certificates import judge_names
 from coord.node.peers.dialler import Dialler, HelloRefused
 from coord.node.peers.hello import (
     ABOUT_A_LIFE,
-    Introduction,
     Resident,
+    Triple,
     check_welcome,
     claimant_of,
+    introduction_of,
     is_in_question,
     judge,
     life_of,
@@ -66,8 +67,7 @@ class _Inbound:
     """A link that another member dialled, and which boot of which data directory did."""
 
     link: Link
-    incarnation: int
-    boot: int
+    life: Triple
     own_id: int
 
 
@@ -123,7 +123,7 @@ class Peers:
         dialler, inbound = self._diallers.get(member), self._inbound.get(member)
         if dialler is not None and dialler.link is not None and dialler.incarnation != incarnation:
             dialler.drop()
-        if inbound is not None and inbound.incarnation != incarnation:
+        if inbound is not None and inbound.life[0] != incarnation:
             self._hang_up(member, "the member is known with another data directory")
 
     def _hang_up(self, member: int, reason: str) -> None:
@@ -278,10 +278,15 @@ class Peers:
         answer = decode_answer(await link.recv())
         if hello.incarnation != self.handler.local_view().incarnation:
             raise LinkFailed(f"{url}: this member has taken a new incarnation since its hello")
+        # S33: what a member knows counts even if no link comes of it.
         if isinstance(answer, Refusal):
+            if member and answer.knowledge is not None:
+                self.handler.informed(member, answer.knowledge)
             raise HelloRefused(url, answer, is_theirs=True)
         refusal = check_welcome(answer, member, self.handler.local_view())
         if refusal is not None:
+            if refusal.code in ABOUT_A_LIFE:
+                self.handler.informed(answer.member, answer.knowledge)
             raise HelloRefused(url, refusal, is_theirs=False)
         return self._take_welcome(answer)
 
@@ -292,7 +297,8 @@ class Peers:
         except DiskFullError as error:
             raise LinkFailed(f"{_FULL}: {error}") from error
         inbound = self._inbound.get(welcome.member)
-        if inbound is not None and inbound.boot < welcome.boot:
+        if inbound is not None and inbound.life != (welcome.incarnation, welcome.boot, welcome.nonce):
+            # S31: what another process has still on its way must not count for this one.
             inbound.link.abort()
         self.handler.informed(welcome.member, welcome.knowledge)
         if welcome.cluster_id:
@@ -392,21 +398,10 @@ class Peers:
 
     async def _take_messages(self, link: Link, hello: Hello) -> None:
         member = hello.member
-        inbound = _Inbound(link, hello.incarnation, hello.boot, self.handler.local_view().member_id)
+        inbound = _Inbound(link, life_of(hello), self.handler.local_view().member_id)
         self._replace(member, inbound)
         self.log("peer.link.accepted", member=member, name=hello.name, peer=link.peer, boot=hello.boot)
-        self.handler.introduced(
-            Introduction(
-                member,
-                hello.incarnation,
-                hello.boot,
-                hello.name,
-                hello.peer_urls,
-                hello.client_urls,
-                hello.last_index,
-                hello.release,
-            )
-        )
+        self.handler.introduced(introduction_of(hello))
         try:
             end = await self._read(inbound, member)
         finally:
@@ -434,7 +429,7 @@ class Peers:
         dialler = self._diallers.get(member)
         if dialler is None:
             return
-        if dialler.link is not None and dialler.boot < inbound.boot:
+        if dialler.link is not None and dialler.boot < inbound.life[1]:
             dialler.drop()
         dialler.redial()
 

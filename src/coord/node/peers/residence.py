@@ -43,8 +43,7 @@ async def who_answers(dial: Dial, urls: Sequence[str], hello: Hello) -> Resident
     async def look(url: str) -> None:
         welcome = await ask(dial, url, hello)
         if welcome is not None and welcome.member == hello.to:
-            last_index = welcome.knowledge.last[1] if welcome.knowledge is not None else 0
-            found.append(Resident(url, (welcome.incarnation, welcome.boot, welcome.nonce), last_index))
+            found.append(Resident(url, (welcome.incarnation, welcome.boot, welcome.nonce), welcome.knowledge))
             nursery.cancel_scope.cancel()
 
     with trio.move_on_after(ASK_TIMEOUT_S):

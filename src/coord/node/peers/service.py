@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from attrs import define
 
-from coord.node.peers.hello import Introduction, LocalView
+from coord.node.peers.hello import ABOUT_A_LIFE, Introduction, LocalView
 from coord.node.peers.residence import unheard
 from coord.protocol.entries import Member
 from coord.protocol.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
@@ -51,13 +51,14 @@ class PeerSide:
             removed=machine.removed,
             peers=node.seams.memory.peers,
             leader_id=node.raft.leader_id,
-            check_last_index=node.returning.log_check(),
+            acknowledged=node.returning.acknowledged(),
             knowledge=node.returning.knowledge(),
             gone_back=node.seams.memory.past.gone_back,
             went_on_without=node.raft.log.went_on_without,
             cluster_version=max(machine.version, node.upgrade.needs),  # S36: the log may still hold newer entries
             release=node.upgrade.told(),
             can_do_without=node.returning.can_do_without,
+            do_all_count=node.returning.do_all_count,
             applied_index=machine.applied_index,
         )
 
@@ -86,7 +87,10 @@ class PeerSide:
 
     def remember_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
         """See `PeerHandler`."""
-        self.node.seams.memory.remember_peer(member, incarnation, boot, nonce)
+        node = self.node
+        if node.seams.memory.peers.get(member) != (incarnation, boot, nonce):
+            node.consensus.soon(node.raft.restarted, member)
+        node.seams.memory.remember_peer(member, incarnation, boot, nonce)
 
     def received(self, sender: int, messages: list[PeerMessage]) -> None:
         """See `PeerHandler`."""
@@ -106,8 +110,8 @@ class PeerSide:
     def introduced(self, peer: Introduction) -> None:
         """See `PeerHandler`."""
         node = self.node
-        if not node.returning.log_check()(peer.member, peer.last_index):
-            node.consensus.soon(node.raft.forget, peer.member)
+        if peer.knowledge is not None and peer.knowledge.is_away:
+            node.consensus.soon(node.returning.other_returns, peer.member, peer.incarnation)
         node.meet(Member(peer.member, peer.name, peer.peer_urls, peer.client_urls))
         node.state_check.introduced(peer.member, peer.incarnation, peer.boot)
         node.membership.introduced(peer.member, peer.incarnation, peer.name, peer.client_urls)
@@ -122,18 +126,18 @@ class PeerSide:
 
     def turned_away(self, hello: Hello, refusal: Refusal) -> None:
         """See `PeerHandler`."""
-        node, member = self.node, hello.member
-        row = node.machine.members.get(member)
-        if row is None or refusal.code not in (*GONE_BACK, RefusalCode.RETURNING):
-            return
-        node.consensus.soon(node.returning.other_gone_back, member, row.incarnation)
-        if refusal.code is RefusalCode.RETURNING:
-            node.membership.returned(member, row.incarnation, hello.incarnation)
+        soon, returning = self.node.consensus.soon, self.node.returning
+        if refusal.code in GONE_BACK:
+            soon(returning.other_gone_back, hello.member, hello.incarnation)
+        elif refusal.code is RefusalCode.RETURNING:
+            soon(returning.other_returns, hello.member, hello.incarnation)
+        if refusal.code in ABOUT_A_LIFE:
+            self.informed(hello.member, hello.knowledge)
 
     def out_of_reach(self, member: int) -> None:
         """See `PeerHandler`."""
         node = self.node
-        node.consensus.soon(node.raft.out_of_reach, member)
+        node.consensus.soon(node.returning.out_of_reach, member)
 
     def link_up(self, member: int) -> None:
         """See `PeerHandler`."""
