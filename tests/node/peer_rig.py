@@ -143,7 +143,6 @@ class Rig:
             removed=self.removed,
             peers=self.known,
             leader_id=0,
-            check_last_index=lambda member, index: True,
         )
 
     def hello(self, to: int, purpose: Purpose) -> Hello:

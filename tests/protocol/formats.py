@@ -48,7 +48,7 @@ def directory_files() -> Iterator[tuple[str, bytes]]:
     numbers = count(1)
     opened = open_data_directory(disk, _DIRECTORY / "n1", member=7, token="coord", random64=lambda: next(numbers))
     opened.remember_peer(8, 11, 2, 12)
-    opened.remember_past(Past((5,), (2, 9), {8: (11, 6)}, {9: (4,)}))
+    opened.remember_past(Past((5,), (2, 9), {8: (11, (2, 6))}, {9: (4,)}))
     for name, version in (("identity", 1), ("peers", 1), ("past", 1), ("identity", 2)):
         opened.need(version)
         file = disk.open(_DIRECTORY / "n1" / name)

@@ -89,7 +89,7 @@ MESSAGES: list[PeerMessage] = [
     BackupClaim(7, 8, True),
 ]
 MEMBER = Member(9, "n3", ("http://n3:7380",), (), True, 0, True)
-TOLD = Knowledge((2, 90), (3, 100), True, (5, 6), ((8, 21, 80),))
+TOLD = Knowledge((2, 90), (3, 100), True, (5, 6), ((8, 21, (2, 80)),), 4, True, (2, 85))
 HELLO = Hello(5, 0, 7, ("http://n1:7380",), 11, 1, 12, 8, "n1", ("http://n1:7379",), 100, knowledge=TOLD)
 WELCOME = Welcome(99, 8, 7, (MEMBER, Member(8, "", (), (), incarnation=4)), 21, 3, 22, 0, knowledge=TOLD)
 SNAPSHOT: list[SnapshotFrame] = [

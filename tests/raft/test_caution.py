@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from coord.protocol.knowledge import Knowledge
 from coord.protocol.messages import VOTE_GRANTED, VoteReply, VoteRequest
 from coord.raft.caution import Caution
 from coord.types import Role
@@ -21,7 +22,7 @@ def ask(rig: Rig, sender: int, *, last_index: int, last_term: int, term: int = 2
 def test_it_helps_nobody_that_lacks_what_is_committed() -> None:
     rig = Rig.make(terms=(1, 1))
     assert ask(rig, 2, last_index=2, last_term=1) == VOTE_GRANTED
-    rig.raft.told(3, (1, 5), (1, 6))
+    rig.raft.told(3, Knowledge((1, 5), (1, 6)))
     refusal = ask(rig, 2, last_index=4, last_term=1)
     assert refusal == "that log lacks entry 5 of term 1, which is committed"
     for _ in range(3 * OPTIONS.election_ticks):
@@ -32,7 +33,7 @@ def test_it_helps_nobody_that_lacks_what_is_committed() -> None:
 
 def test_it_does_not_stand_for_election_without_what_is_committed() -> None:
     rig = Rig.make(terms=(1, 1))
-    rig.raft.told(3, (1, 5), (1, 5))
+    rig.raft.told(3, Knowledge((1, 5), (1, 5)))
     rig.raft.campaign("test")
     assert rig.role is Role.FOLLOWER
 
@@ -40,7 +41,7 @@ def test_it_does_not_stand_for_election_without_what_is_committed() -> None:
 def test_it_has_no_vote_in_a_term_that_had_a_leader() -> None:
     """Its disk may have forgotten a vote. A second leader in that term would write different entries."""
     rig = Rig.make(terms=(1, 1))
-    rig.raft.told(3, (1, 2), (4, 3))
+    rig.raft.told(3, Knowledge((1, 2), (4, 3)))
     rig.raft.out_of_reach(3)
     rig.take(VoteReply)
     rig.step(VoteRequest(2, 1, 4, 9, 1, False, False))
@@ -50,16 +51,16 @@ def test_it_has_no_vote_in_a_term_that_had_a_leader() -> None:
 
 def test_a_leader_without_what_is_committed_gives_up() -> None:
     rig = Rig.make().lead(2, 3)
-    rig.raft.told(3, (rig.term, 1), (rig.term, 1))
+    rig.raft.told(3, Knowledge((rig.term, 1), (rig.term, 1)))
     assert rig.role is Role.LEADER, "it has that entry"
-    rig.raft.told(3, (rig.term, 50), (rig.term, 50))
+    rig.raft.told(3, Knowledge((rig.term, 50), (rig.term, 50)))
     assert rig.role is Role.FOLLOWER
 
 
 def test_at_first_it_prefers_the_longest_log_in_reach() -> None:
     """The member with the longest log may not know what is committed. But a dead member must not block an election."""
     rig = Rig.make(terms=(1, 1))
-    rig.raft.told(3, (0, 0), (1, 6))
+    rig.raft.told(3, Knowledge((0, 0), (1, 6)))
     assert ask(rig, 2, last_index=4, last_term=1) == "a voter in reach has a longer log: it ends with entry 6 of term 1"
     rig.raft.out_of_reach(3)
     assert ask(rig, 2, last_index=4, last_term=1) == VOTE_GRANTED
@@ -67,7 +68,7 @@ def test_at_first_it_prefers_the_longest_log_in_reach() -> None:
 
 def test_the_preference_ends() -> None:
     rig = Rig.make(terms=(1, 1))
-    rig.raft.told(3, (0, 0), (1, 6))
+    rig.raft.told(3, Knowledge((0, 0), (1, 6)))
     for _ in range(2 * OPTIONS.election_ticks):
         rig.raft.tick()
     assert ask(rig, 2, last_index=4, last_term=1) == VOTE_GRANTED
@@ -80,11 +81,11 @@ def test_it_asks_the_others_before_its_first_vote(how: str) -> None:
     assert ask(rig, 2, last_index=2, last_term=1) is None
     rig.raft.campaign("test")
     assert rig.role is Role.FOLLOWER
-    rig.raft.told(2, (0, 0), (1, 2))
+    rig.raft.told(2, Knowledge((0, 0), (1, 2)))
     rig.drain()
     assert not rig.take(VoteReply), "member 3 was not asked yet"
     if how == "told":
-        rig.raft.told(3, (0, 0), (1, 2))
+        rig.raft.told(3, Knowledge((0, 0), (1, 2)))
     elif how == "out of reach":
         rig.raft.out_of_reach(3)
     else:
@@ -105,7 +106,7 @@ def test_a_lone_voter_waits_for_nobody() -> None:
 def test_learners_and_blank_members_cannot_lead_and_are_not_waited_for() -> None:
     rig = Rig.make(voters(1, 2, 3, learners=(4,), blank=(3,)), terms=(1, 1))
     for member in (3, 4):
-        rig.raft.told(member, (0, 0), (1, 9))
+        rig.raft.told(member, Knowledge((0, 0), (1, 9)))
     assert ask(rig, 2, last_index=2, last_term=1) == VOTE_GRANTED
 
 

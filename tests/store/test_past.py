@@ -12,7 +12,7 @@ from coord.store.past import Past
 from coord.testing.sim_disk import SimDisk
 from tests.store.test_identity import ROOT, simulated, start
 
-PAST = Past((5, 6), (3, 40), {2: (22, 17), 3: (33, 40)}, {2: (21,)})
+PAST = Past((5, 6), (3, 40), {2: (22, (2, 17)), 3: (33, (3, 40))}, {2: (21,)})
 
 
 def test_it_is_there_again() -> None:
@@ -25,11 +25,17 @@ def test_it_is_there_again() -> None:
 
 
 def test_what_is_no_news_changes_nothing() -> None:
-    assert PAST.with_acknowledged(2, 22, 17) is PAST
-    assert PAST.with_acknowledged(2, 22, 3) is PAST
-    assert PAST.with_acknowledged(2, 99, 1).acknowledged[2] == (99, 1), "another data directory begins anew"
+    assert PAST.with_acknowledged(2, 22, (2, 17)) is PAST
+    assert PAST.with_acknowledged(2, 22, (1, 3)) is PAST
+    assert PAST.with_acknowledged(2, 99, (1, 1)).acknowledged[2] == (99, (1, 1)), "another data directory begins anew"
     assert PAST.with_gone_back(2, 21) is PAST
     assert PAST.with_gone_back(2, 22).gone_back[2] == (21, 22)
+
+
+def test_a_row_of_release_0_2_has_no_term() -> None:
+    past = Past.from_items([[], [0, 0], [[2, 22, 17]], []])
+    assert past.acknowledged == {2: (22, (0, 17))}
+    assert PAST.with_acknowledged(2, 22, (0, 19)).acknowledged[2] == (22, (2, 19)), "the term of an earlier entry stays"
 
 
 def test_who_was_told_that_it_went_back_knows_so_after_any_crash() -> None:

@@ -257,7 +257,7 @@ class Node:
     async def run(self) -> None:
         """Run until cancelled. Errors of the state machine or the disk are raised (law 7)."""
         self.loop.wake()
-        self.raft.await_others()
+        self.returning.start(self.options)
         self.upgrade.start()
         self.state_check.start()
         self.reader.after_round(self._on_caught_up, float("inf"))
@@ -320,6 +320,7 @@ class Node:
     def _each_second(self, now: float) -> None:
         if now >= self._part_at and self._dialled.keys() - self.members().keys():
             self.dial_members()
+        self.returning.check(now)
         self.space.check()
         self.upgrade.check()
         self.state_check.check()
@@ -391,12 +392,8 @@ class Node:
         self.membership.begin_anew(incarnation)
         self.standing.has_caught_up = False
         self.reader.after_round(self._on_caught_up, float("inf"))
-        self.on_others_gone_back()
-        self.peers.begin_anew()
-
-    def on_others_gone_back(self) -> None:
-        """Stop counting members whose disks went back in time."""
         self.raft.apply_configuration(self.configuration())
+        self.peers.begin_anew()
 
     def members(self) -> dict[int, Member]:
         """Return the members by id. Before there is a cluster, they come from the flags and from other members."""
@@ -405,14 +402,15 @@ class Node:
         return {**{member.id: member for member in self.options.members}, **self._met}
 
     def meet(self, member: Member) -> None:
-        """Learn of a member. A joining one has no other way to know whom to dial."""
-        if not self.machine.cluster_id and member.id not in self.members():
+        """Learn of a member to dial. One that joins, or whose disk is older than that member, has no other way."""
+        if member.id not in self._dialled and member.id not in (self.member_id, *self.machine.removed):
             self._met[member.id] = member
             self.dial_members()
 
     def dial_members(self, parting: Mapping[int, Member] | None = None) -> None:
         """Keep links to all other members, and for another `PARTING_S` to those in `parting`."""
-        others = {**(parting or {}), **self.members()}
+        met = {other: member for other, member in self._met.items() if other not in self.machine.removed}
+        others = {**(parting or {}), **met, **self.members()}
         others.pop(self.member_id, None)
         self._dialled = others
         self.peers.set_members(

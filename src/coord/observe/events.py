@@ -211,6 +211,12 @@ _info(
     incarnation=ID,
 )
 _warn(
+    "node.past.needed",
+    "Every voter answers, but there is no leader without the members whose disks went back in time. They vote again, "
+    "and only for the longest log.",
+    members=IDS,
+)
+_warn(
     "node.past.unwritten",
     "The disk is full, and the member could not save what it learned about the logs of other members.",
     error=TEXT,

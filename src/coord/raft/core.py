@@ -491,4 +491,3 @@ class Raft:
         state.note("raft.quorum.lost", heard=sorted(heard), quorum=majority(state.configuration))
         roles.become_follower(state.term, 0, "too few voters were heard for an election timeout")
         roles.election.restart_clock()
-

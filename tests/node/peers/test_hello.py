@@ -34,7 +34,7 @@ LOCAL = LocalView(
     removed=frozenset({9}),
     peers={N2: (102, 3, 33)},
     leader_id=N3,
-    check_last_index=lambda member_id, last_index: last_index >= 100,
+    acknowledged={N2: (0, 100)},
 )
 HELLO = Hello(FLAGS, CLUSTER, N2, ("http://n2:7380",), 102, 3, 33, N1, "n2", ("http://n2:7379",), 100)
 UNFOUNDED = evolve(LOCAL, cluster_id=0, members={number: member(number, 0) for number in (N1, N2, N3)}, peers={})

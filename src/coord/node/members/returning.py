@@ -22,6 +22,7 @@ from attrs import define, evolve, field
 from coord.errors import DiskFullError
 from coord.limits import PEER_REDIAL_S_MAX
 from coord.mvcc.machine import StateMachine
+from coord.node.options import Options
 from coord.node.ports import Log, PastKeeper
 from coord.protocol.entries import Member
 from coord.protocol.knowledge import Knowledge, Place
@@ -79,6 +80,11 @@ class Returning:
         has_gone_back = bool(self.memory.past.former) and self._incarnation_of(self.member_id) != self.incarnation
         return self._is_unwritten or (has_gone_back and not self.is_published())
 
+    def start(self, options: Options) -> None:
+        """S33: after a restart, hear the others first. The first start of a data directory has nothing to forget."""
+        if options.boot > 1:
+            self.raft.await_others(round(LISTEN_S / options.tick_s))
+
     # What is told and heard at a hello.
 
     def knowledge(self) -> Knowledge:
@@ -93,7 +99,8 @@ class Returning:
             former=past.former,
             acknowledged=rows,
             term=self.raft.term,
-            is_voter=self.member_id in self.raft.configuration.all_voters and bool(self._incarnation_of(self.member_id)),
+            is_voter=self.member_id in self.raft.configuration.all_voters
+            and bool(self._incarnation_of(self.member_id)),
             held=(log.term_at(log.committed), log.committed),
         )
 

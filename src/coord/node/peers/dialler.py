@@ -160,6 +160,7 @@ class Dialler:
                 except Exception as error:
                     self._board.log("peer.task.failed", member=self.member, name=self.name, error=error)
         if self.scope.cancelled_caught:
+            self._board.out_of_reach(self.member)
             self._board.link_broken(self.member, False)
 
     def _is_checking(self) -> bool:
