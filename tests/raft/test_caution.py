@@ -1,4 +1,4 @@
-"""S1: how a voter votes that may have forgotten something, and what it learns from the others first."""
+"""S31, S33, S34: how a voter votes that may have forgotten something, and what it learns from the others first."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ def test_it_helps_nobody_that_lacks_what_is_committed() -> None:
     rig = Rig.make(terms=(1, 1))
     assert ask(rig, 2, last_index=2, last_term=1) == VOTE_GRANTED
     rig.raft.told(3, Knowledge((1, 5), (1, 6)))
+    rig.raft.out_of_reach(3)
     refusal = ask(rig, 2, last_index=4, last_term=1)
     assert refusal == "that log lacks entry 5 of term 1, which is committed"
     for _ in range(3 * OPTIONS.election_ticks):
@@ -57,7 +58,7 @@ def test_a_leader_without_what_is_committed_gives_up() -> None:
     assert rig.role is Role.FOLLOWER
 
 
-def test_at_first_it_prefers_the_longest_log_in_reach() -> None:
+def test_it_prefers_the_longest_log_in_reach() -> None:
     """The member with the longest log may not know what is committed. But a dead member must not block an election."""
     rig = Rig.make(terms=(1, 1))
     rig.raft.told(3, Knowledge((0, 0), (1, 6)))
@@ -66,33 +67,85 @@ def test_at_first_it_prefers_the_longest_log_in_reach() -> None:
     assert ask(rig, 2, last_index=4, last_term=1) == VOTE_GRANTED
 
 
-def test_the_preference_ends() -> None:
+def test_the_preference_lasts_while_that_voter_answers() -> None:
+    """It may be slow to campaign, and still be the only one with an acknowledged write."""
     rig = Rig.make(terms=(1, 1))
-    rig.raft.told(3, Knowledge((0, 0), (1, 6)))
-    for _ in range(2 * OPTIONS.election_ticks):
-        rig.raft.tick()
-    assert ask(rig, 2, last_index=4, last_term=1) == VOTE_GRANTED
+    rig.raft.told(3, Knowledge(last=(1, 6)))
+    rig.tick(5 * OPTIONS.election_ticks)
+    rig.raft.out_of_reach(3)
+    rig.raft.told(3, Knowledge(last=(1, 6)))
+    assert ask(rig, 2, last_index=4, last_term=1)
 
 
-@pytest.mark.parametrize("how", ["told", "out of reach", "time"])
-def test_it_asks_the_others_before_its_first_vote(how: str) -> None:
+def test_the_preference_is_for_no_more_than_the_voter_had_at_first_and_still_has() -> None:
+    rig = Rig.make(terms=(1, 1))
+    rig.raft.told(3, Knowledge(last=(1, 6)))
+    rig.raft.told(3, Knowledge(last=(1, 9)))
+    assert ask(rig, 2, last_index=6, last_term=1) == VOTE_GRANTED
+    assert ask(rig, 3, last_index=3, last_term=1) == VOTE_GRANTED, "a leader has cut its log since"
+
+
+def test_it_prefers_a_voter_that_its_old_configuration_does_not_count() -> None:
+    rig = Rig.make(voters(1, 2, 3, learners=(4,)), terms=(1, 1))
+    rig.raft.told(4, Knowledge(last=(1, 6), is_voter=True))
+    assert ask(rig, 2, last_index=4, last_term=1)
+
+
+@pytest.mark.parametrize("how", ["told", "time"])
+def test_it_confirms_nothing_before_it_has_heard_the_others(how: str) -> None:
     rig = Rig.make(terms=(1, 1))
     rig.raft.await_others()
-    assert ask(rig, 2, last_index=2, last_term=1) is None
+    rig.raft.read_index(7)
+    rig.step(VoteRequest(2, 1, 2, 2, 1, True, False), Heartbeat(2, 1, 1, 0, 5), Append(2, 1, 1, 2, 1, 0, [(3, 1, b"")]))
     rig.raft.campaign("test")
-    assert rig.role is Role.FOLLOWER
-    rig.raft.told(2, Knowledge((0, 0), (1, 2)))
-    rig.drain()
-    assert not rig.take(VoteReply), "member 3 was not asked yet"
+    rig.raft.told(2, Knowledge(last=(1, 2)))
+    rig.raft.out_of_reach(3)
+    rig.tick(OPTIONS.election_ticks - 1)
+    rig.sync()
+    assert not rig.sent, "member 3 has not answered, and may be starting too"
     if how == "told":
-        rig.raft.told(3, Knowledge((0, 0), (1, 2)))
-    elif how == "out of reach":
-        rig.raft.out_of_reach(3)
+        rig.raft.told(3, Knowledge(last=(1, 2)))
     else:
-        for _ in range(OPTIONS.election_ticks):
-            rig.raft.tick()
-    rig.drain()
+        rig.tick()
+    rig.sync()
+    assert {type(message) for message in rig.sent} == {VoteReply, HeartbeatReply, AppendReply, ReadRequest}
     assert [reply.refusal for reply in rig.take(VoteReply)] == [VOTE_GRANTED], "what was held is answered"
+
+
+def test_a_leader_that_was_replaced_is_told_so_instead_of_confirmed() -> None:
+    rig = Rig.make(terms=(1, 1))
+    rig.raft.await_others()
+    rig.step(Heartbeat(2, 1, 1, 0, 5))
+    rig.raft.told(2, Knowledge(last=(1, 2), term=1))
+    rig.raft.told(3, Knowledge(last=(1, 2), term=2))
+    rig.drain()
+    assert rig.sent == [AppendReply(1, 2, 2, 0, is_rejected=True)]
+    assert rig.raft.hard_state.vote == 1, "member 3 may still count a vote that this one has forgotten"
+
+
+@pytest.mark.parametrize("members", [(1,), (1, 2)])
+def test_one_of_few_voters_listens_for_members_that_it_has_forgotten(members: tuple[int, ...]) -> None:
+    rig = Rig.make(voters(*members), terms=(1, 1))
+    rig.raft.await_others(listen_ticks=12)
+    rig.raft.told(2, Knowledge(last=(1, 2)))
+    for tick in range(13):
+        rig.raft.campaign("test")
+        assert (rig.role is Role.FOLLOWER) == (tick < 12)
+        rig.tick()
+
+
+def test_a_heartbeat_commits_no_tail_of_another_leader() -> None:
+    """A leader of 0.2 keeps the match of a follower whose disk went back in time."""
+    rig = Rig.make(terms=(1, 1, 1))
+    rig.step(Heartbeat(2, 1, 2, 3, 0))
+    assert rig.raft.log.committed == 0
+
+
+def test_a_leader_finds_out_anew_what_a_restarted_follower_holds() -> None:
+    rig = Rig.make(terms=(1, 1)).lead(2, 3)
+    rig.raft.restarted(2)
+    assert rig.raft.match_of(2) == 0
+    assert rig.raft.acknowledged()[2] == (2, 3), "what it has acknowledged is still known, with its term"
 
 
 def test_a_lone_voter_waits_for_nobody() -> None:
