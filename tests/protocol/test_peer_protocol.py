@@ -129,6 +129,20 @@ def test_entries_keep_place_term_and_bytes(previous: int, term: int, items: list
     assert decode_frame(encode_frame([message])) == [message]
 
 
+def test_the_knowledge_of_release_0_2_is_understood() -> None:
+    sent = decode(encode_hello(HELLO))
+    sent[16] = [2, 90, 3, 100, True, [5], [[8, 21, 80]]]
+    assert decode_hello(encode(sent)).knowledge == Knowledge(
+        (2, 90), (3, 100), True, (5,), ((8, 21, (0, 80)),), held=(2, 90)
+    )
+
+
+def test_a_refusal_can_tell_what_its_sender_knows() -> None:
+    refusal = Refusal(RefusalCode.RETURNING, "wait", TOLD)
+    assert SCHEMA.allows("refusal", decode(encode_answer(refusal)))
+    assert decode_answer(encode_answer(refusal)) == refusal
+
+
 def test_items_of_a_newer_release_are_ignored() -> None:
     frame = decode(encode_frame(MESSAGES))
     frame.append("more")

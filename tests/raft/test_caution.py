@@ -5,7 +5,16 @@ from __future__ import annotations
 import pytest
 
 from coord.protocol.knowledge import Knowledge
-from coord.protocol.messages import VOTE_GRANTED, VoteReply, VoteRequest
+from coord.protocol.messages import (
+    VOTE_GRANTED,
+    Append,
+    AppendReply,
+    Heartbeat,
+    HeartbeatReply,
+    ReadRequest,
+    VoteReply,
+    VoteRequest,
+)
 from coord.raft.caution import Caution
 from coord.types import Role
 from tests.raft.rig import OPTIONS, Rig, voters

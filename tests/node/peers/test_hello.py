@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from coord.node.peers.hello import LocalView, bootstrap_id, check_welcome, judge
+from coord.node.peers.hello import LocalView, Resident, bootstrap_id, check_welcome, judge, life_of, rejudge, renewed
 from coord.protocol.entries import Member
 from coord.protocol.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
 from coord.protocol.knowledge import Knowledge
@@ -221,6 +221,54 @@ def test_who_came_back_twice_may_have_forgotten_by_what_it_is_known() -> None:
         "it is not published yet": evolve(published, is_away=True),
     }.items():
         assert isinstance(judge(evolve(back, knowledge=knowledge), local), Refusal), untrue
+
+
+# ---- evidence of a disk that went back in time
+
+KNOWING = evolve(LOCAL, acknowledged={N2: (3, 100)}, knowledge=Knowledge(committed=(3, 120)))
+
+
+def code_of(answer: Welcome | Refusal) -> RefusalCode | None:
+    return answer.code if isinstance(answer, Refusal) else None
+
+
+def test_a_log_of_an_earlier_term_has_lost_entries_however_long_it_is() -> None:
+    answer = judge(evolve(HELLO, last_index=140, knowledge=Knowledge(last=(2, 140))), KNOWING)
+    assert isinstance(answer, Refusal)
+    assert (answer.code, answer.knowledge) == (RefusalCode.LOST_ENTRIES, KNOWING.knowledge)
+
+
+@pytest.mark.parametrize(
+    ("before", "answer", "code"),
+    [
+        pytest.param(KNOWING, Knowledge(last=(3, 90)), RefusalCode.LOST_ENTRIES, id="it says so again"),
+        pytest.param(KNOWING, Knowledge(last=(3, 100)), None, id="it has the entries by now"),
+        pytest.param(KNOWING, None, RefusalCode.NOT_READY, id="no answer"),
+        pytest.param(evolve(KNOWING, acknowledged={}), Knowledge(last=(3, 90)), RefusalCode.NOT_READY, id="news since"),
+    ],
+)
+def test_only_a_fresh_answer_convicts(before: LocalView, answer: Knowledge | None, code: RefusalCode | None) -> None:
+    hello = evolve(HELLO, last_index=90, knowledge=Knowledge(last=(3, 90)))
+    resident = None if answer is None else Resident("http://n2:7380", life_of(hello), answer)
+    assert code_of(rejudge(renewed(hello, resident), before, KNOWING, resident)) is code
+
+
+def test_a_verdict_stands_until_the_member_has_taken_it() -> None:
+    local = evolve(LOCAL, gone_back={N2: (102,)}, can_do_without=lambda member: False)
+    assert code_of(judge(HELLO, local)) is RefusalCode.OLD_BOOT
+
+
+def test_when_all_count_a_member_that_went_back_is_let_in_but_no_copy_of_it() -> None:
+    hello = evolve(HELLO, incarnation=112, knowledge=Knowledge(last=(3, 100), is_away=True, former=(102,)))
+    local, resident = evolve(LOCAL, do_all_count=True), Resident("http://n2:7380", life_of(hello))
+    assert code_of(rejudge(hello, local, local, resident)) is None
+    assert code_of(rejudge(hello, local, local, None)) is RefusalCode.NOT_READY
+
+
+def test_a_member_with_another_history_is_refused_whatever_it_was_told_since() -> None:
+    local = evolve(LOCAL, went_on_without=lambda term, index: (term, index) == (2, 100))
+    told = Knowledge(committed=(3, 120), last=(2, 100), held=(2, 100))
+    assert code_of(judge(evolve(HELLO, knowledge=told), local)) is RefusalCode.OTHER_INCARNATION
 
 
 # ---- the dialler's side
