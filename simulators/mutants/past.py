@@ -37,8 +37,8 @@ MUTANTS: Final = (
             ),
             Patch(
                 "coord.node.peers.hello",
-                "    if knowledge is None or not knowledge.is_away:\n",
-                "    if True:\n",
+                "    if knowledge is not None and knowledge.is_away and",
+                "    if False and",
             ),
         ),
         SEEDS_MAX,
@@ -54,14 +54,18 @@ MUTANTS: Final = (
     Mutant(
         "vote before the others are heard",
         "S1",
-        (Patch("coord.raft.caution", "return bool(self._awaited) and", "return False and"),),
+        (
+            Patch(
+                "coord.raft.caution", "        if state.ticks >= self.until or state.leader_id:\n", "        if True:\n"
+            ),
+        ),
         SEEDS_MAX,
         setting="a_leader_forgets",
     ),
     Mutant(
         "vote in a term that had a leader",
         "S1",
-        (Patch("coord.raft.core", "        self._roles.know_leadership(max(term, last[0]), member)\n", ""),),
+        (Patch("coord.raft.caution", "return max(term, knowledge.last[0], campaigned)", "return 0"),),
         SEEDS_MAX,
         setting="a_leader_forgets_its_term",
     ),
