@@ -128,7 +128,8 @@ def test_one_of_three_alone_keeps_trying_and_its_term_stands() -> None:
         with pytest.raises(ApiError, match="no leader"):
             await cluster.connection(alone).get(b"k", timeout_s=1.0)
         await cluster.start(one)
-        assert await cluster.leader(within_s=1.0)
+        # S33: it waits one election timeout for the third member.
+        assert await cluster.leader(within_s=1.2)
 
     play(scene)
 

@@ -49,6 +49,7 @@ MORE_AT_HELLO: Final = Feature(
     ),
 )
 REMEMBERED_PAST: Final = Feature("remembered-past", 1, ("file past at 1",))
+TERMS_AT_HELLO: Final = Feature("terms-at-hello", 1, ("peer.cddl knowledge", "peer.cddl refusal", "file past at 1"))
 PROGRESS_OF_ALL: Final = Feature("progress-of-all-watches", 1, ("coord.cddl progress",))
 CLUSTER_VERSION: Final = Feature(
     "cluster-version",
@@ -127,6 +128,7 @@ FEATURES: Final = (
     FIRST_RELEASE,
     MORE_AT_HELLO,
     REMEMBERED_PAST,
+    TERMS_AT_HELLO,
     PROGRESS_OF_ALL,
     CLUSTER_VERSION,
     STATE_CHECK,
