@@ -223,7 +223,7 @@ def test_who_came_back_twice_may_have_forgotten_by_what_it_is_known() -> None:
         assert isinstance(judge(evolve(back, knowledge=knowledge), local), Refusal), untrue
 
 
-# ---- evidence of a disk that went back in time
+# ---- S31, S32, S35: evidence of a disk that went back in time
 
 KNOWING = evolve(LOCAL, acknowledged={N2: (3, 100)}, knowledge=Knowledge(committed=(3, 120)))
 
