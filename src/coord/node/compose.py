@@ -76,11 +76,9 @@ def connect(node: Node, wal: Wal, recovery: Recovery) -> None:
         log=node.seams.log,
         new_incarnation=node.seams.new_id,
         on_gone_back=node.on_gone_back,
-        on_others=lambda: node.raft.apply_configuration(node.configuration()),
+        on_others=node.on_others_gone_back,
         pass_on=node.peers.tell_others,
         is_published=lambda: node.publication.is_known,
-        readmit=lambda *change: node.membership.returned(*change),
-        election_s=node.options.election_s,
     )
     _connect_waiting(node)
     _connect_consensus(node)

@@ -257,7 +257,7 @@ class Node:
     async def run(self) -> None:
         """Run until cancelled. Errors of the state machine or the disk are raised (law 7)."""
         self.loop.wake()
-        self.returning.start(self.options)
+        self.returning.start(self.options, self.membership.returned)
         self.upgrade.start()
         self.state_check.start()
         self.reader.after_round(self._on_caught_up, float("inf"))
@@ -392,8 +392,12 @@ class Node:
         self.membership.begin_anew(incarnation)
         self.standing.has_caught_up = False
         self.reader.after_round(self._on_caught_up, float("inf"))
-        self.raft.apply_configuration(self.configuration())
+        self.on_others_gone_back()
         self.peers.begin_anew()
+
+    def on_others_gone_back(self) -> None:
+        """Follow which members count in no quorum because their disks went back in time."""
+        self.raft.apply_configuration(self.configuration())
 
     def members(self) -> dict[int, Member]:
         """Return the members by id. Before there is a cluster, they come from the flags and from other members."""

@@ -54,15 +54,14 @@ class Returning:
     """Called when the others should be told what this member has learned."""
     is_published: Callable[[], bool]
     """Tells whether another member has applied this member's incarnation."""
-    readmit: Callable[[int, int, int], None]
-    """Has a member's incarnation replaced by a new one, when this member leads."""
-    election_s: float
     do_all_count: bool = False
     """True while members that went back in time count all the same (S35)."""
     why: str = ""
     """What the others said of this member's past. Empty once it has come back."""
     _is_unwritten: bool = False
     """This member was told that it went back in time, but its disk was too full to record that."""
+    _readmit: Callable[[int, int, int], None] = field(init=False)
+    _election_s: float = field(init=False)
     _stuck_since: float | None = None
     """Since when nobody leads, although every voter answers."""
     _members: Mapping[int, Member] = field(factory=dict)
@@ -80,8 +79,10 @@ class Returning:
         has_gone_back = bool(self.memory.past.former) and self._incarnation_of(self.member_id) != self.incarnation
         return self._is_unwritten or (has_gone_back and not self.is_published())
 
-    def start(self, options: Options) -> None:
-        """S33: after a restart, hear the others first. The first start of a data directory has nothing to forget."""
+    def start(self, options: Options, readmit: Callable[[int, int, int], None]) -> None:
+        """Begin. `readmit(member, former, incarnation)` has a new incarnation published when this member leads."""
+        self._readmit, self._election_s = readmit, options.election_s
+        # S33: after a restart, hear the others first. The first start of a data directory has nothing to forget.
         if options.boot > 1:
             self.raft.await_others(round(LISTEN_S / options.tick_s))
 
@@ -169,7 +170,7 @@ class Returning:
         if former not in (0, incarnation):
             if member != self.member_id:
                 self.other_gone_back(member, former)
-            self.readmit(member, former, incarnation)
+            self._readmit(member, former, incarnation)
 
     def blank(self) -> frozenset[int]:
         """Return the members that count in no quorum because their disks went back in time."""
@@ -190,7 +191,7 @@ class Returning:
             self._stuck_since = None
         elif self._stuck_since is None:
             self._stuck_since = now
-        elif now - self._stuck_since >= _LEADERLESS_TIMEOUTS * self.election_s:
+        elif now - self._stuck_since >= _LEADERLESS_TIMEOUTS * self._election_s:
             self._count_all(True)
         if self.do_all_count and self.is_away:
             # This member may have the longest log, and then has to publish itself.
