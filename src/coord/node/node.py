@@ -414,9 +414,8 @@ class Node:
     def dial_members(self, parting: Mapping[int, Member] | None = None) -> None:
         """Keep links to all other members, and for another `PARTING_S` to those in `parting`."""
         met = {other: member for other, member in self._met.items() if other not in self.machine.removed}
-        others = {**(parting or {}), **met, **self.members()}
+        self._dialled = others = {**(parting or {}), **met, **self.members()}
         others.pop(self.member_id, None)
-        self._dialled = others
         self.peers.set_members(
             {other: member.peer_urls for other, member in others.items()},
             {other: member.name for other, member in others.items()},
