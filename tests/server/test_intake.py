@@ -1,0 +1,135 @@
+"""What one read can cost at coord's own doors, whatever is in it. Work is counted: each reply takes a millisecond."""
+
+from __future__ import annotations
+
+from itertools import product
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from coord.codec import array_head, decode, encode
+from coord.errors import DecodeError, InvalidArgument
+from coord.limits import (
+    CBOR_ITEMS_MAX,
+    INTAKE_TURN_S,
+    PEER_HELLO_BYTES_MAX,
+    REQUESTS_OPEN_PER_CONNECTION,
+    SHORT_MESSAGE_BYTES,
+)
+from coord.mvcc.auth import Login, user_empty
+from coord.node.peers.dialler import _frames
+from coord.protocol.messages import Call, PeerMessage
+from coord.protocol.ops import PEER_SUBPROTOCOL, Method
+from coord.protocol.peer_protocol import check_call, decode_frame, encode_frame
+from coord.protocol.server_protocol import Refused, decode_message
+from coord.server.connection import Connection
+from coord.transport.link import CLOSE_TOO_BIG, LinkClosed
+from coord.transport.websocket import open_link
+
+from .fake_node import get
+from .test_connection import Bench, bench, on_a_bench
+from .test_peer_gateway import members
+
+COUNT = 500
+CROWDS = {
+    "requests": [encode([1, [[number, 20, 0, [b"k"]] for number in range(1, COUNT + 1)]])],
+    "malformed requests": [encode([1, [None] * COUNT])],
+    "messages": [get(b"k", number) for number in range(1, COUNT + 1)],
+    "malformed messages": [b""] * COUNT,
+    "refused writes": [encode([2, 0, 0, [[number, 0] for number in range(1, COUNT + 1)], b"\xff"])],
+}
+
+
+@pytest.mark.parametrize("name", CROWDS)
+def test_others_get_their_turn_while_a_crowd_of_one_read_is_answered(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock, reply, replies = MockClock(), Connection.reply, []
+
+    def slowly(connection: Connection, data: bytes) -> None:
+        clock.jump(0.001)
+        replies.append(decode(data)[0])
+        reply(connection, data)
+
+    async def main() -> None:
+        async with bench() as made:
+            made.client.send_many(CROWDS[name])
+            longest = 0
+            while (before := len(replies)) < COUNT:
+                await trio.lowlevel.checkpoint()
+                longest = max(longest, len(replies) - before)
+            assert longest <= 10 * 1000 * INTAKE_TURN_S
+            assert replies == sorted(replies)
+            while len(replies) == COUNT:
+                await made.replies(get(b"k", COUNT + 1))
+
+    monkeypatch.setattr(Connection, "reply", slowly)
+    trio.run(main, clock=clock)
+
+
+def refuse(login: Login) -> None:
+    raise user_empty()
+
+
+@on_a_bench
+async def test_a_stranger_s_long_writes_are_refused_unread(bench: Bench) -> None:
+    bench.node.is_auth_on = True
+    bench.node.logins = SimpleNamespace(admit=refuse)  # type: ignore[attr-defined]
+    [[request_id, _, _, error]] = await bench.replies(encode([2, 0, 0, [[7, 0]], b"\xff" * (SHORT_MESSAGE_BYTES + 1)]))
+    assert (request_id, error[1]) == (7, user_empty().text)
+
+
+@pytest.mark.parametrize("kind", ["requests", "writes"])
+def test_too_many_ids_get_one_answer(kind: str) -> None:
+    count = 2 * REQUESTS_OPEN_PER_CONNECTION + 1
+    message = decode_message(encode([1, [None] * count] if kind == "requests" else [2, 0, 0, [[1, 0]] * count, b""]))
+    assert isinstance(message, Refused)
+    assert not message.ids
+    assert f"not {count}: split it" in message.error.text
+
+
+def test_a_map_of_keys_with_one_hash_is_not_built() -> None:
+    # Python gives -1 and -2 the same hash, and so all of these arrays.
+    keys = [encode(key) + b"\0" for key in product((-1, -2), repeat=11)]
+    with pytest.raises(DecodeError, match="maps are not part"):
+        decode(b"\xb9" + len(keys).to_bytes(2, "big") + b"".join(keys))
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        b"\x9b" + b"\x7f" * 8,
+        (b"\x9a" + b"\x7f" * 4) * 399,
+        b"\x5b" + b"\x7f" * 8,
+        b"\xc2" * 100_000,
+        array_head(1) * 100_000,
+    ],
+    ids=["long array", "long arrays", "long bytes", "tags", "depth"],
+)
+def test_what_only_claims_to_be_large_is_refused(data: bytes) -> None:
+    assert isinstance(decode_message(data), Refused)
+
+
+def test_calls_at_a_follower_never_make_a_frame_that_the_leader_refuses() -> None:
+    arguments: list[Any] = [[1] * (CBOR_ITEMS_MAX - 20)]
+    check_call(arguments)
+    calls: list[PeerMessage] = [Call(1, 2, number, Method.LEASE_KEEP_ALIVE, 0, arguments, "") for number in (1, 2)]
+    assert [call for frame in _frames(calls) for call in decode_frame(encode_frame(frame))] == calls
+    for wrong in ([[1] * (CBOR_ITEMS_MAX - 10)], [[{}]]):
+        with pytest.raises(InvalidArgument, match="cannot be passed to the leader"):
+            check_call(wrong)
+
+
+def test_a_stranger_at_the_peer_port_cannot_have_a_long_message_buffered() -> None:
+    async def main() -> None:
+        async with members(1) as (one,):
+            async with await open_link(one.url.host, one.url.port, subprotocol=PEER_SUBPROTOCOL) as link:
+                link.send(bytes(PEER_HELLO_BYTES_MAX + 1))
+                with pytest.raises(LinkClosed) as caught:
+                    await link.recv()
+            assert caught.value.code == CLOSE_TOO_BIG
+
+    trio.run(main)
