@@ -158,6 +158,8 @@ class Drawer:
         def seldom(most: int) -> int:
             return chance.randint(1, most) if chance.random() < 0.2 else 0
 
+        if chance.random() < 0.2:
+            return [chance.choice(KEYS)]
         flags = [False, chance.random() < 0.2, chance.random() < 0.15]
         filters = [seldom(4 * len(self.log)) if chance.random() < 0.3 else 0 for _ in range(4)]
         return [*self.interval(), seldom(8), seldom(4 * len(self.log)), seldom(2), seldom(4), *flags, *filters]

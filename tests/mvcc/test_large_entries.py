@@ -12,7 +12,7 @@ import pytest
 from coord.codec import decode, encode
 from coord.errors import Compacted, ResourceExhausted
 from coord.limits import MIB
-from coord.mvcc import auth, auth_rows, leases, machine, pace, ranges, writes
+from coord.mvcc import auth, auth_rows, leases, pace, ranges, writes
 from coord.mvcc.clients import GONE_TEXT
 from coord.mvcc.machine import read_entry
 from coord.protocol.entries import encode_entry, encode_import_step, encode_version
@@ -196,7 +196,7 @@ def test_grants_neither_encode_nor_merge_the_whole_role_each_time(monkeypatch: p
 @pytest.fixture
 def heavy(monkeypatch: pytest.MonkeyPatch) -> Rig:
     """Values of 2 MB in all, and bounds of a sixteenth of the real ones."""
-    monkeypatch.setattr(machine, "ENTRY_ANSWER_BYTES_MAX", 6 * MIB)
+    monkeypatch.setattr("coord.mvcc.apply.ENTRY_ANSWER_BYTES_MAX", 6 * MIB)
     for module in ("coord.mvcc.txn", "coord.mvcc.apply"):
         monkeypatch.setattr(f"{module}.ANSWER_BYTES_MAX", 4 * MIB)
     rig = Rig()

@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 
 from coord.codec import decode
-from coord.limits import ANSWER_BYTES_KEPT, REPLY_BYTES_MAX
-from coord.mvcc import auth_rows, leases, machine, pace, ranges, txn, writes
+from coord.limits import ANSWER_BYTES_KEPT, ENTRY_ANSWER_BYTES_MAX, REPLY_BYTES_MAX
+from coord.mvcc import auth_rows, leases, pace, ranges, txn, writes
 from coord.mvcc.applied import Applied
 from coord.mvcc.clients import GONE_TEXT
 from coord.mvcc.machine import StateMachine
@@ -31,7 +31,7 @@ from .rig import DELETE, PUT, RANGE, TXN, frame
 
 SEEDS = range(8)
 ENTRIES = 250
-ALL_ROOM = machine.ENTRY_ANSWER_BYTES_MAX
+ALL_ROOM = ENTRY_ANSWER_BYTES_MAX
 Told = list[dict[str, Any]]
 
 
@@ -84,7 +84,7 @@ def test_drawn_logs(
 ) -> None:
     has_room = room == ALL_ROOM
     monkeypatch.setattr(txn, "REPLY_BYTES_MAX", RANGE_BYTES)
-    monkeypatch.setattr(machine, "ENTRY_ANSWER_BYTES_MAX", room or ALL_ROOM)
+    monkeypatch.setattr("coord.mvcc.apply.ENTRY_ANSWER_BYTES_MAX", room or ALL_ROOM)
     if slice_work != pace.SLICE_WORK:
         # Everything that is done in parts has several.
         monkeypatch.setattr(pace, "SLICE_WORK", slice_work)

@@ -112,6 +112,8 @@ class Applied:
 
     index: int
     kind: int
+    is_awaited: bool = True
+    """Somebody waits for the answers on this member."""
     origin: int = 0
     number: int = 0
     """How the origin recognizes the entry."""

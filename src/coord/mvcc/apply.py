@@ -17,7 +17,7 @@ from attrs import define, field
 from coord import errors
 from coord.codec import NULL, encode
 from coord.errors import ApiError, Code, FenceLost, NodeError
-from coord.limits import ANSWER_BYTES_KEPT, ANSWER_BYTES_MAX
+from coord.limits import ANSWER_BYTES_KEPT, ANSWER_BYTES_MAX, ENTRY_ANSWER_BYTES_MAX
 from coord.mvcc.applied import Answer, Applied
 from coord.mvcc.auth import ITSELF, AuthState
 from coord.mvcc.backend import Backend, Table
@@ -27,7 +27,7 @@ from coord.mvcc.imports import Imports
 from coord.mvcc.pace import WRITE_WORK, Steps
 from coord.mvcc.ranges import RangeReader
 from coord.mvcc.results import Result, TooLarge
-from coord.mvcc.txn import Transaction, delete, has_put, put
+from coord.mvcc.txn import Transaction, delete_one, delete_range, has_put, is_of_one_key, put
 from coord.mvcc.writes import Writer
 from coord.protocol.bodies import check_body, is_run, writes_of
 from coord.protocol.check import check_write
@@ -50,6 +50,8 @@ class Current:
     max_txn_ops: int = 0
     room: int = 0
     """The bytes that are left for results above `ANSWER_BYTES_KEPT`. Only the member that answers has any."""
+    result_room: int = ANSWER_BYTES_KEPT
+    """The size of the largest result that the next write can have."""
     position: int = 0
     """The number of answers so far."""
     settled: tuple[Any, ...] | None = None
@@ -65,11 +67,6 @@ class Current:
     """The client's record, the number of the first put, and the number of puts, for each run."""
     clients: set[int] = field(factory=set)
     """The registered clients of these runs."""
-
-    @property
-    def result_room(self) -> int:
-        """The size of the largest result that the current write can have."""
-        return max(ANSWER_BYTES_KEPT, min(self.room, ANSWER_BYTES_MAX))
 
 
 @define
@@ -102,12 +99,14 @@ class WriteApplier:
             **{int(op): partial(self._change_auth, int(op)) for op in sorted(AUTH_CHANGES)},
         }
 
-    def apply(self, current: Current, frames: Iterable[Frame]) -> Steps[None]:
+    def apply(self, applied: Applied, max_txn_ops: int, frames: Iterable[Frame]) -> Steps[None]:
         """Apply the frames of an entry, and add one answer for each write.
 
         A run in which nothing can be refused waits, to be applied with the next runs.
         """
-        applied = current.applied
+        current = Current(applied, max_txn_ops)
+        if applied.is_awaited:
+            current.room, current.result_room = ENTRY_ANSWER_BYTES_MAX, ANSWER_BYTES_MAX
         for place, frame in enumerate(frames):
             client, body = frame.client, frame.decoded
             if client in current.clients:
@@ -290,7 +289,9 @@ class WriteApplier:
             return self._raised(current, type(error).__name__)
         self.applied_by_op[op] += 1
         if writer.draft:
-            current.applied.changes.append((yield from writer.commit()))
+            while (changes := writer.commit()) is None:
+                yield
+            current.applied.changes.append(changes)
         if isinstance(result, bytes) and len(result) <= ANSWER_BYTES_KEPT:
             return writer.revision, True, result
         return _large_answer(current, writer.revision, result)
@@ -317,9 +318,14 @@ class WriteApplier:
             return NULL
         return put(self.writer, arguments)
 
-    def _delete(self, current: Current, arguments: list[Any]) -> Steps[bytes | TooLarge]:
+    def _delete(self, current: Current, arguments: list[Any]) -> bytes | Steps[bytes | TooLarge]:
+        if is_of_one_key(arguments):
+            return delete_one(self.writer, arguments)
+        return self._delete_range(current, arguments)
+
+    def _delete_range(self, current: Current, arguments: list[Any]) -> Steps[bytes | TooLarge]:
         result = Result(current.result_room)
-        yield from delete(self.writer, arguments, result)
+        yield from delete_range(self.writer, arguments, result)
         return result.joined()
 
     def _txn(self, current: Current, arguments: list[Any]) -> Steps[bytes | TooLarge]:
@@ -418,6 +424,7 @@ def _large_answer(current: Current, revision: int, result: bytes | TooLarge) -> 
     """Return the answer for a result that a client's record would not keep, and take its room."""
     if isinstance(result, bytes) and len(result) <= current.result_room:
         current.room -= len(result)
+        current.result_room = max(ANSWER_BYTES_KEPT, min(current.room, ANSWER_BYTES_MAX))
         return revision, True, result
     # S18: this is what the record keeps instead, so members with and without room keep the same.
     return answer_gone(revision, succeeded=isinstance(result, bytes) or result.succeeded)

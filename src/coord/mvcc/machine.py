@@ -13,9 +13,8 @@ from attrs import define, field
 
 from coord.codec import decode_trusted, encode
 from coord.errors import DecodeError, InvalidArgument, NodeError
-from coord.limits import ENTRY_ANSWER_BYTES_MAX
 from coord.mvcc.applied import Applied, RawEvent
-from coord.mvcc.apply import Current, WriteApplier
+from coord.mvcc.apply import WriteApplier
 from coord.mvcc.auth import AuthState
 from coord.mvcc.backend import Backend, Position, Table
 from coord.mvcc.clients import ClientTable
@@ -36,6 +35,7 @@ from coord.protocol.features import USERS
 from coord.protocol.ops import NOOP_VERSION, EntryKind
 from coord.protocol.ranges import RangeRequest
 
+_WRITES: Final = int(EntryKind.WRITES)
 META_KEY: Final = b"machine"
 """The key of the row that changes with nearly every entry. Older stores may lack its last items."""
 
@@ -50,7 +50,7 @@ def read_entry(index: int, data: bytes) -> Decoded:
         kind, header, body = decode_entry(data)
     except DecodeError as error:
         raise NodeError(f"entry {index}: {error}") from error
-    return (kind, *read_writes(header, body)) if kind == EntryKind.WRITES else (kind, header, body)
+    return (kind, *read_writes(header, body)) if kind == _WRITES else (kind, header, body)
 
 
 @define
@@ -78,8 +78,6 @@ class StateMachine:
     _meta: bytes = b""
     _before: tuple[int, int] = (0, 0)
     """The revision and the compacted revision before the entry that is half applied."""
-    _room: int = 0
-    """The bytes that the results of that entry may take."""
     _kinds: dict[int, Callable[[Applied, int, Any, bytes], Steps[None] | None]] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -235,9 +233,8 @@ class StateMachine:
         if handler is None:
             raise NodeError(f"entry {index} has kind {kind}, which this release does not know: upgrade first")
         self._before, self.is_applying = (self._writer.revision, self._cluster.compact_revision), True
-        self._room = ENTRY_ANSWER_BYTES_MAX if is_awaited else 0
         self._writer.pace.work = 0
-        applied = Applied(index, kind)
+        applied = Applied(index, kind, is_awaited)
         if (steps := handler(applied, term, header, body)) is not None:
             yield from steps
         return applied
@@ -345,7 +342,7 @@ class StateMachine:
 
     def _apply_writes(self, applied: Applied, term: int, header: Any, body: Any) -> Steps[None]:
         applied.origin, applied.number = header.origin, header.number
-        return self._writes.apply(Current(applied, header.max_txn_ops, self._room), body)
+        return self._writes.apply(applied, header.max_txn_ops, body)
 
     def _apply_expiry(self, applied: Applied, term: int, header: Any, body: Any) -> Steps[None]:
         proposed_in, seen_index, leases = decode_trusted(body)

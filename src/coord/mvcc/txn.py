@@ -238,9 +238,17 @@ class Transaction:
                 # As in etcd, a nested transaction's header has no revision.
                 result.add(b"\x83\x03\x00")
                 yield from self._run(arguments)
+            elif op == _DELETE and is_of_one_key(arguments):
+                deleted = delete_one(writer, arguments)
+                result.add(b"\x83\x02" + uint(self._seen()) + deleted)
+            elif op == _RANGE and len(arguments) == 1 and not self._is_read:
+                # Most transactions read a key if their compare fails.
+                record = writer.get(arguments[0])
+                found = b"\x83\x80\xf4\x00" if record is None else b"".join((b"\x83\x81", record, b"\xf4\x01"))
+                result.add(b"\x83\x14" + uint(self._seen()) + found)
             else:
                 place = len(result.parts)
-                yield from delete(writer, arguments, result) if op == _DELETE else self._range(arguments)
+                yield from delete_range(writer, arguments, result) if op == _DELETE else self._range(arguments)
                 result.insert(place, b"\x83" + uint(op) + uint(self._seen()))
             if pace.is_due():
                 yield
@@ -304,16 +312,28 @@ def put(writer: Writer, arguments: list[Any]) -> bytes:
     return previous if want_previous and previous is not None else NULL
 
 
-def delete(writer: Writer, arguments: list[Any], result: Result) -> Steps[None]:
+def is_of_one_key(arguments: list[Any]) -> bool:
+    """Return True if a delete names a single key."""
+    return len(arguments) < 2 or not arguments[1]
+
+
+def delete_one(writer: Writer, arguments: list[Any]) -> bytes:
+    """Delete a single key in the open draft, and return the encoded result."""
+    previous = writer.get(arguments[0]) if len(arguments) > 2 and arguments[2] else None
+    if not writer.delete(arguments[0]):
+        return b"\x82\x00\x80"
+    return b"\x82\x01\x80" if previous is None else b"\x82\x01\x81" + previous
+
+
+def delete_range(writer: Writer, arguments: list[Any], result: Result) -> Steps[None]:
     """Delete an interval in the open draft, and add the result."""
-    given: list[Any] = [*arguments, b"", False]
-    key, range_end, want_previous = given[:3]
+    want_previous = len(arguments) > 2 and arguments[2]
     pace, place, deleted = writer.pace, len(result.parts), 0
     records = bytearray()
-    for name in writer.keys_in(key, range_end) if range_end else (key,):
+    for key in writer.keys_in(arguments[0], arguments[1]):
         if want_previous and len(records) <= result.room:
-            records += writer.get(name) or b""
-        deleted += writer.delete(name)
+            records += writer.get(key) or b""
+        deleted += writer.delete(key)
         if pace.is_due():
             result.add(bytes(records))
             records.clear()

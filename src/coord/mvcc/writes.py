@@ -18,8 +18,7 @@ from coord.types import EventType
 _PUT = int(EventType.PUT)
 _DELETE = int(EventType.DELETE)
 DELETE_SLICE_KEYS = 2_000
-_COMMIT_RECORDS = 256
-"""How many records go to the backend between two looks at the pace."""
+_COMMIT_RECORDS = 8_000
 
 
 class Writer:
@@ -29,7 +28,7 @@ class Writer:
     `pace`, and the caller yields when a slice is full.
     """
 
-    __slots__ = ("_backend", "draft", "index", "leases", "pace", "revision")
+    __slots__ = ("_backend", "_stored", "draft", "index", "leases", "pace", "revision")
 
     def __init__(self, backend: Backend, index: KeyIndex, leases: LeaseTable, pace: Pace) -> None:
         self._backend = backend
@@ -39,6 +38,8 @@ class Writer:
         self.revision = 1
         self.draft: list[Any] = []
         """The changes of the open draft, as `Changes.items`. The position of a change is its `sub`."""
+        self._stored = 0
+        """How many of them are in the backend already."""
 
     def read(self, revision: int, sub: int) -> bytes:
         """Return the record at a position, possibly from the open draft."""
@@ -56,10 +57,8 @@ class Writer:
     def get(self, key: bytes) -> bytes | None:
         """Return the newest record of a living key, including the draft, or None."""
         position = self.index.current(key)
-        if position is None:
-            return None
-        record = self.read(*position)
-        self.pace.work += 1 + (len(record) >> 10)
+        record = None if position is None else self.read(*position)
+        self.pace.work += 1 + (len(record or b"") >> 10)
         return record
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> None:
@@ -82,6 +81,7 @@ class Writer:
     def delete(self, key: bytes) -> bool:
         """Delete a key. Return whether it existed."""
         index, mod, sub = self.index, self.revision + 1, len(self.draft) >> 2
+        self.pace.work += 1 + (len(key) >> 10)
         packed = index.packed(key)
         if packed is None:
             return False
@@ -92,11 +92,11 @@ class Writer:
         index.replace(key, old, (mod, sub, 0, 0, 0))
         if old_lease:
             self.leases.move(key, old_lease, 0)
-        self.pace.work += 1 + (len(key) >> 10)
         return True
 
     def keys_in(self, key: bytes, range_end: bytes) -> Iterator[bytes]:
         """Yield the living keys of an interval. The caller may delete each."""
+        self.pace.work += 4
         start, end = interval(key, range_end)
         while keys := self.index.keys.slice(start, end, DELETE_SLICE_KEYS):
             yield from keys
@@ -130,14 +130,20 @@ class Writer:
         self.revision = first + len(records) - 1
         return PutRun(first, keys, values, records, olds)
 
-    def commit(self) -> Steps[Changes]:
-        """Commit a draft that has changes, and return them. The revision rises."""
+    def commit(self) -> Changes | None:
+        """Commit a draft that has changes, and return them. The revision rises.
+
+        Of a large draft, this stores only a slice, and returns None. Call it again after a pause.
+        """
         draft, append, revision = self.draft, self._backend.append, self.revision + 1
-        for sub in range(len(draft) >> 2):
+        begin, end = self._stored, len(draft) >> 2
+        if is_large := end - begin > _COMMIT_RECORDS:
+            end = self._stored = begin + _COMMIT_RECORDS
+        for sub in range(begin, end):
             append(revision, sub, draft[4 * sub + 2])
-            if sub % _COMMIT_RECORDS == _COMMIT_RECORDS - 1 and self.pace.is_due(_COMMIT_RECORDS // 8):
-                yield
-        self.revision, self.draft = revision, []
+        if is_large:
+            return None
+        self.revision, self.draft, self._stored = revision, [], 0
         return Changes(revision, draft)
 
     def rollback(self) -> Steps[None]:
