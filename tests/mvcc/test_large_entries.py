@@ -64,13 +64,8 @@ def applying(rig: Rig, data: bytes, *, is_awaited: bool = True) -> Generator[Non
     """Apply an entry, and check that nothing of it shows before its end."""
     member = rig.machine
     before = member.applied_index, member.revision, member.compact_revision
-    steps = member.apply_steps(before[0] + 1, 1, read_entry(0, data), is_awaited=is_awaited)
-    while True:
-        try:
-            next(steps)
-        except StopIteration as stop:
-            rig.last = stop.value
-            break
+    rig.last, steps = member.begin(before[0] + 1, 1, read_entry(0, data), is_awaited)
+    for _ in steps:
         assert member.is_applying
         assert (member.applied_index, member.revision, member.compact_revision) == before
         yield

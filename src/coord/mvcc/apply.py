@@ -24,7 +24,7 @@ from coord.mvcc.backend import Backend, Table
 from coord.mvcc.clients import ClientRecord, ClientTable, answer_gone, error_answer, expired, number_without_client
 from coord.mvcc.cluster import ID_KEY, ClusterState
 from coord.mvcc.imports import Imports
-from coord.mvcc.pace import WRITE_WORK, Steps
+from coord.mvcc.pace import WRITE_WORK, Steps, run
 from coord.mvcc.ranges import RangeReader
 from coord.mvcc.results import Result, TooLarge
 from coord.mvcc.txn import Transaction, delete_one, delete_range, has_put, is_of_one_key, put
@@ -111,11 +111,11 @@ class WriteApplier:
             client, body = frame.client, frame.decoded
             if client in current.clients:
                 # S18: the client's record must have the earlier puts before this frame closes or repeats some.
-                yield from self._apply_puts(current)
+                self._apply_puts(current)
             try:
                 count = check_body(body)
             except ApiError as error:
-                yield from self._apply_puts(current)
+                self._apply_puts(current)
                 count = len(body) if type(body) is list else 0
                 applied.outcomes += [error_answer(self.writer.revision, error)] * count
                 current.position += count
@@ -128,15 +128,13 @@ class WriteApplier:
                 if client:
                     current.clients.add(client)
                 continue
-            if current.runs:
-                yield from self._apply_puts(current)
+            self._apply_puts(current)
             current.user = frame.principal
             current.is_checked, current.is_large = frame.is_checked, len(frame.body) > ANSWER_BYTES_KEPT
             for position, write in enumerate(writes_of(body)):
                 current.settled = frame.settled.get(position)
                 yield from self._apply_one(current, write, client, record)
-        if current.runs:
-            yield from self._apply_puts(current)
+        self._apply_puts(current)
 
     def _takes_all(self, frame: Frame, record: ClientRecord | None, count: int) -> bool:
         """Return True if all puts of a run are new and certain to succeed.
@@ -152,30 +150,30 @@ class WriteApplier:
             return not frame.client and not first
         return record.are_new(first, first + count)
 
-    def _apply_puts(self, current: Current) -> Steps[None]:
+    def _apply_puts(self, current: Current) -> None:
         """Apply the waiting puts."""
         applied, keys, values, runs = current.applied, current.keys, current.values, current.runs
         if not runs:
             return
         current.keys, current.values, current.runs = [], [], []
         current.clients.clear()
-        run = self.writer.put_each(keys, values)
-        applied.outcomes.append(run)
-        applied.changes.append(run)
-        done = len(run.records)
+        puts = self.writer.put_each(keys, values)
+        applied.outcomes.append(puts)
+        applied.changes.append(puts)
+        done = len(puts.records)
         self.applied_by_op[_PUT] += done
         current.position += done
         start = 0
         for record, number, count in runs:
             end = start + count
             if record is not None:
-                record.keep_puts(number, run, start, min(end, done))
+                record.keep_puts(number, puts, start, min(end, done))
             # There is nothing left unless the state machine raised an error. Then each write from there on is applied
             # by itself.
             for place in range(max(start, done), end):
                 current.settled, current.user = None, ITSELF.name  # judged already
                 write = [number and number + place - start, _PUT, None, [keys[place], values[place]]]
-                yield from self._apply_one(current, write, 0, record)
+                run(self._apply_one(current, write, 0, record))
             start = end
 
     def _apply_one(self, current: Current, write: list[Any], client: int, record: ClientRecord | None) -> Steps[None]:
@@ -261,10 +259,8 @@ class WriteApplier:
             if settled is not None and settled[0] == Settled.REFUSED:
                 raise ApiError.from_wire(settled[1])
             # The proposer does not repeat the check, which gives the same result on all members.
-            if not current.is_checked:
-                refusal = check_write(write, current.max_txn_ops)
-                if refusal is not None:
-                    raise refusal
+            if not current.is_checked and (refusal := check_write(write, current.max_txn_ops)) is not None:
+                raise refusal
             _, op, guard, arguments = write
             if self.cluster.corrupt and op != _ALARM:
                 raise errors.corrupt()

@@ -5,7 +5,7 @@ The same entries give the same state, answers and events on every member. They d
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -25,7 +25,7 @@ from coord.mvcc.history import events_of, load_records, read_slice
 from coord.mvcc.imports import Imports
 from coord.mvcc.index import KeyIndex
 from coord.mvcc.leases import LeaseTable
-from coord.mvcc.pace import Pace, Steps, run
+from coord.mvcc.pace import Pace, Steps
 from coord.mvcc.ranges import RangeReader, RangeSteps
 from coord.mvcc.txn import Transaction, all_serializable, only_ranges
 from coord.mvcc.writes import Writer
@@ -217,13 +217,17 @@ class StateMachine:
     def apply(
         self, index: int, term: int, data: bytes, *, entry: Decoded | None = None, is_awaited: bool = True
     ) -> Applied:
-        """Apply a committed entry at once: see `apply_steps`. `entry` is its decoded form, if the caller has it."""
-        applied = run(self.apply_steps(index, term, entry or read_entry(index, data), is_awaited=is_awaited))
+        """Apply a committed entry at once: see `begin`. `entry` is its decoded form, if the caller has it."""
+        applied, steps = self.begin(index, term, entry or read_entry(index, data), is_awaited)
+        for _ in steps:
+            pass
         self.finish(index, term)
         return applied
 
-    def apply_steps(self, index: int, term: int, entry: Decoded, *, is_awaited: bool) -> Steps[Applied]:
-        """Apply a committed entry in slices. It is half applied until `finish`. Entries come in order, each once.
+    def begin(self, index: int, term: int, entry: Decoded, is_awaited: bool) -> tuple[Applied, Iterable[None]]:
+        """Begin to apply a committed entry. Return its result, and the slices that complete this. Then call `finish`.
+
+        Entries come in order, each once.
 
         S39: large results are made only if the entry `is_awaited` on this member. State and recorded answers are the
         same either way. Raises `NodeError` for a kind of entry that this release does not know.
@@ -235,9 +239,7 @@ class StateMachine:
         self._before, self.is_applying = (self._writer.revision, self._cluster.compact_revision), True
         self._writer.pace.work = 0
         applied = Applied(index, kind, is_awaited)
-        if (steps := handler(applied, term, header, body)) is not None:
-            yield from steps
-        return applied
+        return applied, handler(applied, term, header, body) or ()
 
     def finish(self, index: int, term: int) -> None:
         """Show the result of an entry whose last step has run."""

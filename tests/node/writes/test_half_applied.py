@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import pytest
@@ -28,23 +28,21 @@ class Pauses:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self._nodes: list[Node] = []
-        honest = StateMachine.apply_steps
+        honest = StateMachine.begin
 
-        def apply_steps(machine: StateMachine, *arguments: Any, is_awaited: bool) -> Generator[None, None, Applied]:
-            steps = honest(machine, *arguments, is_awaited=is_awaited)
-            for number in range(1_000_000):
-                try:
-                    next(steps)
-                except StopIteration as stop:
-                    return stop.value
+        def begin(machine: StateMachine, *arguments: Any) -> tuple[Applied, Iterable[None]]:
+            applied, steps = honest(machine, *arguments)
+            return applied, watched(machine, steps)
+
+        def watched(machine: StateMachine, steps: Iterable[None]) -> Iterator[None]:
+            for number, _ in enumerate(steps):
                 for node in self._nodes:
                     if node.machine is machine and number == 5:
                         node.applier.is_held = True
                 yield
-            raise AssertionError
 
         monkeypatch.setattr(pace, "SLICE_WORK", 20)
-        monkeypatch.setattr(StateMachine, "apply_steps", apply_steps)
+        monkeypatch.setattr(StateMachine, "begin", begin)
 
     def stop(self, *nodes: Node) -> None:
         self._nodes += nodes

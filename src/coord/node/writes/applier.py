@@ -115,7 +115,8 @@ class Applier:
             proposal = waiters.take_applied(entry[1].number, data)
         waiters.applying = proposal
         self._was_awaited = proposal is not None
-        applied = yield from machine.apply_steps(index, term, entry, is_awaited=self._was_awaited)
+        applied, steps = machine.begin(index, term, entry, self._was_awaited)
+        yield from steps
         if self.audit.is_full or applied.is_denied:
             yield from self.audit.applied(applied, data, None if proposal is None else proposal.waiters)
         machine.finish(index, term)
