@@ -102,6 +102,7 @@ _ON_ASYNCIO: Final = (
         "forget a cancellation that was held back on asyncio",
         (
             "coord.transport.on_asyncio.scopes",
+            "        if self.is_shield:\n            _tell_again(task)\n"
             "        if self.owes:\n            _hand_on(task)\n",
             "",
         ),

@@ -131,7 +131,9 @@ def test_it_asks_and_tells_what_may_be_missing(made: Path, tmp_path: Path, capfd
     assert error.endswith("Error: nothing was changed\nadd --yes to go on\n")
     assert {**contents(path), "lock": b""} == {**before, "lock": b""}
     assert main(["recover", "--yes", f"--data-dir={path}"]) == 0
-    assert "Recovered 6 keys" in capfd.readouterr().out
+    said = capfd.readouterr().out
+    assert "Recovered 6 keys" in said
+    assert "Wait out the longest TTL" in said
 
 
 def test_the_files_belong_to_the_owner_of_the_directory(made: Path) -> None:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import subprocess
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from dataclasses import dataclass
 from random import Random
 
@@ -15,7 +16,7 @@ import pytest
 
 import coord
 from coord import Client
-from coord.errors import ClientClosed, LockLost
+from coord.errors import ClientClosed, LockLost, LockTimeout
 from tests.client.other_loops import ASYNCIO
 
 from .recipes.machine_node import MachineNode
@@ -221,6 +222,104 @@ def test_cleanup_that_anyio_shields_is_not_cancelled_after_a_lock() -> None:
         assert scope.cancelled_caught
         assert node.keys_below(b"a/") == []
         assert node.keys_below(b"cleaned/") == [b"cleaned/up"]
+
+    told(story)
+
+
+@pytest.mark.parametrize("text", ["Cancelled by cancel scope 7f00", "Cancelled via cancel scope 7f00 by <Task>"])
+def test_a_cancellation_of_anyio_is_not_repeated_in_either_wording(text: str) -> None:
+    """anyio has the first wording from 4.0 to 4.10."""
+
+    async def story(client: Client, node: MachineNode) -> None:
+        async with client.session() as session, session.lock("a"):
+            asyncio.get_running_loop().call_soon(asyncio.current_task().cancel, text)
+        await asyncio.sleep(1)
+        assert asyncio.current_task().uncancel() == 0
+
+    told(story)
+
+
+async def wait_for_a_lock(session: coord.Session) -> None:
+    with contextlib.suppress(LockTimeout):
+        async with session.lock("next", wait=1e-12):
+            await asyncio.sleep(0)
+
+
+async def wait_under_a_timeout(session: coord.Session) -> None:
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(0):
+            await asyncio.sleep(1)
+
+
+async def clean_up_past_a_timeout(session: coord.Session) -> None:
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(1):
+            try:
+                await asyncio.sleep(5)
+            finally:
+                await asyncio.sleep(5)
+
+
+@pytest.mark.parametrize("then", [wait_for_a_lock, wait_under_a_timeout, clean_up_past_a_timeout])
+def test_a_loss_during_the_release_of_another_lock_is_not_swallowed_by_the_next_timeout(then) -> None:
+    async def story(client: Client, node: MachineNode) -> None:
+        async def hold() -> None:
+            async with client.session() as lost, client.session() as items, lost.lock("outer") as outer:
+                async with items.lock("item"):
+                    asyncio.get_running_loop().call_soon(outer.end, "its lease has expired")
+                await then(items)
+                await asyncio.sleep(100)
+                went_on.append(True)
+
+        went_on: list[bool] = []
+        with pytest.raises(LockLost):
+            await hold()
+        assert not went_on
+        assert asyncio.current_task().cancelling() == 0
+
+    told(story)
+
+
+@pytest.mark.parametrize("then", [wait_for_a_lock, wait_under_a_timeout])
+def test_a_cancellation_of_the_task_is_not_swallowed_by_the_next_timeout(then) -> None:
+    async def story(client: Client, node: MachineNode) -> None:
+        async def work() -> None:
+            async with client.session() as items:
+                async with items.lock("item"):
+                    asyncio.get_running_loop().call_soon(task.cancel)
+                await then(items)
+                await asyncio.sleep(100)
+
+        task = asyncio.create_task(work())
+        await asyncio.wait([task])
+        assert task.cancelled()
+
+    told(story)
+
+
+@pytest.mark.parametrize("is_dropped", [True, False])
+def test_a_generator_that_ends_in_another_task_releases_its_lock_and_spares_the_first_task(is_dropped: bool) -> None:
+    async def story(client: Client, node: MachineNode) -> None:
+        async def rows(session: coord.Session) -> AsyncGenerator[int]:
+            async with coord.connect(ONE, dial=client._dial, clock=client.clock), session.lock("export"):
+                yield 1
+
+        async def hold() -> None:
+            async with client.session() as session, session.lock("outer"):
+                generator = rows(session)
+                await anext(generator)
+                if not is_dropped:
+                    assert await asyncio.ensure_future(anext(generator, None)) is None
+                del generator
+                await asyncio.sleep(1)
+                seen.append(node.keys_below(b"export/"))
+                node.expire(session.lease)
+                await asyncio.sleep(100)
+
+        seen: list[list[bytes]] = []
+        with pytest.raises(LockLost):
+            await hold()
+        assert seen == [[]]
 
     told(story)
 

@@ -77,6 +77,7 @@ def test_a_backup_goes_through_pipes_and_back(filled: ProcessCluster, tmp_path: 
     assert run("snapshot", "verify", "-", stdin=gzip.decompress(packed)).stdout.startswith(b"standard input is good")
     restored = run("snapshot", "restore", "-", f"--data-dir={tmp_path / 'data'}", stdin=gzip.decompress(packed))
     assert restored.stdout.startswith(b"Restored 16 keys"), restored
+    assert b"Wait out the longest TTL" in restored.stdout
 
 
 def test_nothing_looks_whole_when_the_pipe_breaks(filled: ProcessCluster, tmp_path: Path) -> None:

@@ -17,6 +17,7 @@ from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings, show
 from coord.cli.holding import tell
 from coord.cli.output.printer import Report
+from coord.cli.restore import WAIT_FOR_HOLDERS
 from coord.config import load
 from coord.config.text import decode_text
 from coord.disk import ReadOnlyDisk, RealDisk
@@ -46,7 +47,7 @@ def _recover(line: Parsed, settings: Settings) -> None:
     if names:
         words.append(f"Start its node. When it is ready, start {names} with empty data directories.")
     summary = {"data_dir": str(path), "revision": revision, "totalKey": keys}
-    show(printer.report(Report("recover", (), (), summary, words)))
+    show(printer.report(Report("recover", (), (), summary, [*words, WAIT_FOR_HOLDERS])))
 
 
 def _data_dir(line: Parsed) -> Path:

@@ -35,6 +35,10 @@ _OPTIONS = (
 )
 _JUMP_MAX: Final = 10**12
 """Clients that read JSON numbers as floats still get exact revisions after thousands of such restores."""
+WAIT_FOR_HOLDERS: Final = (
+    "The new cluster does not know who took a lock in the writes that are lost. Wait out the longest TTL of your "
+    "sessions, from the stop of the old cluster, before clients may lock again."
+)
 
 
 def _restore(line: Parsed, settings: Settings) -> None:
@@ -73,7 +77,7 @@ def _restore(line: Parsed, settings: Settings) -> None:
         names = ", ".join(member.name for member in others)
         words.append(f"Start {config.name}. When it is ready, start {names} with empty data directories.")
     summary: dict[str, Any] = {"data_dir": str(path), "revision": revision, "totalKey": contents.keys}
-    show(printer.report(Report("restore", (), (), summary, words)))
+    show(printer.report(Report("restore", (), (), summary, [*words, WAIT_FOR_HOLDERS])))
 
 
 restore = Command(

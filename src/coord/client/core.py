@@ -73,6 +73,8 @@ class ClientCore:
     """Each connection begins with these."""
     refusal: Exception | None = None
     """Why the last login, or the first connection, was refused."""
+    on_restored: Callable[[], None] = lambda: None
+    """Called when the client meets a cluster that was restored from a backup of its own."""
     watches: Watches = field(init=False)
     once: Once = field(init=False)
     next_id: Callable[[], int] = field(factory=lambda: count(1).__next__)

@@ -198,6 +198,7 @@ class Keeping:
             # S17: the node has refused this connection, as that of another cluster. On the next one, writes with the
             # old client's id are refused too, and the client registers anew.
             core.cluster_id = hello.cluster_id
+            core.on_restored()
             raise ProtocolViolation("the cluster was restored from a backup: connect again")
         if core.cluster_id and hello.cluster_id != core.cluster_id:
             raise ProtocolViolation(other_cluster(core.cluster_id, hello.cluster_id))

@@ -14,7 +14,8 @@ import trio
 
 from coord.client import background, verbs
 from coord.client.client import Client, connect
-from coord.errors import Unavailable
+from coord.errors import LockLost, Unavailable
+from coord.protocol.cluster_ids import restored_id
 from coord.protocol.ops import Method
 from tests.client.trio_fakes import Network, run
 
@@ -200,3 +201,25 @@ def test_a_check_that_raises_anything_has_failed_and_is_done_again(error: BaseEx
         with session.register("a", "b:80", check=check, check_interval=0.05, fail_after=1) as registration:
             wait_until(lambda: check.calls >= 4)
             registration.wait_registered(5)
+
+
+def test_a_restore_ends_sessions_and_cancels_their_locks() -> None:
+    """The restored cluster still knows the lease, and would renew it (S38)."""
+
+    async def test(nursery: trio.Nursery) -> None:
+        node = MachineNode()
+        network = Network(nursery, {"n1:1": node})
+        async with connect("n1:1", random=Random(1), dial=network.dial, clock=trio.current_time) as client:
+
+            async def hold() -> None:
+                async with client.session(ttl=60) as session, session.lock("job"):
+                    node.cluster_id = restored_id(node.cluster_id, 1)
+                    network.cut("n1:1", is_down=False)
+                    await trio.sleep(5)
+
+            with pytest.raises(LockLost, match="the cluster was restored from a backup"):
+                await hold()
+            async with client.session() as session, session.lock("job", wait=0):
+                assert not session.is_lost
+
+    run(test)

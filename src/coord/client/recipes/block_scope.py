@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import inspect
+from contextlib import suppress
 from contextvars import ContextVar
 
 from coord.transport.loop import Loop
@@ -18,7 +20,7 @@ class BlockScope:
     ended.
     """
 
-    __slots__ = ("_has_ended", "_loop", "_outer", "_task", "misuse", "scope")
+    __slots__ = ("_has_ended", "_is_left", "_loop", "_outer", "_task", "misuse", "scope")
 
     def __init__(self, loop: Loop, task: object) -> None:
         self.scope = loop.scope()
@@ -27,12 +29,19 @@ class BlockScope:
         """The event loop's error if the program did not leave one of its own scopes or nurseries before."""
         self._task = task
         self._outer: BlockScope | None = None
-        self._has_ended = False
+        self._has_ended = self._is_left = False
 
     def is_of_another(self) -> bool:
         """Tell whether another task runs the block. A task that ended without leaving it does not count."""
         task = self._task
         return task is not self._loop.task() and not self._loop.has_ended(task)
+
+    def abandon(self) -> None:
+        """Leave the scope from another task than the one that entered it."""
+        self._has_ended = self._is_left = True
+        # Trio refuses this. It does not allow a generator to yield inside a scope either.
+        with suppress(RuntimeError):
+            self.scope.__exit__(None, None, None)
 
     def enter(self) -> None:
         """Enter the scope."""
@@ -46,16 +55,28 @@ class BlockScope:
         while (inner := _innermost.get()) is not None and inner._has_ended and inner._task is self._task:
             _innermost.set(inner._outer)
             try:
-                inner.scope.__exit__(None, None, None)
+                if not inner._is_left:
+                    inner.scope.__exit__(None, None, None)
             except RuntimeError as error:
                 self.misuse = error
 
     def leave_by(self, error: BaseException) -> BaseException | None:
         """Leave the scope with an error, and return what remains of the error."""
-        if _innermost.get() is not self:
+        inner = _innermost.get()
+        while inner is not None and inner._is_left:
+            inner = inner._outer
+        if inner is not self:
             return error
         _innermost.set(self._outer)
         try:
             return None if self.scope.__exit__(type(error), error, error.__traceback__) else error
         except BaseException as rest:
             return rest
+
+
+def is_in_async_generator() -> bool:
+    """Tell whether an async generator is among the callers. Its blocks move with it from task to task."""
+    frame = inspect.currentframe()
+    while frame is not None and not frame.f_code.co_flags & inspect.CO_ASYNC_GENERATOR:
+        frame = frame.f_back
+    return frame is not None

@@ -28,6 +28,7 @@ class Keeper:
         self._renewals = Renewals(clock, driver.core.counters)
         self._news = self._loop.event()
         self._is_running = False
+        driver.core.on_restored = self._lose_all
 
     def add(self, kept: Kept) -> None:
         """Start to keep a lease that was just granted."""
@@ -40,6 +41,12 @@ class Keeper:
     def discard(self, kept: Kept) -> None:
         """Stop keeping a lease."""
         self._renewals.discard(kept)
+        self._news.set()
+
+    def _lose_all(self) -> None:
+        # S38: a backup has the keys of its moment. A session would renew a lock that it has released since, and take
+        # it again with the old fence.
+        self._renewals.lose_all("the cluster was restored from a backup")
         self._news.set()
 
     async def _run(self) -> None:

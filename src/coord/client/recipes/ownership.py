@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from coord.client.recipes.block_scope import BlockScope
+from coord.client.recipes.block_scope import BlockScope, is_in_async_generator
 from coord.client.recipes.contending import Contender
 from coord.client.recipes.held import Held, Shareable
 from coord.client.recipes.running import run
@@ -136,8 +136,11 @@ class Owning(Shareable, AbstractAsyncContextManager[Owned]):
         if owned is None:
             return False
         if owned._scope.is_of_another():
-            holder = owned._loop.name_of(owned._task)
-            raise RuntimeError(f"{owned.name} is held by {holder}: the task that entered it has to leave it")
+            # asyncio closes a dropped generator in a task of its own.
+            if not is_in_async_generator():
+                holder = owned._loop.name_of(owned._task)
+                raise RuntimeError(f"{owned.name} is held by {holder}: the task that entered it has to leave it")
+            owned._scope.abandon()
         self._held = None
         if error is not None:
             left = _told(owned, owned._scope.leave_by(error))

@@ -60,6 +60,11 @@ class Renewals:
         kept, self._due = list(self._due), {}
         return kept
 
+    def lose_all(self, why: str) -> None:
+        """Mark all leases as lost."""
+        for kept in self._due:
+            kept.tenure.lose(why)
+
     def lost(self) -> list[Kept]:
         """Return the sessions that are lost; the caller tells them, and discards them."""
         lost = [kept for kept in self._due if kept.tenure.is_lost]

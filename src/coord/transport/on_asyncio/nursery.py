@@ -26,6 +26,17 @@ class _ScopeOfTasks(Scope):
         self.cancel_tasks()
         super().cancel()
 
+    def tell(self) -> None:
+        """Cancel the block. Another task may be about to leave it, as asyncio does for a dropped generator."""
+        if (task := asyncio.current_task()) is None or task in self.tasks:
+            super().tell()
+        elif self._is_active:
+            self._task.get_loop().call_soon(self.tell)
+
+    def end_block(self) -> None:
+        """Spare the task that entered the block, if another one leaves it."""
+        self._is_active = self._task is current_task()
+
     def cancel_tasks(self) -> None:
         """Cancel the tasks. A new one first runs up to its first wait, or its `finally` would never run."""
         for task in self.tasks:
@@ -80,6 +91,7 @@ class Nursery:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
         left, scope, self._parent = error, self.cancel_scope, current_task()
+        scope.end_block()
         while scope.tasks:
             if left is not None:
                 scope.cancel_tasks()

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import sys
 from asyncio import CancelledError, Future, Task
 from collections.abc import Callable
 from types import TracebackType
@@ -21,11 +22,13 @@ STAYS: Final = object()
 class _Parked:
     """A waiting task."""
 
-    __slots__ = ("future", "is_woken")
+    __slots__ = ("future", "is_woken", "told")
 
     def __init__(self, future: Future[None]) -> None:
         self.future = future
         self.is_woken = False
+        self.told: tuple[Scope, ...] = ()
+        """The scopes that have cancelled the task during this wait."""
 
 
 _parked: Final[dict[Task[Any], _Parked]] = {}
@@ -44,35 +47,47 @@ def current_task() -> Task[Any]:
 async def wait(abort: Callable[[Any], Any]) -> None:
     """Wait until `wake` is called for this task: see `Loop.wait`."""
     task = current_task()
-    is_owed = False
+    is_held = is_owed = False
     try:
         while True:
             parked = _parked[task] = _Parked(task.get_loop().create_future())
+            cancelling = task.cancelling()
             try:
                 await parked.future
             except CancelledError as error:
                 shield = _shield_of(task)
-                if shield is not None:
-                    shield.owes |= _comes_once(error)
-                elif abort(None) is STAYS:
-                    is_owed |= _comes_once(error)
-                else:
+                if shield is None and abort(None) is not STAYS:
                     raise
+                for scope in parked.told:
+                    scope.take_back()
+                is_foreign = (not parked.told or task.cancelling() > cancelling) and _comes_once(error)
+                if shield is not None:
+                    shield.owes |= is_foreign
+                else:
+                    is_held, is_owed = True, is_owed or is_foreign
                 if not parked.is_woken:
                     continue
             return
     finally:
         _parked.pop(task, None)
+        if is_held:
+            _tell_again(task)
         if is_owed:
             _hand_on(task)
 
 
 def _comes_once(error: CancelledError) -> bool:
-    """Return False for a cancellation by anyio, which Starlette and FastAPI use. anyio knows its own by this text.
+    """Return False for a cancellation by anyio, which Starlette and FastAPI use.
 
     anyio cancels again at each wait. If the client delivered it too, it would break into what anyio shields.
     """
-    return not str(error).startswith("Cancelled via cancel scope ")
+    anyio = sys.modules.get("anyio")
+    if anyio is None:
+        return True
+    # Since release 4, anyio knows its own cancellations by their text, whose wording has changed.
+    if "cancel scope" in str(error):
+        return False
+    return not hasattr(anyio, "open_cancel_scope") or anyio.current_effective_deadline() > anyio.current_time()
 
 
 def wake(task: Task[Any]) -> None:
@@ -97,13 +112,30 @@ def _shield_of(task: Task[Any]) -> Scope | None:
 def is_to_be_told() -> bool:
     """Return True if the current task is cancelled, but has not received the error yet."""
     scope = _innermost.get(current_task())
-    while scope is not None and not scope.is_due:
+    while scope is not None and not scope.is_due and not scope.is_shield:
         scope = scope.outer
-    return scope is not None
+    return scope is not None and scope.is_due
+
+
+def _tell_again(task: Task[Any]) -> None:
+    """Deliver the cancellations of coord's scopes that were held back from a task."""
+    scope = _innermost.get(task)
+    while scope is not None:
+        if scope.is_due:
+            scope.tell()
+        scope = scope.outer
 
 
 def _hand_on(task: Task[Any]) -> None:
-    """Deliver a cancellation that was held back from a task, unless it was withdrawn."""
+    """Deliver a cancellation from outside coord that was held back from a task, unless it was withdrawn.
+
+    It stays in the task's count, because only that shows a withdrawal.
+    """
+
+    def look(cancelling: int) -> None:
+        # A timeout that began meanwhile has ended in the same pass. It takes the one error for its own.
+        if task.cancelling() > cancelling:
+            _hand_on(task)
 
     def tell() -> None:
         if task.done() or not task.cancelling():
@@ -111,6 +143,7 @@ def _hand_on(task: Task[Any]) -> None:
         if (shield := _shield_of(task)) is not None:
             shield.owes = True
             return
+        task.get_loop().call_soon(look, task.cancelling())
         task.uncancel()
         task.cancel()
 
@@ -155,7 +188,7 @@ class Scope:
         self._cancelling = task.cancelling()
         self._is_active = True
         if self.cancel_called:
-            self._tell()
+            self.tell()
         elif self._deadline != math.inf:
             self.deadline = self._deadline
         return self
@@ -168,6 +201,8 @@ class Scope:
         if self._timer is not None:
             self._timer.cancel()
         self._unlink(task)
+        if self.is_shield:
+            _tell_again(task)
         if self.owes:
             _hand_on(task)
         if self._has_told and task.uncancel() <= self._cancelling and isinstance(error, CancelledError):
@@ -209,15 +244,26 @@ class Scope:
         """Cancel the block."""
         if not self.cancel_called:
             self.cancel_called = True
-            self._tell()
+            self.tell()
 
-    def _tell(self) -> None:
+    def take_back(self) -> None:
+        """Withdraw the cancellation from the task's count while it is held back.
+
+        A later timeout would count it among those from before its start, and take the error for its own.
+        """
+        self._has_told = False
+        self._task.uncancel()
+
+    def tell(self) -> None:
+        """Cancel the task, unless it was told already."""
         if not self._is_active or self._has_told:
             return
         if self._task is asyncio.current_task():
             # If the error were delivered now, the task would get it at its next wait, possibly after the end of the
             # block.
-            self._task.get_loop().call_soon(self._tell)
+            self._task.get_loop().call_soon(self.tell)
             return
         self._has_told = True
+        if (parked := _parked.get(self._task)) is not None:
+            parked.told += (self,)
         self._task.cancel()
