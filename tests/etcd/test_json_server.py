@@ -94,3 +94,20 @@ def test_transactions_nest_only_so_deep() -> None:
     deep = '{"success":[{"request_txn":' * 40 + "{}" + "}]}" * 40
     with pytest.raises(DecodeError, match="messages deep"):
         Json(FakeNode()).read("TxnRequest", deep.encode())
+
+
+def test_half_a_head_waits_for_its_rest() -> None:
+    server = JsonServer(1000, lambda request: None)
+    server.finish(server.receive(KEEP_ALIVE + KEEP_ALIVE[:20])[0].stream)
+    assert server.has_more
+    assert not server.receive(b"")
+    assert not server.has_more, "the connection would ask for ever, and the node would do nothing else"
+    assert type(server.receive(KEEP_ALIVE[20:])[0]) is Called
+
+
+def test_the_answer_to_head_has_no_body() -> None:
+    server = JsonServer(1000, lambda request: None)
+    server.receive(b"HEAD /v3/kv/range HTTP/1.1\r\nHost: n1\r\n\r\n")
+    (answer,) = server.take()
+    assert answer.startswith(b"HTTP/1.1 501")
+    assert answer.endswith(b"\r\n\r\n")

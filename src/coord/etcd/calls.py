@@ -6,15 +6,19 @@ The requests and results are those of coord.cddl.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, Final
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from coord.errors import InvalidArgument
 from coord.etcd.protobuf import Message
 from coord.etcd.replies import ETCD_RELEASE
+from coord.etcd.schema import ENUMS
+from coord.protocol.intervals import interval
 from coord.protocol.ops import Method, Op
 from coord.protocol.requests import SHAPES
+from coord.types import AlarmType
 
 _PUT, _DELETE, _TXN, _RANGE = int(Op.PUT), int(Op.DELETE_RANGE), int(Op.TXN), int(Op.RANGE)
 _READ_TXN: Final = int(Method.TXN)
@@ -35,6 +39,12 @@ class Call:
     request: Callable[[Message], tuple[int, list[Any]]]
     answer: Callable[[Any], Message] | None
     is_of_store: bool = True
+    answer_to: Callable[[Message, Any], Message] | None = None
+    """Replaces `answer` if that depends on the request."""
+
+    def made_with(self, request: Message) -> Call:
+        """Return what translates the result of this request."""
+        return self if self.answer_to is None else evolve(self, answer=partial(self.answer_to, request))
 
 
 def key_value(record: Message) -> Message:
@@ -65,8 +75,14 @@ _OPERANDS: Final = (3, 4, 5, 6, 7)
 
 def _compare(compare: Message) -> Message:
     result, target, key, *_ = compare
-    operand = compare[_OPERANDS[target]] if target < len(_OPERANDS) else None
+    if not 0 <= target < len(_OPERANDS):
+        raise InvalidArgument(f"coord: unknown compare target {target}")
+    operand = compare[_OPERANDS[target]]
     if operand is None:
+        if any(compare[3:8]):
+            # S42: etcd compares with zero instead, so a forgotten target lets the wrong branch run.
+            name = ENUMS["CompareTarget"][target]
+            raise InvalidArgument(f"coord: a compare of {name} has the operand of another target: set its target")
         operand = b"" if target == 3 else 0
     range_end = compare[8]
     return [target, result, key, operand, range_end] if range_end else [target, result, key, operand]
@@ -132,7 +148,20 @@ def _delete_result(result: Any) -> Message:
 
 
 def _alarm(request: Message) -> tuple[int, Message]:
-    return (int(Method.ALARM_LIST), []) if request[0] == _GET_ALARMS else (int(Op.ALARM), request)
+    action, _, alarm = request
+    if action != _GET_ALARMS:
+        return int(Op.ALARM), request
+    if not 0 <= alarm <= max(AlarmType):
+        raise InvalidArgument(f"coord: unknown alarm {alarm}")
+    return int(Method.ALARM_LIST), []
+
+
+def _alarms(request: Message, result: Any) -> Message:
+    """Return the alarms of the member and the type that a request names. 0 stands for all."""
+    action, member, alarm = request
+    if action == _GET_ALARMS:
+        result = [one for one in result if member in (0, one[0]) and alarm in (0, one[1])]
+    return [[list(one) for one in result]]
 
 
 def _member(member: Message) -> Message:
@@ -186,6 +215,10 @@ def _permit(request: Message) -> tuple[int, Message]:
     name, permission = request
     if permission is None:
         raise InvalidArgument("etcdserver: permission not given")
+    start, end = interval(*permission[1:])
+    if not any(permission[1:]) or (end is not None and end <= start):
+        # S42: it would allow nothing. The text is that of etcd 3.5 and later.
+        raise InvalidArgument("etcdserver: invalid auth management")
     return int(Op.ROLE_GRANT), [name, *permission]
 
 
@@ -267,9 +300,7 @@ CALLS: Final[Mapping[str, Call]] = {
     "/etcdserverpb.Cluster/MemberPromote": Call(
         "MemberPromoteRequest", "MemberPromoteResponse", _as(Method.MEMBER_PROMOTE), _members, is_of_store=False
     ),
-    "/etcdserverpb.Maintenance/Alarm": Call(
-        "AlarmRequest", "AlarmResponse", _alarm, lambda result: [[list(alarm) for alarm in result]]
-    ),
+    "/etcdserverpb.Maintenance/Alarm": Call("AlarmRequest", "AlarmResponse", _alarm, None, answer_to=_alarms),
     "/etcdserverpb.Maintenance/Status": Call("StatusRequest", "StatusResponse", _as(Method.STATUS), _status),
     "/etcdserverpb.Maintenance/Hash": Call(
         "HashRequest", "HashResponse", _as(Method.HASH_KV), lambda result: [result[0]]

@@ -5,7 +5,7 @@ Writes that arrive in one read share one entry of the log.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Generator, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -25,7 +25,7 @@ from coord.etcd.pieces import RESULTS
 from coord.etcd.replies import UNIMPLEMENTED, status_of
 from coord.etcd.services import STREAMS
 from coord.etcd.streams import CallStream
-from coord.limits import SEND_BUFFER_HIGH_BYTES
+from coord.limits import SEND_BUFFER_HIGH_BYTES, SHORT_MESSAGE_BYTES, WRITE_STALL_TIMEOUT_S
 from coord.mvcc.auth import STRANGER, Login
 from coord.node.ports import NodePort
 from coord.node.reads.views import View
@@ -33,13 +33,15 @@ from coord.observe.metrics import Metrics
 from coord.protocol.ops import Method
 from coord.transport.http2.events import Called, Cancelled, Ended, Event, HalfClosed, Message
 from coord.transport.http2.server import Http2Server
-from coord.transport.link import CLOSE_NORMAL, LinkClosed
+from coord.transport.intake import Steps, take_in_turns
+from coord.transport.link import CLOSE_NORMAL, CLOSE_POLICY, LinkClosed
 
 TOKENS_MAX: Final = 64
 """A connection remembers whose tokens these are."""
 UNWRITTEN_BYTES_MAX: Final = SEND_BUFFER_HIGH_BYTES // 4
 """Large messages wait with their streams while the socket has not taken this much. In the link's buffer they would
 delay all other streams, and stop the reading of requests."""
+_PIPELINE_PAUSE_S: Final = 0.005
 _RANGE: Final = int(Method.RANGE)
 _GET: Final = CALLS["/etcdserverpb.KV/Range"]
 
@@ -105,7 +107,7 @@ class EtcdConnection:
         """Handle messages until the link ends, and return how it ended. The caller closes the link."""
         self.link.each_tick = self._tick
         try:
-            return await self.link.deliver(self._take, SEND_BUFFER_HIGH_BYTES)
+            return await take_in_turns(self.link, self._steps, self._end_turn)
         finally:
             for asker in (self.asker, *self._askers.values()):
                 asker.end()
@@ -124,17 +126,27 @@ class EtcdConnection:
     # ---- from the client
 
     def _take(self, chunks: list[bytes]) -> None:
-        self._receive(chunks)
-        self.flush()
+        """Handle little data in one turn."""
+        for _ in self._steps(chunks):
+            pass
+        self._end_turn()
 
-    def _receive(self, chunks: list[bytes]) -> None:
+    def _steps(self, chunks: list[bytes]) -> Steps:
         for chunk in chunks:
             self.metrics.client_received_bytes_total += len(chunk)
             for event in self._speaker.receive(chunk):
-                self._handlers[type(event)](self, event)
+                if type(event) is Message and len(event.data) > SHORT_MESSAGE_BYTES:
+                    yield from self._long_message(*event)
+                else:
+                    self._handlers[type(event)](self, event)
+                if type(event) is not HalfClosed:
+                    yield None
+
+    def _end_turn(self) -> None:
         self.asker.send()
         for asker in self._askers.values():
             asker.send()
+        self.flush()
 
     def asker_of(self, metadata: Mapping[str, str]) -> Asker:
         """Return who asks the node for the user of a call's token. Raises `ApiError` if the token is not valid."""
@@ -190,19 +202,45 @@ class EtcdConnection:
             asker.ask(_RANGE, [key], partial(self._answer_get, stream))
             return
         try:
-            code, arguments = call.request(self.form.read(call.takes, data))
-        except DecodeError as error:
-            self.finish(stream, *self.form.unreadable(error))
-        except ApiError as error:
-            self.finish(stream, *status_of(error))
-        else:
-            request_id = asker.ask(code, arguments, _Unary(self, stream, call))
-            if request_id in asker.open:
-                self._reads[stream] = asker, request_id
+            self._ask(stream, call, asker, self.form.read(call.takes, data))
+        except (DecodeError, ApiError) as error:
+            self._refuse(stream, error)
+
+    def _long_message(self, stream: int, data: bytes) -> Steps:
+        """Decode a message in steps, and only for somebody whom the node would listen to."""
+        try:
+            if (handler := self._streams.get(stream)) is not None:
+                request = yield from self._reading(self.asker_of(handler.metadata), handler.takes, data)
+                if stream in self._streams:
+                    handler.asked(request)
+            elif stream in self._called:
+                call, asker = self._called[stream]
+                request = yield from self._reading(asker, call.takes, data)
+                if self._called.pop(stream, None) is not None:
+                    self._ask(stream, call, asker, request)
+        except (DecodeError, ApiError) as error:
+            self._refuse(stream, error)
+
+    def _reading(self, asker: Asker, name: str, data: bytes) -> Generator[None, None, list[Any]]:
+        if self.node.is_auth_on:
+            self.node.logins.admit(asker.login)
+        return self.form.reading(name, data)
+
+    def _ask(self, stream: int, call: Call, asker: Asker, request: list[Any]) -> None:
+        code, arguments = call.request(request)
+        request_id = asker.ask(code, arguments, _Unary(self, stream, call.made_with(request)))
+        if request_id in asker.open:
+            self._reads[stream] = asker, request_id
+
+    def _refuse(self, stream: int, error: DecodeError | ApiError) -> None:
+        self._called.pop(stream, None)
+        self.finish(stream, *(self.form.unreadable(error) if isinstance(error, DecodeError) else status_of(error)))
 
     def _half_closed(self, event: HalfClosed) -> None:
         if (handler := self._streams.get(event.stream)) is not None:
             handler.half_closed()
+        elif event.stream in self._called:
+            self._refuse(event.stream, DecodeError("the call has ended without a request"))
 
     def _cancelled(self, event: Cancelled) -> None:
         self._called.pop(event.stream, None)
@@ -313,8 +351,7 @@ class EtcdConnection:
 
     def _go_on(self) -> None:
         while self._speaker.has_more and self.link.closed is None:
-            self._receive([b""])
-            self._write()
+            self._take([b""])
         for stream in list(self._waiting):
             if self._is_ready(stream):
                 self._waiting.pop(stream)()
@@ -378,3 +415,21 @@ class JsonConnection(EtcdConnection):
     ) -> None:
         super().__init__(link, node, speaker, form, metrics, login)
         link.is_busy = lambda: speaker.is_busy
+        self._requests = speaker
+
+    def _steps(self, chunks: list[bytes]) -> Steps:
+        # The parsers take microseconds for a byte of some inputs, and cannot pause. So they get little at a time.
+        for chunk in chunks:
+            for start in range(0, len(chunk) or 1, SHORT_MESSAGE_BYTES):
+                if chunk and self._requests.is_full:
+                    yield from self._await_answers()
+                yield from super()._steps([chunk[start : start + SHORT_MESSAGE_BYTES]])
+                yield None
+
+    def _await_answers(self) -> Steps:
+        """Wait until earlier calls are answered. Nothing is read meanwhile, so nobody would notice the client leave."""
+        ends = trio.current_time() + WRITE_STALL_TIMEOUT_S
+        while self._requests.is_full:
+            if trio.current_time() > ends:
+                self.link.close(CLOSE_POLICY, "too many requests wait behind a call that does not end")
+            yield _PIPELINE_PAUSE_S

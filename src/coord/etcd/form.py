@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from typing import Any, ClassVar, Protocol
 
 from attrs import define
 
 from coord.errors import DecodeError
-from coord.etcd.protobuf import Message, read, varint, write, write_found
+from coord.etcd.protobuf import Message, read, reading, varint, write, write_found
 from coord.etcd.replies import INTERNAL
 from coord.etcd.schema import MESSAGES, Field
 from coord.node.ports import NodePort
@@ -22,6 +22,9 @@ class Form(Protocol):
 
     def read(self, name: str, data: bytes) -> Message:
         """Decode a message into the values of its fields. Raises `DecodeError`."""
+
+    def reading(self, name: str, data: bytes) -> Generator[None, None, Message]:
+        """Decode a long message in steps. It also raises `ApiError`, if the message is past a limit."""
 
     def unreadable(self, error: DecodeError) -> tuple[int, str]:
         """Return the gRPC status and text for a message that cannot be decoded."""
@@ -74,6 +77,7 @@ class Protobuf:
 
     separator: ClassVar[bytes] = b""
     read = staticmethod(read)
+    reading = staticmethod(reading)
     write = staticmethod(write)
 
     def unreadable(self, error: DecodeError) -> tuple[int, str]:

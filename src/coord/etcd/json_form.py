@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from base64 import b64encode, urlsafe_b64decode
 from binascii import Error as Base64Error
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from functools import cache
 from typing import Any, ClassVar, Final
 
@@ -17,7 +17,8 @@ from attrs import define, frozen
 
 from coord.errors import DecodeError
 from coord.etcd.calls import key_value
-from coord.etcd.protobuf import DEPTH_MAX, Message
+from coord.etcd.decoding import DEPTH_MAX, FIELDS_AT_ONCE, Todo, check_counts, in_steps, too_deep
+from coord.etcd.protobuf import Message
 from coord.etcd.schema import ENUMS, MESSAGES, Field
 from coord.node.ports import NodePort
 
@@ -29,6 +30,7 @@ _BITS: Final = {
     "int32": (-(1 << 31), 1 << 31),
     "uint32": (0, 1 << 32),
 }
+_DIGITS_MAX: Final = 32
 _BRACES: Final = re.compile(rb'["\\{}]')
 _BLANKS: Final = b" \t\r\n"
 
@@ -42,11 +44,20 @@ class Json:
 
     def read(self, name: str, data: bytes) -> Message:
         """See `Form`."""
-        try:
-            value = orjson.loads(data)
-        except orjson.JSONDecodeError as error:
-            raise DecodeError(f"this is not JSON: {error}") from None
-        return _read(name, value, 0)
+        values, steps = _steps(name, data)
+        for _ in steps:
+            pass
+        return values
+
+    def reading(self, name: str, data: bytes) -> Generator[None, None, Message]:
+        """See `Form`."""
+        # The parser cannot pause, and makes 70 bytes of each `{}`. No real name or URL has many of these characters.
+        objects = data.count(b"{")
+        check_counts(name, data.count(b",") + data.count(b"[") + objects, objects - 1)
+        values, steps = _steps(name, data)
+        yield
+        yield from steps
+        return values
 
     def unreadable(self, error: DecodeError) -> tuple[int, str]:
         """See `Form`."""
@@ -142,7 +153,15 @@ class _Plan:
     """How to decode an object: the position and conversion for each field name, in both spellings."""
 
     initial: Message
-    places: Mapping[str, tuple[int, Field, Callable[[Any, int], Any]]]
+    repeated: tuple[int, ...]
+    places: Mapping[str, tuple[int, Field, Callable[[Any], Any]]]
+
+    def new(self) -> Message:
+        """Return the values of an empty message."""
+        values = self.initial.copy()
+        for at in self.repeated:
+            values[at] = []
+        return values
 
 
 @cache
@@ -155,7 +174,7 @@ def _plan(name: str) -> _Plan:
             places[spelling] = place, field, convert
         is_absent = field.is_choice or field.is_repeated or field.type in MESSAGES
         initial.append(None if is_absent else _DEFAULTS.get(field.type, 0))
-    return _Plan(initial, places)
+    return _Plan(initial, tuple(at for at, field in enumerate(MESSAGES[name]) if field.is_repeated), places)
 
 
 _DEFAULTS: Final[dict[str, Any]] = {"bytes": b"", "string": "", "bool": False}
@@ -166,36 +185,61 @@ def _camel(name: str) -> str:
     return first + "".join(word.capitalize() for word in others)
 
 
-def _read(name: str, value: Any, depth: int) -> Message:
+def _steps(name: str, data: bytes) -> tuple[Message, Generator[None, None, None]]:
+    """Return the values of a message, and the steps that fill them in."""
+    try:
+        value = orjson.loads(data)
+    except orjson.JSONDecodeError as error:
+        raise DecodeError(f"this is not JSON: {error}") from None
+    values = _plan(name).new()
+    return values, in_steps(name, _fill, name, values, value, 0)
+
+
+def _fill(todo: Todo, name: str, values: Message, value: Any, depth: int) -> tuple[int, int]:
+    """See `decoding.Fill`."""
     if type(value) is not dict:
-        raise DecodeError(f"a {name} is an object, not {value!r:.40}")
+        raise DecodeError(f"a {name} is an object, not {_shown(value)}")
     if depth > DEPTH_MAX:
-        raise DecodeError(f"a {name} is nested {depth} messages deep")
-    plan = _plan(name)
-    values: Message = [
-        [] if field.is_repeated else initial for initial, field in zip(plan.initial, MESSAGES[name], strict=True)
-    ]
+        raise too_deep(name)
+    places, before = _plan(name).places, len(todo)
+    fields, chosen = len(value), ""
     for key, item in value.items():
-        known = plan.places.get(key)
+        known = places.get(key)
         if known is None or item is None:
             continue
         place, field, convert = known
-        if not field.is_repeated:
-            values[place] = convert(item, depth + 1)
-        elif type(item) is list:
-            values[place] = [convert(one, depth + 1) for one in item]
+        if field.is_choice:
+            if chosen:
+                raise DecodeError(f"a {name} has {chosen} or {key}, not both")  # S42
+            chosen = key
+        if field.is_repeated and type(item) is not list:
+            raise DecodeError(f"{field.name} is an array, not {_shown(item)}")
+        items = item if field.is_repeated else (item,)
+        if field.type in MESSAGES:
+            check_counts(name, 0, len(items))
+            converted = [_plan(field.type).new() for _ in items]
+            todo += [(field.type, *pair, depth + 1) for pair in zip(converted, items, strict=True)]
+        elif len(items) > FIELDS_AT_ONCE:
+            raise DecodeError(f"{field.name} of a {name} has more than {FIELDS_AT_ONCE} items")
         else:
-            raise DecodeError(f"{field.name} is an array, not {item!r:.40}")
-    return values
+            converted = list(map(convert, items))
+        values[place] = converted if field.is_repeated else converted[0]
+        fields += len(items) if field.is_repeated else 0
+    return fields, len(todo) - before
 
 
-def _from_json(field: Field) -> Callable[[Any, int], Any]:
-    """Return a function that converts a JSON value at some depth of nesting."""
+def _shown(item: Any) -> str:
+    """Return the start of a value for an error. `repr` would go through all of it, however deep."""
+    if type(item) in (list, dict) and item:
+        return "an array" if type(item) is list else "an object"
+    return repr(item[:40] if type(item) is str else item)[:40]
+
+
+def _from_json(field: Field) -> Callable[[Any], Any]:
+    """Return a function that converts a JSON value that is no message."""
     kind = field.type
-    if kind in MESSAGES:
-        return lambda item, depth: _read(kind, item, depth)
 
-    def convert(item: Any, _depth: int) -> Any:
+    def convert(item: Any) -> Any:
         if kind in _BITS:
             return _number(field, item)
         if kind in ENUMS:
@@ -204,7 +248,7 @@ def _from_json(field: Field) -> Callable[[Any, int], Any]:
             return _bytes(field, item)
         if type(item) is (bool if kind == "bool" else str) and kind != "bytes":
             return item
-        raise DecodeError(f"{field.name} is {_WORDS[kind]}, not {item!r:.40}")
+        raise DecodeError(f"{field.name} is {_WORDS[kind]}, not {_shown(item)}")
 
     return convert
 
@@ -215,22 +259,24 @@ _WORDS: Final = {"bool": "true or false", "string": "text", "bytes": "base64 in 
 def _number(field: Field, item: Any) -> int:
     lowest, end = _BITS[field.type]
     try:
-        if type(item) is str or type(item) is int or (type(item) is float and item.is_integer()):
+        # A larger float has lost digits already, and would name another lease or revision.
+        is_whole = type(item) is float and item.is_integer() and abs(item) <= 1 << 53
+        if (type(item) is str and len(item) <= _DIGITS_MAX) or type(item) is int or is_whole:
             number = int(item)
             if lowest <= number < end:
                 return number
     except ValueError:
         pass
-    raise DecodeError(f"{field.name} is a whole number of type {field.type}, not {item!r:.40}")
+    raise DecodeError(f"{field.name} is a whole number of type {field.type}, not {_shown(item)}")
 
 
 def _choice(field: Field, item: Any) -> int:
     names = ENUMS[field.type]
-    if type(item) is int:
+    if type(item) is int and -(1 << 31) <= item < 1 << 31:
         return item
     if item in names:
         return names.index(item)
-    raise DecodeError(f"{field.name} is one of {', '.join(names)}, not {item!r:.40}")
+    raise DecodeError(f"{field.name} is one of {', '.join(names)}, not {_shown(item)}")
 
 
 def _bytes(field: Field, item: str) -> bytes:
@@ -241,7 +287,7 @@ def _bytes(field: Field, item: str) -> bytes:
             raise ValueError(item)
         return urlsafe_b64decode(text + b"=" * (-len(text) % 4))
     except (ValueError, Base64Error):
-        raise DecodeError(f"{field.name} is base64, not {item!r:.40}") from None
+        raise DecodeError(f"{field.name} is base64, not {_shown(item)}") from None
 
 
 # ---- writing

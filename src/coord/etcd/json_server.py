@@ -67,6 +67,7 @@ class JsonServer:
         self._is_in_message = False
         self._is_over = False
         self._is_head = False
+        self._is_next_waiting = False
         self._origin = ""
         self._pieces: Pieces | None = None
         """The incomplete body of a call with several messages."""
@@ -95,13 +96,15 @@ class JsonServer:
         except h11.RemoteProtocolError as error:
             self._respond(error.error_status_hint, f"not an HTTP request: {error}\n".encode(), "text/plain")
             self._end()
+        self._is_next_waiting = False
         events, self._events = self._events, []
         return events
 
     @property
     def has_more(self) -> bool:
         """Return True if the next request has arrived, or the connection has ended, after the last answer."""
-        return bool(self._events) or (self._http.their_state is h11.IDLE and bool(self._http.trailing_data[0]))
+        # Unread data alone would not do: half a head stays unread, and the caller would ask for ever.
+        return bool(self._events) or self._is_next_waiting
 
     @property
     def is_full(self) -> bool:
@@ -279,7 +282,7 @@ class JsonServer:
         """Get ready for the next request, after the last one is read and answered."""
         if self._http.our_state is h11.DONE and self._http.their_state is h11.DONE:
             self._http.start_next_cycle()
-            self._is_head = False
+            self._is_head, self._is_next_waiting = False, bool(self._http.trailing_data[0])
         elif self._http.our_state in (h11.MUST_CLOSE, h11.CLOSED):
             self._end()
 

@@ -5,25 +5,26 @@ There are no classes or dictionaries for messages, because they would take most 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections import deque
+from collections.abc import Callable, Generator, Mapping, Sequence
 from functools import cache
 from typing import Any, Final
 
 from attrs import frozen
 
 from coord.errors import DecodeError
+from coord.etcd.decoding import DEPTH_MAX, FIELDS_AT_ONCE, Todo, in_steps, too_deep
 from coord.etcd.schema import ENUMS, MESSAGES, Field
 
 Message = list[Any]
-_Convert = Callable[[Any, int], Any]
-"""Converts an encoded value, at some depth of nesting."""
+_Convert = Callable[[Any], Any]
+"""Converts an encoded value that is no message."""
 
 _VARINT: Final = 0
 _BYTES: Final = 2
 _FIXED: Final = {1: 8, 5: 4}
 """The size of a value, by wire type. No message here uses these types."""
-DEPTH_MAX: Final = 16
-"""For nested transactions. etcd's clients send two levels at most."""
+_STEP: Final = range(FIELDS_AT_ONCE)
 
 _UINT64: Final = 1 << 64
 _INT64: Final = 1 << 63
@@ -67,12 +68,21 @@ def _read_varint(data: bytes, place: int) -> tuple[int, int]:
 
 def read(name: str, data: bytes) -> Message:
     """Decode a message into the values of its fields. Unknown fields are ignored. Raises `DecodeError`."""
-    try:
-        return _read(_plan(name), data, 0)
-    except IndexError:
-        raise DecodeError(f"a {name} ends too early") from None
-    except UnicodeDecodeError as error:
-        raise DecodeError(f"a text in a {name} is not UTF-8: {error}") from None
+    plan = _plan(name)
+    values = plan.new()
+    todo: Todo = deque()
+    _fill(todo, plan, values, data, 0, len(data), 0)
+    while todo:
+        _fill(todo, *todo.popleft())
+    return values
+
+
+def reading(name: str, data: bytes) -> Generator[None, None, Message]:
+    """Do what `read` does in steps, within the limits of a request. Raises `ApiError` too."""
+    plan = _plan(name)
+    values = plan.new()
+    yield from in_steps(name, _fill, plan, values, data, 0, len(data), 0)
+    return values
 
 
 def write(name: str, values: Sequence[Any]) -> bytes:
@@ -87,14 +97,22 @@ def write(name: str, values: Sequence[Any]) -> bytes:
 class _Plan:
     """How to decode a message.
 
-    `fields` has, for each tag, the position of the value, whether it repeats, and its conversion.
+    `fields` has, for each tag: the position of the value, whether it repeats, its conversion or the name of its
+    message, and the positions of the other fields of its `oneof`.
     """
 
     name: str
     initial: Message
     repeated: tuple[int, ...]
-    fields: Mapping[int, tuple[int, bool, _Convert | None]]
-    packed: Mapping[int, tuple[int, _Convert | None]]
+    fields: Mapping[int, tuple[int, bool, _Convert | None, str, tuple[int, ...]]]
+    by_number: Mapping[int, Field]
+
+    def new(self) -> Message:
+        """Return the values of an empty message."""
+        values = self.initial.copy()
+        for at in self.repeated:
+            values[at] = []
+        return values
 
 
 @cache
@@ -104,48 +122,68 @@ def _plan(name: str) -> _Plan:
         name,
         [None if field.is_choice or field.is_repeated else _default(field) for _, field in fields],
         tuple(place for place, field in fields if field.is_repeated),
-        {_tag(field): (place, field.is_repeated, _from_wire(field)) for place, field in fields},
         {
-            field.number << 3 | _BYTES: (place, _from_wire(field))
+            _tag(field): (
+                place,
+                field.is_repeated,
+                _from_wire(field),
+                field.type if field.type in MESSAGES else "",
+                tuple(at for at, other in fields if field.is_choice and other.is_choice and at != place),
+            )
             for place, field in fields
-            if field.is_repeated and not _is_long(field)
         },
+        {field.number: field for _, field in fields},
     )
 
 
-def _read(plan: _Plan, data: bytes, depth: int) -> Message:
-    if depth > DEPTH_MAX:
-        raise DecodeError(f"a {plan.name} is nested {depth} messages deep")
-    values = plan.initial.copy()
-    for at in plan.repeated:
-        values[at] = []
-    fields = plan.fields
-    place, end = 0, len(data)
-    while place < end:
-        tag, place = (data[place], place + 1) if data[place] < 0x80 else _read_varint(data, place)
-        begin = place
-        # In nearly all fields, a length or the value itself follows the tag.
-        number, place = (data[place], place + 1) if data[place] < 0x80 else _read_varint(data, place)
-        value: Any = number
-        if tag & 7 == _BYTES:
-            begin, place = place, place + number
-            value = data[begin:place]
-        elif tag & 7 != _VARINT:
-            place = begin + _fixed_bytes(plan.name, tag)
-        if place > end:
-            raise DecodeError(f"a {plan.name} ends too early")
-        field = fields.get(tag)
-        if field is not None:
-            at, is_repeated, convert = field
-            if convert is not None:
-                value = convert(value, depth + 1)
+def _fill(todo: Todo, plan: _Plan, values: Message, data: bytes, place: int, end: int, depth: int) -> tuple[int, int]:
+    """See `decoding.Fill`. The message is `data[place:end]`: a copy for each level would multiply a large value."""
+    fields, queued = plan.fields, 0
+    try:
+        for count in _STEP:
+            if place >= end:
+                return count, queued
+            tag, place = (data[place], place + 1) if data[place] < 0x80 else _read_varint(data, place)
+            if tag & 5:
+                begin = place = place + _fixed_bytes(plan.name, tag)
+            else:
+                # A length or the value itself follows the tag.
+                number, begin = (data[place], place + 1) if data[place] < 0x80 else _read_varint(data, place)
+                place = begin + number if tag & _BYTES else begin
+            if place > end:
+                raise IndexError
+            field = fields.get(tag)
+            if field is None:
+                if tag >> 3 in plan.by_number:
+                    todo.appendleft((plan, values, data, place, end, depth))
+                    return count + 1 + _unpack(plan, values, tag, data[begin:place]), queued
+                continue
+            at, is_repeated, convert, inner, rivals = field
+            value: Any
+            if inner:
+                if depth >= DEPTH_MAX:
+                    raise too_deep(inner)
+                # As protobuf says, a message that comes twice is merged.
+                inner_plan = _plan(inner)
+                value = inner_plan.new() if is_repeated or values[at] is None else values[at]
+                todo.append((inner_plan, value, data, begin, place, depth + 1))
+                queued += 1
+            else:
+                value = data[begin:place] if tag & _BYTES else number
+                value = value if convert is None else convert(value)
             if is_repeated:
                 values[at].append(value)
             else:
                 values[at] = value
-        elif tag in plan.packed:
-            _unpack(plan.packed[tag], value, values)
-    return values
+                # As protobuf says, the last field of a `oneof` counts.
+                for rival in rivals:
+                    values[rival] = None
+    except IndexError:
+        raise DecodeError(f"a {plan.name} ends too early") from None
+    except UnicodeDecodeError as error:
+        raise DecodeError(f"a text in a {plan.name} is not UTF-8: {error}") from None
+    todo.appendleft((plan, values, data, place, end, depth))
+    return FIELDS_AT_ONCE, queued
 
 
 def _fixed_bytes(name: str, tag: int) -> int:
@@ -154,13 +192,21 @@ def _fixed_bytes(name: str, tag: int) -> int:
     return _FIXED[tag & 7]
 
 
-def _unpack(packed: tuple[int, _Convert | None], data: bytes, values: Message) -> None:
-    """Add the numbers of a packed repeated field."""
-    at, convert = packed
-    place = 0
+def _unpack(plan: _Plan, values: Message, tag: int, data: bytes) -> int:
+    """Add the numbers of a packed repeated field, and return how many they are."""
+    field = plan.by_number[tag >> 3]
+    if tag & 7 != _BYTES or not field.is_repeated:
+        # S42: if it were skipped as unknown, a put would lose its lease, or a range its end.
+        raise DecodeError(f"{field.name} of a {plan.name} has the wrong wire type {tag & 7}")
+    at, _, convert, _, _ = plan.fields[_tag(field)]
+    place = count = 0
     while place < len(data):
         number, place = _read_varint(data, place)
-        values[at].append(number if convert is None else convert(number, 0))
+        values[at].append(number if convert is None else convert(number))
+        count += 1
+        if count > FIELDS_AT_ONCE:
+            raise DecodeError(f"{field.name} of a {plan.name} has more than {FIELDS_AT_ONCE} numbers")
+    return count
 
 
 def _tag(field: Field) -> int:
@@ -178,15 +224,11 @@ def _default(field: Field) -> Any:
 def _from_wire(field: Field) -> _Convert | None:
     """Return a function that converts an encoded value, or None if it needs no conversion."""
     if field.type == "string":
-        return lambda data, depth: data.decode()
-    if field.type in MESSAGES:
-        name = field.type
-        # Looked up when needed, because messages can contain each other.
-        return lambda data, depth: _read(_plan(name), data, depth)
+        return bytes.decode
     if field.type == "bool":
-        return lambda number, depth: number != 0
+        return bool
     if field.type in _SIGNED:
-        return lambda number, depth: number - _UINT64 if number >= _INT64 else number
+        return lambda number: number - _UINT64 if number >= _INT64 else number
     return None
 
 

@@ -1,0 +1,58 @@
+"""What the decoders of protobuf and JSON share: the limits of a request, and decoding it in steps.
+
+A decoder fills in one message at a time, and queues the messages in it. So it needs no recursion, and can pause.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Generator
+from typing import Any, Final
+
+from coord import errors
+from coord.errors import ApiError, DecodeError, InvalidArgument
+from coord.limits import ETCD_FIELDS_MAX, ETCD_MESSAGES_MAX
+
+Todo = deque[tuple[Any, ...]]
+"""The arguments of the next calls of a `Fill`, after the queue itself."""
+Fill = Callable[..., tuple[int, int]]
+"""Fills in a message or a part of it. Returns how many fields it has read, and how many messages it has queued."""
+
+FIELDS_AT_ONCE: Final = 1_024
+TXN_LEVELS_MAX: Final = 32
+"""Real clients send three at most. Translating a transaction and its answer is recursive."""
+DEPTH_MAX: Final = 2 * TXN_LEVELS_MAX
+"""A level has two messages: the transaction and the operation."""
+
+
+def in_steps(name: str, fill: Fill, *first: Any) -> Generator[None, None, None]:
+    """Decode a request, and yield between steps. Raises `ApiError` as soon as it is past a limit."""
+    todo: Todo = deque((first,))
+    fields = messages = paused_at = 0
+    while todo:
+        read, queued = fill(todo, *todo.popleft())
+        fields += read
+        messages += queued
+        check_counts(name, fields, messages)
+        if fields - paused_at >= FIELDS_AT_ONCE:
+            paused_at = fields
+            yield
+
+
+def check_counts(name: str, fields: int, messages: int) -> None:
+    """Raise `ApiError` if a request has too much in it."""
+    if messages > ETCD_MESSAGES_MAX:
+        raise errors.too_many_ops() if name == "TxnRequest" else _too_many(name, ETCD_MESSAGES_MAX, "messages")
+    if fields > ETCD_FIELDS_MAX:
+        raise _too_many(name, ETCD_FIELDS_MAX, "fields")
+
+
+def too_deep(name: str) -> DecodeError:
+    """Return the error for a message below `DEPTH_MAX`."""
+    return DecodeError(
+        f"a {name} is nested over {DEPTH_MAX} messages deep: transactions have at most {TXN_LEVELS_MAX} levels"
+    )
+
+
+def _too_many(name: str, most: int, what: str) -> ApiError:
+    return InvalidArgument(f"coord: a {name} has more than {most} {what}: send less at a time")
