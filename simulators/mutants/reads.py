@@ -27,8 +27,8 @@ MUTANTS: Final = (
         "S22",
         "a_revoke_is_committed_but_not_applied",
         "leases.unapplied",
-        "if any((_Effect.ENDS_LEASE, lease) in self._effects for lease in leases):",
-        "if False:",
+        "not in effects] if effects else leases",
+        "not in effects] if False else leases",
     ),
     _mutant(
         "let renewals wait for apply",

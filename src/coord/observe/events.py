@@ -190,8 +190,8 @@ _warn("cluster.member.refused", "The cluster refused to change its members.", ch
 
 _warn(
     "cluster.leader.missing",
-    "This member has had no leader for an election timeout or longer. It cannot reach the members in `missing`. "
-    "Repeated every 30 s.",
+    "This member has had no leader, or none that confirms its reads, for an election timeout or longer. "
+    "It cannot reach the members in `missing`. Repeated every 30 s.",
     ms=FLOAT,
     missing=TEXTS,
     reason=TEXT,

@@ -101,6 +101,7 @@ def test_leases_are_renewed_between_the_slices_of_a_revoke(monkeypatch: pytest.M
             node.applier.is_held = False
             node.loop.wake()
             assert await renewed(client, LEASE) == 60
+            assert await client.request(Method.LEASE_KEEP_ALIVE, [[OTHER, LEASE]]) == [[LEASE, 60]]
             assert (node.machine.is_applying, node.machine.lease_ttl(OTHER)) == (True, 60)
             assert await renewed(client, OTHER) == 0
 

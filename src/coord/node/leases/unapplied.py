@@ -86,14 +86,20 @@ class Unapplied:
         """
         if self._seen < self.log.committed:
             return False
-        # S22: the holder would rely on a lease whose end is decided.
-        if any((_Effect.ENDS_LEASE, lease) in self._effects for lease in leases):
+        # The other leases of a request wait for one that ends, unless that takes long. Clients ask again for the rest.
+        living = self.not_ending(leases)
+        if not living or (len(living) < len(leases) and not self.machine.is_applying):
             return False
         if self.machine.applied_index >= index and not self.machine.is_applying:
             return True
-        if (_Effect.GRANTS_LEASE, None) in self._effects and not all(map(self.reaper.is_counted, leases)):
+        if (_Effect.GRANTS_LEASE, None) in self._effects and not all(map(self.reaper.is_counted, living)):
             return False
         return self._keeps_rights(leases, user)
+
+    def not_ending(self, leases: Sequence[int]) -> Sequence[int]:
+        """Return the leases without a committed revoke or expiry. S22: nobody may rely on the others."""
+        effects = self._effects
+        return [lease for lease in leases if (_Effect.ENDS_LEASE, lease) not in effects] if effects else leases
 
     def _keeps_rights(self, leases: Sequence[int], user: str) -> bool:
         """Return True if the user may renew these leases now, and also after all committed entries."""

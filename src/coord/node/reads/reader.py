@@ -17,7 +17,7 @@ from attrs import define, field
 from coord import errors
 from coord.codec import NULL
 from coord.errors import ApiError, Behind
-from coord.limits import READS_PENDING_MAX, TURN_BUDGET_S
+from coord.limits import READS_PENDING_MAX, SEND_BUFFER_HIGH_BYTES, TURN_BUDGET_S
 from coord.mvcc.auth import ITSELF, Login
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.ranges import encode_range
@@ -334,7 +334,10 @@ class Reader:
     def range(self, request: RangeRequest) -> Generator[None, None, bytes]:
         """Return the slices of a range. Their return value is the encoded result."""
         self.ranges_served += 1
-        return encode_range((yield from self.machine.range(request)))
+        result = encode_range((yield from self.machine.range(request)))
+        if len(result) > SEND_BUFFER_HIGH_BYTES:
+            yield  # each copy of a large result takes a turn, and sending makes more
+        return result
 
     def _confirmed_count(self) -> int:
         return sum(len(reads) for _, reads in self._confirmed) + len(self._urgent)

@@ -234,10 +234,10 @@ class Requests:
         if not self.leases.is_leading:
             self._elsewhere(read.sink, read.request_id, read.deadline, Method.LEASE_KEEP_ALIVE, arguments)
             return None
-        ids: list[int] = arguments[0]
+        ids = self.unapplied.not_ending(arguments[0])
         if expiring := self.leases.is_expiring(ids):
             # The expiry is in the log. Its result decides the answer, and is known soon.
-            self.reader.park(read, lambda: not self.leases.is_expiring([expiring]))
+            self.reader.park(read, lambda: not self.leases.is_expiring(self.unapplied.not_ending([expiring])))
         elif missed := self.leases.clear_checkpoints(ids):
             self.reader.park(read, lambda: not self.leases.is_clearing(missed))
         else:

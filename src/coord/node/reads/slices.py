@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Generator
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from attrs import define, field
@@ -108,6 +109,8 @@ class Slices:
         return len(self._long) < RANGES_COLLECTED_MAX and sink not in self._long
 
     def _interrupt(self, read: Read, steps: Steps) -> None:
+        if isinstance(read.sink, SlicedSink):
+            read.deadline = inf  # etcd does not limit the time of a read that has begun. Its client may cancel it.
         if self._has_place(read.sink):
             self._long[read.sink] = read
             self._running.append((read, steps))
