@@ -109,7 +109,7 @@ def test_one_restored_and_two_empty_nodes_have_everything(cluster: ProcessCluste
             assert client.revision > last, "no client goes back in time"
             with pytest.raises(Compacted):
                 next(iter(watch))
-        with pytest.raises(FenceLost):
+        with pytest.raises(FenceLost):  # S38
             client.put("guarded", b"2", fence=lock)
 
         for name in ("n2", "n3"):

@@ -147,7 +147,7 @@ def test_the_command_leads_through_an_upgrade_and_back(
 def test_members_of_the_first_release_join_after_users_were_tried_and_all_are_upgraded_again(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
-    """The first release knows no users. In a replay of the log, it would apply the write that was refused."""
+    """The first release knows no users. In a replay of the log, it would apply the write that was refused (S36)."""
     first, cluster = unpack(FIRST, tmp_path / "first"), make_cluster()
     cluster.start()
     with coord.connect_sync(cluster.endpoints, timeout=TIMEOUT_S, user="root", password="secret") as root:

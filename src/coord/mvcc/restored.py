@@ -15,7 +15,7 @@ JUMP: Final = 10**9
 """What a restore adds to the revision and the index.
 
 The old cluster went on after its backup. Its clients may have seen later revisions, and hold client ids and fencing
-tokens from them. In the new cluster, none of these can come again (S17, S27).
+tokens from them. In the new cluster, none of these can come again (S17, S27, S38).
 """
 
 

@@ -1,4 +1,4 @@
-"""The cluster version: who may raise it, what each member records, and who is rejected afterwards."""
+"""The cluster version: who may raise it, what each member records, and who is rejected afterwards (S36)."""
 
 from __future__ import annotations
 
