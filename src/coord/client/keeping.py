@@ -195,8 +195,8 @@ class Keeping:
         if not isinstance(hello, protocol.ServerHello):
             raise ProtocolViolation("the first message is not a hello")
         if is_successor(core.cluster_id, hello.cluster_id):
-            # S17, S38: the node has refused this connection, as that of another cluster. On the next one, writes with the
-            # old client's id are refused too, and the client registers anew.
+            # S17, S38: the node has refused this connection, as that of another cluster. On the next one, writes with
+            # the old client's id are refused too, and the client registers anew.
             core.cluster_id = hello.cluster_id
             core.on_restored()
             raise ProtocolViolation("the cluster was restored from a backup: connect again")
