@@ -14,7 +14,7 @@ from coord.mvcc.pace import run
 from coord.node.reads.lists import sorted_list
 from coord.node.reads.reader import Read
 from coord.node.reads.slices import Steps
-from coord.node.reads.views import Views
+from coord.node.reads.views import SlicedSink, View, Views
 from coord.protocol.ranges import RangeRequest
 from tests.mvcc.rig import Rig as Machine
 
@@ -64,6 +64,28 @@ def test_few_long_reads_collect_at_a_time_and_none_for_a_client_that_does_not_re
         for client in clients:
             client.unread = 0
     assert (most, rig.reader.open_count) == (RANGES_COLLECTED_MAX, 0)
+
+
+def test_a_read_of_an_etcd_client_that_has_begun_has_no_deadline() -> None:
+    class EtcdClient(Client, SlicedSink):
+        def takes_view(self, request_id: int) -> bool:
+            return True
+
+        def reply_from(self, request_id: int, view: View) -> None: ...
+
+    def compare() -> Steps:
+        for _ in range(20):
+            rig.now += 1
+            yield
+        return NULL
+
+    rig, own, etcd = Rig(), Client(), EtcdClient()
+    for client in (own, etcd):
+        rig.reader.serializable(Read(client, 1, rig.now + 5, compare))
+    for _ in range(10):
+        rig.reader.turn()
+        rig.tick()
+    assert (own.answered, etcd.answered) == (1, 0)
 
 
 def test_a_long_list_is_sorted_in_steps_and_bounded() -> None:
