@@ -226,10 +226,12 @@ class Broadcaster:
         """End the watches that are no longer allowed. `why_not` returns the reason, or an empty string."""
         for sink, life in list(self._lives.items()):
             for watch in list(life.watches.values()):
-                if reason := why_not(watch):
+                if not life.is_over and (reason := why_not(watch)):
                     self.log("watch.stream.denied", watch=watch.id, reason=reason)
-                    self.delivery.tell_canceled(sink, [watch], 0, reason)
+                    # S30: a sink may end with all its watches when it is told. If this one were still among them, it
+                    # would be subtracted twice, and at a count of 0 the node makes no events for the others.
                     self._remove(watch)
+                    self.delivery.tell_canceled(sink, [watch], 0, reason)
         self.wake()
 
     def hold(self) -> None:
