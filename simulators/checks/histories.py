@@ -1,11 +1,13 @@
 """Checks a history by its revisions: every answer against the model, and the order of answers against time.
 
 This trusts the revisions in the replies, and the ledger. `linearizability` trusts neither. A write is found in the
-ledger by its session and number. Without a number, it is found by its value, so values must be unique.
+ledger by its session and number. Without a number, it is found by its value, so values must be unique. Other writes
+without a number can be equal. Then each must have one of their answers.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from typing import Any
 
@@ -24,12 +26,13 @@ def check_history(history: History, played: Replay) -> list[str]:
     for judged in played.writes:
         by_identity.setdefault(_identity(judged.client, judged.number, judged.op, judged.arguments), []).append(judged)
     effects: list[tuple[Operation, Judged]] = []
+    calls = Counter(_identity_of(one) for one in history.operations if one.kind is Kind.WRITE)
     for operation in history.operations:
         if operation.kind is Kind.WRITE:
-            number, op, _, arguments = operation.request
-            sent = by_identity.get(_identity(operation.session, number, op, arguments), [])
-            found += _check_write(operation, sent)
-            if operation.is_done and sent:
+            identity = _identity_of(operation)
+            sent = by_identity.get(identity, [])
+            found += _check_write(operation, sent, calls[identity])
+            if operation.is_done and sent and calls[identity] == 1:
                 effects.append((operation, sent[0]))
         elif operation.kind is not Kind.RENEWAL and operation.is_done:
             found += _check_read(operation, played)
@@ -76,6 +79,11 @@ def check_sessions(history: History) -> list[str]:
     return found
 
 
+def _identity_of(operation: Operation) -> Identity:
+    number, op, _, arguments = operation.request
+    return _identity(operation.session, number, op, arguments)
+
+
 def _identity(session: int, number: int, op: int, arguments: list[Any]) -> Identity:
     if session:
         return (session, number)
@@ -83,15 +91,17 @@ def _identity(session: int, number: int, op: int, arguments: list[Any]) -> Ident
         return ("put", arguments[1])
     if op == Op.TXN:
         values = [inner[1] for branch in arguments[1:] for kind, inner in branch if kind == Op.PUT]
-        return ("txn", *values[:1])
+        if values:
+            return ("txn", values[0])
     return (op, repr(arguments))
 
 
-def _check_write(operation: Operation, sent: list[Judged]) -> Iterable[str]:
+def _check_write(operation: Operation, sent: list[Judged], calls: int) -> Iterable[str]:
+    """`calls` is the number of calls that are equal to this one."""
     op = operation.request[1]
     if op == Op.REGISTER:
         return
-    if not operation.session and len(sent) > 1:
+    if not operation.session and len(sent) > calls:
         yield f"stands {len(sent)} times in the log: {operation}"
     effective = [judged for judged in sent if judged.answer.ok]
     if operation.outcome is Outcome.DONE:
@@ -100,7 +110,7 @@ def _check_write(operation: Operation, sent: list[Judged]) -> Iterable[str]:
             yield f"was answered, but never committed: {operation}"
         elif not any(_same(judged.answer, answer) for judged in sent):
             yield f"was answered wrongly: {operation}\n  the model says {sent[0].answer}"
-    elif operation.outcome is Outcome.REFUSED and effective:
+    elif operation.outcome is Outcome.REFUSED and len(effective) >= calls:
         yield f"was refused, but happened at entry {effective[0].index}: {operation}"
 
 
@@ -110,7 +120,7 @@ def _same(expected: Answer, answer: Answer) -> bool:
 
 def _check_read(operation: Operation, played: Replay) -> Iterable[str]:
     model = played.model
-    if operation.revision > model.revision:
+    if operation.revision not in model.past:
         yield f"read a revision that never was: {operation}"
         return
     expected = model.range_at(operation.revision, operation.request)

@@ -7,7 +7,7 @@ fails. It remembers which sets of calls, in which state, have failed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import Enum
 from typing import Any
 
@@ -56,11 +56,11 @@ class _Event:
     after: _Event | None = field(default=None, repr=False)
 
 
-def check_linearizable(history: History) -> list[str]:
-    """Return the keys without a valid order, with their calls."""
+def check_linearizable(history: History, initial: Mapping[bytes, bytes] | None = None) -> list[str]:
+    """Return the keys without a valid order, with their calls. `initial` has the values before the first call."""
     found = []
     for key, calls in sorted(calls_by_key(history).items()):
-        verdict = search(calls)
+        verdict = search(calls, initial=(initial or {}).get(key))
         if verdict is not Verdict.LEGAL:
             shown = "\n  ".join(call.told for call in calls)
             found.append(f"the calls on {key!r} are {verdict.value}:\n  {shown}")
@@ -87,11 +87,11 @@ def calls_by_key(history: History) -> dict[bytes, list[Call]]:
     return {key: calls for key, calls in by_key.items() if not any(_is_in(key, *interval) for interval in unfit)}
 
 
-def search(calls: Sequence[Call], steps_max: int = STEPS_MAX) -> Verdict:
-    """Search for an order of `calls` on a register that is absent at first."""
+def search(calls: Sequence[Call], steps_max: int = STEPS_MAX, initial: Value = None) -> Verdict:
+    """Search for an order of `calls` on a register with the value `initial`."""
     head = _events(calls)
     open_calls = sum(1 for call in calls if call.returned != float("inf"))
-    value: Value = None
+    value = initial
     done = 0
     tried: set[tuple[int, Value]] = set()
     stack: list[tuple[_Event, Value]] = []

@@ -83,7 +83,9 @@ def _take(record: WatchRecord, received: Received, item: WatchEvents | WatchProg
 
 
 def _compare(record: WatchRecord, received: Received, model: Model) -> Iterator[str]:
-    for revision in range(record.start, min(received.vouched, model.revision) + 1):
+    for revision in sorted(
+        one for one in {*model.events, *received.revisions} if record.start <= one <= received.vouched
+    ):
         expected = _wanted(record, model.events.get(revision, []))
         got = received.revisions.get(revision, [])
         if not expected and not got:

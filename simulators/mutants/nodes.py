@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from simulators.mutants.hunt import Hunted, Mutant, Patch
 
 if TYPE_CHECKING:
-    from simulators.nodes.sim import Plan
+    from simulators.nodes.plan import Plan
 
 SECONDS_MAX: Final = 8.0
 
@@ -449,9 +449,9 @@ def hunt(seed: int, setting: str = "") -> Hunted:
 
 def _plan(seed: int, setting: str) -> Plan:
     """Return a plan for three members, because most rules concern more than one."""
-    from simulators.nodes.sim import Plan
+    from simulators.nodes.plan import Plan
 
-    plan = Plan.of(seed)
+    plan = Plan.plain(seed)
     plan.seconds = min(plan.seconds, SECONDS_MAX)
     plan.size = 3
     plan.holders = max(plan.holders, 1)

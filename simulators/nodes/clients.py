@@ -2,21 +2,29 @@
 
 Each client makes one call at a time, to any member. It records only what it knows, so a call without an answer stays
 open. Some writes have the client's number, and are sent again. The others are sent once.
+
+A client speaks coord's protocol or etcd's. It may have a user, and then logs in on each connection.
 """
 
 from __future__ import annotations
 
 import random
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import trio
-from attrs import define
+from attrs import define, field
 
-from coord.errors import ApiError, Behind, OutcomeUnknown, Unavailable
+from coord.errors import AnswerGone, ApiError, Behind, ClientExpired, Code, OutcomeUnknown, Unavailable
+from coord.mvcc.auth import ROOT, Login, is_about_login
 from coord.protocol.ops import Method, Op
-from coord.testing.cluster_connection import Connection, ConnectionLost, Process
+from coord.testing.cluster import Member
+from coord.testing.cluster_connection import Connection, ConnectionLost
 from coord.testing.history import History, Kind, Operation, WatchEnd, WatchRecord
+from simulators.checks.locks import Holding
+from simulators.checks.users import Access
+from simulators.nodes.etcd_connection import WRITES, EtcdConnection
 
 EVERYTHING: Final = (b"\0", b"\0")
 EPOCH_CALLS: Final = 60
@@ -26,17 +34,25 @@ CALLS_PER_S: Final = 15
 _TIMEOUT_S: Final = 1.5
 _RETRY_S: Final = 6.0
 
+AnyConnection = Connection | EtcdConnection
+
 
 @define(eq=False)
 class World:
     """What the clients share."""
 
-    processes: Sequence[Process]
+    processes: Sequence[Member]
     history: History
     chance: random.Random
     trace: Callable[..., None]
     ends_at: float
     calls: int = 0
+    passwords: dict[str, str] = field(factory=dict)
+    """All passwords that anybody has tried to set, by their hashes."""
+    accesses: list[Access] = field(factory=list)
+    holdings: list[Holding] = field(factory=list)
+    happened: Counter[str] = field(factory=Counter)
+    """See `simulators.nodes.tally`."""
 
     def key(self, chance: random.Random) -> bytes:
         """Return one of the few current keys."""
@@ -56,19 +72,67 @@ class Caller:
     name: str
     world: World
     chance: random.Random
+    user: str = ""
+    dial_etcd: Callable[[Caller, Member], EtcdConnection] | None = None
+    """Makes it a client of etcd's API."""
     session: int = 0
     number: int = 0
     seen: int = 0
-    _connection: Connection | None = None
+    member: Member = field(init=False)
+    """That of its connection."""
+    _connection: AnyConnection | None = None
+    _is_logged_in: bool = False
+    _password: str | None = None
+    """The one that the member has accepted."""
     _tags: int = 0
 
-    def connect(self, *, anew: bool = False) -> Connection:
+    def connect(self, *, anew: bool = False) -> AnyConnection:
         """Return a connection to some member."""
         if self._connection is None or self._connection.is_lost or anew:
             if self._connection is not None:
                 self._connection.close()
-            self._connection = Connection(self.chance.choice(self.world.processes), self.chance)
+            self.member = self.chance.choice(self.world.processes)
+            self._is_logged_in, self._password = not self.user, None
+            if self.dial_etcd is not None:
+                self._connection = self.dial_etcd(self, self.member)
+            else:
+                self._connection = Connection(self.member, self.chance)
+                if self.user == ROOT:
+                    self._connection.login, self._is_logged_in = Login(ROOT), True  # as with a certificate
         return self._connection
+
+    async def log_in(self, connection: AnyConnection) -> None:
+        """Log in on a new connection, with a password that its member knows. Raises `ConnectionLost`."""
+        node = self.member.node
+        user = None if self._is_logged_in or node is None else node.machine.auth.users.get(self.user)
+        if user is not None:
+            self._is_logged_in = True
+            password = self.world.passwords.get(self.chance.choice((user.password, user.old_password or user.password)))
+            if password is not None and await self.try_password(connection, password):
+                self._password = password
+
+    async def try_password(self, connection: AnyConnection, password: str) -> bool:
+        """Return True if the member accepts a password. Raises `ConnectionLost`."""
+        access = self._access(password, None)
+        try:
+            _, token = await connection.request(Method.AUTHENTICATE, [self.user, password], _TIMEOUT_S)
+        except ApiError as error:
+            self.world.happened["wrong passwords refused"] += "authentication failed" in error.text
+            return False
+        if token:
+            access.ended_at = trio.current_time()
+            self.world.accesses.append(access)
+            self.world.happened["logins"] += 1
+        return True
+
+    def access(self, what: Operation | WatchRecord) -> Access:
+        """Return what to note if the member serves a read or a watch that is sent now."""
+        return self._access(self._password, what)
+
+    def _access(self, password: str | None, what: Operation | WatchRecord | None) -> Access:
+        node = self.member.node
+        applied = 0 if node is None else node.machine.applied_index
+        return Access(self.user, password, what, applied, trio.current_time())
 
     def tag(self) -> bytes:
         """Return a unique value."""
@@ -77,6 +141,8 @@ class Caller:
 
     async def write(self, op: Op, arguments: list[Any], *, is_numbered: bool) -> Operation:
         """Do one write. A numbered one is repeated until it is answered or out of time."""
+        assert self.dial_etcd is None or op in WRITES
+        is_numbered = is_numbered and self.dial_etcd is None
         if is_numbered and not self.session and not await self._register():
             is_numbered = False
         session = self.session if is_numbered else 0
@@ -92,6 +158,8 @@ class Caller:
     async def read(self, *arguments: Any, is_local: bool = False) -> Operation:
         """Read. A local read says what this client has seen (S29)."""
         request: list[Any] = list(arguments)
+        # etcd has no such promise.
+        is_local = is_local and self.dial_etcd is None
         if is_local:
             request += [b"", 0, 0, 0, 0, True, False, False, 0, 0, 0, 0, self.seen][len(request) - 1 :]
             self.connect(anew=self.chance.random() < 0.5)
@@ -108,7 +176,8 @@ class Caller:
     async def _register(self) -> bool:
         try:
             with trio.move_on_after(2 * _TIMEOUT_S):
-                made = await self.connect().write(0, 0, [0, int(Op.REGISTER), None, []], _TIMEOUT_S)
+                await self.log_in(connection := self.connect())
+                made = await connection.write(0, 0, [0, int(Op.REGISTER), None, []], _TIMEOUT_S)
                 self.session, self.number = made[1], 0
         except (ApiError, ConnectionLost):
             self.connect(anew=True)
@@ -120,7 +189,7 @@ class Caller:
         self.world.trace("call", client=self.name, kind=kind.value, request=request)
         return operation
 
-    async def _send(self, operation: Operation, send: Callable[[Connection], Any]) -> None:
+    async def _send(self, operation: Operation, send: Callable[[AnyConnection], Any]) -> None:
         ends = trio.current_time() + _RETRY_S
         sends = 0
         may_repeat = operation.session > 0
@@ -130,7 +199,12 @@ class Caller:
             error: ApiError | None = OutcomeUnknown("coord: the client waits no longer")
             try:
                 with trio.move_on_after(_TIMEOUT_S + 0.5):
+                    await self.log_in(connection)
+                    access = self.access(operation)
                     revision, result = await send(connection)
+                    if self.user not in ("", ROOT) and operation.kind in (Kind.READ, Kind.LOCAL_READ):
+                        access.ended_at = trio.current_time()
+                        self.world.accesses.append(access)
                     self._done(operation, revision, result)
                     return
             except ConnectionLost:
@@ -139,23 +213,29 @@ class Caller:
                 error = refusal
             assert error is not None
             # S19: a refusal that is not a recorded answer says nothing of earlier sendings.
-            if isinstance(error, Unavailable) and sends > 1:
+            is_final = isinstance(error, ClientExpired | AnswerGone)
+            if isinstance(error, ClientExpired):
+                self.session = 0
+            if (isinstance(error, Unavailable) or not error.revision or is_final) and sends > 1:
                 error = OutcomeUnknown(error.text)
             self._failed(operation, error, connection)
-            if not isinstance(error, OutcomeUnknown):
+            if is_final or not isinstance(error, OutcomeUnknown):
                 return
             await trio.sleep(self.chance.uniform(0.01, 0.2))
 
     def _done(self, operation: Operation, revision: int, result: Any) -> None:
         self.world.history.done(operation, revision, result, trio.current_time())
         self.seen = max(self.seen, revision)
+        self.world.happened["calls through etcd's API"] += self.dial_etcd is not None
         self.world.trace("done", client=self.name, revision=revision, result=result)
 
-    def _failed(self, operation: Operation, error: ApiError, connection: Connection) -> None:
+    def _failed(self, operation: Operation, error: ApiError, connection: AnyConnection) -> None:
         self.world.history.failed(operation, error, trio.current_time())
         where = connection.process.name
         self.world.trace("failed", client=self.name, at=where, code=str(error.code), text=error.text)
-        if isinstance(error, Unavailable) and not isinstance(error, Behind):
+        self.world.happened["calls without the right"] += error.code is Code.PERMISSION_DENIED
+        self.world.happened["logins that a change ended"] += error.code is Code.UNAUTHENTICATED
+        if is_about_login(error) or (isinstance(error, Unavailable) and not isinstance(error, Behind)):
             self.connect(anew=True)
 
 
@@ -182,6 +262,28 @@ async def work(caller: Caller) -> None:
                 await caller.read(*EVERYTHING, is_local=True)
             case _:
                 await caller.read(key)
+
+
+async def work_widely(caller: Caller) -> None:
+    """Make calls on many keys at once, which a member has to do in slices."""
+    chance, world = caller.chance, caller.world
+    keys = [b"w/%02d" % number for number in range(20)]
+    while not world.is_over:
+        await trio.sleep(chance.expovariate(CALLS_PER_S / 3))
+        some, is_numbered = sorted(chance.sample(keys, 2)), chance.random() < 0.5
+        # A limit, no revision, an order and its target.
+        ranged = [*some, chance.choice((0, 3)), 0, chance.randrange(3), chance.choice((0, 3, 4))]
+        match chance.randrange(5):
+            case 0 | 1:
+                puts = [[int(Op.PUT), [key, caller.tag()]] for key in chance.sample(keys, chance.randint(2, 12))]
+                branch = [*puts[:1], [int(Op.RANGE), ranged], *puts[1:], [int(Op.RANGE), some]]
+                # The versions of all those keys are below a bound.
+                compare = [0, 2, some[0], chance.randint(1, 9), some[1]]
+                await caller.write(Op.TXN, [[compare], branch, branch[::-1]], is_numbered=is_numbered)
+            case 2:
+                await caller.write(Op.DELETE_RANGE, [*some, True], is_numbered=is_numbered)
+            case _:
+                await caller.read(*ranged)
 
 
 async def _swap(caller: Caller, key: bytes) -> None:
@@ -264,6 +366,8 @@ async def _watch(caller: Caller, key: bytes, range_end: bytes) -> None:
         )
         try:
             with trio.move_on_after(3):
+                await caller.log_in(connection)
+                access = caller.access(record)
                 await connection.watch(world.history.watch(record), world.history.tick)
                 world.trace("watch", client=caller.name, at=connection.process.name, start=record.start)
         except (ApiError, ConnectionLost):
@@ -271,6 +375,10 @@ async def _watch(caller: Caller, key: bytes, range_end: bytes) -> None:
             continue
         if record.start:
             await _follow(caller, connection, record)
+            connection.close()
+            access.ended_at = trio.current_time()
+            world.accesses += [access] * bool(caller.user)
+            world.happened["watches through etcd's API"] += caller.dial_etcd is not None
             asked = max(record.next_revision + _step(chance, record), 1)
 
 
@@ -282,22 +390,22 @@ def _step(chance: random.Random, record: WatchRecord) -> int:
     return chance.choice((0, 0, 0, 0, -20, 10))
 
 
-async def _follow(caller: Caller, connection: Connection, record: WatchRecord) -> None:
+async def _follow(caller: Caller, connection: AnyConnection, record: WatchRecord) -> None:
     """Read from one watch for a while, sometimes slowly. Ask for progress at the end."""
     chance = caller.chance
     ends = min(trio.current_time() + chance.uniform(0.5, 10), caller.world.ends_at)
     while trio.current_time() < ends and not connection.is_lost:
-        connection.is_slow_reader = chance.random() < 0.2
+        connection.read_slowly(chance.random() < 0.2)
         await trio.sleep(0.3)
         if chance.random() < 0.2:
             await _ask_progress(connection)
         if record.has_ended:
             return
-    connection.is_slow_reader = False
+    connection.read_slowly(False)
     await _ask_progress(connection)
 
 
-async def _ask_progress(connection: Connection) -> None:
+async def _ask_progress(connection: AnyConnection) -> None:
     try:
         with trio.move_on_after(3):
             await connection.progress()

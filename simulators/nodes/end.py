@@ -7,6 +7,8 @@ from typing import Any
 
 import trio
 
+from coord.codec import decode_trusted
+from coord.mvcc.auth import AuthState
 from coord.mvcc.machine import StateMachine
 from coord.protocol.features import OLDEST
 from coord.protocol.ops import Op
@@ -18,6 +20,7 @@ from simulators.nodes.clients import Caller, World
 
 BACK_WITHIN_S = 30.0
 """In virtual time, for elections, catching up and snapshots."""
+_KEYS_MAX = 100_000
 
 
 async def converge(cluster: Cluster, world: World) -> list[str]:
@@ -37,7 +40,7 @@ async def converge(cluster: Cluster, world: World) -> list[str]:
     with trio.move_on_after(BACK_WITHIN_S):
         for name in cluster.names:
             await _write_through(cluster, world, name)
-        while len({_applied(cluster, name) for name in cluster.names}) > 1:  # noqa: ASYNC110  # virtual time
+        while not _is_at_rest(cluster):  # noqa: ASYNC110  # virtual time
             await trio.sleep(0.05)
         return []
     states = ", ".join(f"{name} {_applied(cluster, name)}" for name in cluster.names)
@@ -71,9 +74,17 @@ async def renew_outdated(cluster: Cluster, *, but: Collection[str] = ()) -> None
 async def _write_through(cluster: Cluster, world: World, name: str) -> None:
     member = cluster.members[name]
     only = World([member], world.history, world.chance, world.trace, world.ends_at)
-    caller = Caller(f"last-{name}", only, fork(world.chance))
+    caller = Caller(f"last-{name}", only, fork(world.chance), cluster.login.name)
     while not (await caller.write(Op.PUT, [b"last", caller.tag()], is_numbered=False)).is_done:  # noqa: ASYNC110
         await trio.sleep(0.1)
+
+
+def _is_at_rest(cluster: Cluster) -> bool:
+    """Return True if all members have applied all that is committed, and no import waits for its next part."""
+    applied, *others = {_applied(cluster, name) for name in cluster.names}
+    if others or applied[0] < max(cluster.ledger.entries):
+        return False
+    return not cluster.node(cluster.names[0]).machine.imports.committed
 
 
 def _applied(cluster: Cluster, name: str) -> tuple[int, int]:
@@ -107,6 +118,9 @@ def check_end(cluster: Cluster, played: Replay) -> list[str]:
         "leases": dict(sorted(model.leases.items())),
         "attached": {lease: model.attached(lease) for lease in sorted(model.leases)},
         "checkpoints": dict(sorted(model.checkpoints.items())),
+        "keys": [model.now[key] for key in sorted(model.now)],
+        "version": model.version,
+        "users": (model.users.is_on, model.users.roles_of, model.users.hashes_of, model.users.permissions),
     }
     return differences(cluster) + [
         f"{first} has another {what} than the model: {state[what]!r:.200}, not {value!r:.200}"
@@ -129,7 +143,7 @@ def hash_of(machine: StateMachine) -> tuple[int, int]:
 def state_of(cluster: Cluster, name: str) -> dict[str, Any]:
     """Return all replicated state of a member that can be compared."""
     machine = cluster.node(name).machine
-    leases = dict(sorted(machine.leases()))
+    leases, keys = dict(sorted(machine.leases())), machine.index.slice(b"", None, _KEYS_MAX, machine.revision)
     return {
         "revision": machine.revision,
         "compact revision": machine.compact_revision,
@@ -141,4 +155,13 @@ def state_of(cluster: Cluster, name: str) -> dict[str, Any]:
         "members": sorted(member.to_wire() for member in machine.members.values()),
         "clients": machine.client_count,
         "alarms": sorted(machine.alarms),
+        "keys": [decode_trusted(pair) for pair in map(machine.get, keys) if pair],
+        "version": machine.version,
+        "users": _users_of(machine.auth),
     }
+
+
+def _users_of(auth: AuthState) -> tuple[Any, ...]:
+    users = auth.users.items()
+    hashes = {name: [user.password, *[user.old_password] * bool(user.old_generation)] for name, user in users}
+    return auth.is_on, {name: set(user.roles) for name, user in users}, hashes, auth.roles

@@ -1,50 +1,33 @@
-"""Imports into a simulated cluster under all its faults. Each must leave all its keys, or none.
-
-    python -m simulators.nodes.imports --seed 7 --trace
-    python -m simulators.nodes.imports --seeds 0:100
-
-The model of `simulators.nodes.sim` knows no imports. So these runs have checks of their own.
-"""
+"""A client that imports into a simulated cluster. Each import must leave all its keys, or none."""
 
 from __future__ import annotations
 
-import random
-import sys
-from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator, Sequence
 from enum import StrEnum
+from typing import Final
 
 import trio
-from attrs import define, field
+from attrs import define
 
-from coord.codec import decode_trusted
 from coord.protocol.ops import Op
-from coord.testing.cluster import Cluster, open_cluster
-from coord.testing.deterministic import Trace, fork, run_traced
-from coord.testing.history import History, Outcome
-from coord.types import KeyValue
-from simulators.nodes.clients import Caller, World, compact, work
-from simulators.nodes.end import BACK_WITHIN_S, converge, differences
-from simulators.nodes.faults import Nemesis
-from simulators.nodes.sim import EVERYTHING, LASTS_S_MAX, SEEDS_TELLING, Plan
-from simulators.seeds import play
+from coord.testing.history import Outcome
+from coord.testing.model import State
+from simulators.nodes.clients import Caller
 
-_IMPORTERS = 2
-_SECONDS = 5.0
-_PARTS_MAX = 30
-_TTL_S = 3
+_PARTS_MAX: Final = 16
+_TTL_S: Final = 2
 
 
 class End(StrEnum):
     """What a client knows of its import."""
 
     GIVEN_UP = "imports given up"
-    REFUSED = "commits refused"
-    UNKNOWN = "commits without an answer"
-    COMMITTED = "commits done"
+    REFUSED = "imports whose commit was refused"
+    UNKNOWN = "imports whose commit had no answer"
+    COMMITTED = "imports committed"
 
 
-_ENDS = {Outcome.DONE: End.COMMITTED, Outcome.REFUSED: End.REFUSED, Outcome.UNKNOWN: End.UNKNOWN}
+_ENDS: Final = {Outcome.DONE: End.COMMITTED, Outcome.REFUSED: End.REFUSED, Outcome.UNKNOWN: End.UNKNOWN}
 
 
 @define
@@ -52,54 +35,19 @@ class Tried:
     """One import, with a key in each part."""
 
     keys: list[bytes]
+    begun_at: float
     end: End = End.GIVEN_UP
 
 
-@define
-class Report:
-    """The result of a run."""
-
-    plan: Plan
-    found: list[str] = field(factory=list)
-    happened: Counter[str] = field(factory=Counter)
-
-    def __str__(self) -> str:
-        told = ", ".join(f"{count} {what}" for what, count in sorted(self.happened.items()))
-        return f"seed {self.plan.seed}: {'FAILED' if self.found else 'ok'}, {self.plan.size} members, {told}"
-
-
-def run(seed: int, show: Callable[[str], None] | None = None) -> Report:
-    """Run a seed and check it. Raises what a node raises."""
-    report = Report(Plan.of(seed))
-    run_traced(seed, lambda trace: _play(report, trace), LASTS_S_MAX, show)
-    return report
-
-
-async def _play(report: Report, trace: Trace) -> None:
-    plan, tries = report.plan, list[Tried]()
-    chance = random.Random(plan.seed)
-    async with open_cluster(plan.size, seed=plan.seed, trace=trace, founds_newest=True, **plan.options) as cluster:
-        ends_at = trio.current_time() + _SECONDS
-        world = World(cluster.processes, History(), fork(chance), trace, ends_at)
-        nemesis = Nemesis(cluster, fork(chance), {kind: EVERYTHING[kind] for kind in plan.faults}, ends_at)
-        async with trio.open_nursery() as nursery:
-            for number in range(_IMPORTERS):
-                nursery.start_soon(_import_often, Caller(f"import{number}", world, fork(chance)), tries)
-            for body in (work, compact):
-                nursery.start_soon(body, Caller(body.__name__, world, fork(chance)))
-            nursery.start_soon(nemesis.run, plan.tracks)
-        report.found = await converge(cluster, world) or await _drain(cluster) or await converge(cluster, world)
-        report.found = report.found or [*differences(cluster), *_check(cluster, tries)]
-        report.happened = Counter(tried.end.value for tried in tries)
-
-
-async def _import_often(caller: Caller, tries: list[Tried]) -> None:
+async def import_often(caller: Caller, tries: list[Tried]) -> None:
+    """Make one import after the other, each with keys of its own."""
     while not caller.world.is_over:
         name = b"i/" + caller.tag()
-        tried = Tried([b"%s/%d" % (name, number) for number in range(caller.chance.randint(2, _PARTS_MAX))])
-        tries.append(tried)
+        keys = [b"%s/%d" % (name, number) for number in range(caller.chance.randint(2, _PARTS_MAX))]
+        tries.append(tried := Tried(keys, trio.current_time()))
         await _import(caller, tried)
-        await trio.sleep(caller.chance.uniform(0.01, 0.1))
+        caller.world.happened[tried.end.value] += 1
+        await trio.sleep(caller.chance.uniform(0.1, 1.0))
 
 
 async def _import(caller: Caller, tried: Tried) -> None:
@@ -109,7 +57,9 @@ async def _import(caller: Caller, tried: Tried) -> None:
     if not (await caller.write(Op.LEASE_GRANT, [_TTL_S, lease], is_numbered=True)).is_done:
         return
     for number in chance.sample(range(count), count):
-        part = [lease, number, [[tried.keys[number], b"v", 0]], []]
+        # A delete gives the part two revisions.
+        others = [[int(Op.DELETE_RANGE), [b"w/00", b"w/09"]]] * (chance.random() < 0.1)
+        part = [lease, number, [[tried.keys[number], b"v", 0]], others]
         if not (await caller.write(Op.IMPORT_PART, part, is_numbered=True)).is_done or chance.random() < 0.02:
             return
     if chance.random() < 0.1:
@@ -122,32 +72,15 @@ async def _import(caller: Caller, tried: Tried) -> None:
         await caller.write(Op.LEASE_REVOKE, [lease], is_numbered=True)
 
 
-async def _drain(cluster: Cluster) -> list[str]:
-    """Wait until each import is applied, or has ended with its lease."""
-    with trio.move_on_after(BACK_WITHIN_S):
-        machines = [cluster.node(name).machine for name in cluster.names]
-        while any(not one.imports.is_empty or any(one.leases()) for one in machines):  # noqa: ASYNC110  # virtual time
-            await trio.sleep(0.1)
-        return []
-    return [f"parts of imports or their leases are left after {BACK_WITHIN_S:g} s"]
-
-
-def _check(cluster: Cluster, tries: list[Tried]) -> Iterator[str]:
-    machine = cluster.node(cluster.names[0]).machine
+def check_imports(tries: Sequence[Tried], state: State, restored_at: float, *, is_to_moment: bool) -> Iterator[str]:
+    """Check the last state. A restore may have taken an earlier import back, and one to a moment a part of it."""
     for tried in tries:
         count = len(tried.keys)
-        versions = [KeyValue(*decode_trusted(pair)).version for key in tried.keys if (pair := machine.get(key))]
-        allowed = {End.COMMITTED: (count,), End.UNKNOWN: (0, count)}.get(tried.end, (0,))
+        versions = [state[key][3] for key in tried.keys if key in state]
+        allowed = {End.COMMITTED: [count], End.UNKNOWN: [0, count]}.get(tried.end, [0])
+        if tried.begun_at < restored_at:
+            allowed = list(range(count + 1)) if is_to_moment else [0, count]
         if len(versions) not in allowed:
             yield f"the import of {tried.keys[0]!r} has left {len(versions)} of {count} keys ({tried.end})"
         if any(version > 1 for version in versions):
             yield f"a part of the import of {tried.keys[0]!r} was applied twice"
-
-
-def main(arguments: list[str] | None = None) -> int:
-    """See the module's docstring. Return the number of failed seeds."""
-    return play(arguments, run, list(End), SEEDS_TELLING)
-
-
-if __name__ == "__main__":
-    sys.exit(min(main(), 1))

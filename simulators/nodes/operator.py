@@ -15,7 +15,7 @@ from attrs import define
 from coord.errors import ApiError, DataDirError
 from coord.protocol.entries import Member
 from coord.protocol.ops import Method
-from coord.protocol.release import OWN
+from coord.protocol.release import OWN, Release
 from coord.testing.cluster import Cluster, State
 from coord.testing.cluster_connection import ConnectionLost
 from coord.testing.sim_node import peer_url
@@ -75,7 +75,7 @@ class Operator:
         self.cluster.retire(name)
         return True
 
-    async def add(self, name: str, *, is_learner: bool = False, must: bool = False) -> bool:
+    async def add(self, name: str, *, is_learner: bool = False, must: bool = False, release: Release = OWN) -> bool:
         """Add a member, start it on an empty disk, and wait until it is a voter or learner. Return True if it is."""
         while (member := await self.find(name)) is None:
             if await self.ask(Method.MEMBER_ADD, [peer_url(name)], is_learner) is None:
@@ -86,6 +86,7 @@ class Operator:
                         return False
                 await trio.sleep(PAUSE_S)
         self.cluster.add(name)
+        self.cluster.members[name].host.release = release
         await self.start(name)
         while member is not None and (member.incarnation == 0 or (member.is_learner and not is_learner)):
             if self.gives_up():

@@ -1,22 +1,28 @@
-"""Members of two releases in one simulated cluster.
+"""Members of several releases in one simulated cluster.
 
-They are replaced one by one, up and down, while an operator finishes the upgrade or goes back. The older release is
-this one, limited to what the first release sends, writes and reads (`coord.protocol.release`).
+They are replaced one by one, up and down, while an operator raises and lowers the cluster version. An older release is
+this one, limited to what that release sends, writes and reads. `old_machine` checks what this cannot show.
 """
 
 from __future__ import annotations
 
+from functools import partial
+from typing import Final
+
 from coord.errors import DataDirError
 from coord.protocol.features import NEWEST, OLDEST
+from coord.protocol.features import RELEASES as NAMES
 from coord.protocol.ops import Method
-from coord.protocol.release import FIRST, OWN
-from simulators.nodes.changes import operator_of
+from coord.protocol.release import OWN, Release
+from simulators.nodes.changes import GROWN_MAX, operator_of
 from simulators.nodes.end import renew_outdated
 from simulators.nodes.faults import Fault, Nemesis
 
+OLDER: Final = tuple(Release(name, version) for version, name in NAMES.items() if version < NEWEST)
+
 
 async def _other_release(nemesis: Nemesis) -> None:
-    """Restart a member with the other release. Its directory may refuse the older one."""
+    """Restart a member with another release. Its directory may refuse an older one."""
     name = nemesis.victim()
     if name is None:
         return
@@ -28,7 +34,7 @@ async def _other_release(nemesis: Nemesis) -> None:
             await cluster.stop(name)
         else:
             await cluster.kill(name, power=nemesis.chance.random() < 0.5)
-        host.release = FIRST if host.release is OWN else OWN
+        host.release = nemesis.chance.choice(OLDER) if host.release is OWN else OWN
         try:
             await cluster.start(name)
         except DataDirError as error:
@@ -39,11 +45,31 @@ async def _other_release(nemesis: Nemesis) -> None:
     await nemesis.while_touching(name, body)
 
 
-async def _change_version(nemesis: Nemesis) -> None:
+async def _add_older(nemesis: Nemesis) -> None:
+    """Add a member of an older release. It may get entries from before the cluster version was lowered (S36)."""
+    cluster = nemesis.cluster
+    if len(cluster.names) >= nemesis.size + GROWN_MAX or not nemesis.begin_change():
+        return
+    name = cluster.new_name()
+
+    async def body() -> None:
+        await operator_of(nemesis).add(name, release=nemesis.chance.choice(OLDER))
+
+    await nemesis.while_touching(name, body)
+    nemesis.is_changing = False
+
+
+async def _change_version(nemesis: Nemesis, highest: int) -> None:
     """Finish the upgrade, or go back."""
-    version = nemesis.chance.choice((OLDEST, NEWEST, NEWEST))
+    version = nemesis.chance.choice((*range(OLDEST, highest + 1), highest))
     await operator_of(nemesis).ask(Method.CLUSTER_VERSION, version)
     await renew_outdated(nemesis.cluster, but=nemesis.touched)
 
 
-RELEASES: dict[str, Fault] = {"other release": _other_release, "change version": _change_version}
+def release_faults(highest: int) -> dict[str, Fault]:
+    """Return the faults of an upgrade that goes up to the cluster version `highest`."""
+    return {
+        "other release": _other_release,
+        "add older": _add_older,
+        "change version": partial(_change_version, highest=highest),
+    }

@@ -3,13 +3,21 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
+from itertools import pairwise
 from typing import Final
 
+from coord.protocol.features import NEWEST
 from coord.protocol.ops import Op
 from coord.testing.cluster import Cluster
 from coord.testing.history import History, Kind, WatchEnd
 from coord.testing.history_ledger import Replay
-from simulators.checks.leases import check_lasting
+from simulators.nodes.imports import End
+from simulators.nodes.old_machine import JUDGED, old_source
+from simulators.nodes.plan import EVERYTHING
+from simulators.nodes.releases import release_faults
+from simulators.nodes.restores import Way
+from simulators.nodes.verdict import Life
 
 EVENTS: Final = {
     "raft.election.won": "elections",
@@ -45,15 +53,46 @@ SEEN: Final = (
     "snapshots within a compaction",
 )
 """Events that follow from the history and the ledger."""
-MUST_HAPPEN: Final = (*EVENTS.values(), *SEEN)
+ALL_FEATURES: Final = "runs with all features"
+OF_FEATURES: Final = (
+    ALL_FEATURES,
+    "logins",
+    "wrong passwords refused",
+    "logins that a change ended",
+    "calls without the right",
+    "changes of users while they count",
+    "watches that a change of users ended",
+    "calls through etcd's API",
+    "watches through etcd's API",
+    "locks by etcd's API",
+    "elections by etcd's API",
+    "owners that had given up a call",
+    "locks by coord's recipe",
+    *(end.value for end in End),
+    "backups",
+    *(way.value for way in Way),
+    "versions raised",
+    "versions lowered",
+    "entries that an older release applied",
+)
+"""The clients count most of these themselves."""
+STRUCK: Final = tuple(f"fault {kind}" for kind in (*EVERYTHING, *release_faults(NEWEST)))
 
 
-def tally(cluster: Cluster, history: History, played: Replay) -> Counter[str]:
+def must_happen() -> list[str]:
+    """Return what a set of runs must have seen."""
+    return [*EVENTS.values(), *SEEN, *OF_FEATURES, *STRUCK, *[JUDGED] * (old_source() is not None)]
+
+
+def tally(cluster: Cluster, lives: Sequence[Life], faults: Counter[str]) -> Counter[str]:
     """Count the events of a run."""
     counts = Counter({name: cluster.happened[event] for event, name in EVENTS.items()})
-    _count_writes(counts, history, played)
-    _count_watches(counts, history)
-    _count_leases(counts, cluster, history, played)
+    counts.update({f"fault {kind}": count for kind, count in faults.items()})
+    for life in lives:
+        _count_writes(counts, life.history, life.played)
+        _count_watches(counts, life.history)
+        _count_leases(counts, life)
+        _count_changes(counts, life)
     for member in cluster.members.values():
         counts["crashes within a compaction"] += member.host.medium.stopped["crash"]
         counts["snapshots within a compaction"] += member.host.medium.stopped["snapshot"]
@@ -76,16 +115,29 @@ def _count_watches(counts: Counter[str], history: History) -> None:
         counts["watches ended by compaction"] += any(
             isinstance(item, WatchEnd) and item.compact_revision > 0 for item in record.told
         )
+        counts["watches that a change of users ended"] += any(
+            isinstance(item, WatchEnd) and ("permission denied" in item.reason or "auth token" in item.reason)
+            for item in record.told
+        )
 
 
-def _count_leases(counts: Counter[str], cluster: Cluster, history: History, played: Replay) -> None:
-    entries = cluster.ledger.entries
+def _count_changes(counts: Counter[str], life: Life) -> None:
+    for before, after in pairwise(life.played.versions.values()):
+        counts["versions raised"] += after > before
+        counts["versions lowered"] += after < before
+    counts["entries that an older release applied"] += sum(knows < NEWEST for knows in life.ledger.knows.values())
+    states = life.played.users.values()
+    counts["changes of users while they count"] += sum(one.is_on and other.is_on for one, other in pairwise(states))
+
+
+def _count_leases(counts: Counter[str], life: Life) -> None:
+    history, played, entries = life.history, life.played, life.ledger.entries
     granted = {
         judged.answer.result[0]: entries[judged.index][0]
         for judged in played.writes
         if judged.op == Op.LEASE_GRANT and judged.answer.ok
     }
-    counts["leases that a leader change lengthened"] += check_lasting(history, played, cluster.ledger).lengthened
+    counts["leases that a leader change lengthened"] += life.lasting().lengthened
     for end in played.lease_ends:
         if end.is_expiry:
             counts["leases expired"] += 1
@@ -93,7 +145,7 @@ def _count_leases(counts: Counter[str], cluster: Cluster, history: History, play
                 end.lease, entries[end.index][0]
             )
     elections = sorted({term: index for index, (term, _) in sorted(entries.items(), reverse=True)}.values())
-    begun = [cluster.ledger.committed_at[index] for index in elections]
+    begun = [life.ledger.committed_at[index] for index in elections]
     renewed: dict[int, set[int]] = {}
     for operation in history.operations:
         if operation.kind is Kind.RENEWAL and operation.is_done:

@@ -6,8 +6,9 @@ from collections import Counter
 
 import pytest
 
-from simulators.nodes.sim import SEEDS_TELLING, Plan, Report, main, run, run_forgetful, run_mixed
-from simulators.nodes.tally import MUST_HAPPEN
+from simulators.nodes.plan import Plan
+from simulators.nodes.sim import SEEDS_TELLING, Report, main, run, run_forgetful, run_mixed
+from simulators.nodes.tally import STRUCK, must_happen
 from tests.long_runs import long_run
 from tests.simulation.conftest import Reports
 
@@ -25,6 +26,7 @@ RARE = {
     "writes whose place another entry took",
     "numbered writes that stand in the log twice",
     "watches ended by compaction",
+    *STRUCK,
 }
 """Too rare for so few seeds. The command expects them over many seeds."""
 
@@ -49,7 +51,7 @@ def test_nothing_is_lost_or_told_wrongly(reports: Reports, seed: int) -> None:
 def test_much_has_happened(reports: Reports) -> None:
     """A simulator in which nothing happens finds no bugs. Events that must happen are counted over more seeds."""
     happened = sum((report.happened for report in reports.of_all(played, SEEDS)), Counter())
-    never = [name for name in MUST_HAPPEN if not happened[name] and name not in RARE]
+    never = [name for name in must_happen() if not happened[name] and name not in RARE]
     assert not never, happened
 
 
@@ -97,5 +99,5 @@ def test_more_seeds(reports: Reports, seed: int) -> None:
 @pytest.mark.sim
 def test_all_has_happened_that_must(reports: Reports) -> None:
     happened = sum((report.happened for report in reports.of_all(run, MORE)), Counter())
-    never = [name for name in MUST_HAPPEN if not happened[name]]
+    never = [name for name in must_happen() if not happened[name]]
     assert not never or len(MORE) < SEEDS_TELLING, happened

@@ -1,18 +1,18 @@
-"""Imports under faults, for a few seeds. `python -m simulators.nodes.imports` plays more."""
+"""Imports under faults, for a few seeds. The long runs of whole nodes have them among all other features."""
 
 from __future__ import annotations
 
 import pytest
 
-from simulators.nodes.imports import End, run
-from tests.long_runs import long_run
-from tests.simulation.conftest import Reports
-
-MORE = long_run(range(100, 140))
+from simulators.nodes.imports import End
+from simulators.nodes.plan import Plan
+from simulators.nodes.sim import run
 
 
-@pytest.mark.parametrize("seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.sim) for seed in MORE)])
-def test_an_import_leaves_all_its_keys_or_none(reports: Reports, seed: int) -> None:
-    report = reports.of_long_run(run, seed)
+@pytest.mark.parametrize("seed", range(4))
+def test_an_import_leaves_all_its_keys_or_none(seed: int) -> None:
+    plan = Plan.plain(seed)
+    plan.features, plan.seconds, plan.workers, plan.compacts = ("imports",), 5.0, 1, True
+    report = run(seed, plan=plan)
     assert report.found == []
     assert report.happened[End.COMMITTED]

@@ -28,6 +28,7 @@ from attrs import define, field
 from coord.client.client import Client
 from coord.errors import CoordError, DataDirError, DiskError
 from coord.limits import PEER_PING_GIVE_UP_S, PEER_PING_IDLE_S
+from coord.mvcc.auth import STRANGER
 from coord.node.node import Node
 from coord.raft.types import Entry
 from coord.testing.cluster_connection import Connection
@@ -116,6 +117,8 @@ class Cluster:
         self.witness = Witness()
         self.network = SimNetwork(fork(self.chance), PATIENCE, self._sent)
         self.programs = Programs(self.network, self.freezer, random.Random(seed))
+        self.login = STRANGER
+        """Whose `connection` is, as if a certificate named the user."""
         self._nursery = nursery
         self._options = options
         self.happened: Counter[str] = Counter()
@@ -359,7 +362,7 @@ class Cluster:
 
     def connection(self, name: str) -> Connection:
         """Return a bare connection to a member. It repeats nothing, and ends with the member's process."""
-        return Connection(self.members[name], fork(self.chance))
+        return Connection(self.members[name], fork(self.chance), login=self.login)
 
     # -- clients --------------------------------------------------------------------------------------------------
 
@@ -440,7 +443,7 @@ class Cluster:
                 if index not in self.ledger.entries:
                     machines = self.members.values()
                     self.witness.committed(machines, node.raft.configuration, index, term)
-                self.ledger.commit(name, index, term, data, now)
+                self.ledger.commit(name, index, term, data, now, node.options.release.knows)
             to_applier(entries)
 
         outlets.to_applier = commit

@@ -111,7 +111,7 @@ class Connection:
             record.told = []
             raise
         record.start = made[1]
-        record.created_order = tick()
+        record.created_order, record.created_at = tick(), trio.current_time()
 
     async def progress(self) -> None:
         """Ask how far all watches of this connection have come, and note the answer for each."""
@@ -121,6 +121,10 @@ class Connection:
                 self._tell_all(answer[2])
 
         await self.request(Method.WATCH_PROGRESS, [], 2.0, note)
+
+    def read_slowly(self, is_slow: bool) -> None:
+        """Begin or end to be a client that does not keep up with its watches."""
+        self.is_slow_reader = is_slow
 
     def _tell_all(self, revision: int) -> None:
         for record in self.watches.values():
@@ -221,5 +225,7 @@ class Connection:
         if answer is None or self.is_lost:
             raise ConnectionLost(f"{self.process.name} has ended")
         if len(answer) > 3:
-            raise ApiError.from_wire(answer[3])
+            error = ApiError.from_wire(answer[3])
+            error.revision = answer[1]
+            raise error
         return answer[1], answer[2]

@@ -114,6 +114,7 @@ class WatchRecord:
     start: int = 0
     """The start revision in the node's answer; 0 without an answer."""
     created_order: float = float("inf")
+    created_at: float = float("inf")
     told: list[WatchEvents | WatchProgress | WatchEnd] = field(factory=list)
 
     @property

@@ -69,7 +69,8 @@ class Model:
     """The store. `past[r]` has all pairs at revision r, and `events[r]` the changes of r in order."""
 
     def __init__(self) -> None:
-        self.past: list[State] = [{}, {}]
+        self.past: dict[int, State] = {0: {}, 1: {}}
+        self.revision = 1
         self.events: dict[int, list[list[Any]]] = {}
         self.compact_revision = -1
         self.leases: dict[int, int] = {}
@@ -83,14 +84,9 @@ class Model:
         self._changes: list[list[Any]] = []
 
     @property
-    def revision(self) -> int:
-        """The current revision."""
-        return len(self.past) - 1
-
-    @property
     def now(self) -> State:
         """All present pairs."""
-        return self.past[-1]
+        return self.past[self.revision]
 
     # -- exactly once ---------------------------------------------------------------------------------------------
 
@@ -149,8 +145,8 @@ class Model:
             self.leases = leases
             return Answer(self.revision, False, refusal.args)
         if self._changes:
-            self.events[self.revision + 1] = self._changes
-            self.past.append(self._draft)
+            self.revision += 1
+            self.events[self.revision], self.past[self.revision] = self._changes, self._draft
         return Answer(self.revision, True, result)
 
     def expire(self, leases: list[int]) -> None:

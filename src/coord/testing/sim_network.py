@@ -14,12 +14,15 @@ from typing import Final
 import trio
 from attrs import define, field
 
+from coord.etcd.link import ByteLink
 from coord.transport.link import Link, LinkFailed, Patience
 from coord.transport.memory import MemoryLink
 
 DELAY_S_MIN: Final = 0.0002
 DELAY_S_MAX: Final = 0.003
 """The bounds of the one-way delay of a normal link."""
+HTTP2: Final = "h2"
+"""The subprotocol of etcd's gRPC clients."""
 
 
 @define(eq=False)
@@ -50,6 +53,20 @@ class _SimLink(MemoryLink):
         if self.closed is None:
             self._network.on_send(self, message)
         super().send(message)
+
+
+@ByteLink.register
+class _SimByteLink(_SimLink):
+    """One end of a link with HTTP/2. The gateway takes it for a `ByteLink`, and so serves etcd's API on it."""
+
+    def each_tick(self) -> None:
+        """See `ByteLink`."""
+
+    def on_tick(self, tick: int) -> None:
+        """See `MemoryLink.on_tick`."""
+        if self.closed is None and not self.is_stopped:
+            self.each_tick()
+        super().on_tick(tick)
 
 
 @define(eq=False)
@@ -162,8 +179,9 @@ class SimNetwork:
         if port is None:
             raise LinkFailed(f"{url}: connection refused", is_refused=True)
         self.dialled += 1
-        near = _SimLink(self, name, port.owner, subprotocol, patience or self.patience)
-        far = _SimLink(self, port.owner, name, subprotocol, patience or self.patience)
+        kind = _SimByteLink if subprotocol == HTTP2 else _SimLink
+        near = kind(self, name, port.owner, subprotocol, patience or self.patience)
+        far = kind(self, port.owner, name, subprotocol, patience or self.patience)
         near.other, far.other = far, near
         self._links = {link: port for link, port in self._links.items() if link.closed is None or link.buffered_bytes}
         for link in (near, far):

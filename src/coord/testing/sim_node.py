@@ -18,7 +18,7 @@ from coord.codec import decode
 from coord.errors import ApiError
 from coord.mvcc.auth import STRANGER, Login
 from coord.mvcc.machine import StateMachine
-from coord.node.members.arrival import Flags, arrive, founders, is_settled, options_of
+from coord.node.members.arrival import Flags, arrive, forget_old_cluster, founders, is_settled, options_of
 from coord.node.node import Node
 from coord.node.options import Seams
 from coord.node.peers.residence import check_home
@@ -167,6 +167,7 @@ class SimHost:
             "request_timeout_s": 5.0,
             "release": self.release,
         }
+        forget_old_cluster(self.directory, machine, recovery)
         members = founders(_IDENTITY, settings.flags, identity, machine, recovery)
         options = options_of(settings.flags, identity, members, **{**changed, **settings.options})
         seams = Seams(

@@ -1,0 +1,66 @@
+"""Checks that only the right password lets a user in, and that reads and watches show only what it may read.
+
+Writes need no check here, because the model judges them when it replays the ledger.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from attrs import define
+
+from coord.protocol.ops import Op
+from coord.testing.history import Kind, Operation, WatchEvents, WatchRecord
+from coord.testing.history_ledger import Ledger, Replay
+from coord.testing.model_users import Users
+
+
+@define
+class Access:
+    """A member served a user. `what` is None for a login that gave a token, and `password` without one.
+
+    `applied` is the index that the member had applied at the call. It cannot have judged by an older state.
+    """
+
+    user: str
+    password: str | None
+    what: Operation | WatchRecord | None
+    applied: int
+    called_at: float
+    ended_at: float = float("inf")
+
+
+def check_users(accesses: Sequence[Access], passwords: Mapping[str, str], played: Replay, ledger: Ledger) -> list[str]:
+    """Return every access that no state of its time allows. `passwords` has those that clients have set, by hash."""
+    return [what for access in accesses for what in _check(access, passwords, played, ledger)]
+
+
+def _check(access: Access, passwords: Mapping[str, str], played: Replay, ledger: Ledger) -> Iterator[str]:
+    def states(first: int) -> list[Users]:
+        """Return the states from an index to the end of the access."""
+        begin = max(index for index in played.users if index <= first)
+        later = [index for index in played.users if index > begin and ledger.committed_at[index] <= access.ended_at]
+        return [played.users[index] for index in (begin, *later)]
+
+    def has_password(users: Users) -> bool:
+        return access.password in [passwords[one] for one in users.hashes_of.get(access.user, ()) if one in passwords]
+
+    def may_read(first: int, keys: list[bytes]) -> bool:
+        return any(users.allows(access.user, Op.RANGE, keys) for users in states(first))
+
+    what, who = access.what, f"user {access.user!r} with the password {access.password!r}"
+    if not any(has_password(users) or not (users.is_on or what is None) for users in states(access.applied)):
+        yield f"{who} was let in at {access.called_at:.3f}: {what or 'it got a token'}"
+    if isinstance(what, Operation):
+        first = access.applied
+        if what.kind is Kind.READ:
+            # A linearizable read sees every change of rights that was committed before it.
+            first = max((index for index, at in ledger.committed_at.items() if at < access.called_at), default=first)
+        if not may_read(first, what.request[:2]):
+            yield f"{who} read without the right: {what}"
+    elif isinstance(what, WatchRecord):
+        for told in what.told:
+            made_by = played.made_by.get(told.revision, 0) if isinstance(told, WatchEvents) else None
+            if made_by is not None and not may_read(max(made_by - 1, access.applied), [what.key, what.range_end]):
+                yield f"{who} got events of entry {made_by} without the right, on {what.key!r}…{what.range_end!r}"
+                return

@@ -1,0 +1,100 @@
+"""Clients that contend for the same names: by etcd's Lock and Election services, and by coord's own recipe."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import trio
+
+from coord.client.recipes.session import Session
+from coord.errors import ApiError, CoordError, LockTimeout
+from coord.mvcc.auth import ROOT
+from coord.protocol.ops import Op
+from coord.testing.cluster import Cluster
+from coord.testing.cluster_connection import ConnectionLost
+from simulators.checks.locks import Holding
+from simulators.nodes.clients import Caller
+from simulators.nodes.etcd_connection import EtcdConnection
+from simulators.nodes.users import ROOT_PASSWORD
+
+NAMES: Final = (b"n/1", b"n/2")
+_TTL_S: Final = 2
+_LOCK: Final = ("v3lockpb.Lock/Lock", "v3lockpb.Lock/Unlock")
+_ELECTION: Final = ("v3electionpb.Election/Campaign", "v3electionpb.Election/Resign")
+
+
+async def contend_by_etcd(caller: Caller) -> None:
+    """Lock or campaign, each time with a new lease. Calls are given up, and repeated through other members."""
+    chance, world = caller.chance, caller.world
+    while not world.is_over:
+        await trio.sleep(chance.uniform(0.01, 0.3))
+        lease, name, is_election = chance.randrange(1, 2**63), chance.choice(NAMES), chance.random() < 0.4
+        called_at = trio.current_time()
+        if not (await caller.write(Op.LEASE_GRANT, [_TTL_S, lease], is_numbered=False)).is_done:
+            continue
+        take, release = _ELECTION if is_election else _LOCK
+        for attempt in range(chance.randint(2, 5)):
+            if (answer := await _call(caller, take, name, lease, caller.tag())) is not None:
+                world.happened["elections by etcd's API" if is_election else "locks by etcd's API"] += 1
+                world.happened["owners that had given up a call"] += attempt > 0
+                key, fence = answer[1][1:3] if is_election else (answer[1], 0)
+                await _hold(caller, Holding(caller.name, key, called_at, trio.current_time(), fence))
+                await _call(caller, release, answer[1])
+                break
+            await caller.renew([lease])
+        if chance.random() < 0.95:
+            await caller.write(Op.LEASE_REVOKE, [lease], is_numbered=False)
+
+
+async def _call(caller: Caller, method: str, *fields: Any) -> list[Any] | None:
+    """Make a call without much patience. It may be so slow on its way that it arrives after the next one."""
+    chance, connection = caller.chance, caller.connect()
+    assert isinstance(connection, EtcdConnection)
+    network, ends = connection.channel.endpoint.network, (caller.name, caller.member.name)
+    try:
+        with trio.move_on_after(chance.choice((0.01, 0.03, 0.3, 1.0))):
+            await caller.log_in(connection)
+            network.slow(*ends, chance.choice((0.0, 0.0, 0.1, 0.3)))
+            try:
+                return await connection.call(method, method.rpartition("/")[2], *fields)
+            finally:
+                network.slow(*ends, 0.0)
+    except (ApiError, ConnectionLost) as error:
+        caller.world.trace("failed", client=caller.name, at=ends[1], call=method, text=str(error))
+    caller.connect(anew=True)
+    return None
+
+
+async def contend_by_recipe(caller: Caller, cluster: Cluster) -> None:
+    """Take locks with a real client of coord, and keep its session as long as it can."""
+    world = caller.world
+    while not world.is_over:
+        try:
+            async with (
+                cluster.client(caller.name, timeout=2.0, user=ROOT, password=ROOT_PASSWORD) as client,
+                client.session(ttl=3 * _TTL_S) as session,
+            ):
+                while not (session.is_lost or caller.world.is_over):
+                    await _lock(caller, session)
+        except CoordError as error:
+            world.trace("failed", client=caller.name, text=str(error))
+            await trio.sleep(0.1)
+
+
+async def _lock(caller: Caller, session: Session) -> None:
+    called_at = trio.current_time()
+    try:
+        async with session.lock(caller.chance.choice(NAMES), wait=caller.chance.choice((0.3, 1.5))) as lock:
+            caller.world.happened["locks by coord's recipe"] += 1
+            await _hold(caller, Holding(caller.name, lock.key, called_at, trio.current_time(), lock.fence))
+    except LockTimeout:
+        return
+
+
+async def _hold(caller: Caller, holding: Holding) -> None:
+    caller.world.holdings.append(holding)
+    caller.world.trace("holds", client=caller.name, key=holding.key, fence=holding.fence)
+    try:
+        await trio.sleep(caller.chance.uniform(0.05, 0.5))
+    finally:
+        holding.released_at = trio.current_time()

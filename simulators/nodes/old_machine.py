@@ -1,0 +1,103 @@
+"""Lets the real state machine of release 0.2 judge a run (S15, S39).
+
+A simulated member of an older release is today's code with a limit on what it knows, so it cannot show that apply has
+changed. Here a process with the old source replays the ledger, as long as the cluster version allows such a member.
+Its rows and records must be those in the members' stores, byte for byte, and its answers those of the model.
+"""
+
+from __future__ import annotations
+
+import atexit
+import os
+import pickle
+import shutil
+import subprocess
+import sys
+import tarfile
+from collections.abc import Iterator
+from functools import cache
+from io import BytesIO
+from itertools import groupby, takewhile
+from pathlib import Path
+from tempfile import mkdtemp
+from typing import Final
+
+import trio
+from attrs import define, field
+
+from coord.codec import decode
+from coord.errors import AnswerGone
+from coord.mvcc.backend import Table
+from coord.protocol.features import USERS
+from coord.testing.cluster import Cluster
+from coord.testing.history_ledger import Ledger, Replay
+from coord.testing.sim_backend import SimState
+
+COMMIT: Final = "018c179"
+KNOWS: Final = 2
+"""Its newest cluster version."""
+JUDGED: Final = "stores compared with the real release 0.2"
+_PROGRAM: Final = Path(__file__).with_name("old_machine_program.py")
+
+
+@cache
+def old_source() -> Path | None:
+    """Return a directory with the old release, or None if the history lacks it, as that of a shallow clone does."""
+    command = ["git", "-C", str(Path(__file__).parents[2]), "archive", COMMIT, "src", "simulators/stores"]
+    try:
+        archive = subprocess.run(command, capture_output=True, check=True).stdout
+    except (OSError, subprocess.CalledProcessError):
+        print(f"release 0.2 judges nothing, because the history here lacks commit {COMMIT}", file=sys.stderr)
+        return None
+    directory = Path(mkdtemp(prefix="coord-0.2-"))
+    atexit.register(shutil.rmtree, directory, ignore_errors=True)
+    with tarfile.open(fileobj=BytesIO(archive)) as files:
+        files.extractall(directory, filter="data")
+    # Else Python would prefer today's package of that name.
+    (directory / "simulators" / "__init__.py").touch()
+    return directory
+
+
+@define
+class OldMachine:
+    """Collects what members store, and compares it at the end."""
+
+    stored: dict[tuple[str, int], SimState] = field(factory=dict)
+    """By member and applied index."""
+    compared: int = 0
+
+    async def collect(self, cluster: Cluster) -> None:
+        """Copy the members' stores now and then, until cancelled."""
+        while True:
+            await trio.sleep(0.5)
+            for name, member in cluster.members.items():
+                state = member.host.medium.state
+                self.stored[name, state.applied[0]] = state.copy()
+
+    def check(self, ledger: Ledger, played: Replay) -> Iterator[str]:
+        """Yield where the old release would differ. The ledger must begin with the first entry."""
+        if (source := old_source()) is None:
+            return
+        indexes = takewhile(lambda index: played.versions[index] <= KNOWS, sorted(ledger.entries))
+        asked = [(index, *ledger.entries[index]) for index in indexes], {index for _, index in self.stored}
+        environment = {**os.environ, "PYTHONPATH": f"{source / 'src'}{os.pathsep}{source}"}
+        command = [sys.executable, "-P", str(_PROGRAM)]
+        told = subprocess.run(command, input=pickle.dumps(asked), stdout=subprocess.PIPE, env=environment, check=True)
+        origin, answers, rows, records = pickle.loads(told.stdout)
+        assert Path(origin).is_relative_to(source), f"{origin} is not the old release"
+        for index, writes in groupby(played.writes, lambda judged: judged.index):
+            for judged, (revision, ok, payload) in zip(writes, answers.get(index, ()), strict=index in answers):
+                old = revision, ok, decode(payload) if ok else judged.answer.result
+                # The model keeps answers of any size.
+                if old != judged.answer and (ok or AnswerGone.outcome.encode() not in payload):
+                    yield f"release 0.2 answers {revision, ok, payload!r:.200} to {judged!r:.400}"
+        for (name, index), state in self.stored.items():
+            if index in rows:
+                self.compared += 1
+                for table, own in state.rows.items():
+                    if table is Table.AUTH and not USERS.is_on(played.versions[index]):
+                        continue  # a snapshot of that version lacks what deleted users have left
+                    if own != (old_rows := rows[index].get(table.value, {})):
+                        yield f"{name} has the {table} {own!r:.300} at entry {index}, and release 0.2 {old_rows!r:.300}"
+                if not state.records.items() <= records.items():
+                    yield f"{name} has records at entry {index} that release 0.2 does not make"

@@ -1,0 +1,221 @@
+"""Backups of a simulated cluster, and its loss: all members die, and an operator makes a new cluster of what is left.
+
+The clients run on. The model of the new cluster comes from the old ledger, and not from the files that the operator
+used. So the checkers notice if a restore brings back another state than it should.
+"""
+
+from __future__ import annotations
+
+import random
+from enum import StrEnum
+from io import BytesIO
+from pathlib import Path
+from typing import Final
+
+import trio
+from attrs import define, evolve, field, frozen
+
+from coord.disk import RealDisk
+from coord.errors import ApiError, DamageError, NodeError
+from coord.mvcc.restored import JUMP
+from coord.protocol.entries import decode_entry
+from coord.protocol.ops import EntryKind, Method
+from coord.protocol.release import OWN
+from coord.store import replay as archives
+from coord.store.contents import inspect
+from coord.store.recover import make_lone
+from coord.store.restore import Founders, restore
+from coord.store.survivor import open_survivor
+from coord.testing.cluster import Cluster, State
+from coord.testing.cluster_connection import ConnectionLost
+from coord.testing.history_ledger import Ledger, Replay, ReplayModel, replay
+from coord.testing.sim_node import peer_url
+from simulators.nodes.clients import Caller
+from simulators.nodes.directories import copy_files, put_in, take_out, workplace
+from simulators.nodes.end import BACK_WITHIN_S
+from simulators.nodes.operator import Operator
+
+ARCHIVE: Final = Path("/archive")
+"""Where a member keeps its archive."""
+
+
+class Way(StrEnum):
+    """How the operator gets a cluster again."""
+
+    BACKUP = "restores of a backup"
+    ARCHIVE = "restores to the end of the archive"
+    REVISION = "restores to a revision"
+    TIME = "restores to a time"
+    RECOVER = "recoveries from one member"
+
+
+@frozen
+class Backup:
+    """A fetched file, with the index that was committed when it was asked for."""
+
+    data: bytes
+    committed: int
+
+
+async def back_up(caller: Caller, cluster: Cluster, backups: list[Backup]) -> None:
+    """Fetch backups from any member."""
+    while not caller.world.is_over:
+        await trio.sleep(caller.chance.uniform(0.2, 1.5))
+        connection, committed = caller.connect(anew=True), max(cluster.ledger.entries, default=0)
+        try:
+            with trio.move_on_after(3):
+                _, (backup_id, size, data) = await connection.request(Method.SNAPSHOT, [], 2.0)
+                while not size or len(data) < size:
+                    _, (_, size, piece) = await connection.request(Method.SNAPSHOT, [backup_id, len(data)], 2.0)
+                    data += piece
+                backups.append(Backup(data, committed))
+                caller.world.happened["backups"] += 1
+                await connection.request(Method.SNAPSHOT, [backup_id, size], 2.0)
+        except (ApiError, ConnectionLost):
+            continue
+
+
+@define(eq=False)
+class Disaster:
+    """The loss of a cluster. After `strike`, `lost` is its ledger, and `model` the state of the new one at `at`."""
+
+    cluster: Cluster
+    chance: random.Random
+    way: Way
+    """It becomes `BACKUP` if what is left allows nothing else."""
+    backups: list[Backup] = field(factory=list)
+    found: list[str] = field(factory=list)
+    lost: Ledger = field(init=False)
+    played: Replay = field(init=False)
+    """That of the lost ledger."""
+    model: ReplayModel = field(factory=ReplayModel)
+    at: float = 0.0
+
+    @property
+    def is_to_moment(self) -> bool:
+        """True if the operator named a moment."""
+        return self.way in (Way.REVISION, Way.TIME)
+
+    async def strike(self) -> None:
+        """Kill all members, and return when the new cluster has all its voters. No other fault may be active."""
+        cluster, chance = self.cluster, self.chance
+        with trio.fail_after(BACK_WITHIN_S):
+            while not self.backups:  # noqa: ASYNC110  # virtual time
+                await trio.sleep(0.1)
+        first = chance.choice(cluster.names)
+        if self.way is Way.RECOVER:
+            # So it lags behind, or has entries that were never committed.
+            cluster.partition([first], [name for name in cluster.names if name != first])
+            await trio.sleep(chance.choice((0.0, 0.3, 1.5)))
+        async with trio.open_nursery() as nursery:
+            for name in cluster.names:
+                nursery.start_soon(cluster.kill, name)
+        cluster.heal()
+        await trio.sleep(chance.uniform(0.1, 0.8))
+        self.lost, self.played, self.at = cluster.ledger, replay(cluster.ledger), trio.current_time()
+        with workplace() as work:
+            kept = self._recover(first, work / "old") if self.way is Way.RECOVER else None
+            kept = kept or self._restore(first, work)
+        cluster.trace("restored", member=first, way=self.way.value, index=len(kept))
+        replay(Ledger(kept, dict.fromkeys(kept, 0.0)), self.model)
+        self.model.restore(JUMP, is_to_moment=self.is_to_moment)
+        cluster.ledger = Ledger(first_index=len(kept) + JUMP + 1)
+        await self._start(first)
+
+    def _random64(self) -> int:
+        return self.chance.randrange(1, 2**64)
+
+    def _recover(self, name: str, path: Path) -> dict[int, tuple[int, bytes]] | None:
+        """Do what `coord recover` does. Return the entries that count, or None if this member is not fit for it."""
+        cluster, host = self.cluster, self.cluster.members[name].host
+        take_out(host, path)
+        with open_survivor(RealDisk(), path) as survivor:
+            urls = sorted(url for member in survivor.machine.members.values() for url in member.peer_urls)
+            if survivor.is_alone or urls != sorted(map(peer_url, cluster.names)):
+                self.way = Way.BACKUP
+                return None
+            make_lone(RealDisk(), survivor, self._random64)
+            # What it knew to be committed must be the ledger's. The rest counts too, whoever else had it.
+            committed = survivor.applied[0] - survivor.uncertain
+            tail = {index: (term, data) for index, term, data in survivor.log.entries if index > committed}
+        put_in(path, host)
+        return self._entries_to(committed) | tail
+
+    def _restore(self, name: str, work: Path) -> dict[int, tuple[int, bytes]]:
+        """Do what `coord snapshot restore` does. Return the entries that count."""
+        backup = self.chance.choice(self.backups)
+        contents = inspect(BytesIO(backup.data).read, "backup")
+        if contents.head.index < backup.committed:
+            self.found.append(f"a backup ends with entry {contents.head.index}, but {backup.committed} was committed")
+        data = backup.data if self.way is Way.BACKUP else self._move_on(backup.data, contents.meta.revision, work)
+        for member in self.cluster.members.values():
+            member.host.settings = evolve(member.host.settings, names=tuple(self.cluster.names), is_existing=False)
+        host = self.cluster.members[name].host
+        flags = host.settings.flags
+        (own,) = (evolve(one, client_urls=flags.client_urls) for one in flags.members if one.id == flags.member_id)
+        founders = Founders(flags.token, own, [one for one in flags.members if one.id != own.id])
+        restored = restore(RealDisk(), BytesIO(data).read, "backup", work / "new", founders, self._random64)
+        put_in(work / "new", host)
+        return self._entries_to(restored.head.index)
+
+    def _move_on(self, backup: bytes, revision: int, work: Path) -> bytes:
+        """Return a backup of a later moment, from the archives of all members."""
+        for member in self.cluster.members.values():
+            copy_files(member.host.disk, ARCHIVE, work / "archive")
+        moment = self._moment(revision)
+        try:
+            reached = archives.replay(RealDisk(), BytesIO(backup).read, "backup", work / "archive", moment, work)
+        except DamageError:
+            raise
+        except NodeError as error:
+            # The archives lack the last second, and what lost disks had.
+            self.cluster.trace("no replay", moment=moment, error=str(error).replace(str(work), ""))
+            self.way = Way.BACKUP
+            return backup
+        if moment.revision > revision:
+            self.model.last_revision = moment.revision
+        least = moment.revision or revision
+        for made, index in self.played.made_by.items():
+            if self.lost.committed_at[index] * 1000 < moment.time_ms:
+                least = max(least, made)
+        if reached.revision < least or 0 < moment.revision < reached.revision:
+            self.found.append(f"a restore to {moment} has reached revision {reached.revision}, not {least}")
+        return reached.file.read_bytes()
+
+    def _moment(self, revision: int) -> archives.Moment:
+        """Draw a moment from a revision on. Half of them are just before a part of an import, if there is one."""
+        made_by, chance = self.played.made_by, self.chance
+        # The archives are written once a second.
+        later = [
+            one for one, index in made_by.items() if one > revision and self.lost.committed_at[index] < self.at - 2
+        ]
+        parts = [one for one in later if decode_entry(self.lost.entries[made_by[one]][1])[0] == EntryKind.IMPORT_STEP]
+        if self.way is Way.ARCHIVE or not later:
+            self.way = Way.ARCHIVE
+            return archives.Moment()
+        following = chance.choice(parts if parts and chance.random() < 0.5 else later)
+        if self.way is Way.REVISION:
+            return archives.Moment(revision=following - 1)
+        return archives.Moment(time_ms=int(self.lost.committed_at[made_by[following]] * 1000))
+
+    def _entries_to(self, last: int) -> dict[int, tuple[int, bytes]]:
+        return {index: self.lost.entries[index] for index in range(1, last + 1)}
+
+    async def _start(self, first: str) -> None:
+        """Start the restored member, and then the others with empty disks."""
+        cluster = self.cluster
+        for member in cluster.members.values():
+            member.host.release, member.is_wiped, member.forgotten = OWN, False, []
+            if member.name != first:
+                member.host.wipe()
+                member.host.settings = evolve(member.host.settings, names=tuple(cluster.names), is_existing=True)
+        with trio.fail_after(BACK_WITHIN_S):
+            await cluster.start(first)
+            for name in cluster.in_state(State.DOWN):
+                await Operator(cluster, self.chance, lambda: False).start(name)
+            while not all(map(self._has_all_voters, cluster.names)):  # noqa: ASYNC110  # virtual time
+                await trio.sleep(0.05)
+
+    def _has_all_voters(self, name: str) -> bool:
+        members = self.cluster.node(name).machine.members.values()
+        return bool(members) and all(member.incarnation and not member.becomes_voter for member in members)

@@ -1,0 +1,83 @@
+"""Gives the history of a run to all checkers. After a restore there are two clusters, each with its ledger."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from math import inf
+
+from attrs import evolve, frozen
+
+from coord.protocol.ops import Op
+from coord.testing.history import History, Kind, Outcome
+from coord.testing.history_ledger import Ledger, Replay
+from coord.testing.model import State
+from simulators.checks.histories import check_history, check_real_time, check_sessions
+from simulators.checks.leases import Lasting, check_lasting, check_leases
+from simulators.checks.linearizability import check_linearizable
+from simulators.checks.locks import check_fences, check_locks
+from simulators.checks.users import check_users
+from simulators.checks.watches import check_watches
+from simulators.nodes.clients import World
+
+
+@frozen
+class Life:
+    """One cluster, from its start or restore to its end, with what clients saw of it. `initial` are its first keys."""
+
+    ledger: Ledger
+    played: Replay
+    history: History
+    initial: State
+    begins_at: float = 0.0
+    ends_at: float = inf
+
+    def lasting(self) -> Lasting:
+        """Check how long leases lasted. Those of real clients are left out, because no history has their renewals."""
+        writes = [one.request for one in self.history.operations if one.kind is Kind.WRITE]
+        known = {arguments[1] for _, op, _, arguments in writes if op == Op.LEASE_GRANT}
+        grants = [one for one in self.played.writes if one.op == Op.LEASE_GRANT and one.arguments[-1] in known]
+        return check_lasting(self.history, evolve(self.played, writes=grants), self.ledger)
+
+
+def split(history: History, at: float) -> tuple[History, History]:
+    """Return what concerns the cluster before a restore, and the one after it. An open call may have reached both."""
+    before, after = History(), History()
+    for operation in history.operations:
+        if operation.returned_at >= at:
+            after.operations.append(operation)
+        if operation.called_at < at:
+            unanswered = evolve(operation, outcome=Outcome.UNKNOWN, result=None, returned_at=inf, returned_order=inf)
+            before.operations.append(operation if operation.returned_at < at else unanswered)
+    for record in history.watches:
+        (before if record.created_at < at else after).watches.append(record)
+    return before, after
+
+
+def check_life(life: Life, world: World) -> Iterator[str]:
+    """Yield all that is wrong with what one cluster told its clients."""
+    history, played, ledger = life.history, life.played, life.ledger
+    yield from check_history(history, played)
+    yield from check_leases(history, played)
+    yield from life.lasting().found
+    yield from check_watches(history, played.model)
+    yield from check_linearizable(history, {key: pair[5] for key, pair in life.initial.items()})
+    holdings = [one for one in world.holdings if life.begins_at <= one.answered_at < life.ends_at]
+    yield from check_locks(holdings, played, ledger)
+    accesses = [one for one in world.accesses if life.begins_at <= one.called_at and one.ended_at < life.ends_at]
+    yield from check_users(accesses, world.passwords, played, ledger)
+    for end in played.lease_ends:
+        # This holds for the leases of a backup too.
+        if end.is_expiry and end.at < life.begins_at + played.grants[end.lease]:
+            yield f"lease {end.lease:x} expired at {end.at:.3f}, within its TTL of the cluster's start"
+    for index, version in played.versions.items():
+        if ledger.knows[index] < version:
+            yield f"a release that knows version {ledger.knows[index]} applied entry {index} of version {version} (S36)"
+            break
+
+
+def check_whole(world: World, *, has_restore: bool) -> Iterator[str]:
+    """Yield what went back in time, even over a restore."""
+    yield from check_fences(world.holdings)
+    if has_restore:
+        yield from check_real_time(world.history)
+        yield from check_sessions(world.history)

@@ -1,0 +1,86 @@
+"""Starts the clients that a plan asks for."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from itertools import count
+
+import trio
+from attrs import define, field
+
+from coord.mvcc.auth import ROOT
+from coord.testing.cluster import Cluster, Member
+from coord.testing.deterministic import fork
+from coord.testing.sim_network import HTTP2
+from coord.testing.sim_node import client_url
+from coord.transport.link import CLIENT_PATIENCE
+from simulators.nodes import clients
+from simulators.nodes.clients import Caller, World
+from simulators.nodes.contenders import contend_by_etcd, contend_by_recipe
+from simulators.nodes.etcd_connection import EtcdConnection
+from simulators.nodes.grpc import Channel
+from simulators.nodes.imports import Tried, import_often
+from simulators.nodes.plan import Plan
+from simulators.nodes.restores import Backup, back_up
+from simulators.nodes.users import GUESSED, LIMITED, TRUSTED, guess_passwords, manage_users
+
+
+@define(eq=False)
+class Workload:
+    """The clients of a run. `links` is for the tasks that read their gRPC connections."""
+
+    plan: Plan
+    cluster: Cluster
+    world: World
+    links: trio.Nursery
+    tries: list[Tried] = field(factory=list)
+    backups: list[Backup] = field(factory=list)
+    _numbers: count[int] = field(factory=count)
+
+    def start(self, nursery: trio.Nursery) -> None:
+        """Start all clients. They end with the world."""
+        plan, cluster = self.plan, self.cluster
+
+        def start(body: Callable[..., Awaitable[None]], user: str, *arguments: object, is_etcd: bool = False) -> None:
+            nursery.start_soon(body, self.caller(body.__name__, user, is_etcd=is_etcd), *arguments)
+
+        watchers = [clients.watch_everything] + [clients.watch] * (plan.watchers - 1)
+        bodies = [clients.work] * plan.workers + watchers + [clients.hold_leases] * plan.holders
+        bodies += [clients.compact] * plan.compacts + [clients.leave_leases] * plan.leavers
+        bodies += [clients.work_widely] * 2 * ("slices" in plan.features)
+        for place, body in enumerate(bodies):
+            # The first of each kind gets much done, so that there is something to judge.
+            is_limited = body in bodies[:place] and self._draws("users")
+            user = ROOT if body is clients.compact else LIMITED if is_limited else TRUSTED
+            start(body, user, is_etcd=self._draws("etcd"))
+        if "users" in plan.features:
+            etcd = self.caller("manage_users", ROOT, is_etcd=True)
+            start(manage_users, ROOT, etcd, cluster, plan.version if "releases" in plan.features else 0)
+            start(guess_passwords, GUESSED, is_etcd=self._draws("etcd"))
+            start(clients.watch, LIMITED, is_etcd=self._draws("etcd"))
+        if "locks" in plan.features:
+            for _ in range(2):
+                start(contend_by_etcd, TRUSTED, is_etcd=True)
+                start(contend_by_recipe, ROOT, cluster)
+        if "imports" in plan.features:
+            start(import_often, ROOT if self._draws("users") else TRUSTED, self.tries)
+        if "restore" in plan.features:
+            start(back_up, ROOT, cluster, self.backups)
+
+    def caller(self, name: str, user: str, *, is_etcd: bool) -> Caller:
+        """Return a new client. It has a user only if the plan has users."""
+        user = user if "users" in self.plan.features else ""
+        dial = partial(dial_etcd, self.cluster, self.links) if is_etcd else None
+        return Caller(f"{name}{next(self._numbers)}", self.world, fork(self.world.chance), user, dial)
+
+    def _draws(self, feature: str) -> bool:
+        return feature in self.plan.features and self.world.chance.random() < 0.5
+
+
+def dial_etcd(cluster: Cluster, links: trio.Nursery, caller: Caller, member: Member) -> EtcdConnection:
+    """Return a connection to a member's etcd gateway."""
+    endpoint = cluster.network.endpoint(caller.name, HTTP2, CLIENT_PATIENCE)
+    channel = Channel(endpoint, client_url(member.name), caller.chance.choice((300, 65_535, 65_535)))
+    links.start_soon(channel.run)
+    return EtcdConnection(member, channel)

@@ -1,0 +1,66 @@
+"""A naive model of imports: parts wait under a lease, a commit closes them, and the log applies them in order."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from attrs import define, field
+
+from coord.testing.model_users import require
+
+Part = tuple[list[Any], list[Any]]
+"""The puts of a part, and its other writes."""
+
+
+@define
+class _Import:
+    judged_by: object
+    parts: dict[int, Part] = field(factory=dict)
+    is_committed: bool = False
+
+
+@define
+class Imports:
+    """All imports that have parts left, by lease. `judged_by` is the user and the state of all rights."""
+
+    by_lease: dict[int, _Import] = field(factory=dict)
+
+    def add(self, judged_by: object, lease: int, number: int, puts: list[Any], others: list[Any]) -> None:
+        """Store a part. Raises `Refused`."""
+        found = self.by_lease.get(lease, _Import(judged_by))
+        require(not found.is_committed and number not in found.parts, "a new part of an open import")
+        require(found.judged_by == judged_by, "unchanged rights")
+        found.parts[number] = puts, others
+        self.by_lease[lease] = found
+
+    def commit(self, judged_by: object, lease: int, count: int) -> int:
+        """Commit an import, or with 0 only look. Return how many parts wait. Raises `Refused`."""
+        found = self.by_lease.get(lease, _Import(judged_by))
+        if not count:
+            return len(found.parts) if found.is_committed else 0
+        require(not found.is_committed and sorted(found.parts) == list(range(count)), "all parts of an open import")
+        require(found.judged_by == judged_by, "unchanged rights")
+        found.is_committed = True
+        return count
+
+    def take(self, lease: int, number: int) -> Part | None:
+        """Remove and return a part if it is the next one of a committed import."""
+        found = self.by_lease.get(lease)
+        if found is None or not found.is_committed or number != min(found.parts):
+            return None
+        if len(found.parts) == 1:
+            del self.by_lease[lease]
+        return found.parts.pop(number)
+
+    def drop(self, lease: int) -> None:
+        """End the import of a lease that has ended, unless it is committed."""
+        if lease in self.by_lease and not self.by_lease[lease].is_committed:
+            del self.by_lease[lease]
+
+    def restore(self, *, is_to_moment: bool) -> None:
+        """Keep what a restored cluster finishes: the imports of which a part was applied, or at a moment none."""
+        self.by_lease = {
+            lease: found
+            for lease, found in self.by_lease.items()
+            if found.is_committed and 0 not in found.parts and not is_to_moment
+        }
