@@ -233,6 +233,20 @@ MUTANTS: Final = (
         setting="a_watch_without_news_outlives_compactions",
         seeds_max=5,
     ),
+    _mutant(
+        "answer a request for progress before the start of all watches",
+        "S40",
+        ("coord.node.watches.progress", "-1 if self._is_ahead(sink, given) else ", ""),
+        setting="progress_waits_for_the_start_of_a_watch",
+        seeds_max=2,
+    ),
+    _mutant(
+        "take the progress of other watches for one that starts later",
+        "S40",
+        ("coord.client.core", " and result + 1 >= call.subscription.state.start_revision:", ":"),
+        setting="progress_waits_for_the_start_of_a_watch",
+        seeds_max=2,
+    ),
 )
 
 _LOSSES: Final = ("crash", "kill", "reset links", "drop answers", "drop all answers", "delay", "pause")

@@ -5,7 +5,7 @@ The check of watches compares all received events with the committed entries. No
 
 from __future__ import annotations
 
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from typing import Any, Final
 
 import trio
@@ -13,6 +13,7 @@ from attrs import define, field
 
 from coord.client.client import Client
 from coord.client.watch import Watch
+from coord.errors import ApiError
 from coord.testing.cluster import Cluster
 from coord.testing.history import History, WatchEvents, WatchProgress, WatchRecord
 from coord.testing.history_ledger import replay
@@ -111,6 +112,30 @@ async def watches_in_a_crowd_are_given_everything(cluster: Cluster) -> None:
         _judge(cluster, followed)
 
 
+async def progress_waits_for_the_start_of_a_watch(cluster: Cluster) -> None:
+    """S40: a watch starts after the revision of its member, alone on its connection or beside another one."""
+
+    async def write_slowly() -> None:
+        for _ in range(6):
+            await trio.sleep(0.5)
+            await _write(cluster, SELDOM)
+
+    async with cluster.client("follower") as client, cluster.client("others") as others:
+        start = await others.put("other", b"v") + 5
+        raw = cluster.connection(cluster.names[0])
+        record = WatchRecord("raw", SELDOM.encode(), b"", start, 0)
+        await raw.watch(record, lambda: 0)
+        async with client.watch(OFTEN), client.watch(SELDOM, since=start) as watch, trio.open_nursery() as nursery:
+            nursery.start_soon(write_slowly)
+            with suppress(ApiError):
+                await raw.progress()
+            told = [await watch.request_progress(timeout=30)]
+        await raw.progress()
+        told += [item.revision for item in record.told if isinstance(item, WatchProgress)]
+        assert len(told) > 1
+        assert min(told) >= start - 1, f"a watch from revision {start} was told {told}"
+
+
 async def _be_busy_and_compact(cluster: Cluster) -> None:
     async with cluster.client("others") as client:
         for number in range(20):
@@ -140,5 +165,9 @@ def _pair(pair: KeyValue) -> list[Any]:
 
 SCENES: Final[dict[str, Scene]] = {
     scene.__name__: scene
-    for scene in (a_watch_without_news_outlives_compactions, watches_in_a_crowd_are_given_everything)
+    for scene in (
+        a_watch_without_news_outlives_compactions,
+        watches_in_a_crowd_are_given_everything,
+        progress_waits_for_the_start_of_a_watch,
+    )
 }

@@ -192,6 +192,8 @@ BACKUPS_MAX: Final = 2
 """Each can take as much of the disk as the store."""
 BACKUP_IDLE_S: Final = 60.0
 """A backup that nobody has asked for in this time is dropped."""
+BACKUP_LEFT_S: Final = 3.0
+"""The same after its connection has ended. A client that lost it connects again and goes on."""
 
 # Backups by schedule.
 BACKUP_INTERVAL_S_DEFAULT: Final = 86_400.0
@@ -216,6 +218,23 @@ WATCH_PROGRESS_INTERVAL_S_DEFAULT: Final = 600.0
 WATCH_CATCH_UP_REVISIONS: Final = 1_000
 WATCH_CATCH_UP_WATCHES: Final = 512
 """The number of watches and revisions in one scan of history."""
+WATCH_REVISION_RECORDS_MAX: Final = 2_048
+WATCH_MATCHES_MAX: Final = 50_000
+"""A revision with more records, or more events for all watches together, is sent in pieces. A KiB counts as a
+record."""
+WATCH_SLICE_RECORDS: Final = 512
+"""The records that one piece is made of. That takes some 5 ms."""
+WATCH_PIECES_KEPT_BYTES: Final = 16 * MIB
+WATCH_HOLD_IDLE_S: Final = 5.0
+WATCH_HOLD_S_MAX: Final = 120.0
+"""History is not removed under a client that has read a piece within the first time, for at most the second."""
+WATCH_TURN_S: Final = 0.03
+WATCH_TURN_WORK: Final = 16_384
+WATCH_TURN_CONNECTIONS: Final = 2_048
+"""One turn for current watches, in time, in events or KiB, and in connections. It is longer than other turns, so that a
+connection gets several revisions in one frame."""
+WATCH_INBOX_REVISIONS_MAX: Final = 64
+"""If more revisions are left after such a turn, no more entries are applied for now."""
 
 # Exactly once.
 CLIENT_WINDOW: Final = 1_024

@@ -426,10 +426,11 @@ class ClientCore:
         assert call.subscription is not None
         if call.code == _WATCH_CREATE:
             self.watches.created(connection, call.subscription, result[1])
-        elif call.subscription.connection is connection:
+        elif call.subscription.connection is connection and result + 1 >= call.subscription.state.start_revision:
             self.watches.progressed(call.subscription, result)
         else:
             # S30: the watch has left this connection, whose progress therefore says nothing about it.
+            # S40: or the member has not come to its start yet.
             self.rest(call, now)
             return False
         return True

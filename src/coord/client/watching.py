@@ -31,6 +31,8 @@ class WatchState:
     no_delete: bool = False
     prev_kv: bool = False
     progress_notify: bool = False
+    start_revision: int = 0
+    """Where the node that carries it now has started it."""
     _parts: list[Event] = field(factory=list)
 
     def create_arguments(self) -> list[Any]:
@@ -50,6 +52,7 @@ class WatchState:
 
     def created(self, start_revision: int) -> None:
         """Note the revision at which the node starts the watch."""
+        self.start_revision = start_revision
         if not self.next_revision:
             self.next_revision = start_revision
 

@@ -95,6 +95,8 @@ def _leave(place: Place) -> Steps[None]:
 class _Contending(Program):
     """A call that waits until its key owns a name."""
 
+    undoes = True
+
     def contend(self, name: bytes, lease: int, value: bytes | None, lost: str) -> Steps[tuple[Place, int]]:
         """Queue and wait. Return the key's place, and the revision at which it was seen to own the name."""
         place = yield from _enter(name, lease, value)

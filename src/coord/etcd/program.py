@@ -38,7 +38,7 @@ class Ask:
 class AwaitChange:
     """Waits for a change of these keys from a revision on. The generator gets its revision and its events.
 
-    There are no events if they are compacted already. `Gone` is raised in it if the caller has gone.
+    Of many it gets the first, and none if they are compacted. `Gone` is raised in it if the caller has gone.
     """
 
     key: bytes
@@ -62,10 +62,12 @@ class Gone(Exception):
 
 
 class Program(CallStream):
-    """Runs `steps`. It always runs to its end, even without a caller, so that it can undo what it did."""
+    """Runs `steps`. When the caller has gone, the node drops all that they have begun, unless it `undoes`."""
 
     gives: ClassVar[str]
     needs_login: ClassVar[bool] = True
+    undoes: ClassVar[bool] = False
+    """True if the steps run to their end even without a caller, so that they can undo what they did."""
 
     def __init__(self, connection: EtcdConnection, stream: int, metadata: Mapping[str, str]) -> None:
         super().__init__(connection, stream, metadata)
@@ -111,6 +113,8 @@ class Program(CallStream):
     def end(self) -> None:
         """See `CallStream`."""
         self.is_gone = True
+        if self._asker.open and not self.undoes:
+            self._asker.end()
         if self._watching is not None:
             self._come = None, Gone()
             self._go_on()
@@ -154,7 +158,8 @@ class Program(CallStream):
         else:
             connection = self.connection
             self._watching = Asker(connection.node, connection.metrics, self, self._notified, self._login)
-            arguments = [step.key, step.range_end, step.since, 0, step.only_deletes]
+            # With `fragment`, a revision of any size is no more than its first piece here.
+            arguments = [step.key, step.range_end, step.since, 0, step.only_deletes, False, False, False, True]
             self._watching.ask(Method.WATCH_CREATE, arguments, self._created)
 
     async def _sleep(self, seconds: float) -> None:

@@ -35,23 +35,24 @@ class Snapshot(Program):
         """See `Program`."""
         backup = yield from _begin()
         size = 0
-        try:
-            while not size:
-                self._check()
-                yield Pause(_MAKING_S)
-                _, (_, size, _) = yield Ask(Method.SNAPSHOT, [backup])
-            yield from self._send(backup, size)
-            self.connection.finish(self.stream, OK, "")
-        except (ApiError, Gone) as error:
-            self.refuse(error)
+        while not size:
+            yield Pause(_MAKING_S)
+            self._check()
+            _, (_, size, _) = yield Ask(Method.SNAPSHOT, [backup])
+        yield from self._send(backup, size)
+        self.connection.finish(self.stream, OK, "")
         # What is behind the end makes the node forget the backup.
-        yield Ask(Method.SNAPSHOT, [backup, size or 1])
+        yield Ask(Method.SNAPSHOT, [backup, size])
+
+    def end(self) -> None:
+        """See `CallStream`. The backup is open between requests too."""
+        super().end()
+        self._asker.end()
 
     def _send(self, backup: int, size: int) -> Steps[None]:
         offset, end = 0, size - _SHA_BYTES
         while offset < size:
             _, (_, _, piece) = yield Ask(Method.SNAPSHOT, [backup, offset])
-            self._check()
             write = self.connection.form.write
             messages = []
             for blob in _blobs(piece, end - offset):

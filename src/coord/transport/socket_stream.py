@@ -231,7 +231,9 @@ class SocketStream(Link):
         while self.closed is None:
             if len(self._out) > pause_bytes:
                 with suppress(LinkClosed):
-                    await self.wait_drained(pause_bytes // 2)
+                    await self.wait_drained(pause_bytes)
+                    # Read at once: a large revision fills the buffer again, and keep-alives would wait for its end.
+                    on_readable()
                 continue
             self._is_reading = True
             try:

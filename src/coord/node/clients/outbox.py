@@ -17,6 +17,11 @@ class Outbox:
 
     _touched: dict[Sink, None] = field(factory=dict)
 
+    @property
+    def touched_count(self) -> int:
+        """How many connections the next turn flushes."""
+        return len(self._touched)
+
     def touch(self, sink: Sink) -> None:
         """Remember that something was buffered on `sink`."""
         self._touched[sink] = None

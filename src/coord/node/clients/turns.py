@@ -16,7 +16,7 @@ from attrs import define, field
 
 from coord import errors
 from coord.limits import LOGINS_PENDING_MAX
-from coord.node.ports import Worker
+from coord.node.ports import Sink, Worker
 
 WRONG_PER_S: Final = 2
 
@@ -29,23 +29,23 @@ class Turns:
     """Owned by the node's loop."""
 
     worker: Worker
-    _waiting: dict[str, deque[tuple[Job, Done, float]]] = field(factory=dict)
+    _waiting: dict[str, deque[tuple[Job, Done, float, Sink | None]]] = field(factory=dict)
     """By address, the next one first."""
     _wrong: Counter[str] = field(factory=Counter)
     """The wrong passwords of this second, by address."""
     _count: int = 0
     _is_busy: bool = False
 
-    def submit(self, address: str, job: Job, done: Done, deadline: float = math.inf) -> None:
+    def submit(self, address: str, job: Job, done: Done, deadline: float = math.inf, sink: Sink | None = None) -> None:
         """Run `job` on the worker when it is this address's turn, then `done` on the loop.
 
-        If the turn has not come by the deadline, `done` gets an `ApiError`.
+        If the turn has not come by the deadline, or before `sink` has gone, `done` gets an `ApiError`.
         Raises `ApiError` if the address has taken half of the places that others leave it.
         """
         jobs = self._waiting.get(address, ())
         if len(jobs) >= LOGINS_PENDING_MAX - self._count:
             raise errors.too_many_requests()
-        self._waiting.setdefault(address, deque()).append((job, done, deadline))
+        self._waiting.setdefault(address, deque()).append((job, done, deadline, sink))
         self._count += 1
         self._go_on()
 
@@ -55,14 +55,25 @@ class Turns:
 
     def check(self, now: float) -> None:
         """Refuse jobs that are late, and let those go on who waited after wrong passwords. Call it every second."""
-        late = [done for jobs in self._waiting.values() for _, done, deadline in jobs if deadline <= now]
-        left = ((address, deque(one for one in jobs if one[2] > now)) for address, jobs in self._waiting.items())
-        self._waiting = {address: jobs for address, jobs in left if jobs}
-        self._count -= len(late)
-        for done in late:
-            done(errors.Unavailable("coord: too many passwords from this address wait to be checked: try again"))
+        for address in list(self._waiting):
+            self._refuse(address, lambda deadline, _: deadline <= now)
         self._wrong.clear()
         self._go_on()
+
+    def forget(self, sink: Sink) -> None:
+        """Refuse the jobs of a connection that has gone."""
+        if self._waiting and sink.login.address in self._waiting:
+            self._refuse(sink.login.address, lambda _, asker: asker is sink)
+
+    def _refuse(self, address: str, is_over: Callable[[float, Sink | None], bool]) -> None:
+        jobs = self._waiting[address]
+        over = [done for _, done, deadline, sink in jobs if is_over(deadline, sink)]
+        self._waiting[address] = deque(one for one in jobs if not is_over(*one[2:]))
+        if not self._waiting[address]:
+            del self._waiting[address]
+        self._count -= len(over)
+        for done in over:
+            done(errors.Unavailable("coord: too many passwords from this address wait to be checked: try again"))
 
     def _go_on(self) -> None:
         if self._is_busy:
@@ -71,7 +82,7 @@ class Turns:
         if address is None:
             return
         jobs = self._waiting.pop(address)
-        job, done, _ = jobs.popleft()
+        job, done, _, _ = jobs.popleft()
         if jobs:
             self._waiting[address] = jobs
         self._is_busy = True

@@ -331,7 +331,7 @@ class Requests:
             self.backups.take(sink, request_id, backup, offset)
             return
         self.audit.asked(sink.login, Method.SNAPSHOT, arguments)
-        begin = partial(self.backups.begin, is_for_etcd=is_for_etcd)
+        begin = partial(self.backups.begin, sink, is_for_etcd=is_for_etcd)
         read = Read(sink, request_id, deadline, begin, method=Method.SNAPSHOT)
         if is_serializable:
             self.reader.serializable(read)

@@ -3,6 +3,9 @@
 The client asks for each piece, so a slow one holds up nobody. A piece is made when it is asked for. Only a file for
 etcd is written first, because its first pages depend on its last. That file has no name on the disk. So it is gone when
 nobody asks any more, or when the process ends.
+
+A backup belongs to the connection that has asked for it last. When that ends, the backup gives up its place at once,
+and stays for a moment only in case its client connects again.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from attrs import Factory, define, field
 from coord.codec import encode
 from coord.disk import Disk, File
 from coord.errors import FailedPrecondition, InvalidArgument, NodeError, ResourceExhausted
-from coord.limits import BACKUP_IDLE_S, BACKUP_PIECE_BYTES, BACKUPS_MAX
+from coord.limits import BACKUP_IDLE_S, BACKUP_LEFT_S, BACKUP_PIECE_BYTES, BACKUPS_MAX
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_value
 from coord.node.ports import Log, Sink, Worker
@@ -43,7 +46,10 @@ class _Backup:
     id: int
     begun_at: float
     is_for_etcd: bool
+    sink: Sink | None
     asked_at: float = field(default=Factory(lambda self: self.begun_at, takes_self=True))
+    left_at: float | None = None
+    """When `sink` has gone."""
     is_flushed: bool = False
     """True when the store has all that the backup needs."""
     stream: BackupStream | None = None
@@ -75,14 +81,17 @@ class Backups:
     write_for_etcd: Translate | None = None
     _backups: dict[int, _Backup] = field(factory=dict)
 
-    def begin(self, *, is_for_etcd: bool = False) -> bytes:
+    def begin(self, sink: Sink | None = None, *, is_for_etcd: bool = False) -> bytes:
         """Begin a backup of everything that is applied here by now. Return the encoded result, with its id.
 
         With `is_for_etcd`, it is a file that etcd can restore.
         """
+        left = [backup for backup in self._backups.values() if backup.left_at is not None]
+        if left and len(self._backups) >= BACKUPS_MAX:
+            self._drop(left[0])
         if len(self._backups) >= BACKUPS_MAX:
             raise ResourceExhausted(f"coord: this node serves {BACKUPS_MAX} backups already: ask another one, or later")
-        backup = _Backup(self.new_id(), self.clock(), is_for_etcd)
+        backup = _Backup(self.new_id(), self.clock(), is_for_etcd, sink)
         self._backups[backup.id] = backup
         self.flush(partial(self._flushed, backup))
         return encode([backup.id, 0, b""])
@@ -97,7 +106,7 @@ class Backups:
             raise FailedPrecondition("coord: this node does not have that backup (any more): begin a new one")
         if offset < 0:
             raise InvalidArgument(f"coord: snapshot: offset {offset} is negative")
-        backup.asked_at = self.clock()
+        backup.sink, backup.left_at, backup.asked_at = sink, None, self.clock()
         if not backup.is_flushed and self.clock() - backup.begun_at > BACKUP_IDLE_S:
             backup.failure = "this node's store takes no changes, see 'coord alarm list'; ask another node"
         if backup.failure:
@@ -114,11 +123,18 @@ class Backups:
         else:
             self._answer(asker, backup)
 
+    def forget(self, sink: Sink) -> None:
+        """Learn that a connection has gone."""
+        for backup in self._backups.values():
+            if backup.sink is sink:
+                backup.sink, backup.left_at = None, self.clock()
+
     def check(self) -> None:
         """Answer those who wait, and drop the backups that nobody has asked for in a while. Call it every second."""
         now = self.clock()
         for backup in list(self._backups.values()):
-            if now - backup.asked_at > BACKUP_IDLE_S:
+            is_left = backup.left_at is not None and now - backup.left_at >= BACKUP_LEFT_S
+            if is_left or now - backup.asked_at > BACKUP_IDLE_S:
                 self._drop(backup)
             elif now - backup.asked_at >= WAIT_S:
                 self._answer_waiting(backup)

@@ -4,42 +4,43 @@ A *current* watch gets its events from the applier. Each event is encoded once, 
 notification for all of its watches. A *late* watch starts in the past, or its connection is slow. It gets its events
 from the store. Either way, each watch gets the same events in the same order (P6–P8).
 
+A turn is bounded, so current watches can be behind the applier for some turns. A revision that is too large for a turn
+makes the watches that it concerns late, and `transfers` sends it in pieces.
+
 No watch is dropped silently (S30). Compaction ends a watch and says so. A member without a leader ends all watches, so
 that their clients go on elsewhere. A snapshot that replaces the state makes them late.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from itertools import islice
+from collections import deque
+from collections.abc import Callable, Generator, Iterable, Sequence
 
-from attrs import define, field, frozen
+from attrs import define, field
 
 from coord import errors
 from coord.codec import uint
-from coord.limits import TURN_BUDGET_S, WATCHES_PER_CONNECTION
+from coord.limits import (
+    TURN_BUDGET_S,
+    WATCH_INBOX_REVISIONS_MAX,
+    WATCH_SLICE_RECORDS,
+    WATCH_TURN_CONNECTIONS,
+    WATCH_TURN_S,
+    WATCH_TURN_WORK,
+    WATCHES_PER_CONNECTION,
+)
 from coord.mvcc.applied import RawEvent
 from coord.mvcc.machine import StateMachine
 from coord.node.clients.outbox import Outbox
 from coord.node.ports import Log, Sink
 from coord.node.watches.current import CurrentWatches
-from coord.node.watches.delivery import Delivery, Life, Watch
+from coord.node.watches.delivery import Audience, Delivery, Life, Watch
 from coord.node.watches.late import LateWatches
+from coord.node.watches.progress import Asked, Progress
+from coord.node.watches.spans import WHOLE, Span, find_spans
 
 _DETACHED_PER_LOOK = 256
-_TOLD_PER_TURN = 256
-_TELL_INTERVAL_S = 30.0
-"""How often clients are told how far their watches have come, if anything was written since."""
-
-
-@frozen
-class Asked:
-    """A request to be told when all watches of `sink` have been given everything up to `revision`."""
-
-    sink: Sink
-    revision: int
-    deadline: float
-    answer: Callable[[int | None], None]
+_LATE_PER_LOOK = 4096
 
 
 @define
@@ -58,25 +59,27 @@ class Broadcaster:
     """True while a snapshot replaces the state. Nothing may look at it then."""
     delivery: Delivery = field(init=False)
     late: LateWatches = field(init=False)
+    progress: Progress = field(init=False)
     current: CurrentWatches = field(factory=CurrentWatches)
     _lives: dict[Sink, Life] = field(factory=dict)
     _next_ids: dict[Sink, int] = field(factory=dict)
     _leaving: list[dict[int, Watch]] = field(factory=list)
     """Watches of connections that have gone. They are still in the index."""
-    _inbox: list[tuple[int, Sequence[RawEvent]]] = field(factory=list)
+    _inbox: deque[tuple[int, Sequence[RawEvent]]] = field(factory=deque)
+    _unsent: list[tuple[Sink, dict[Watch | Audience, list[RawEvent]]]] = field(factory=list)
+    """The connections that have not been given `_unsent_revision` yet. It has left the inbox."""
+    _unsent_revision: int = 0
+    _search: Generator[None, None, None] | None = None
+    """Finds the watches for a large revision, which stays first in the inbox meanwhile."""
+    _is_behind: bool = False
+    """True if the last turn has left something in the inbox."""
     _stillborn: list[Watch] = field(factory=list)
     """Watches that start below the compacted revision. They end in the next turn, after the reply that creates them."""
-    _asked: list[Asked] = field(factory=list)
-    _untold: dict[Sink, None] = field(factory=dict)
-    """Connections that must be told how far their watches have come."""
-    _told_revision: int = 0
-    _told_at: float = 0.0
 
     def __attrs_post_init__(self) -> None:
         self.delivery = Delivery(self.machine, self.outbox, self.clock)
-        self.late = LateWatches(
-            self.machine, self.delivery, self.clock, self.wake, self._make_current, self._end_compacted
-        )
+        self.late = LateWatches(self.machine, self.delivery, self.clock, self.wake, self._make_current, self._end)
+        self.progress = Progress(self._lives, self.late, self.delivery, self.clock, self.progress_interval_s)
 
     @property
     def late_count(self) -> int:
@@ -87,6 +90,28 @@ class Broadcaster:
     def events_sent(self) -> int:
         """How many events were sent, counted for each watch."""
         return self.delivery.events_sent
+
+    @property
+    def is_full(self) -> bool:
+        """True if the applier should wait, because the watches do not keep up. No client can bring that about."""
+        return self._is_behind and len(self._inbox) > WATCH_INBOX_REVISIONS_MAX and not self.is_held
+
+    @property
+    def _given(self) -> int:
+        """All current watches have been given everything up to this revision."""
+        if self._unsent:
+            return self._unsent_revision - 1
+        return self._inbox[0][0] - 1 if self._inbox else self.machine.revision
+
+    @property
+    def _is_level(self) -> bool:
+        """False while some current watches have been given a revision, and others not."""
+        return not self._unsent and self._search is None
+
+    @property
+    def _begun(self) -> int:
+        """A watch that becomes current now gets the revisions after this one."""
+        return self._given if self._is_level else self._given + 1
 
     def on_events(self, events: Sequence[tuple[int, Sequence[RawEvent]]]) -> None:
         """Queue the changes of an entry. This may be left out while nobody watches: a later watch starts after them."""
@@ -114,13 +139,15 @@ class Broadcaster:
         if not watch.id:
             watch.id = self._choose_id(watch.sink, watches)
         watch.encoded_ids = uint(watch.id)
+        if not self.watch_count:
+            # Nothing was queued while nobody watched, so what is left from before has a gap behind it.
+            self._clear_inbox()
         # What is queued here has not been sent, so a watch from now on starts after it.
-        current = self.machine.revision
-        watch.next_revision = start or current + 1
+        watch.next_revision = start or self.machine.revision + 1
         watch.spoke_at = self.clock()
         watches[watch.id] = watch
         self.watch_count += 1
-        if watch.next_revision <= current:
+        if watch.next_revision <= max(self._begun, self.machine.compact_revision - 1):
             self.late.add(watch)
             if watch.next_revision < self.machine.compact_revision:
                 self._stillborn.append(watch)
@@ -140,15 +167,14 @@ class Broadcaster:
         """Remove all watches of a connection that has gone."""
         self._leave(sink)
         self._next_ids.pop(sink, None)
-        self._untold.pop(sink, None)
-        self._asked = [asked for asked in self._asked if asked.sink is not sink]
+        self.progress.forget(sink)
 
     def when_current(self, sink: Sink, deadline: float, answer: Callable[[int | None], None]) -> None:
         """Call `answer(revision)` after every event up to `revision` on all watches of `sink` (S30).
 
-        If a watch still lags at the deadline, call `answer(None)`.
+        If a watch still lags at the deadline, or the member is still behind the start of all, call `answer(None)`.
         """
-        self._asked.append(Asked(sink, self.machine.revision, deadline, answer))
+        self.progress.asked.append(Asked(sink, self.machine.revision, deadline, answer))
         self.wake()
 
     def tell_all(self) -> None:
@@ -157,8 +183,7 @@ class Broadcaster:
         S30: otherwise a watch on something that seldom changes would resume from its last event, below the compacted
         revision. It would end though it has missed nothing.
         """
-        self._told_revision, self._told_at = self.machine.revision, self.clock()
-        self._untold.update(dict.fromkeys(self._lives))
+        self.progress.tell_all(self.machine.revision)
         self.wake()
 
     def turn(self) -> bool:
@@ -167,57 +192,38 @@ class Broadcaster:
             return False
         if self._leaving:
             self._detach_leaving()
-        if self._inbox:
-            events, self._inbox = self._inbox, []
-            for revision, changes in events:
-                self._broadcast(revision, changes)
+        was_full = self.is_full
+        if self._inbox or self._unsent:
+            self._send_inbox()
         for watch in self._stillborn:
-            if watch.life.watches.get(watch.id) is watch and not watch.life.is_over:
-                self._end_compacted(watch)
+            if watch.is_open:
+                self._end(watch, "")
         self._stillborn.clear()
-        goes_on = not self.late.is_empty and self.late.feed()
-        self.current.admit(self.machine.revision + 1)
-        if self._asked:
-            self._answer_asked()
-        if self._untold:
-            told = list(islice(self._untold, _TOLD_PER_TURN))
-            for sink in told:
-                del self._untold[sink]
-                self._tell_how_far(sink, self.machine.revision)
-        return goes_on or bool(self._leaving or self._untold)
+        # A late watch must not pass the current ones, or the progress of its connection would go back.
+        goes_on = not self.late.is_empty and self.late.feed(self._begun)
+        if self._is_level:
+            self.current.admit(self._given + 1)
+            self.progress.turn(self._given)
+        self._is_behind = bool(self._inbox or self._unsent)
+        return goes_on or was_full or self._is_behind or bool(self._leaving or self.progress.untold)
 
     def sweep(self) -> None:
         """Tell idle watches that asked for it how far they have come. Call it about once a second."""
-        if self.is_held:
-            return
-        now = self.clock()
-        if now - self._told_at >= _TELL_INTERVAL_S and self.machine.revision > self._told_revision:
-            self.tell_all()
-        due: dict[Sink, list[Watch]] = {}
-        for sink, life in self._lives.items():
-            for watch in life.watches.values():
-                is_idle = now - (watch.audience or watch).spoke_at >= self.progress_interval_s
-                if watch.progress_notify and not watch.is_late and is_idle:
-                    due.setdefault(sink, []).append(watch)
-        revision = self.machine.revision
-        for sink, idle in due.items():
-            # A watch from a future revision must not be promised anything below its start.
-            idle = [watch for watch in idle if watch.next_revision <= revision + 1]
-            for watch in idle:
-                (watch.audience or watch).spoke_at = now
-            if idle:
-                self.delivery.tell_progress(sink, idle, revision)
+        if not self.is_held and self._is_level:
+            self.progress.sweep(self._given)
+            self.wake()
 
     def cancel_all(self, reason: str) -> None:
         """End every watch with a reason. Its client resumes elsewhere (S30)."""
         if not self.watch_count:
             return
         self.log("watch.stream.ended", watches=self.watch_count, reason=reason)
-        given = self._inbox[0][0] - 1 if self._inbox else self.machine.revision
+        self._give_up_unsent()
+        given = self._given
         for sink, life in list(self._lives.items()):
             if life.watches:
                 if not self.is_held:
-                    self._tell_how_far(sink, given)
+                    self.progress.tell_how_far(sink, given)
                 self.delivery.tell_canceled(sink, list(life.watches.values()), 0, reason)
             self._leave(sink)
         self.wake()
@@ -234,6 +240,21 @@ class Broadcaster:
                     self.delivery.tell_canceled(sink, [watch], 0, reason)
         self.wake()
 
+    def tick(self) -> None:
+        """Look again whether slow clients have read. Nothing else says so."""
+        if not self.late.is_empty:
+            self.wake()
+
+    def may_remove(self, revision: int) -> bool:
+        """Return False if the removal of history below `revision` has to wait for a large revision.
+
+        Otherwise end the watches that are in the middle of one. S7: they would miss events without a word.
+        """
+        if (self._inbox and self._inbox[0][0] <= revision) or self.late.is_reading_below(revision):
+            return False
+        self.late.transfers.end_below(revision)
+        return True
+
     def hold(self) -> None:
         """Stop looking at the state until `after_install`, because it is being replaced."""
         self.is_held = True
@@ -245,8 +266,11 @@ class Broadcaster:
         """
         self.is_held = False
         # What is queued has not been sent. These events are in history, like those that the snapshot skipped.
+        self._give_up_unsent()
         given = self._inbox[0][0] - 1 if self._inbox else revision_before
-        self._inbox.clear()
+        self._clear_inbox()
+        self.late.scan_again()
+        self.late.transfers.end_below(self.machine.compact_revision)
         revision = self.machine.revision
         for life in self._lives.values():
             for watch in life.watches.values():
@@ -258,55 +282,104 @@ class Broadcaster:
                     self.late.add(watch)
         self.wake()
 
+    def _send_inbox(self) -> None:
+        ends, work_max = self.clock() + WATCH_TURN_S, self.delivery.work + WATCH_TURN_WORK
+        if self._unsent:
+            # Watches may have ended since the last turn.
+            if not self._send_unsent(ends, work_max, is_stale=True):
+                return
+            # Under a steady load, every turn may end within a revision.
+            self.progress.turn(self._given)
+        while self._inbox:
+            if self._search is None:
+                self._broadcast(*self._inbox[0])
+            if self._search is not None and next(self._search, self) is not self:
+                return
+            self._search = None
+            self._inbox.popleft()
+            if not self._send_unsent(ends, work_max, is_stale=False):
+                return
+
     def _broadcast(self, revision: int, changes: Sequence[RawEvent]) -> None:
-        """Send one revision's events to the current watches. Those of slow connections become late."""
+        """Find out who gets a revision: at once, or by a search if it is large."""
         self.current.admit(revision)
-        for sink, wanted in self.current.wanted(changes).items():
-            if sink.is_slow():
-                lagging = [watch for receiver in wanted for watch in receiver.watches]
-                self.log("watch.client.lagging", watches=len(lagging), revision=revision)
-                self.slow_watches += len(lagging)
-                for watch in lagging:
-                    watch.next_revision = revision
-                    self.current.remove(watch)
-                    self.late.add(watch)
-            else:
-                self.delivery.deliver(sink, revision, wanted)
+        wanted = self.current.wanted(changes)
+        if wanted is None:
+            self._search = self._hand_over(revision)
+        else:
+            self.delivery.work += len(changes)
+            self._unsent, self._unsent_revision = list(wanted.items()), revision
+
+    def _send_unsent(self, ends: float, work_max: int, *, is_stale: bool) -> bool:
+        """Send a revision to connections while the turn lasts. Return True if all have it, and time is left."""
+        unsent, revision, delivery = self._unsent, self._unsent_revision, self.delivery
+        while unsent:
+            sink, wanted = unsent.pop()
+            if is_stale:
+                wanted = {one: changes for one, changes in wanted.items() if one.is_open}
+            slow, large = delivery.deliver(sink, revision, wanted)
+            if (slow or large) and (left := self._fall_behind(slow, large)):
+                unsent.append((sink, {one: wanted[one] for one in [watch.audience or watch for watch in left]}))
+            if delivery.work >= work_max or self.outbox.touched_count >= WATCH_TURN_CONNECTIONS or self.clock() >= ends:
+                return not unsent and is_stale
+        return delivery.work < work_max
+
+    def _fall_behind(self, slow: Sequence[Watch], large: Sequence[Watch]) -> list[Watch]:
+        """Make watches late that did not get their revision. Return those that are too many for one step."""
+        revision, count = self._unsent_revision, _LATE_PER_LOOK
+        if lagging := slow[:count]:
+            self.log("watch.client.lagging", watches=len(lagging), revision=revision)
+            self.slow_watches += len(lagging)
+            self._make_late(lagging, revision)
+        self._make_late(large[:count], revision, WHOLE, has_previous=revision > self.machine.compact_revision)
+        self.delivery.work += len(slow) + len(large)
+        return [*slow[count:], *large[count:]]
+
+    def _give_up_unsent(self) -> None:
+        """Let the connections that are left get their revision from history. Then all current watches are level."""
+        unsent, self._unsent = self._unsent, []
+        receivers = [receiver for _, wanted in unsent for receiver in wanted if receiver.is_open]
+        self._make_late([watch for receiver in receivers for watch in receiver.watches], self._unsent_revision)
+
+    def _clear_inbox(self) -> None:
+        self._inbox.clear()
+        self._unsent, self._search = [], None
+
+    def _hand_over(self, revision: int) -> Generator[None, None, None]:
+        """Give a transfer to each current watch that a large revision concerns."""
+        has_previous = revision > self.machine.compact_revision
+        watches: list[Watch] = []
+        for life in self._lives.values():
+            watches += [one for one in life.watches.values() if not one.is_late and one.next_revision <= revision]
+        spans = yield from find_spans(self.machine.backend, revision, watches)
+        while watches:
+            watch = watches.pop()
+            if watch.is_open and (span := spans.get((watch.key, watch.range_end))) is not None:
+                self._make_late([watch], revision, span, has_previous=has_previous)
+            if len(watches) % WATCH_SLICE_RECORDS == WATCH_SLICE_RECORDS - 1:
+                yield
+
+    def _make_late(
+        self, watches: Iterable[Watch], revision: int, span: Span | None = None, *, has_previous: bool = False
+    ) -> None:
+        """Let watches go on from history. With a `span`, they begin with a transfer."""
+        for watch in watches:
+            watch.next_revision = revision
+            self.current.remove(watch)
+            self.late.add(watch, is_scanned=span is None)
+            if span is not None:
+                self.late.transfers.add(watch, revision, span, has_previous=has_previous)
 
     def _make_current(self, watch: Watch) -> None:
         self.current.add(watch)
         self.wake()
 
-    def _end_compacted(self, watch: Watch) -> None:
-        floor = self.machine.compact_revision
+    def _end(self, watch: Watch, reason: str) -> None:
+        """End a watch. Without a reason, its next revision is compacted."""
+        floor = 0 if reason else self.machine.compact_revision
         self.log("watch.stream.canceled", watch=watch.id, compact_revision=floor)
-        self.delivery.tell_canceled(watch.sink, [watch], floor, "")
+        self.delivery.tell_canceled(watch.sink, [watch], floor, reason)
         self._remove(watch)
-
-    def _answer_asked(self) -> None:
-        now = self.clock()
-        lowest: dict[Sink, int] = {}
-        waiting = []
-        for asked in self._asked:
-            if asked.sink not in lowest:
-                lowest[asked.sink] = self.late.lowest(asked.sink, self.machine.revision + 1)
-            if lowest[asked.sink] > asked.revision:
-                # Events that came after the question are sent before the answer, so the answer must cover them too.
-                asked.answer(lowest[asked.sink] - 1)
-            elif asked.deadline <= now:
-                asked.answer(None)
-            else:
-                waiting.append(asked)
-        self._asked = waiting
-
-    def _tell_how_far(self, sink: Sink, given: int) -> None:
-        """Tell a client how far all of its watches have come. `given` is how far the current ones are.
-
-        The notification names no watch, so clients that do not know it ignore it.
-        """
-        life = self._lives.get(sink)
-        if life is not None and life.watches:
-            self.delivery.tell_progress(sink, (), self.late.lowest(sink, given + 1) - 1)
 
     def _remove(self, watch: Watch) -> None:
         del watch.life.watches[watch.id]

@@ -15,7 +15,7 @@ from attrs import define, field
 from coord.mvcc.applied import RawEvent
 from coord.mvcc.watchers import WatchIndex
 from coord.node.ports import Sink
-from coord.node.watches.delivery import Audience, Watch
+from coord.node.watches.delivery import Audience, Watch, receivers_of
 
 
 @define
@@ -62,13 +62,6 @@ class CurrentWatches:
             if not audience.watches:
                 self._index.remove(watch.key, watch.range_end, audience)
 
-    def wanted(self, changes: Sequence[RawEvent]) -> dict[Sink, dict[Watch | Audience, list[RawEvent]]]:
-        """Return by connection which of a revision's changes each receiver wants."""
-        by_sink: dict[Sink, dict[Watch | Audience, list[RawEvent]]] = {}
-        match = self._index.match
-        for change in changes:
-            for receiver in match(change[0]):
-                life = receiver.life
-                if not life.is_over:
-                    by_sink.setdefault(life.sink, {}).setdefault(receiver, []).append(change)
-        return by_sink
+    def wanted(self, changes: Sequence[RawEvent]) -> dict[Sink, dict[Watch | Audience, list[RawEvent]]] | None:
+        """See `receivers_of`."""
+        return receivers_of(changes, self._index.match)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TypeVar
 
 from attrs import define, field
 
 from coord.codec import NULL, array_head, encode, uint
-from coord.limits import WATCH_FRAGMENT_BYTES
+from coord.limits import WATCH_FRAGMENT_BYTES, WATCH_MATCHES_MAX, WATCH_REVISION_RECORDS_MAX
 from coord.mvcc.applied import RawEvent
 from coord.mvcc.machine import StateMachine
 from coord.node.clients.outbox import Outbox
@@ -72,6 +72,11 @@ class Watch(Receiver):
         """The watch itself."""
         return (self,)
 
+    @property
+    def is_open(self) -> bool:
+        """False when it has ended."""
+        return not self.life.is_over and self.life.watches.get(self.id) is self
+
 
 @define(eq=False)
 class Audience(Receiver):
@@ -87,6 +92,11 @@ class Audience(Receiver):
         audience.join(watch)
         audience.join(other)
         return audience
+
+    @property
+    def is_open(self) -> bool:
+        """False when all of its watches have ended."""
+        return not self.life.is_over and bool(self.watches)
 
     def join(self, watch: Watch) -> None:
         """Add a watch."""
@@ -113,6 +123,30 @@ class Audience(Receiver):
 R = TypeVar("R", Watch, Audience, Watch | Audience)
 
 
+def receivers_of(
+    changes: Sequence[RawEvent], match: Callable[[bytes], Iterable[R]]
+) -> dict[Sink, dict[R, list[RawEvent]]] | None:
+    """Return by connection which of a revision's changes each receiver wants, or None if they are too many."""
+    count = len(changes)
+    if count > WATCH_REVISION_RECORDS_MAX:
+        return None
+    by_sink: dict[Sink, dict[R, list[RawEvent]]] = {}
+    size = matches = 0
+    for change in changes:
+        if size >> 10 > WATCH_REVISION_RECORDS_MAX or matches > WATCH_MATCHES_MAX:
+            return None
+        size += len(change[2])
+        for receiver in match(change[0]):
+            matches += 1
+            life = receiver.life
+            if not life.is_over:
+                by_sink.setdefault(life.sink, {}).setdefault(receiver, []).append(change)
+    return by_sink
+
+
+_NOBODY: tuple[Sequence[Watch], Sequence[Watch]] = (), ()
+
+
 @define
 class Delivery:
     """Encodes each event once and gives it to the connections."""
@@ -121,10 +155,18 @@ class Delivery:
     outbox: Outbox
     clock: Callable[[], float]
     events_sent: int = 0
+    work: int = 0
+    """Grows by one for each event and each KiB. The time of a turn would not do: most of the work comes later, when the
+    connections are flushed."""
 
-    def deliver(self, sink: Sink, revision: int, wanted: Mapping[R, list[RawEvent]]) -> None:
-        """Send one revision to receivers of a connection. Those with equal events share one notification."""
-        groups: dict[tuple[bool, bool, tuple[int, ...]], tuple[list[R], list[RawEvent]]] = {}
+    def deliver(
+        self, sink: Sink, revision: int, wanted: Mapping[R, list[RawEvent]]
+    ) -> tuple[Sequence[Watch], Sequence[Watch]]:
+        """Send one revision to receivers of a connection. Those with equal events share one notification.
+
+        Return the watches that did not get it: those whose client is slow, and those for which it is too large.
+        """
+        groups: dict[tuple[bool, tuple[int, ...]], tuple[list[R], list[RawEvent]]] = {}
         for receiver, changes in wanted.items():
             if receiver.no_put or receiver.no_delete:
                 changes = [
@@ -134,25 +176,47 @@ class Delivery:
                 ]
                 if not changes:
                     continue
-            group = (receiver.prev_kv, receiver.fragment, tuple(map(id, changes)))
-            groups.setdefault(group, ([], changes))[0].append(receiver)
-        now = self.clock()
-        for (prev_kv, fragment, _), (receivers, changes) in groups.items():
+            groups.setdefault((receiver.prev_kv, tuple(map(id, changes))), ([], changes))[0].append(receiver)
+        slow, large = _NOBODY
+        for (prev_kv, _), (receivers, changes) in groups.items():
+            if sink.is_slow():
+                slow = _with(slow, receivers)
+                continue
             # The previous record can be read, however old it is, unless the revision before this one is compacted.
-            is_readable = revision > self.machine.compact_revision
-            encoded = [self._event(change, prev_kv and is_readable) for change in changes]
-            self.events_sent += len(encoded) * sum([len(receiver.watches) for receiver in receivers])
-            for receiver in receivers:
-                receiver.spoke_at = now
-            for notification in _notifications(_ids(receivers), revision, encoded, fragment):
-                self.notify(sink, notification)
+            events = self.encode(changes, prev_kv and revision > self.machine.compact_revision)
+            if len(events) < len(changes):
+                self.work += WATCH_FRAGMENT_BYTES >> 10
+                large = _with(large, receivers)
+            else:
+                self.send(receivers, revision, len(events), events)
+        return slow, large
 
-    def _event(self, change: RawEvent, with_previous: bool) -> bytes:
-        _, kind, record, previous = change
-        before = NULL
-        if with_previous and previous is not None:
-            before = self.machine.backend.read(*previous)
-        return (b"\x83\x00" if kind == EventType.PUT else b"\x83\x01") + record + before
+    def encode(self, changes: Iterable[RawEvent], with_previous: bool) -> list[bytes]:
+        """Return as many events as fit into a fragment, and at least one."""
+        events: list[bytes] = []
+        size = 0
+        for _, kind, record, previous in changes:
+            before = self.machine.backend.read(*previous) if with_previous and previous is not None else NULL
+            size += 2 + len(record) + len(before)
+            if size > WATCH_FRAGMENT_BYTES and events:
+                break
+            events.append(b"".join((b"\x83\x00" if kind == EventType.PUT else b"\x83\x01", record, before)))
+        return events
+
+    def send(
+        self, receivers: Sequence[R], revision: int, count: int, events: Sequence[bytes], more: bool | None = None
+    ) -> None:
+        """Send `count` events to receivers of one connection. For a fragment, `more` says if another follows."""
+        now, watches = self.clock(), 0
+        for receiver in receivers:
+            receiver.spoke_at = now
+            watches += len(receiver.watches)
+        head, tail = (_EVENTS_HEAD, b"") if more is None else (_EVENTS_HEAD_FRAGMENT, _TRUE if more else _FALSE)
+        notification = b"".join((head, _ids(receivers), uint(revision), array_head(count), *events, tail))
+        self.events_sent += count * watches
+        # For etcd's clients, each watch has a message of its own.
+        self.work += count + (len(notification) >> 10) + (watches >> 2)
+        self.notify(receivers[0].sink, notification)
 
     def notify(self, sink: Sink, notification: bytes) -> None:
         """Buffer one notification."""
@@ -173,28 +237,7 @@ def _ids(receivers: Sequence[Watch | Audience]) -> bytes:
     return b"".join((array_head(count), *[receiver.encoded_ids for receiver in receivers]))
 
 
-def _notifications(ids: bytes, revision: int, events: Sequence[bytes], fragment: bool) -> list[bytes]:
-    """Return one notification, or several fragments if the watch allows them and the events are large."""
-    if not fragment or len(events) < 2 or sum(map(len, events)) < WATCH_FRAGMENT_BYTES:
-        return [b"".join((_EVENTS_HEAD, ids, uint(revision), array_head(len(events)), *events))]
-    parts: list[list[bytes]] = [[]]
-    size = 0
-    for event in events:
-        if parts[-1] and size + len(event) > WATCH_FRAGMENT_BYTES:
-            parts.append([])
-            size = 0
-        parts[-1].append(event)
-        size += len(event)
-    return [
-        b"".join(
-            (
-                _EVENTS_HEAD_FRAGMENT,
-                ids,
-                uint(revision),
-                array_head(len(part)),
-                *part,
-                _TRUE if number < len(parts) - 1 else _FALSE,
-            )
-        )
-        for number, part in enumerate(parts)
-    ]
+def _with(watches: Sequence[Watch], receivers: Sequence[Watch | Audience]) -> list[Watch]:
+    found = watches if isinstance(watches, list) else []
+    found += [watch for receiver in receivers for watch in receiver.watches]
+    return found

@@ -52,6 +52,8 @@ class Applier:
     audit: Audit
     archive: Callable[[Entry], None] | None = None
     """Takes each entry after it was applied."""
+    must_wait: Callable[[], bool] = lambda: False
+    """Tells whether too many events wait to be sent. Their sender wakes the loop when that is over."""
     applied_entries: int = 0
     is_held: bool = False
     """True while a snapshot replaces the state. Nothing is applied then."""
@@ -82,7 +84,7 @@ class Applier:
 
     def turn(self) -> bool:
         """Apply entries until the turn's time is up. Return True if more wait and can go on."""
-        if not self._queue or self.is_held:
+        if not self._queue or self.is_held or (self._steps is None and self.must_wait()):
             return False
         ends = self.clock() + TURN_BUDGET_S
         index = 0

@@ -38,6 +38,7 @@ CROWDED_BYTES: Final = SEND_BUFFER_HARD_BYTES // 8
 FULL_BYTES: Final = SEND_BUFFER_HARD_BYTES * 3 // 4
 """If they have more than this, none gets more, and those that the client does not read are ended."""
 STUCK_TICKS: Final = 4
+_JOINED_BYTES: Final = 1024
 _UNAVAILABLE: Final = 14
 
 _pack_answer: Final = struct.Struct(f"!5sL{len(OPENING)}sHBHLBL").pack
@@ -165,6 +166,9 @@ class Output:
             return False
         if not stream.waiting:
             stream.waiting, stream.moved_at = deque(), self._ticks
+        elif len(stream.waiting[-1]) + size <= _JOINED_BYTES:
+            # The object of a keep-alive's answer is five times as large as its bytes, which alone are counted.
+            messages = b"".join((stream.waiting.pop(), messages))
         stream.waiting.append(memoryview(messages))
         stream.waiting_bytes += size
         self.waiting_bytes += size

@@ -1,0 +1,95 @@
+"""Reads a watch's events of a large revision from the store, piece by piece."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from attrs import define, field
+
+from coord.limits import WATCH_PIECES_KEPT_BYTES, WATCH_SLICE_RECORDS
+from coord.mvcc.history import events_of, read_slice
+from coord.node.watches.delivery import Delivery
+from coord.node.watches.spans import Keys, Span, key_of
+from coord.protocol.intervals import interval
+from coord.types import EventType
+
+_OVERHEAD_BYTES: Final = 500
+
+
+class Query(NamedTuple):
+    """All that the content of pieces depends on."""
+
+    revision: int
+    keys: Keys
+    span: Span
+    no_put: bool
+    no_delete: bool
+    with_previous: bool
+
+    @property
+    def oldest(self) -> int:
+        """A compaction above this revision removes what the pieces need."""
+        return self.revision - self.with_previous
+
+
+@define(eq=False)
+class Piece:
+    """Some events of a revision, one after the other in CBOR. A piece without events is only a pause."""
+
+    count: int
+    events: bytes
+    rest: int | None
+    """The `sub` at which the next piece begins."""
+    translations: dict[type, bytes] = field(factory=dict)
+    """The events in other encodings, so that each is made once."""
+
+
+@define
+class Pieces:
+    """Keeps the latest pieces, because the watches of one revision mostly go at the same pace."""
+
+    delivery: Delivery
+    _kept: dict[tuple[Query, int], Piece] = field(factory=dict)
+    _kept_bytes: int = 0
+
+    def of(self, query: Query) -> Iterator[Piece]:
+        """Yield all pieces. The store may change between two of them."""
+        sub: int | None = query.span[0]
+        while sub is not None:
+            piece = self._kept.get((query, sub))
+            if piece is None:
+                piece = self._read(query, sub)
+                self._keep(query, sub, piece)
+            self.delivery.work += 1 + piece.count + (len(piece.events) >> 10)
+            yield piece
+            sub = piece.rest
+
+    def clear(self) -> None:
+        """Forget the kept pieces."""
+        self._kept.clear()
+        self._kept_bytes = 0
+
+    def _keep(self, query: Query, sub: int, piece: Piece) -> None:
+        self._kept[query, sub] = piece
+        self._kept_bytes += len(piece.events) + _OVERHEAD_BYTES
+        while self._kept_bytes > WATCH_PIECES_KEPT_BYTES:
+            self._kept_bytes -= len(self._kept.pop(next(iter(self._kept))).events) + _OVERHEAD_BYTES
+
+    def _read(self, query: Query, sub: int) -> Piece:
+        delivery, revision, last = self.delivery, query.revision, query.span[1]
+        count = min(WATCH_SLICE_RECORDS, last - sub + 1)
+        records, after = read_slice(delivery.machine.backend, (revision, sub), revision, count)
+        delivery.work += len(records)
+        start, end = interval(*query.keys)
+        records = [one for one in records if start <= (key := key_of(one[2])) and (end is None or key < end)]
+        changes = [change for _, some in events_of(records, delivery.machine.index) for change in some]
+        wanted = [
+            (place, change)
+            for (_, place, _), change in zip(records, changes, strict=True)
+            if not (query.no_put if change[1] == EventType.PUT else query.no_delete)
+        ]
+        events = delivery.encode([change for _, change in wanted], query.with_previous)
+        if len(events) < len(wanted):
+            return Piece(len(events), b"".join(events), wanted[len(events)][0])
+        return Piece(len(events), b"".join(events), after[1] if after is not None and after[1] <= last else None)

@@ -1,0 +1,60 @@
+"""Reads a large revision once, to learn which watches it concerns and where their events are."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Sequence
+from typing import Final
+
+from coord.codec import head_at
+from coord.limits import WATCH_SLICE_RECORDS
+from coord.mvcc.backend import Backend, Position
+from coord.mvcc.history import read_slice
+from coord.mvcc.watchers import WatchIndex
+from coord.node.watches.delivery import Watch
+
+Keys = tuple[bytes, bytes]
+"""The key and the `range_end` of a watch."""
+Span = tuple[int, int]
+"""The first and the last `sub` of a revision that may concern a watch."""
+
+WHOLE: Final[Span] = (0, 2**32 - 1)
+_HITS_MAX: Final = 64
+"""An interval with this many events is no longer looked for, and its span reaches to the end of the revision. So the
+search does not take events times intervals, and it ends early if all watches are concerned."""
+_STEP: Final = 4 * WATCH_SLICE_RECORDS
+
+
+def find_spans(backend: Backend, revision: int, watches: Sequence[Watch]) -> Generator[None, None, dict[Keys, Span]]:
+    """Return the span of each watched interval that has events. Yields after every few milliseconds."""
+    index: WatchIndex[Keys] = WatchIndex()
+    hits: dict[Keys, int] = {}
+    for number, watch in enumerate(watches, 1):
+        if (keys := (watch.key, watch.range_end)) not in hits:
+            hits[keys] = 0
+            index.add(*keys, keys)
+        if not number % WATCH_SLICE_RECORDS:
+            yield
+    spans: dict[Keys, Span] = {}
+    start: Position | None = (revision, 0)
+    matches = 0
+    while start is not None and hits:
+        records, start = read_slice(backend, start, revision, _STEP)
+        for _, sub, record in records:
+            for keys in list(index.match(key_of(record))):
+                hits[keys] += 1
+                spans[keys] = spans.get(keys, (sub,))[0], sub
+                if hits[keys] == _HITS_MAX:
+                    spans[keys] = spans[keys][0], WHOLE[1]
+                    del hits[keys]
+                    index.remove(*keys, keys)
+                matches += 1
+                if not matches % _STEP:
+                    yield
+        yield
+    return spans
+
+
+def key_of(record: bytes) -> bytes:
+    """Return the key of a record, without a copy of its value."""
+    length, place = head_at(record, 1)
+    return record[place : place + length]

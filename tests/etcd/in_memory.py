@@ -1,0 +1,152 @@
+"""Clients of etcd's API without sockets, for a node in virtual time. A test says what they read."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Any
+
+import h11
+import trio
+from h2.events import DataReceived
+from h2.events import Event as H2Event
+
+from coord.etcd.connection import EtcdConnection, JsonConnection
+from coord.etcd.form import Protobuf
+from coord.etcd.json_form import Json
+from coord.etcd.json_server import JsonServer
+from coord.etcd.protobuf import read, write
+from coord.limits import MIB
+from coord.node.node import Node
+from coord.observe.metrics import Metrics
+from coord.transport.link import CLOSE_NORMAL, LinkClosed, LinkEnd
+from tests.transport.http2.helpers import Client, prefixed
+
+WATCH = "/etcdserverpb.Watch/Watch"
+
+
+class Socket:
+    """The node's link. Its buffer is emptied only when the client reads."""
+
+    peer = "client:1"
+
+    def __init__(self) -> None:
+        self.closed: LinkClosed | None = None
+        self.each_tick: Callable[[], None] = lambda: None
+        self.take: Callable[[list[bytes]], None] = lambda _: None
+        self.most_bytes = 0
+        self._out = bytearray()
+        self._changed = trio.lowlevel.ParkingLot()
+
+    @property
+    def buffered_bytes(self) -> int:
+        return len(self._out)
+
+    def send_many(self, messages: list[bytes]) -> None:
+        self._out += b"".join(messages)
+        self.most_bytes = max(self.most_bytes, len(self._out))
+
+    def read(self) -> bytes:
+        data, self._out = bytes(self._out), bytearray()
+        self._changed.unpark_all()
+        return data
+
+    async def deliver(self, take: Callable[[list[bytes]], None], pause_bytes: int) -> LinkClosed:
+        self.take = take
+        while self.closed is None:
+            await self._changed.park()
+        return self.closed
+
+    async def wait_drained(self, to_bytes: int) -> None:
+        await trio.lowlevel.checkpoint()
+        while len(self._out) > to_bytes and self.closed is None:
+            await self._changed.park()
+        if self.closed is not None:
+            raise self.closed
+
+    def close(self, code: int = CLOSE_NORMAL, reason: str = "") -> None:
+        self.closed = LinkClosed(code, reason, LinkEnd.LOCAL)
+        self._changed.unpark_all()
+
+
+class GrpcClient(Client):
+    """Reads its socket at each `exchange`, and renews the windows of all streams but those in `unread`."""
+
+    def __init__(self, node: Node) -> None:
+        self.socket: Any = Socket()
+        self.unread: set[int] = set()
+        super().__init__(reads=False)
+        self.connection = EtcdConnection(self.socket, node, self.server, Protobuf(node), Metrics())
+        self.machine.increment_flow_control_window(2**30)
+        trio.lowlevel.spawn_system_task(self.connection.serve)
+
+    def exchange(self) -> Any:
+        """The node's connection carries the bytes: see `run`."""
+
+    async def run(self, seconds: float = 0.5) -> None:
+        for _ in range(int(seconds * 50)):
+            await trio.sleep(0.02)
+            self.socket.take([self.machine.data_to_send()])
+            while data := self.socket.read():
+                for event in self.machine.receive_data(data):
+                    self.on_event(event)
+                self.socket.take([self.machine.data_to_send()])
+
+    def on_event(self, event: H2Event) -> None:
+        super().on_event(event)
+        if isinstance(event, DataReceived) and event.stream_id not in self.unread and event.flow_controlled_length:
+            self.machine.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
+
+    def open(self, path: str, name: str, *fields: Any, end: bool = False) -> int:
+        return self.call(write(name, fields), end=end, **{":path": path})
+
+    def watch(self, key: bytes, range_end: bytes = b"", start: int = 0, *, on: int = 0, fragment: bool = False) -> int:
+        """Create a watch with `prev_kv`, on a new stream or `on` an open one. Return the stream."""
+        create = [key, range_end, start, True, [], True, 0, fragment]
+        if not on:
+            return self.open(WATCH, "WatchRequest", create)
+        self.ask(on, create)
+        return on
+
+    def ask(self, stream: int, *request: Any) -> None:
+        self.send(stream, prefixed(write("WatchRequest", request)))
+
+    def messages(self, stream: int, name: str = "WatchResponse") -> list[Any]:
+        """Return the messages that have arrived whole."""
+        data, place, found = self.answers[stream].data, 0, []
+        while (end := place + 5 + int.from_bytes(data[place + 1 : place + 5], "big")) <= len(data):
+            found.append(read(name, data[place + 5 : end]))
+            place = end
+        return found
+
+
+class JsonClient:
+    """One call over HTTP/1.1."""
+
+    def __init__(self, node: Node) -> None:
+        self.socket: Any = Socket()
+        self.body = bytearray()
+        self._http = h11.Connection(h11.CLIENT)
+        connection = JsonConnection(self.socket, node, JsonServer(MIB, lambda _: None), Json(node), Metrics())
+        trio.lowlevel.spawn_system_task(connection.serve)
+
+    async def post(self, path: str, *messages: Any) -> None:
+        """Begin the call, or send more messages on it."""
+        await trio.sleep(0.01)
+        events: list[h11.Event] = [h11.Data(data=json.dumps(message).encode()) for message in messages]
+        if self._http.our_state is h11.IDLE:
+            headers = [("Host", "node"), ("Transfer-Encoding", "chunked")]
+            events.insert(0, h11.Request(method="POST", target=path, headers=headers))
+        self.socket.take([self._http.send(event) for event in events])
+
+    async def run(self, seconds: float = 0.5) -> None:
+        for _ in range(int(seconds * 50)):
+            await trio.sleep(0.02)
+            if data := self.socket.read():
+                self._http.receive_data(data)
+            while (event := self._http.next_event()) is not h11.NEED_DATA:
+                if isinstance(event, h11.Data):
+                    self.body += event.data
+
+    def messages(self) -> list[Any]:
+        return [json.loads(line)["result"] for line in self.body.split(b"\n")[:-1]]

@@ -1,0 +1,155 @@
+"""Whatever a client has begun ends when it has gone, also if only its stream is reset."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from typing import Any
+
+import pytest
+import trio
+
+from coord.errors import FailedPrecondition, ResourceExhausted
+from coord.limits import BACKUP_LEFT_S, BACKUPS_MAX
+from coord.node.node import Node
+from coord.protocol.ops import Method, Op
+from coord.testing.sim_node import SimClient, SimHost
+from tests.node.conftest import play
+
+from .in_memory import GrpcClient
+
+Leave = Callable[[GrpcClient, int], None]
+
+
+def reset(client: GrpcClient, stream: int) -> None:
+    client.machine.reset_stream(stream, 8)
+    client.socket.take([client.machine.data_to_send()])
+
+
+def hang_up(client: GrpcClient, stream: int) -> None:
+    client.socket.close()
+
+
+either_way = pytest.mark.parametrize("leave", [reset, hang_up])
+
+
+async def begin_backup(client: SimClient) -> int:
+    backup, _, _ = await client.request(Method.SNAPSHOT, [])
+    return int(backup)
+
+
+def test_backups_of_a_connection_give_up_their_places_at_once() -> None:
+    async def scenario(host: SimHost, node: Node) -> None:
+        gone, other = SimClient(node), SimClient(node)
+        for _ in range(BACKUPS_MAX):
+            await begin_backup(gone)
+        with pytest.raises(ResourceExhausted):
+            await begin_backup(other)
+        node.forget(gone)
+        for _ in range(BACKUPS_MAX):
+            await begin_backup(other)
+        with pytest.raises(ResourceExhausted):
+            await begin_backup(other)
+
+    play(scenario)
+
+
+def test_a_backup_stays_only_for_a_client_that_connects_again() -> None:
+    async def scenario(host: SimHost, node: Node) -> None:
+        gone, again = SimClient(node), SimClient(node)
+        resumed, left = await begin_backup(gone), await begin_backup(gone)
+        node.forget(gone)
+        await trio.sleep(1)
+        await again.request(Method.SNAPSHOT, [resumed])
+        await trio.sleep(BACKUP_LEFT_S + 1)
+        assert (await again.request(Method.SNAPSHOT, [resumed]))[0] == resumed
+        with pytest.raises(FailedPrecondition, match="does not have that backup"):
+            await again.request(Method.SNAPSHOT, [left])
+
+    play(scenario)
+
+
+@either_way
+def test_snapshots_for_etcd(leave: Leave) -> None:
+    async def scenario(host: SimHost, node: Node) -> None:
+        for _ in range(BACKUPS_MAX + 1):
+            client = GrpcClient(node)
+            stream = client.open("/etcdserverpb.Maintenance/Snapshot", "SnapshotRequest", end=True)
+            await client.run(0.04)
+            assert not client.answers[stream].is_ended
+            leave(client, stream)
+        await trio.sleep(BACKUP_LEFT_S + 1.5)
+        assert not node.backups._backups
+
+    play(scenario)
+
+
+@either_way
+def test_watches_and_waiting_calls(leave: Leave) -> None:
+    async def scenario(host: SimHost, node: Node) -> None:
+        writer, client = SimClient(node), GrpcClient(node)
+        holder, waiter = [(await writer.write(Op.LEASE_GRANT, [600]))[0] for _ in range(2)]
+        await writer.put(b"lock/%x" % holder, b"", holder)
+        streams = [
+            client.watch(b"k"),
+            client.open("/v3lockpb.Lock/Lock", "LockRequest", b"lock", waiter, end=True),
+            client.open("/v3electionpb.Election/Observe", "LeaderRequest", b"lock", end=True),
+        ]
+        await client.run()
+        assert node.watches.watch_count == 3
+        for stream in streams:
+            leave(client, stream)
+        await trio.sleep(0.5)
+        assert node.watches.watch_count == 0
+        assert await writer.get(b"lock/%x" % waiter) is None
+
+    play(scenario)
+
+
+@either_way
+def test_a_long_read(leave: Leave, monkeypatch: pytest.MonkeyPatch) -> None:
+    steps, has_begun = 0, trio.Event()
+
+    async def scenario(host: SimHost, node: Node) -> None:
+        client = GrpcClient(node)
+        stream = client.open("/etcdserverpb.Maintenance/HashKV", "HashKVRequest", end=True)
+
+        def hash_kv(*_: Any) -> Generator[None, None, tuple[int, int]]:
+            nonlocal steps
+            has_begun.set()
+            while steps < 1000:
+                steps += 1
+                yield
+            return 0, 0
+
+        # Each look at the clock ends a turn.
+        monkeypatch.setattr("coord.node.reads.reader.TURN_BUDGET_S", 0)
+        monkeypatch.setattr(type(node.machine), "hash_kv", hash_kv)
+        await trio.sleep(0.1)
+        client.socket.take([client.machine.data_to_send()])
+        await has_begun.wait()
+        leave(client, stream)
+        await trio.sleep(1)
+        assert steps < 10
+
+    play(scenario)
+
+
+@either_way
+def test_passwords_that_wait_to_be_hashed(leave: Leave) -> None:
+    class Busy:
+        def submit(self, *_: Any) -> None:
+            return
+
+    async def scenario(host: SimHost, node: Node) -> None:
+        node.logins.turns.worker = Busy()  # type: ignore[assignment]
+        client = GrpcClient(node)
+        path = "/etcdserverpb.Auth/UserAdd"
+        streams = [client.open(path, "AuthUserAddRequest", f"u{number}", "secret", end=True) for number in range(5)]
+        await client.run(0.1)
+        assert node.logins.turns._count == 5
+        for stream in streams:
+            leave(client, stream)
+        await trio.sleep(0.1)
+        assert node.logins.turns._count == 1, "only the one that is being hashed"
+
+    play(scenario)
