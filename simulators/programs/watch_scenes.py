@@ -129,7 +129,7 @@ async def progress_waits_for_the_start_of_a_watch(cluster: Cluster) -> None:
             nursery.start_soon(write_slowly)
             with suppress(ApiError):
                 await raw.progress()
-            told = [await watch.request_progress(timeout=30)]
+            told = [int(await watch.request_progress(timeout=30))]
         await raw.progress()
         told += [item.revision for item in record.told if isinstance(item, WatchProgress)]
         assert len(told) > 1

@@ -13,6 +13,7 @@ from coord.etcd.asking import Asker
 from coord.etcd.calls import key_value
 from coord.etcd.protobuf import Message
 from coord.etcd.replies import UNAVAILABLE, status_of
+from coord.etcd.schema import MESSAGES
 from coord.etcd.streams import CallStream
 from coord.limits import KIB, MIB, REQUESTS_OPEN_PER_CONNECTION, WATCHES_PER_CONNECTION
 from coord.mvcc.auth import user_empty
@@ -30,6 +31,8 @@ _SENT_AT_ONCE_BYTES: Final = 256 * KIB
 _BACKLOG_MAX: Final = 2 * WATCHES_PER_CONNECTION
 """Each watch can be created and cancelled before the client reads."""
 _NO_ID: Final = -1
+_EVENTS: Final = 7
+"""Their place in a `WatchResponse`."""
 _ENDED: Final = ("etcdserver: permission denied", "etcdserver: invalid auth token")
 """The starts of the reasons for which a watch alone ends. Others of the stream go on."""
 _CUT: Final = "coord: a watch ended in the middle of a large revision: watch again"
@@ -71,6 +74,9 @@ class WatchStream(CallStream):
         self._is_writing = False
         """True during a large revision. Nothing may come between its parts, or Go's client drops some of them."""
         self._is_cut = False
+        """True while a message has only some of its parts."""
+        self._ending = ""
+        """Why the stream ends at the next flush. Not at once: the node may be going through its watches."""
         self._requests: deque[list[Any]] = deque()
         """They wait for the end of a large revision. A cancel could not end its message."""
 
@@ -153,18 +159,18 @@ class WatchStream(CallStream):
             self._tell_events()
             # If the stream ends, the client resumes elsewhere. If only the watch were cancelled with a reason, the
             # client would end it.
-            text = "etcdserver: no leader" if self._needs_leader else f"{rest[0]}: watch through another member"
-            self.connection.finish(self.stream, UNAVAILABLE, text)
+            self._ending = "etcdserver: no leader" if self._needs_leader else f"{rest[0]}: watch through another member"
 
     def _tell_events(self) -> None:
         """Send the events of several revisions in one message. etcd does so too, and clients read them faster."""
         if self._events:
             events, self._events, self._event_bytes = self._events, [], 0
-            self._tell(self.connection.form.events(self._revision, self._ids, events))
+            self._tell(self.connection.form.events(self._revision, self._ids, events, False))
 
     def _tell(self, messages: Iterator[bytes]) -> None:
-        self._backlog.append(messages)
-        self._send_backlog()
+        if not self._ending:
+            self._backlog.append(messages)
+            self._send_backlog()
 
     def _send_backlog(self) -> None:
         connection, backlog = self.connection, self._backlog
@@ -202,7 +208,7 @@ class WatchStream(CallStream):
         for piece, is_last in with_last(pieces()):
             if piece is not None:
                 yield from self._wait_for_room()
-                head, _, tail = self.connection.form.around_events(revision, watch_id, is_fragment=not is_last)
+                head, tail = self._around_events(revision, watch_id, is_fragment=not is_last)
                 self.connection.send(self.stream, b"".join((head, self._translated(piece), tail)))
             yield True
         return None
@@ -210,7 +216,7 @@ class WatchStream(CallStream):
     def _write_whole(self, watch_id: int, revision: int, pieces: Callable[[], Iterator[Piece]]) -> Steps:
         """Write one message in parts. gRPC needs its size first, so the pieces are read twice."""
         connection = self.connection
-        head, between, tail = connection.form.around_events(revision, watch_id, is_fragment=False)
+        head, tail = self._around_events(revision, watch_id, is_fragment=False)
         size = len(head) + len(tail)
         if connection.needs_size:
             for piece in pieces():
@@ -221,7 +227,8 @@ class WatchStream(CallStream):
                 yield from self._wait_for_room()
                 if not self._is_cut:
                     connection.begin_message(self.stream, size, is_answer=False)
-                connection.send_part(self.stream, (between if self._is_cut else head) + self._translated(piece))
+                before = connection.form.separator if self._is_cut else head
+                connection.send_part(self.stream, before + self._translated(piece))
                 # It stays so if these steps are closed.
                 self._is_cut = True
             yield True
@@ -231,6 +238,13 @@ class WatchStream(CallStream):
             self._is_cut = False
         return None
 
+    def _around_events(self, revision: int, watch_id: int, *, is_fragment: bool) -> tuple[bytes, bytes]:
+        """Return what a message has before and after its events."""
+        form = self.connection.form
+        head = form.write(self.gives, [form.header(revision), watch_id, False, False, 0, "", is_fragment])
+        (before, after), (_, end) = form.around_items(MESSAGES[self.gives][_EVENTS]), form.around_message(None, 0)
+        return head.removesuffix(end) + form.separator + before, after + end
+
     def _wait_for_room(self) -> Iterator[bool]:
         while self.connection.is_slow(self.stream):
             yield False
@@ -239,7 +253,7 @@ class WatchStream(CallStream):
         form = self.connection.form
         if type(form) not in piece.translations:
             events = _events(decode_trusted(array_head(piece.count) + piece.events))
-            piece.translations[type(form)] = form.some_events(events)
+            piece.translations[type(form)] = form.items(self.gives, _EVENTS, events)
         return piece.translations[type(form)]
 
     # ---- where the answers go
@@ -247,9 +261,9 @@ class WatchStream(CallStream):
     def flush(self) -> None:
         """See `Outlet`."""
         self._tell_events()
-        if not self._is_writing:
-            if self._is_cut:
-                self.connection.finish(self.stream, UNAVAILABLE, _CUT)
+        if self._ending or (self._is_cut and not self._is_writing):
+            self.connection.finish(self.stream, UNAVAILABLE, self._ending or _CUT)
+        elif not self._is_writing:
             self._send_backlog()
             while self._requests:
                 self._ask(self._requests.popleft())
@@ -257,7 +271,7 @@ class WatchStream(CallStream):
 
     def is_slow(self) -> bool:
         """See `Outlet`."""
-        if self._is_writing or self._is_cut or self._backlog or self._requests:
+        if self._is_writing or self._is_cut or self._ending or self._backlog or self._requests:
             return True
         return self._event_bytes > EVENTS_JOINED_BYTES or self.connection.is_slow(self.stream)
 

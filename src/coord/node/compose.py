@@ -310,7 +310,7 @@ def _connect_storage(node: Node, wal: Wal, recovery: Recovery) -> None:
         flush=node.keeper.flush,
         work_done=lambda: node.applier.applied_entries + node.reader.ranges_served,
         is_level=node.caught_up.is_set,
-        is_needed=node.reader.views.need,
+        is_needed=lambda revision: node.reader.views.need(revision) or not node.watches.may_remove(revision),
     )
     node.applier = Applier(
         machine=node.machine,
@@ -326,6 +326,7 @@ def _connect_storage(node: Node, wal: Wal, recovery: Recovery) -> None:
         outbox=node.outbox,
         audit=node.audit,
         archive=None if archiver is None else archiver.take,
+        must_wait=lambda: node.watches.is_full,
     )
 
 

@@ -238,11 +238,8 @@ class Node:
 
     def forget(self, sink: Sink) -> None:
         """See `NodePort.forget`."""
-        self.watches.forget(sink)
-        self.reader.forget(sink)
-        self.calls.forget(sink)
-        self.changes.forget(sink)
-        self.consensus.forget(sink)
+        for part in self.watches, self.reader, self.calls, self.changes, self.consensus, self.backups, self.logins:
+            part.forget(sink)
 
     def status(self) -> dict[str, Any]:
         """See `NodePort.status`."""
@@ -305,6 +302,7 @@ class Node:
             self.changes.expire()
             self.standing.tick()
             self.compactor.tick()
+            self.watches.tick()
             self.state_check.hasher.tick()
             if ticks % TICKS_PER_HEARTBEAT == 0:
                 self.loop.wake()  # for actors that look at the clock

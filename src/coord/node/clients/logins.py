@@ -285,8 +285,12 @@ class Logins:
             self.outbox.reply(sink, reply)
             self.wake()
 
-        self.turns.submit(sink.login.address, lambda: made.append(job()), done, deadline)
+        self.turns.submit(sink.login.address, lambda: made.append(job()), done, deadline, sink)
         self.hashes += 1
+
+    def forget(self, sink: Sink) -> None:
+        """Hash no more passwords for a connection that has gone."""
+        self.turns.forget(sink)
 
     def list_clients(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
         """Answer with who is connected here, or was lately."""

@@ -378,8 +378,8 @@ class Broadcaster:
         """End a watch. Without a reason, its next revision is compacted."""
         floor = 0 if reason else self.machine.compact_revision
         self.log("watch.stream.canceled", watch=watch.id, compact_revision=floor)
-        self.delivery.tell_canceled(watch.sink, [watch], floor, reason)
         self._remove(watch)
+        self.delivery.tell_canceled(watch.sink, [watch], floor, reason)
 
     def _remove(self, watch: Watch) -> None:
         del watch.life.watches[watch.id]
