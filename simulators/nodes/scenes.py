@@ -23,6 +23,7 @@ from coord.testing.deterministic import run_seeded
 from coord.testing.sim_node import peer_url
 from simulators.nodes.copies import copy_machine, run_copy
 from simulators.nodes.end import hash_of
+from simulators.nodes.entry_scenes import ENTRY_SCENES
 from simulators.nodes.past_scenes import PAST_SCENES
 
 Scene = Callable[[Cluster], Awaitable[None]]
@@ -296,21 +297,25 @@ async def _must_live(cluster: Cluster, seconds: float) -> None:
         await cluster.advance(0.5)
 
 
-SCENES: Final[dict[str, Scene]] = {
-    scene.__name__: scene
-    for scene in (
-        a_wiped_member_votes,
-        a_copy_of_a_member_starts_elsewhere,
-        a_member_speaks_for_another,
-        an_expiry_of_another_term_comes,
-        a_checkpoint_of_another_term_comes,
-        a_renewal_comes_late,
-        a_renewal_meets_a_checkpoint_on_its_way,
-        leaders_change_after_a_holder_died,
-        power_fails_while_a_log_lags_behind,
-        a_member_dies_within_a_compaction,
-        a_snapshot_is_taken_within_a_compaction,
-    )
-} | PAST_SCENES
+SCENES: Final[dict[str, Scene]] = (
+    {
+        scene.__name__: scene
+        for scene in (
+            a_wiped_member_votes,
+            a_copy_of_a_member_starts_elsewhere,
+            a_member_speaks_for_another,
+            an_expiry_of_another_term_comes,
+            a_checkpoint_of_another_term_comes,
+            a_renewal_comes_late,
+            a_renewal_meets_a_checkpoint_on_its_way,
+            leaders_change_after_a_holder_died,
+            power_fails_while_a_log_lags_behind,
+            a_member_dies_within_a_compaction,
+            a_snapshot_is_taken_within_a_compaction,
+        )
+    }
+    | PAST_SCENES
+    | ENTRY_SCENES
+)
 SIZES: Final = {"one_leads_that_came_back_while_another_was_away": 5}
 """The number of members of a scene, if it is not three."""

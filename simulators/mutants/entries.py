@@ -1,0 +1,50 @@
+"""Bugs planted in the slices and the bounds of large entries (S39). The scenes for such entries must find them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from simulators.mutants.hunt import Hunted, Mutant, Patch
+
+
+def _mutant(name: str, scene: str, module: str, old: str, new: str) -> Mutant:
+    return Mutant(name, "S39", (Patch(module, old, new),), 3, setting=scene)
+
+
+MUTANTS: Final = (
+    _mutant(
+        "flush half an entry",
+        "a_member_dies_within_an_entry",
+        "coord.node.storage.keeper",
+        "        if self.machine.is_applying:\n",
+        "        if False:\n",
+    ),
+    _mutant(
+        "read half an entry",
+        "a_member_dies_within_an_entry",
+        "coord.node.reads.reader",
+        "        if self.machine.is_applying:\n            return self._is_round_due()\n",
+        "",
+    ),
+    _mutant(
+        "make large results on every member",
+        "a_transaction_reads_too_much",
+        "coord.mvcc.apply",
+        "        if applied.is_awaited:\n",
+        "        if True:\n",
+    ),
+    _mutant(
+        "measure no range whose result is not kept",
+        "a_transaction_reads_too_much",
+        "coord.mvcc.txn",
+        "if result.room < 0 and (request.count_only or not request.range_end):",
+        "if result.room < 0:",
+    ),
+)
+
+
+def hunt(seed: int, setting: str = "") -> Hunted:
+    """Play a scene."""
+    from simulators.mutants.nodes import hunt
+
+    return hunt(seed, setting)
