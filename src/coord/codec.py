@@ -23,6 +23,8 @@ array of integers, and unlimited nesting would crash the process."""
 
 decode_trusted = cbor2.loads
 """Decode what a node encoded itself, after its checksum was verified. This takes half the time of `decode`."""
+NotCbor = cbor2.CBORError
+"""What `decode_trusted` raises for other bytes."""
 
 NULL: Final = b"\xf6"
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import gzip
+import io
 import json
 import threading
 import time
@@ -14,12 +15,12 @@ from typing import Any, cast
 import pytest
 from attrs import define, field
 
+from coord.cli import json_lines
 from coord.cli.batch import batch
 from coord.cli.exchange import import_
 from coord.cli.failure import CommandError
 from coord.cli.flags import parse
 from coord.cli.global_flags import settings_of
-from coord.cli.json_lines import read_pairs
 from coord.client.blocking import BlockingClient
 from coord.client.txn import Operation, nested
 from coord.client.verbs import Verb
@@ -29,6 +30,10 @@ from coord.protocol.entries import encode_import_step, encode_version
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import Op
 from tests.mvcc.rig import Rig
+
+
+def read_pairs(data: bytes, name: str) -> tuple[dict[bytes, bytes], int]:
+    return json_lines.read_pairs(io.BytesIO(data), name)
 
 
 def test_text_and_bytes_are_read_and_leased_keys_left_out() -> None:
@@ -51,8 +56,10 @@ LINES = "".join(json.dumps(item, ensure_ascii=False) + "\n" for item in OBJECTS)
         pytest.param("\n".join(json.dumps(item, indent=2) for item in OBJECTS).encode(), id="jq ."),
     ],
 )
-def test_text_is_read_as_other_programs_save_it(data: bytes) -> None:
-    assert read_pairs(data, "cfg.jsonl") == ({b"a": "ß\u2028".encode(), b"b": b""}, 0)
+def test_text_is_read_as_other_programs_save_it(data: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    for piece_bytes in (*range(2, 30), 1000):
+        monkeypatch.setattr(json_lines, "_PIECE_BYTES", piece_bytes)
+        assert read_pairs(data, "cfg.jsonl") == ({b"a": "ß\u2028".encode(), b"b": b""}, 0)
 
 
 @pytest.mark.parametrize(
@@ -69,12 +76,28 @@ def test_text_is_read_as_other_programs_save_it(data: bytes) -> None:
         (b'{"key":"a","value_base64":"?"}', "has a value_base64 that is no Base64"),
         (b'{"key":"a","value":"\\ud800"}', "has a value that is no Unicode"),
         (b'{"key":"a","value":"\xdf"}', "is not in UTF-8"),
+        (b'{"key":"a","value":"1","value":"2"}', "has a field for the second time"),
+        (b'{"key":"a","value":"1","value_base64":""}', "has both value and value_base64"),
         (b'{"key":"k","value":""}', "has a key for the second time"),
     ],
 )
-def test_a_wrong_line_is_named(wrong: bytes, told: str) -> None:
+@pytest.mark.parametrize("piece_bytes", [17, 30, 1000])
+def test_a_wrong_line_is_named(wrong: bytes, told: str, piece_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(json_lines, "_PIECE_BYTES", piece_bytes)
     with pytest.raises(CommandError, match=f"cfg.jsonl, line 2 {told}: nothing was written"):
         read_pairs(b'{"key":"k","value":"v"}\r\n' + wrong, "cfg.jsonl")
+
+
+def test_unknown_fields_are_reported_once(capsys: pytest.CaptureFixture[str]) -> None:
+    read_pairs(b'{"key":"a","value":"","version":1}\n{"key":"b","value":"","ttl":5}{"key":"c","value":"","ttl":5}', "f")
+    assert capsys.readouterr().err == "Warning: f, from line 2 on: the field 'ttl' is ignored\n"
+
+
+@pytest.mark.parametrize("limit", ["IMPORT_BYTES_MAX", "TEXT_BYTES_MAX"])
+def test_too_many_lines_are_refused(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(json_lines, limit, 3)
+    with pytest.raises(CommandError, match=r"f has more than .* nothing was written"):
+        read_pairs(LINES.encode(), "f")
 
 
 def test_a_compressed_file_is_no_text() -> None:

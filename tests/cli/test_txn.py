@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import os
+import random
+import sys
+
 import pytest
 
+from coord.cli import reading
 from coord.cli.failure import CommandError
-from coord.cli.txn import parse_compare, parse_operation, split_words
+from coord.cli.txn import parse_compare, parse_operation, read_transaction, split_words
 from coord.client import op
 from coord.client.txn import Compare
 from coord.types import CompareResult, CompareTarget, SortOrder, SortTarget
+from simulators.txn_input import read, try_surplus
 
 
 @pytest.mark.parametrize(
@@ -81,3 +87,51 @@ def test_what_is_no_operation(line: str, status: int) -> None:
     with pytest.raises(CommandError) as caught:
         parse_operation(line)
     assert caught.value.status == status
+
+
+@pytest.mark.parametrize("rest", [' mod("k") < "1"', " && x", " # old", '"', "\u00a0"])
+def test_nothing_may_follow_a_compare(rest: str) -> None:
+    with pytest.raises(CommandError, match="goes on after its comparison"):
+        parse_compare(f'value("k") = "old"{rest}')
+
+
+@pytest.mark.parametrize("line", ['del "a', "del 'a", 'del "a"z', "del 'a''z'", 'put a "b c', "del a -h"])
+def test_no_character_of_an_operation_is_passed_over(line: str) -> None:
+    with pytest.raises(CommandError) as caught:
+        parse_operation(line)
+    assert caught.value.status == 3
+
+
+def test_quotes_within_a_word_and_spaces_of_unicode_belong_to_it() -> None:
+    assert split_words('put a\u00a0b {"it\'s":1}') == ["put", "a\u00a0b", '{"it\'s":1}']
+
+
+def test_flags_without_effect_are_reported(capsys: pytest.CaptureFixture[str]) -> None:
+    assert parse_operation("get k --limit=1 --limit=2 --print-value-only") == parse_operation("get k --limit=2")
+    assert capsys.readouterr().err.splitlines() == [
+        "Warning: --limit has several values: all but the last are ignored",
+        "Warning: --print-value-only is ignored in a transaction",
+    ]
+
+
+def test_only_blank_lines_may_follow_the_transaction() -> None:
+    first = "\nput a 1\n\n\n"
+    assert read(first + " \r\n\n") == read(first) == ([], [op.put(b"a", b"1")], [])
+    assert read(first + "\n" * 100_000 + "put b 2") is read(first + first) is None
+
+
+def test_whatever_is_added_is_obeyed_or_refused() -> None:
+    for seed in range(200):
+        try_surplus(random.Random(seed))
+
+
+def test_a_pipe_that_stays_open_is_reported(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(reading, "END_WAIT_S", 0)
+    ours, theirs = os.pipe()
+    with os.fdopen(ours) as stdin, os.fdopen(theirs, "wb", buffering=0) as pipe:
+        monkeypatch.setattr(sys, "stdin", stdin)
+        pipe.write(b"\n\n\n")
+        assert read_transaction(lambda _: None) == ([], [], [])
+    assert "still open: what follows line 3 is ignored" in capsys.readouterr().err

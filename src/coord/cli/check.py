@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from coord.cli.command import Command, Group
 from coord.cli.failure import EXIT_ERROR, EXIT_FEATURE, EXIT_INPUT, CommandError
-from coord.cli.flags import Flag, Parsed, duration_value, text_value
+from coord.cli.flags import Flag, Parsed, duration_value, refuse_surplus, text_value
 from coord.cli.global_flags import Settings, failing, show
 from coord.cli.quoting import quote
 
@@ -27,6 +27,7 @@ _CLEANING_TIMEOUT_S: Final = 30.0
 
 
 def _perf(line: Parsed, settings: Settings) -> None:
+    refuse_surplus(line)
     name = line.text("load")
     if _ALIASES.get(name, name) not in _LOADS:
         raise CommandError(f"unknown load option {name}", status=EXIT_FEATURE, hint="use s, m, l or xl")

@@ -9,8 +9,8 @@ from typing import Any, Final
 
 import click
 
-from coord.cli.failure import CommandError
-from coord.cli.flags import HELP, Flag, Parsed, list_value, parse
+from coord.cli.failure import CommandError, report_ignored
+from coord.cli.flags import HELP, Flag, Parsed, list_value, parse, repeated
 from coord.cli.global_flags import GLOBAL_FLAGS, Settings, settings_of
 from coord.cli.quoting import quote
 
@@ -174,9 +174,14 @@ def _read(ctx: click.Context, args: list[str], flags: Sequence[Flag], *, stop_at
         ctx.exit()
     before: Mapping[str, Any] = ctx.parent.obj.given if ctx.parent is not None and ctx.parent.obj else {}
     given = {**before, **line.given}
+    report_ignored(line.ignored)
     for flag in flags:
-        if flag.read is list_value and flag.name in before and flag.name in line.given:
+        if flag.name not in before or flag.name not in line.given:
+            continue
+        if flag.read is list_value:
             given[flag.name] = (*before[flag.name], *line.given[flag.name])
+        elif before[flag.name] != line.given[flag.name]:
+            report_ignored([repeated(flag)])
     return Parsed(line.words, given, line.defaults, line.after_dashes, line.rest)
 
 

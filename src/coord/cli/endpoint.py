@@ -9,7 +9,7 @@ from typing import TypeVar
 from coord.cli.command import Command, Group
 from coord.cli.explain import explain
 from coord.cli.failure import EXIT_ERROR, CommandError
-from coord.cli.flags import Flag, Parsed, int_value
+from coord.cli.flags import Flag, Parsed, int_value, refuse_surplus
 from coord.cli.global_flags import Settings, failing, show
 from coord.cli.output.printer import EndpointHash, EndpointStatus
 from coord.client.blocking import BlockingClient
@@ -19,6 +19,7 @@ T = TypeVar("T")
 
 
 def _endpoints(line: Parsed, settings: Settings) -> Sequence[str]:
+    refuse_surplus(line, 0, "name the nodes with --endpoints")
     if not line.on("cluster"):
         return settings.endpoints
     told = "failed to fetch endpoints from etcd cluster member list: {}".replace("etcd ", "")
@@ -69,8 +70,9 @@ def _hash_kv(line: Parsed, settings: Settings) -> None:
 
 def _health(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("health")
+    endpoints = _endpoints(line, settings)
     with settings.client() as client:
-        healths = [client.health(endpoint) for endpoint in _endpoints(line, settings)]
+        healths = [client.health(endpoint) for endpoint in endpoints]
     if settings.format == "simple":
         # etcdctl 3.4 prints this format, and only this, to stderr.
         sys.stderr.buffer.write(printer.health(healths))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Final
 
@@ -73,8 +74,8 @@ def _import(line: Parsed, settings: Settings) -> None:
 
             done = import_etcd(name, settings, is_trial)
         else:
-            data = sys.stdin.buffer.read() if name == "-" else Path(name).read_bytes()
-            found, leased = read_pairs(data, "standard input" if name == "-" else name)
+            with nullcontext(sys.stdin.buffer) if name == "-" else Path(name).open("rb") as file:
+                found, leased = read_pairs(file, "standard input" if name == "-" else name)
             with settings.client(exactly_once=True) as client, batch(client) as changes:
                 items = ((key, value, 0) for key, value in found.items())
                 done = bring(client, changes, items, is_trial)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Iterable
 from typing import Final
 
 EXIT_ERROR: Final = 1
@@ -16,6 +18,8 @@ EXIT_INTERRUPTED: Final = 5
 """The node ended a watch."""
 EXIT_ARGUMENTS: Final = 128
 """The arguments are wrong."""
+SHOWN_MAX: Final = 4_000
+"""The most characters in a line of an error. It can quote input of any size."""
 
 
 class CommandError(Exception):
@@ -34,3 +38,9 @@ class CommandError(Exception):
 def bad_arguments(text: str, hint: str = "") -> CommandError:
     """Return the failure of a command line whose arguments are wrong."""
     return CommandError(text, status=EXIT_ARGUMENTS, hint=hint)
+
+
+def report_ignored(texts: Iterable[str]) -> None:
+    """S42: say on standard error what was written and has no effect."""
+    for text in texts:
+        print(f"Warning: {text}", file=sys.stderr, flush=True)

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from attrs import field, frozen
 
-from coord.cli.failure import CommandError
+from coord.cli.failure import SHOWN_MAX, CommandError, bad_arguments
 from coord.cli.quoting import quote, quote_char
 
 _INTEGER: Final = re.compile(r"[+-]?(0[xX][0-9a-fA-F]+|0[bB][01]+|0[oO]?[0-7]+|[1-9][0-9]*|0)\Z")
@@ -171,7 +171,8 @@ HELP: Final = Flag("help", "Show this help and exit.", short="h")
 class Parsed:
     """A command line, read: the values of flags by name, and the other words in order.
 
-    `after_dashes` is how many of `words` stood behind a `--`, or None if there was none.
+    `after_dashes` is how many of `words` stood behind a `--`, or None if there was none. `ignored` says what
+    has no effect.
     """
 
     words: tuple[str, ...]
@@ -179,6 +180,7 @@ class Parsed:
     defaults: Mapping[str, Any]
     after_dashes: int | None = None
     rest: tuple[str, ...] = field(default=())
+    ignored: tuple[str, ...] = ()
 
     def on(self, name: str) -> bool:
         """Return the value of a flag that is on or off."""
@@ -213,12 +215,25 @@ def parse(line: Sequence[str], flags: Iterable[Flag], *, stop_at_word: bool = Fa
     return _Parser(tuple(flags)).parse(list(line), stop_at_word)
 
 
+def repeated(flag: Flag) -> str:
+    """Return what to say of a flag with several values. As in etcdctl, a later one may override that of an alias."""
+    return f"--{flag.name} has several values: all but the last are ignored"
+
+
+def refuse_surplus(line: Parsed, taken: int = 0, hint: str = "") -> None:
+    """S42: raise `CommandError` if there are more words than a command takes. etcdctl passes over them."""
+    if len(line.words) > taken:
+        surplus = " ".join(quote(word[:SHOWN_MAX]) for word in line.words[taken:])
+        raise bad_arguments(f"too many arguments: nothing is done with {surplus}", hint)
+
+
 class _Parser:
     def __init__(self, flags: tuple[Flag, ...]) -> None:
         self._long = {flag.name: flag for flag in (*flags, HELP)}
         self._short = {flag.short: flag for flag in (*flags, HELP) if flag.short}
         self._given: dict[str, Any] = {}
         self._left: list[str] = []
+        self._ignored: dict[str, None] = {}
 
     def parse(self, line: list[str], stop_at_word: bool) -> Parsed:
         self._left = line[::-1]
@@ -240,7 +255,9 @@ class _Parser:
             else:
                 words.append(word)
         defaults = {flag.name: flag.default for flag in self._long.values()}
-        return Parsed(tuple(words), self._given, defaults, after_dashes, tuple(reversed(self._left)))
+        return Parsed(
+            tuple(words), self._given, defaults, after_dashes, tuple(reversed(self._left)), tuple(self._ignored)
+        )
 
     def _take_long(self, word: str) -> None:
         name, equals, value = word[2:].partition("=")
@@ -285,6 +302,8 @@ class _Parser:
             raise CommandError(told, hint=flag.hint(text)) from None
         if flag.read is list_value:
             value = self._given.get(flag.name, ()) + value
+        elif self._given.get(flag.name, value) != value:
+            self._ignored[repeated(flag)] = None
         self._given[flag.name] = value
 
 

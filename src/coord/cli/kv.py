@@ -7,18 +7,17 @@ the same (`coord.cli.txn`).
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import TYPE_CHECKING, Final
 
 from attrs import frozen
 
 from coord.cli.command import Command
 from coord.cli.explain import explain
 from coord.cli.failure import EXIT_FEATURE, CommandError, bad_arguments
-from coord.cli.flags import Flag, Parsed, int_value, plain_int, text_value
+from coord.cli.flags import Flag, Parsed, int_value, plain_int, refuse_surplus, text_value
 from coord.cli.global_flags import Settings, show
-from coord.cli.quoting import quote
+from coord.cli.reading import read_value
 from coord.client.pages import Bookmark, is_in_key_order, pages
 from coord.client.responses import RangeResponse
 from coord.client.verbs import RangeOptions
@@ -120,11 +119,10 @@ def put_line(line: Parsed, *, may_read_stdin: bool) -> PutLine:
     ignore_value = line.on("ignore-value")
     if ignore_value and len(words) > 1:
         raise bad_arguments("put command needs only 1 argument when 'ignore-value' is set")
-    if len(words) > 2:
-        _refuse_surplus(line, 2, "a value of several words stands in quotes")
+    refuse_surplus(line, 2, "a value of several words stands in quotes")
     value = b""
     if not ignore_value:
-        value = words[1] if len(words) > 1 else sys.stdin.buffer.read() if may_read_stdin else b""
+        value = words[1] if len(words) > 1 else read_value() if may_read_stdin else b""
         if len(words) == 1 and not value:
             raise bad_arguments(usage, "an empty value is written '': coord put <key> ''")
     try:
@@ -134,12 +132,6 @@ def put_line(line: Parsed, *, may_read_stdin: bool) -> PutLine:
     return PutLine(words[0], value, lease, line.on("prev-kv"), ignore_value, line.on("ignore-lease"))
 
 
-def _refuse_surplus(line: Parsed, taken: int, hint: str) -> NoReturn:
-    """Refuse words that etcdctl passes over: what was meant by them would be lost without a word."""
-    surplus = " ".join(quote(word) for word in line.words[taken:])
-    raise bad_arguments(f"too many arguments: nothing is done with {surplus}", hint)
-
-
 def get_line(line: Parsed) -> GetLine:
     """Read a `get`. Raises `CommandError` if the arguments are wrong."""
     if not line.words:
@@ -147,8 +139,7 @@ def get_line(line: Parsed) -> GetLine:
             "get command needs one argument as key and an optional argument as range_end",
             "every key: coord get '' --prefix",
         )
-    if len(line.words) > 2:
-        _refuse_surplus(line, 2, "a key with blanks stands in quotes, and each key is a command of its own")
+    refuse_surplus(line, 2, "a key with blanks stands in quotes, and each key is a command of its own")
     if line.on("prefix") and line.on("from-key"):
         raise bad_arguments(_PREFIX_OR_FROM)
     consistency = line.text("consistency")

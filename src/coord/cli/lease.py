@@ -7,7 +7,7 @@ from typing import Final
 
 from coord.cli.command import Command, Group
 from coord.cli.failure import EXIT_CONNECTION, bad_arguments
-from coord.cli.flags import Flag, Parsed, plain_int
+from coord.cli.flags import Flag, Parsed, plain_int, refuse_surplus
 from coord.cli.global_flags import Settings, failing, show
 from coord.cli.output.printer import Printer
 from coord.client.blocking import BlockingClient
@@ -59,6 +59,7 @@ def _time_to_live(line: Parsed, settings: Settings) -> None:
 
 
 def _list(line: Parsed, settings: Settings) -> None:
+    refuse_surplus(line)
     printer = settings.printer("leases")
     with settings.client() as client, failing(EXIT_CONNECTION):
         response = client.leases_response()

@@ -11,11 +11,12 @@ from typing import Final
 import click
 
 from coord.cli.command import Group
-from coord.cli.failure import CommandError
+from coord.cli.failure import SHOWN_MAX, CommandError
 from coord.cli.standard_files import discard, mend_standard_files
 
 COMPLETE_VARIABLE: Final = "_COORD_COMPLETE"
 """Set by the shell when it asks for completions."""
+_OUT_OF_MEMORY: Final = -1
 COMMANDS: Final = {
     "alarm": ("coord.cli.alarm:alarm", "List or disarm alarms."),
     "auth": ("coord.cli.auth:auth", "Let only users in, or everybody."),
@@ -83,6 +84,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         sys.stdout.flush()
     except CommandError as failure:
         return _tell(failure)
+    except MemoryError:
+        # Told below: until this block ends, the error holds on to what has filled the memory.
+        status = _OUT_OF_MEMORY
     except BrokenPipeError:
         # Who read the output has gone.
         discard(sys.stdout.fileno())
@@ -93,6 +97,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         signal.raise_signal(signal.SIGINT)
         # Unless this is a container's first process, which no signal ends by itself.
         return 128 + signal.SIGINT
+    if status == _OUT_OF_MEMORY:
+        return _tell(CommandError("the command has run out of memory", hint="give it more memory, or less input"))
     return status
 
 
@@ -125,6 +131,7 @@ def _tell(failure: CommandError) -> int:
         discard(sys.stdout.fileno())
     if failure.text:
         message = f"Error: {failure.text}\n" + (f"{failure.hint}\n" if failure.hint else "")
+        message = "\n".join(line[:SHOWN_MAX] + "…" * (len(line) > SHOWN_MAX) for line in message.split("\n"))
         sys.stderr.buffer.write(message.encode("utf-8", "surrogateescape"))
         sys.stderr.flush()
     return failure.status

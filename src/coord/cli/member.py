@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from coord.cli.command import Command, Group
 from coord.cli.failure import CommandError, bad_arguments
-from coord.cli.flags import Flag, Parsed, list_value, plain_uint
+from coord.cli.flags import Flag, Parsed, list_value, plain_uint, refuse_surplus
 from coord.cli.global_flags import Settings, show
 
 _WHERE_IDS_ARE = "'coord member list' prints the ids"
@@ -31,6 +31,7 @@ def _peer_urls(line: Parsed) -> tuple[str, ...]:
 
 
 def _list(line: Parsed, settings: Settings) -> None:
+    refuse_surplus(line)
     printer = settings.printer("member_list")
     with settings.client() as client:
         response = client.member_list()

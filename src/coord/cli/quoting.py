@@ -22,6 +22,7 @@ _ESCAPES: Final = {
     "\\": "\\\\",
 }
 _UNESCAPES: Final = {escape[1]: char.encode() for char, escape in _ESCAPES.items()} | {'"': b'"'}
+_PLAIN: Final = re.compile(r'[^"\\]+')
 _ESCAPE: Final = re.compile(
     r"\\(?:(?P<simple>[abfnrtv\\\"])|x(?P<byte>[0-9a-fA-F]{2})|(?P<octal>[0-7]{3})"
     r"|u(?P<u4>[0-9a-fA-F]{4})|U(?P<u8>[0-9a-fA-F]{8}))"
@@ -66,16 +67,10 @@ def unquote(text: str) -> bytes:
     out = bytearray()
     position = 0
     while position < len(inner):
-        if inner[position] == '"':
-            raise ValueError("invalid syntax")
-        if inner[position] != "\\":
-            out += os.fsencode(inner[position])
-            position += 1
-            continue
-        match = _ESCAPE.match(inner, position)
+        match = _PLAIN.match(inner, position) or _ESCAPE.match(inner, position)
         if match is None:
             raise ValueError("invalid syntax")
-        out += _unescaped(match)
+        out += os.fsencode(match[0]) if match.re is _PLAIN else _unescaped(match)
         position = match.end()
     return bytes(out)
 

@@ -17,9 +17,9 @@ from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings, show
 from coord.cli.holding import tell
 from coord.cli.output.printer import Report
+from coord.cli.reading import LINE_BYTES_MAX
 from coord.cli.restore import WAIT_FOR_HOLDERS
-from coord.config import load
-from coord.config.text import decode_text
+from coord.config import load, read_file
 from coord.disk import ReadOnlyDisk, RealDisk
 from coord.errors import ConfigError
 from coord.mvcc.restored import JUMP
@@ -53,7 +53,7 @@ def _recover(line: Parsed, settings: Settings) -> None:
 def _data_dir(line: Parsed) -> Path:
     given = {name: line.given[name] for name in ("config-file", "data-dir") if name in line.given}
     try:
-        return Path(load(given, os.environ, lambda path: decode_text(Path(path).read_bytes())).data_dir).resolve()
+        return Path(load(given, os.environ, read_file).data_dir).resolve()
     except ConfigError as error:
         raise CommandError(str(error)) from None
 
@@ -69,7 +69,7 @@ def _ask(survivor: Survivor, *, is_sure: bool) -> None:
     if not sys.stdin.isatty():
         raise CommandError("nothing was changed", hint="add --yes to go on")
     print("Go on? [y/N] ", end="", file=sys.stderr, flush=True)
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+    if sys.stdin.readline(LINE_BYTES_MAX).strip().lower() not in ("y", "yes"):
         raise CommandError("nothing was changed")
 
 
@@ -117,6 +117,8 @@ class _Found:
 
 
 def _show(line: Parsed, settings: Settings) -> None:
+    if line.words and line.given.keys() & {"data-dir", "config-file"}:
+        raise bad_arguments("--show takes its directories as arguments or from flags", "name all as arguments")
     printer = settings.printer("report")
     found: list[_Found] = []
     failures: list[str] = []

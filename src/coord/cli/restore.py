@@ -17,8 +17,7 @@ from coord.cli.flags import Flag, Parsed, int_value, list_value, text_value
 from coord.cli.global_flags import Settings, show
 from coord.cli.output.printer import Report
 from coord.cli.replaying import REPLAY_FLAGS, moved_on
-from coord.config import load
-from coord.config.text import decode_text
+from coord.config import load, read_file
 from coord.disk import RealDisk
 from coord.errors import ConfigError
 from coord.mvcc.restored import JUMP
@@ -52,7 +51,7 @@ def _restore(line: Parsed, settings: Settings) -> None:
     try:
         # The same options as of `coord serve`, so that both agree on who this member is.
         options = {**given, "initial-cluster-state": "new"}
-        config = load(options, os.environ, lambda path: decode_text(Path(path).read_bytes()))
+        config = load(options, os.environ, read_file)
     except ConfigError as error:
         raise CommandError(str(error)) from None
     from coord.server.main import flags_of

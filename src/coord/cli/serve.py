@@ -10,8 +10,7 @@ from coord.cli.command import Command
 from coord.cli.failure import CommandError, bad_arguments
 from coord.cli.flags import Flag, Parsed, bool_text, text_value
 from coord.cli.global_flags import Settings
-from coord.config import OPTIONS, load
-from coord.config.text import decode_text
+from coord.config import OPTIONS, load, read_file
 from coord.errors import ConfigError
 
 
@@ -20,7 +19,7 @@ def _serve(line: Parsed, settings: Settings) -> None:
         raise bad_arguments(f"coord serve takes no arguments, but got {' '.join(line.words)}")
     flags = {option.name: line.given[option.name] for option in OPTIONS if option.name in line.given}
     try:
-        config = load(flags, os.environ, lambda path: decode_text(Path(path).read_bytes()))
+        config = load(flags, os.environ, read_file)
     except ConfigError as error:
         raise CommandError(str(error), hint="Run 'coord serve --help' for all options.") from None
     from coord.server.main import run

@@ -8,7 +8,7 @@ import click
 
 from coord.cli.command import Command, Group
 from coord.cli.failure import CommandError, bad_arguments
-from coord.cli.flags import Parsed
+from coord.cli.flags import Parsed, refuse_surplus
 from coord.cli.global_flags import Settings, show
 from coord.cli.quoting import quote
 
@@ -18,6 +18,7 @@ _SHELLS: Final = ("bash", "zsh", "fish")
 
 
 def _version(line: Parsed, settings: Settings) -> None:
+    refuse_surplus(line)
     import coord
 
     show(f"coord version: {coord.__version__}\nAPI version: {API_VERSION}\n".encode())

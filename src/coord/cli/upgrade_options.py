@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from coord import __version__
 from coord.cli.upgrade_plan import Finding
-from coord.config import load
-from coord.config.text import decode_text
+from coord.config import load, read_file
 from coord.errors import ConfigError
 
 
 def unfit_options(path: str) -> list[Finding]:
     """Return what this release would not take of a file, such as an option that is gone."""
     try:
-        load({"config-file": path}, {}, lambda name: decode_text(Path(name).read_bytes()))
+        load({"config-file": path}, {}, read_file)
     except ConfigError as error:
         remedy = f"correct it before coord {__version__} is installed there"
         return [Finding(path, problem, remedy) for problem in str(error).splitlines()]

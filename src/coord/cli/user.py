@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from getpass import getpass
 
 from coord.cli.command import Command, Group
@@ -10,6 +9,7 @@ from coord.cli.connected import callers
 from coord.cli.failure import bad_arguments
 from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings, show
+from coord.cli.reading import read_line
 from coord.client.blocking import BlockingClient
 from coord.errors import Unimplemented
 
@@ -24,7 +24,7 @@ def _words(line: Parsed, name: str, count: int) -> tuple[str, ...]:
 def new_password(line: Parsed, name: str) -> str:
     """Ask for a new password, or read a line of the standard input."""
     if not line.on("interactive"):
-        password = sys.stdin.readline().rstrip("\r\n")
+        password = _line_of_text()
     else:
         password = getpass(f"Password of {name}: ")
         if password != getpass(f"Type password of {name} again for confirmation: "):
@@ -34,9 +34,18 @@ def new_password(line: Parsed, name: str) -> str:
     return password
 
 
+def _line_of_text() -> str:
+    try:
+        return read_line().decode().rstrip("\r\n")
+    except UnicodeDecodeError:
+        raise bad_arguments("the password is not in UTF-8") from None
+
+
 def _add(line: Parsed, settings: Settings) -> None:
     (word,) = _words(line, "add", 1)
     name, colon, password = word.partition(":")
+    if bool(password) + bool(line.text("new-user-password")) + line.on("no-password") > 1:
+        raise bad_arguments("<name>:<password>, --new-user-password and --no-password exclude each other")
     if line.on("no-password"):
         password = ""
     elif not colon:

@@ -10,17 +10,18 @@ from collections.abc import Mapping, Sequence
 from queue import Empty, SimpleQueue
 from typing import Final, NoReturn
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from coord.cli.command import Command
-from coord.cli.failure import EXIT_ARGUMENTS, EXIT_INPUT, EXIT_INTERRUPTED, CommandError, bad_arguments
-from coord.cli.flags import Flag, Parsed, int_value, parse
+from coord.cli.failure import EXIT_ARGUMENTS, EXIT_INPUT, EXIT_INTERRUPTED, CommandError, bad_arguments, report_ignored
+from coord.cli.flags import Flag, Parsed, int_value, refuse_surplus
 from coord.cli.global_flags import Settings, failing, show
 from coord.cli.output.lines import LinesPrinter
 from coord.cli.output.printer import Printer, WatchEvents
 from coord.cli.quoting import quote
+from coord.cli.reading import TEXT_BYTES_MAX, read_line
 from coord.cli.standard_files import end_with_reader
-from coord.cli.txn import split_words
+from coord.cli.txn import parse_words, split_words
 from coord.client.blocking import BlockingClient
 from coord.client.blocking_watch import BlockingWatch
 from coord.client.responses import Batch, Header
@@ -73,6 +74,9 @@ def watch_line(line: Parsed, environ: Mapping[str, str]) -> WatchLine:
         words = [key, *([range_end] if range_end else [])]
     if not words:
         raise bad_arguments(_BAD_NUMBER, "coord watch <key> [range_end]")
+    refuse_surplus(
+        evolve(line, words=tuple(words)), 2, "a command stands behind --, and each key is a watch of its own"
+    )
     if len(words) == 2 and line.on("prefix"):
         raise bad_arguments("`range_end` and `--prefix` are mutually exclusive")
     return WatchLine(
@@ -172,6 +176,10 @@ class _Follower:
 def _watch(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("watch")
     if line.on("interactive"):
+        refuse_surplus(line, 0, "with -i, each watch is a line of standard input")
+        report_ignored(
+            f"--{flag.name} is ignored with -i: add it to a line" for flag in FLAGS if flag.name in line.given
+        )
         with settings.client() as client:
             _Session(client, printer).run()
         return
@@ -192,9 +200,7 @@ class _Session:
 
     def run(self) -> None:
         """Read lines until there are no more, which is an error as in etcdctl; Ctrl-C is the way out."""
-        for raw in iter(sys.stdin.buffer.readline, b""):
-            if not raw.endswith(b"\n"):
-                break
+        while (raw := read_line(TEXT_BYTES_MAX)).endswith(b"\n"):
             self._take(os.fsdecode(raw).removesuffix("\n"))
         raise CommandError("Error reading watch request line: EOF", status=EXIT_INPUT)
 
@@ -202,6 +208,8 @@ class _Session:
         words = split_words(text)
         if not words:
             self._refuse(f"Invalid command: {text} (watch and progress supported)")
+        elif words[0] == "progress" and len(words) > 1:
+            self._refuse(f"Invalid command {text} (progress takes no arguments)")
         elif words[0] == "progress":
             for follower in self._followers:
                 follower.questions.put(None)
@@ -214,7 +222,7 @@ class _Session:
 
     def _begin(self, words: list[str]) -> None:
         try:
-            line = parse(words, FLAGS)
+            line = parse_words(words, FLAGS)
         except CommandError as failure:
             failure.status = EXIT_ARGUMENTS
             raise

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from coord.config.addresses import Url, parse_url, parse_urls
-from coord.config.load import load
+from coord.config.load import load, read_file
 from coord.config.options import OPTIONS, QUOTA_OFF, Option
 from coord.config.serve import ServeConfig
 
-__all__ = ["OPTIONS", "QUOTA_OFF", "Option", "ServeConfig", "Url", "load", "parse_url", "parse_urls"]
+__all__ = ["OPTIONS", "QUOTA_OFF", "Option", "ServeConfig", "Url", "load", "parse_url", "parse_urls", "read_file"]

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import difflib
+import re
 import tomllib
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final
 
 from attrs import frozen
@@ -12,11 +15,19 @@ from attrs import frozen
 from coord.config.options import ENVIRONMENT_PREFIX, OPTIONS
 from coord.config.quantities import duration_ms
 from coord.config.serve import ServeConfig, check
-from coord.config.text import foreign_character
+from coord.config.text import decode_text, foreign_character
 from coord.errors import ConfigError
+from coord.limits import KIB
 
 _BY_NAME: Final = {option.name: option for option in OPTIONS}
 _HOUR_MS: Final = 3_600_000
+_FILE_BYTES_MAX: Final = 256 * KIB
+_MARKS_MAX: Final = 200
+_PROBLEMS_MAX: Final = 50
+_NO_STRUCTURE: Final = re.compile(
+    r"""(?s)"{3}(?:\\.|.)*?"{3,5}|'{3}.*?'{3,5}|"(?:[^"\\\n]|\\.)*+"?|'[^'\n]*+'?|#[^\n]*+"""
+)
+"""Strings and comments of TOML."""
 _OF_CLIENTS: Final = frozenset(
     ENVIRONMENT_PREFIX + name
     for name in (
@@ -49,6 +60,15 @@ class _Setting:
 
     def __str__(self) -> str:
         return f'"{self.text}" ({self.place})'
+
+
+def read_file(path: str) -> str:
+    """Return the text of a file of settings. Raises `OSError` and `ValueError`."""
+    with Path(path).open("rb") as file:
+        data = file.read(_FILE_BYTES_MAX + 1)
+    if len(data) > _FILE_BYTES_MAX:
+        raise ValueError(f"it has more than {_FILE_BYTES_MAX // KIB} KiB; name a file of settings")
+    return decode_text(data)
 
 
 def load(flags: Mapping[str, object], environ: Mapping[str, str], read_file: Callable[[str], str]) -> ServeConfig:
@@ -99,18 +119,35 @@ def _gather(
         text = ""
         try:
             text = read_file(file.text)
-            document = tomllib.loads(text)
+            document = _document(text)
         except (OSError, ValueError) as error:
             return settings, [
                 *problems,
                 f"--config-file is {file}; it cannot be read: {error}{foreign_character(text)}",
             ]
         for name, value in document.items():
+            if len(problems) == _PROBLEMS_MAX:
+                break
             if name not in _BY_NAME or name == "config-file":
                 problems.append(f"{file.text}: {name} is no option{_similar(name)}")
+            elif not all(map(_is_plain, value if isinstance(value, list) else [value])):
+                problems.append(f"{file.text}: {name} takes a text, a number, true or false, or a list of those")
             else:
                 settings.setdefault(name, _Setting(_as_text(value, name), "file", f"from {file.text}"))
     return settings, problems
+
+
+def _document(text: str) -> dict[str, Any]:
+    """Read TOML. Raises `ValueError`."""
+    # Python's parser recurses into lists and tables, and takes quadratic memory for the parts of a dotted name.
+    if sum(map(_NO_STRUCTURE.sub("", text).count, "[{.")) <= _MARKS_MAX:
+        with suppress(RecursionError):
+            return tomllib.loads(text)
+    raise ValueError('it has too many lists, tables or dotted names; each setting is a line such as name = "n1"')
+
+
+def _is_plain(value: object) -> bool:
+    return not isinstance(value, list | dict) and not (isinstance(value, int) and value.bit_length() > 128)
 
 
 def _trimmed(name: str) -> str | None:

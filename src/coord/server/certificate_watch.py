@@ -6,7 +6,6 @@ import signal
 import ssl
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from pathlib import Path
 from typing import Final
 
 import trio
@@ -16,7 +15,7 @@ from coord.errors import ConfigError
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics
 from coord.server.own_certificate import OwnCertificate
-from coord.transport.certificates import Renewed, ServerTls
+from coord.transport.certificates import Renewed, ServerTls, read_pem
 from coord.transport.expiry import read_certificate
 from coord.transport.link import Link
 from coord.transport.trust import Trust, read_trust, revocations_end_at
@@ -138,6 +137,6 @@ async def _keep_looking(
 
 def _content(file: str) -> bytes:
     try:
-        return Path(file).read_bytes() if file else b""
+        return read_pem(file) if file else b""
     except OSError:
         return b""

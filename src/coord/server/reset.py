@@ -20,6 +20,7 @@ from coord.observe.metrics import Metrics
 from coord.protocol.ops import Op
 from coord.protocol.passwords import RESET_FILE
 
+_CHARACTERS_MAX: Final = 1_000
 _LOOK_S: Final = 1.0
 _ANSWER_S: Final = 10.0
 
@@ -49,7 +50,8 @@ async def watch_for_reset(data_dir: str, node: NodePort, metrics: Metrics, log: 
 
 def _read(path: Path) -> str:
     try:
-        return path.read_text("utf-8").strip()
+        with path.open(encoding="utf-8") as file:
+            return file.read(_CHARACTERS_MAX).strip()
     except (OSError, ValueError):
         return ""
 

@@ -26,6 +26,8 @@ IDENTITY_FORMAT: Final = 3
 _IDENTITY_FORMAT_OF_FIRST_RELEASE: Final = 2
 """The format is written while the cluster version still allows the first release."""
 PEERS_FORMAT: Final = 1
+_FILE_BYTES_MAX: Final = 16 << 20
+"""A larger file is damaged, and could fill the memory."""
 _CHECKSUM_BYTES: Final = 4
 IDENTITY_NAME: Final = "identity"
 _PEERS: Final = "peers"
@@ -291,7 +293,7 @@ def _read(disk: Disk, path: Path) -> list[Any]:
     """Return the items of a file. The first one is its format."""
     file = disk.open(path)
     try:
-        data = file.read(0, file.size())
+        data = file.read(0, min(file.size(), _FILE_BYTES_MAX))
     finally:
         file.close()
     payload = data[_CHECKSUM_BYTES:]

@@ -25,7 +25,7 @@ from typing import Any, Final, Protocol
 from attrs import define, field, frozen
 from crc32c import crc32c
 
-from coord.codec import array_head, bytes_head, decode, encode
+from coord.codec import NotCbor, array_head, bytes_head, decode, encode
 from coord.disk import Disk
 from coord.errors import DamageError, DataDirError, DecodeError
 from coord.limits import BACKUP_CHUNK_BYTES, MIB, SNAPSHOT_CHUNK_BYTES
@@ -218,7 +218,7 @@ def scan_snapshot(read: Read, name: str, taker: Taker | None = None, rest: Rest 
     """
     try:
         return _scan(read, name, taker, rest)
-    except (DecodeError, ValueError, TypeError, IndexError, StructError) as error:
+    except (DecodeError, ValueError, TypeError, IndexError, AttributeError, StructError, NotCbor) as error:
         raise DamageError(f"{name} is not a complete snapshot: {error}; fetch or take it again") from error
 
 

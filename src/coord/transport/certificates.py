@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import ssl
 import time
 from collections.abc import Callable, Sequence
@@ -10,6 +11,9 @@ from typing import Final, NoReturn
 
 from attrs import define, field, frozen
 
+from coord.limits import MIB
+
+_FILE_BYTES_MAX: Final = 16 * MIB
 _ALPN_OF_SERVERS: Final = ["http/1.1", "h2"]
 """In this order, so that browsers and curl get pages over HTTP/1.1. Clients of gRPC offer only h2."""
 _CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
@@ -133,6 +137,15 @@ class Renewed:
         return [_stamp(file) for file in self.files]
 
 
+def read_pem(file: str | Path) -> bytes:
+    """Return a file of certificates or keys. Raises `OSError`, also if it is too large: OpenSSL would read for ever."""
+    with Path(file).open("rb") as opened:
+        data = opened.read(_FILE_BYTES_MAX + 1)
+    if len(data) > _FILE_BYTES_MAX:
+        raise OSError(errno.EFBIG, f"it has more than {_FILE_BYTES_MAX // MIB} MiB, too much for certificates or a key")
+    return data
+
+
 def _stamp(file: str) -> tuple[int, int, int] | None:
     try:
         found = Path(file).stat()
@@ -143,7 +156,12 @@ def _stamp(file: str) -> tuple[int, int, int] | None:
 
 def _trust(context: ssl.SSLContext, file: str, otherwise: str = "it holds no certificate of an authority") -> None:
     try:
-        context.load_verify_locations(file)
+        data = read_pem(file)
+        if Path(file).is_file():
+            # Only this way takes lists of revoked certificates too.
+            context.load_verify_locations(file)
+        else:
+            context.load_verify_locations(cadata=data.decode("ascii", "ignore") or "\n")
     except (OSError, ValueError) as error:
         raise ValueError(f"{file}: {_why(error, otherwise)}") from None
 
@@ -157,7 +175,7 @@ def _show(context: ssl.SSLContext, cert_file: str, key_file: str) -> None:
 
     for file in (cert_file, key_file):
         try:
-            Path(file).read_bytes()
+            read_pem(file)
         except OSError as error:
             raise ValueError(f"{file}: {error.strerror}") from None
     try:

@@ -25,6 +25,7 @@ from coord.wal.segment import (
     Contents,
     Header,
     damage,
+    read_header,
     read_segment,
     segment_name,
     segment_number,
@@ -137,8 +138,13 @@ def _read_all(disk: Disk, directory: Path, member: int, numbers: list[int], repl
     for number in numbers:
         path = directory / segment_name(number)
         file = disk.open(path)
-        contents = read_segment(path, file.read(0, file.size()))
-        file.close()
+        try:
+            if file.size() > WAL_SEGMENT_BYTES:
+                # Damage can make a file larger than the memory.
+                read_header(path, file.read(0, WAL_BLOCK_BYTES), file.size())
+            contents = read_segment(path, file.read(0, file.size()))
+        finally:
+            file.close()
         _judge_header(contents, path, number, member)
         if last is not None:
             _judge_successor(directory, last, contents.header)

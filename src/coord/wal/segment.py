@@ -151,15 +151,21 @@ class Contents:
         return self.header.previous_batch, self.header.previous_crc
 
 
+def read_header(path: object, block: bytes, size_bytes: int) -> Header:
+    """Return the header of a file that begins with `block`. Raises `DamageError` if it, or the size, is wrong."""
+    header = Header.decode(block, path)
+    if size_bytes != header.segment_bytes:
+        raise damage(path, 0, f"the file has {size_bytes} bytes, but its header says {header.segment_bytes}")
+    return header
+
+
 def read_segment(path: object, data: bytes) -> Contents:
     """Return what a segment's file holds.
 
     Raises `DamageError` for what this file alone can show: an invalid header, a wrong size, or a valid batch out of
     order.
     """
-    header = Header.decode(data[:WAL_BLOCK_BYTES], path)
-    if len(data) != header.segment_bytes:
-        raise damage(path, 0, f"the file has {len(data)} bytes, but its header says {header.segment_bytes}")
+    header = read_header(path, data[:WAL_BLOCK_BYTES], len(data))
     view = memoryview(data)
     batches: list[Batch] = []
     end = WAL_BLOCK_BYTES

@@ -17,6 +17,7 @@ from io import BytesIO
 from itertools import groupby, repeat
 from operator import itemgetter
 from struct import Struct
+from struct import error as StructError  # noqa: N812
 from struct import pack as struct_pack
 from struct import unpack as struct_unpack
 from typing import Final
@@ -152,7 +153,7 @@ class ArchiveFile:
                 stretch = _decode_stretch(payload)
                 if stretch.first_index <= last_index:
                     raise ValueError("earlier entries follow later ones")
-            except (DecodeError, ValueError, TypeError) as error:
+            except (DecodeError, ValueError, TypeError, OverflowError, StructError) as error:
                 raise self._damage(f"is malformed: {error}") from error
             last_index = stretch.last_index
             self.offset += _FRAME.size + len(payload)

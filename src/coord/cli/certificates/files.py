@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPri
 from coord.cli.cert_terms import AUTHORITY_DAYS, CERTIFICATE_DAYS, OWN_HOSTS, read_host
 from coord.cli.certificates.making import Pair, fits, is_signed, make_authority, make_node
 from coord.cli.failure import CommandError
+from coord.transport.certificates import read_pem
 
 AUTHORITY: Final = "ca"
 _LOCAL: Final = "localhost"
@@ -190,7 +191,7 @@ def _is_there(path: Path) -> bool:
 
 def _read(path: Path) -> bytes:
     try:
-        return path.read_bytes()
+        return read_pem(path)
     except OSError as error:
         raise CommandError(f"cannot read {path}: {error.strerror}") from None
 
