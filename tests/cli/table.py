@@ -441,7 +441,11 @@ ELECT = rows(
 CLUSTER = rows(
     "put a 1",
     "version",
-    "version ignored",
+    Row(
+        "version ignored",
+        differs="etcdctl passes over the word",
+        instead=Instead(128, error='Error: too many arguments: nothing is done with "ignored"'),
+    ),
     "member",
     "member list",
     "member list -w json",
