@@ -1,4 +1,4 @@
-"""Bugs planted in the protection against disks that went back in time (S1). Their scenes must find them."""
+"""Bugs planted in the protection against disks that went back in time. Their scenes must find them."""
 
 from __future__ import annotations
 
@@ -82,6 +82,77 @@ MUTANTS: Final = (
         (Patch("coord.node.peers.hello", " and not _was_published_since(knowledge, local):\n", ":\n"),),
         SEEDS_MAX,
         setting="one_leads_that_came_back_while_another_was_away",
+    ),
+    Mutant(
+        "know a position in the log by its index",
+        "S31",
+        (
+            Patch("coord.node.peers.hello", " or (knowledge is not None and knowledge.last[0] < term)", ""),
+            Patch("coord.node.peers.service", "node.consensus.soon(node.raft.restarted, member)", "pass"),
+            Patch("coord.raft.following", "        if state.log.last_term == state.term:\n", "        if True:\n"),
+        ),
+        SEEDS_MAX,
+        setting="a_copy_ends_with_entries_that_were_never_committed",
+    ),
+    Mutant(
+        "convict on a late hello",
+        "S32",
+        (Patch("coord.node.peers.hello", "is_fresh = is_answered and hello.knowledge is not None", "is_fresh = True"),),
+        SEEDS_MAX,
+        setting="a_hello_is_overtaken_and_its_sender_does_not_answer",
+    ),
+    Mutant(
+        "answer a leader before the others are heard",
+        "S33",
+        (
+            Patch(
+                "coord.raft.caution",
+                "        if not self.is_asking:\n",
+                "        if not self.is_asking or not isinstance(message, VoteRequest):\n",
+            ),
+        ),
+        SEEDS_MAX,
+        setting="a_replaced_leader_reaches_a_member_that_forgot_the_election",
+    ),
+    Mutant(
+        "take a refused connection for an answer",
+        "S33",
+        (
+            Patch(
+                "coord.node.members.returning",
+                "        self.raft.out_of_reach(member)\n",
+                "        self.raft.told(member, Knowledge())\n        self.raft.out_of_reach(member)\n",
+            ),
+        ),
+        SEEDS_MAX,
+        setting="the_member_that_knows_starts_a_moment_later",
+    ),
+    Mutant(
+        "lead at once as the only voter",
+        "S34",
+        (Patch("coord.node.members.returning", "await_others(round(LISTEN_S / options.tick_s))", "await_others()"),),
+        SEEDS_MAX,
+        setting="a_copy_is_from_when_the_member_was_alone",
+    ),
+    Mutant(
+        "never count a convicted member",
+        "S35",
+        (Patch("coord.node.members.returning", "            self._count_all(True)\n", "            pass\n"),),
+        SEEDS_MAX,
+        setting="two_members_are_convicted_by_different_judges",
+    ),
+    Mutant(
+        "never publish the leader anew",
+        "S35",
+        (
+            Patch(
+                "coord.node.members.returning",
+                "        if self.do_all_count and self.is_away:\n",
+                "        if False:\n",
+            ),
+        ),
+        SEEDS_MAX,
+        setting="only_a_convicted_member_has_the_writes",
     ),
 )
 

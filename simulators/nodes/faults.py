@@ -208,25 +208,46 @@ async def _fail_disk(nemesis: Nemesis) -> None:
 
 
 async def _go_back(nemesis: Nemesis) -> None:
-    """Replace a disk by an older copy.
+    """Replace the disks of up to all members but one by older copies, each from another moment.
 
-    The members that know what it forgot must live until it is told, because coord makes no promise if two disks are
-    lost.
+    The guarantee needs a member that has every write and answers. So no other fault strikes until all have caught up.
     """
-    cluster = nemesis.cluster
-    name = nemesis.victim()
-    if name is None or len(cluster.names) < _FORGETFUL_SIZE_MIN:
+    cluster, chance = nemesis.cluster, nemesis.chance
+    if len(cluster.names) < _FORGETFUL_SIZE_MIN:
         return
-    copy, member = cluster.members[name].host.image(), cluster.node(name).member_id
-    await nemesis.last(0.1, 4.0)
+    copies = {}
+    for _ in range(chance.randint(1, len(cluster.names) - 1)):
+        if (name := nemesis.victim()) is not None:
+            copies[name] = cluster.members[name].host.image(), cluster.node(name).member_id
+        await nemesis.last(0.1, 1.5)
     async with nemesis.alone():
-        # Another member can have this name now. The copy of a removed one would only replace it.
-        if name not in cluster.in_state(State.UP) or cluster.node(name).member_id != member:
-            return
-        await cluster.kill(name)
-        cluster.put_back(name, copy)
-        await cluster.start(name)
-        await _current(cluster, name)
+        # Another member can have a name now. The copy of a removed one would only replace it.
+        up = cluster.in_state(State.UP)
+        names = [name for name, (_, member) in copies.items() if name in up and cluster.node(name).member_id == member]
+        for name in names:
+            await cluster.kill(name)
+        if any(_has_everything(cluster, name) for name in cluster.in_state(State.UP)):
+            for name in names:
+                cluster.put_back(name, copies[name][0])
+            if len(names) > 1:
+                nemesis.counts["several go back"] += 1
+        async with trio.open_nursery() as nursery:
+            for name in names:
+                nursery.start_soon(_start_after, cluster, name, chance.choice((0.0, 0.0, 0.3, 2.0)))
+        for name in names:
+            await _current(cluster, name)
+
+
+def _has_everything(cluster: Cluster, name: str) -> bool:
+    """Tell whether a member is a voter whose log holds all that was committed."""
+    raft, index = cluster.node(name).raft, max(cluster.ledger.entries, default=0)
+    is_held = index <= raft.log.committed or raft.log.holds(index, cluster.ledger.entries[index][0])
+    return is_held and raft.member_id in raft.configuration.voters - raft.configuration.blank
+
+
+async def _start_after(cluster: Cluster, name: str, seconds: float) -> None:
+    await trio.sleep(seconds)
+    await cluster.start(name)
 
 
 async def _current(cluster: Cluster, name: str) -> None:

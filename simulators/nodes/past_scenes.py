@@ -1,13 +1,15 @@
-"""Short scenes with disks that are replaced by an older copy (S1). Each one asserts that nothing is lost.
+"""Short scenes with disks that are replaced by an older copy (S1, S31 to S35). Each one asserts that nothing is lost.
 
-One of three members is down while the others acknowledge writes. Then one of these forgets them. It must not form a
-quorum with the member that was down. This is tested before the third member dies, while it restarts, and after its
-death.
+In most of them, one of three members is down while the others acknowledge writes. Then one of these forgets them. It
+must not form a quorum with the member that was down. This is tested before the third member dies, while it restarts,
+and after its death.
 """
 
 from __future__ import annotations
 
+import random
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -17,6 +19,7 @@ from coord.protocol.ops import Method
 from coord.testing.cluster import Cluster
 from coord.testing.cluster_connection import ConnectionLost
 from coord.testing.sim_node import SimHost
+from simulators.nodes.operator import Operator
 
 WRITES: Final = 5
 
@@ -172,6 +175,141 @@ async def one_leads_that_came_back_while_another_was_away(cluster: Cluster) -> N
     assert cluster.leader_now() == twice, "the lead has changed, which hides what this story is about"
 
 
+async def a_copy_ends_with_entries_that_were_never_committed(cluster: Cluster) -> None:
+    """S31: its log is longer than what the member has acknowledged since, but it is another log."""
+    forgetful, one, other = await _others(cluster)
+    cluster.partition([forgetful], [one, other])
+    for _ in range(4 * WRITES):
+        with trio.move_on_after(0.02):
+            await cluster.connection(forgetful).put(b"acknowledged/0", b"never committed")
+    copy = cluster.members[forgetful].host.image()
+    await cluster.advance(3.0)
+    cluster.heal()
+    await _write(cluster, await cluster.leader())
+    await _until_back(cluster, forgetful)
+    await _put_back(cluster, forgetful, copy)
+    await cluster.start(forgetful)
+    await _must_be_whole(cluster)
+    assert cluster.happened["node.past.lost"] == 1, "nobody has noticed"
+
+
+async def a_hello_is_overtaken_and_its_sender_does_not_answer(cluster: Cluster) -> None:
+    """S32: no disk is touched. The receiver learns of later acknowledgements while the hello is under way."""
+    leader, slow, judge = await _others(cluster)
+    cluster.slow(slow, judge, 0.3)
+    cluster.reset(slow, judge)
+    await cluster.advance(0.05)
+    await _write(cluster, leader)
+    cluster.reset(leader, judge)
+    await cluster.advance(0.1)
+    cluster.slow(slow, judge, 1.1)
+    await cluster.kill(leader)
+    await cluster.advance(1.2)
+    cluster.heal()
+    await cluster.advance(5.0)
+    assert not cluster.happened["node.past.lost"], "a member with an intact disk was convicted"
+    await cluster.leader()
+
+
+async def a_replaced_leader_reaches_a_member_that_forgot_the_election(cluster: Cluster) -> None:
+    """S33: the member that knows better is heard a moment later."""
+    replaced, forgetful, knowing = await _others(cluster)
+    copy = cluster.members[forgetful].host.image()
+    cluster.pause(replaced)
+    cluster.partition([replaced], [forgetful, knowing])
+    await cluster.advance(3.0)
+    await _write(cluster, knowing)
+    await _put_back(cluster, forgetful, copy)
+    for name in (forgetful, knowing):
+        cluster.reset(replaced, name)
+    cluster.heal()
+    cluster.partition([replaced, forgetful], [forgetful, knowing])
+    cluster.slow(knowing, forgetful, 0.3)
+    await cluster.start(forgetful)
+    cluster.resume(replaced)
+    for _ in range(10):
+        with suppress(ApiError):
+            found = await cluster.connection(replaced).get(b"acknowledged/0", timeout_s=0.1)
+            assert found == b"yes", "a read misses an acknowledged write"
+        await cluster.advance(0.02)
+    cluster.heal()
+    await _must_be_whole(cluster)
+
+
+async def the_member_that_knows_starts_a_moment_later(cluster: Cluster) -> None:
+    """S33: its port refuses the first question."""
+    leader, forgetful, absent = await _others(cluster)
+    await _forget(cluster, forgetful, leader, absent)
+    await cluster.kill(leader)
+    await _start_all(cluster, forgetful, absent)
+    await _must_have_no_leader(cluster, 0.7)
+    await cluster.start(leader)
+    await _must_be_whole(cluster)
+
+
+async def a_copy_is_from_when_the_member_was_alone(cluster: Cluster) -> None:
+    """S34: it takes itself for a quorum, and knows nobody to ask."""
+    first = await cluster.leader()
+    await cluster.connection(first).put(b"acknowledged/0", b"not yet")
+    copy = cluster.members[first].host.image()
+    operator = Operator(cluster, random.Random(1), gives_up=lambda: False)
+    for _ in range(2):
+        await operator.add(cluster.new_name())
+    await _write(cluster, first)
+    await _put_back(cluster, first, copy)
+    # By then the others dial it only once a second.
+    await cluster.advance(5.0)
+    await cluster.start(first)
+    await _must_be_whole(cluster)
+
+
+async def two_members_are_convicted_by_different_judges(cluster: Cluster) -> None:
+    """S35: each judge can do without one member, but the cluster cannot do without both."""
+    intact, one, other = await _others(cluster)
+    copies = {}
+    for name in (other, one):
+        await cluster.kill(name)
+        copies[name] = cluster.members[name].host.image()
+        await cluster.start(name)
+        await cluster.advance(2.0)
+    await _write(cluster, intact)
+    await cluster.kill(intact)
+    for name, copy in copies.items():
+        await _put_back(cluster, name, copy)
+    await _start_all(cluster, one, other)
+    await cluster.advance(2.0)
+    cluster.pause(other)
+    await cluster.start(intact)
+    await cluster.advance(2.0)
+    cluster.resume(other)
+    await _must_be_whole(cluster)
+    assert cluster.happened["node.past.lost"] == len(copies), "the scene has not happened"
+
+
+async def only_a_convicted_member_has_the_writes(cluster: Cluster) -> None:
+    """S35: the other two are a majority, but must not go on without it."""
+    convicted, forgetful, absent = await _others(cluster)
+    await _forget(cluster, forgetful, convicted, absent)
+    await cluster.kill(convicted)
+    copy = cluster.members[convicted].host.image()
+    # The member that lacks the writes sees one more start of it, and nothing else.
+    await _start_all(cluster, convicted, absent)
+    await cluster.advance(0.5)
+    await _put_back(cluster, convicted, copy)
+    await _start_all(cluster, convicted, forgetful)
+    await _must_be_whole(cluster)
+
+
+async def _write(cluster: Cluster, name: str) -> None:
+    for number in range(WRITES):
+        await cluster.connection(name).put(b"acknowledged/%d" % number, b"yes", timeout_s=10.0)
+
+
+async def _put_back(cluster: Cluster, name: str, copy: SimHost) -> None:
+    await cluster.kill(name)
+    cluster.put_back(name, copy)
+
+
 async def _others(cluster: Cluster) -> tuple[str, str, str]:
     await cluster.advance(2.0)
     leader = await cluster.leader()
@@ -186,12 +324,10 @@ async def _forget(cluster: Cluster, forgetful: str, leader: str, absent: str) ->
     """
     await cluster.kill(absent)
     copy = cluster.members[forgetful].host.image()
-    for number in range(WRITES):
-        await cluster.connection(leader).put(b"acknowledged/%d" % number, b"yes", timeout_s=10.0)
+    await _write(cluster, leader)
     # The others learn of the last commit with the next tick.
     await cluster.advance(0.1)
-    await cluster.kill(forgetful)
-    cluster.put_back(forgetful, copy)
+    await _put_back(cluster, forgetful, copy)
     return copy
 
 
@@ -260,5 +396,12 @@ PAST_SCENES: Final[dict[str, Callable[[Cluster], Awaitable[None]]]] = {
         a_member_forgets_that_it_came_back,
         a_member_forgets_its_cluster_while_one_leads_that_came_back,
         one_leads_that_came_back_while_another_was_away,
+        a_copy_ends_with_entries_that_were_never_committed,
+        a_hello_is_overtaken_and_its_sender_does_not_answer,
+        a_replaced_leader_reaches_a_member_that_forgot_the_election,
+        the_member_that_knows_starts_a_moment_later,
+        a_copy_is_from_when_the_member_was_alone,
+        two_members_are_convicted_by_different_judges,
+        only_a_convicted_member_has_the_writes,
     )
 }

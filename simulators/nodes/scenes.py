@@ -317,5 +317,5 @@ SCENES: Final[dict[str, Scene]] = (
     | PAST_SCENES
     | ENTRY_SCENES
 )
-SIZES: Final = {"one_leads_that_came_back_while_another_was_away": 5}
+SIZES: Final = {"one_leads_that_came_back_while_another_was_away": 5, "a_copy_is_from_when_the_member_was_alone": 1}
 """The number of members of a scene, if it is not three."""

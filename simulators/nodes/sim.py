@@ -3,7 +3,7 @@
     python -m simulators.nodes.sim --seed 7 --trace
     python -m simulators.nodes.sim --seeds 0:100
     python -m simulators.nodes.sim --seeds 0:100 --mixed      releases and the cluster version change often
-    python -m simulators.nodes.sim --seeds 0:100 --forgetful  five members, whose disks go back in time
+    python -m simulators.nodes.sim --seeds 0:100 --forgetful  several disks go back in time at once
 
 A run fails if a check finds an error, if the members differ at the end, or if the cluster does not recover. It also
 fails if too little happened to check.
@@ -100,12 +100,12 @@ def run_mixed(seed: int, show: Callable[[str], None] | None = None) -> Report:
 
 
 def run_forgetful(seed: int, show: Callable[[str], None] | None = None) -> Report:
-    """Run a seed with five members whose disks are replaced by older copies, one after the other."""
+    """Run a seed with three or five members, several of whose disks are replaced by older copies at once."""
     plan = Plan.plain(seed)
     # There are few other faults and few clients, so that this happens often.
     others = [name for name in plan.faults if name != "go back"]
     plan.faults = ("go back", *others[: seed % 3])
-    plan.size, plan.workers, plan.watchers, plan.tracks = 5, 3, 1, 2
+    plan.size, plan.workers, plan.watchers, plan.tracks = (3, 5)[seed % 2], 3, 1, 2
     return run(seed, show, plan)
 
 
