@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from coord.protocol.ops import Op
+from coord.testing.cluster import Cluster
 from simulators.mutants.hunt import Mutant, run_apart
 from simulators.mutants.reads import MUTANTS
 from simulators.nodes.read_scenes import READ_SCENES
@@ -19,3 +21,21 @@ def test_a_scene_holds(name: str, seed: int) -> None:
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_planted_bug_is_found(mutant: Mutant) -> None:
     assert "AssertionError" in run_apart("simulators.mutants.reads", mutant).failure
+
+
+def test_stalls_that_follow_each_other_closely_do_not_count_as_one() -> None:
+    """S22: the member runs for less than a heartbeat each time. The lease has its TTL twice, and one stall."""
+
+    async def scene(cluster: Cluster) -> None:
+        name = await cluster.leader()
+        await cluster.connection(name).write(0, 0, [0, int(Op.LEASE_GRANT), None, [5, 7]], 5.0)
+        node = cluster.node(name)
+        for _ in range(11):
+            cluster.pause(name)
+            await cluster.advance(0.9)
+            cluster.resume(name)
+            await cluster.advance(0.01)
+        assert node.machine.lease_ttl(7)
+        assert node.leases.remaining_s(7) == 0
+
+    play(scene, size=1)

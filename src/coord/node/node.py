@@ -292,7 +292,7 @@ class Node:
         for ticks in count(1):
             await trio.sleep(tick_s)
             now = self.seams.clock()
-            if now - last > 2 * tick_s:
+            if has_stalled := now - last > 2 * tick_s:
                 for _ in range(_STALL_PASSES):
                     await trio.lowlevel.checkpoint()
             last = now
@@ -309,8 +309,8 @@ class Node:
                 self.consensus.expire(now)
                 self.raft.is_watched = self.watches.watch_count > 0 or self.reader.local_reads != local_reads
                 local_reads = self.reader.local_reads
-                if self.leadership.is_leading:
-                    self.leases.tick()
+            if (has_stalled or ticks % TICKS_PER_HEARTBEAT == 0) and self.leadership.is_leading:
+                self.leases.tick()
             if now >= next_second:
                 next_second = now + _SECOND_S
                 self._each_second(now)
