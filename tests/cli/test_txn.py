@@ -1,4 +1,4 @@
-"""The syntax of `coord txn`."""
+"""The syntax of `coord txn`. S42: no part of its input is passed over."""
 
 from __future__ import annotations
 
