@@ -1,18 +1,23 @@
 """Relays between the nodes of a test. They run in their own thread, so that blocking tests can disturb links.
 
 The flags of all nodes must be equal, so each node has one advertised peer URL, with one relay behind it. A relay learns
-from the hello who dials. So a fault can affect a single directed link; see `coord.cli.relay`.
+from the hello who dials, or under TLS from the kernel. So a fault can affect a single directed link; see
+`coord.cli.relay`.
 """
 
 from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
 from typing import TypeVar
 
 import trio
+from attrs import define, field
 
-from coord.cli.relay import LinkFault, Relay
+from coord.cli.relay import LinkFault, Relay, _Passage, _SpoiledError
 
 from .cluster import NodeProcess, free_port
 
@@ -24,14 +29,50 @@ START_TIMEOUT_S = 60.0
 Answer = TypeVar("Answer")
 
 
+@define(eq=False)
+class TlsRelay(Relay):
+    """A relay for links whose hello it cannot read. It asks Linux which node has the dialling socket."""
+
+    nodes: list[NodeProcess] = field(factory=list)
+
+    async def _forth(self, passage: _Passage, scope: trio.CancelScope) -> None:
+        passage.dialler = self._owner_of(passage.front.socket.getpeername()[1])
+        fault = self._fault_of(passage)
+        if fault.is_cut or not passage.dialler:
+            raise _SpoiledError
+        passage.bytes_left = fault.bytes_left
+        async for data in passage.front:
+            await self._deliver(passage, bytes(data))
+        scope.cancel()
+
+    def _owner_of(self, port: int) -> str:
+        """Return the node that dials from this port, or "" if the socket is closed already."""
+        ends = f" 0100007F:{port:04X} 0100007F:{self.port:04X} "
+        lines = Path("/proc/net/tcp").read_text().splitlines()
+        sockets = {f"socket:[{line.split()[9]}]" for line in lines if ends in line}
+        return next((node.name for node in self.nodes if sockets & _open_files(node)), "")
+
+
+def _open_files(node: NodeProcess) -> set[str]:
+    found = set()
+    with suppress(OSError):  # the process can end
+        for descriptor in Path(f"/proc/{node.pid}/fd").iterdir() if node.process else ():
+            with suppress(OSError):
+                found.add(str(descriptor.readlink()))
+    return found
+
+
 class FaultProxies:
     """One relay in front of each node, with methods that disturb the traffic."""
 
-    def __init__(self, nodes: list[NodeProcess]) -> None:
+    def __init__(self, nodes: list[NodeProcess], *, has_tls: bool = False) -> None:
         for node in nodes:
             node.advertised_port = free_port()
         names = {node.peer_url: node.name for node in nodes}
-        self.relays = {node.name: Relay(node.advertised_port, node.peer_port, names) for node in nodes}
+        relay = partial(TlsRelay, nodes=nodes) if has_tls else Relay
+        self.relays = {node.name: relay(node.advertised_port, node.peer_port, names) for node in nodes}
+        self.spoiled = 0
+        """How many faults were set on links that had a connection."""
         self._started = threading.Event()
         self._token: trio.lowlevel.TrioToken | None = None
         self._scope = trio.CancelScope()
@@ -48,7 +89,9 @@ class FaultProxies:
 
     def spoil(self, source: str, target: str, fault: LinkFault) -> None:
         """Set the fault of the link that `source` dials to `target`. This link carries the messages of `source`."""
-        self._do(lambda: self.relays[target].set_fault(source, fault))
+        relay = self.relays[target]
+        self.spoiled += fault != SOUND and self._do(lambda: any(one.dialler == source for one in relay._passages))
+        self._do(lambda: relay.set_fault(source, fault))
 
     def isolate(self, name: str, fault: LinkFault) -> None:
         """Set a fault on all links of a node, in both directions."""

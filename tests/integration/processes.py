@@ -6,7 +6,7 @@ import signal
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 from attrs import define, field
 
@@ -36,6 +36,8 @@ def until(is_so: Callable[[], Any], timeout_s: float, what: str) -> Any:
 class ProcessCluster:
     """Nodes n1, n2, …, each with its own data directory. Every wait has a time limit."""
 
+    has_tls: ClassVar[bool] = False
+
     directory: Path
     size: int = 3
     flags: tuple[str, ...] = ()
@@ -50,7 +52,7 @@ class ProcessCluster:
     def __attrs_post_init__(self) -> None:
         for number in range(1, self.size + 1):
             self._add(f"n{number}")
-        self.proxies = FaultProxies(list(self.nodes.values()) if self.has_proxies else [])
+        self.proxies = FaultProxies(list(self.nodes.values()) if self.has_proxies else [], has_tls=self.has_tls)
         self.proxies.start()
         initial = ",".join(f"{node.name}={node.peer_url}" for node in self.nodes.values())
         for node in self.nodes.values():

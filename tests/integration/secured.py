@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import ClassVar
 
 from attrs import define, field
 
@@ -19,6 +20,8 @@ USER, PASSWORD = "root", "top"
 @define(eq=False)
 class SecuredCluster(ProcessCluster):
     """A cluster that takes only TLS, and lets in only users with a certificate."""
+
+    has_tls: ClassVar[bool] = True
 
     files: Files = field(init=False)
 

@@ -1,4 +1,7 @@
-"""Long rounds of faults against real processes under load: `make torture`. `SEED=n` and `ROUNDS=n` select them."""
+"""Long rounds of faults against real processes under load: `make torture`. `SEED=n` and `ROUNDS=n` select them.
+
+`make soak MINUTES=n` runs one of these tests for longer.
+"""
 
 from __future__ import annotations
 
@@ -6,119 +9,25 @@ import os
 import random
 import shutil
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
-from coord.cli.relay import LinkFault
-
 from .cluster import NodeProcess
-from .faults import CUT, SILENT, SOUND
 from .load import ClusterLoad
 from .processes import ProcessCluster
+from .soak.run import soak
+from .torturer import Torturer
 
 pytestmark = pytest.mark.torture
 
 ROUNDS = int(os.environ.get("ROUNDS", "40"))
 ROUNDS_PER_CHECK = 8
 SEED = int(os.environ.get("SEED", "0"))
+MINUTES = float(os.environ.get("MINUTES", "0"))
 MakeCluster = Callable[..., ProcessCluster]
-
-
-class Torturer:
-    """Causes one fault after the other in a cluster. Each is over before the next begins."""
-
-    def __init__(self, cluster: ProcessCluster, chance: random.Random) -> None:
-        self.cluster = cluster
-        self.chance = chance
-        self.harms = (
-            self.kill,
-            self.kill_all,
-            self.stop,
-            self.pause,
-            self.isolate,
-            self.one_way,
-            self.slow,
-            self.reset,
-        )
-
-    def harm(self) -> str:
-        """Cause a fault and undo it; return its description."""
-        return self.chance.choice(self.harms)()
-
-    def victim(self) -> NodeProcess:
-        if self.chance.random() < 0.5:
-            return self.cluster[self.cluster.leader()]
-        return self.chance.choice(list(self.cluster.nodes.values()))
-
-    def last(self) -> None:
-        """Wait while a fault lasts, for less or more than two election timeouts."""
-        time.sleep(self.chance.choice((0.05, 0.5, 1.5, 3.0)))
-
-    def kill(self) -> str:
-        victim = self.victim()
-        victim.kill()
-        self.last()
-        victim.start()
-        return f"kill {victim.name}"
-
-    def kill_all(self) -> str:
-        for node in self.cluster.running:
-            node.kill()
-        self.cluster.start()
-        return "kill all"
-
-    def stop(self) -> str:
-        victim = self.victim()
-        assert victim.terminate() == 0
-        self.last()
-        victim.start()
-        return f"stop {victim.name}"
-
-    def pause(self) -> str:
-        victims = {self.victim().name, self.victim().name}
-        for name in victims:
-            self.cluster.pause(name)
-        self.last()
-        for name in victims:
-            self.cluster.resume(name)
-        return f"pause {victims}"
-
-    def isolate(self) -> str:
-        victim = self.victim().name
-        self.cluster.proxies.isolate(victim, self.chance.choice((CUT, SILENT)))
-        self.last()
-        self.cluster.proxies.heal()
-        return f"isolate {victim}"
-
-    def one_way(self) -> str:
-        source, target = self.chance.sample(sorted(self.cluster.nodes), 2)
-        self.cluster.proxies.spoil(source, target, self.chance.choice((CUT, SILENT)))
-        self.last()
-        self.cluster.proxies.heal()
-        return f"spoil {source} to {target}"
-
-    def slow(self) -> str:
-        delay_s = self.chance.choice((0.01, 0.1, 0.3))
-        for link in self._links():
-            self.cluster.proxies.spoil(*link, LinkFault(delay_s=delay_s))
-        self.last()
-        self.cluster.proxies.heal()
-        return f"slow by {delay_s}"
-
-    def reset(self) -> str:
-        for _ in range(10):
-            link = self.chance.choice(self._links())
-            self.cluster.proxies.spoil(*link, LinkFault(bytes_left=self.chance.randrange(50_000)))
-            time.sleep(0.1)
-            self.cluster.proxies.spoil(*link, SOUND)
-        return "reset in mid-frame"
-
-    def _links(self) -> list[tuple[str, str]]:
-        names = list(self.cluster.nodes)
-        return [(source, target) for source in names for target in names if source != target]
 
 
 def test_rounds_of_every_fault(make_cluster: MakeCluster) -> None:
@@ -135,6 +44,14 @@ def test_rounds_of_every_fault(make_cluster: MakeCluster) -> None:
             load.stop()
             cluster.check_agreement()
             load.check()
+
+
+@pytest.mark.limit(MINUTES * 60 + 3600)
+def test_soak(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """All features together, under the same faults. It causes each fault once, however few the minutes are."""
+    # Tests that run beside it would take the ports of its nodes while these are down.
+    monkeypatch.setattr("tests.integration.cluster._PORTS", iter(random.sample(range(9_100, 10_000), 900)))
+    soak(tmp_path, SEED, MINUTES)
 
 
 @contextmanager

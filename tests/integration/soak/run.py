@@ -1,0 +1,268 @@
+"""A soak: three nodes begin with the last release, and are upgraded. Then they meet all faults, round after round.
+
+A round has its own clients and keys, and is judged when it ends. Once, the cluster is restored from a backup.
+"""
+
+from __future__ import annotations
+
+import random
+import shutil
+import subprocess
+import sys
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+
+from attrs import define, field
+
+import coord
+from coord.protocol.features import NEWEST
+from coord.store.contents import inspect
+from tests.integration.processes import until
+from tests.integration.releases import SECOND, TODAY, unpack
+from tests.integration.secured import SecuredCluster
+from tests.integration.torturer import OLD_DISK, Torturer, stop_in_order
+
+from .clients import PATIENCE_S, Round
+from .doors import DOORS, PASSWORD
+from .judge import Judge
+
+FAULTS_PER_ROUND = 5
+REST_S = 5.0
+"""After each fault, besides the time until every door has written again."""
+MINUTES_PER_FAULT = 10
+"""Each kind of fault must have an effect this often, and at least once."""
+LEAST_PER_MINUTE = {
+    "writes": 6, "transactions": 3, "reads": 10, "events": 30, "renewals": 2, "locks": 0.3, "elections": 0.3,
+    "grants": 0.1, "denials": 0.1,
+}  # fmt: skip
+"""What must succeed by each door, and at least once. An idle machine does ten times as much."""
+LEAST_OF_ONE_DOOR = {("coord", "imports"): 0.1, ("grpc", "retries"): 0.2, ("json", "retries"): 0.2}
+
+
+@define(eq=False)
+class SoakCluster(SecuredCluster):
+    """A secured cluster with an archive, and with users besides root."""
+
+    def __attrs_post_init__(self) -> None:
+        super().__attrs_post_init__()
+        for node in self.nodes.values():
+            node.flags += (
+                f"--archive-dir={self.directory / 'archive'}", "--snapshot-count=500", "--corrupt-check-time=30s",
+                "--auth-token-ttl=60s", "--log-level=info",
+            )  # fmt: skip
+
+    def root(self) -> coord.BlockingClient:
+        return coord.connect_sync(self.endpoints, timeout=PATIENCE_S, **self.access)
+
+    def add_users(self) -> None:
+        with self.root() as root:
+            for name in ("app", "guest"):
+                root.user_add(name, PASSWORD)
+                root.role_add(name)
+                root.user_grant(name, name)
+            root.role_grant("app", "readwrite", "soak/", prefix=True)
+
+    def command(self, *words: str) -> subprocess.CompletedProcess[str]:
+        """Run the `coord` command as root."""
+        flags = map("--{}={}".format, ("cacert", "cert", "key", "user", "password"), self.credentials)
+        command = [sys.executable, "-m", "coord", *words, f"--endpoints={self.endpoints}", *flags]
+        patience = ["--command-timeout=60s", "--dial-timeout=60s"]
+        return subprocess.run([*command, *patience], capture_output=True, text=True, check=False, timeout=PATIENCE_S)
+
+
+@define(eq=False)
+class Soak:
+    """The rounds, and what they have done."""
+
+    cluster: SoakCluster
+    seed: int
+    torturer: Torturer
+    judge: Judge
+    began: float = field(factory=time.monotonic)
+    rounds: int = 0
+    done: Counter[tuple[str, str]] = field(factory=Counter)
+    backups: list[tuple[int, int]] = field(factory=list)
+    """The revision and the number of keys of each backup of this round."""
+
+    @property
+    def minutes(self) -> float:
+        return (time.monotonic() - self.began) / 60
+
+    @property
+    def backup_file(self) -> Path:
+        return self.cluster.directory / "backup.snapshot"
+
+    def say(self, text: str) -> None:
+        print(f"{time.strftime('%H:%M:%S')} SEED={self.seed}, minute {self.minutes:.1f}: {text}", flush=True)
+
+    def run(self, minutes: float) -> None:
+        self.upgrade()
+        harms, chance, is_restored = self.torturer.harms, self.torturer.chance, False
+        waiting: list[Callable[[], str]] = []
+        while self.minutes < minutes or waiting or not is_restored:
+            if not waiting:
+                waiting = [partial(self.torturer.harm, harm) for harm in chance.sample(harms, len(harms))]
+            steps, waiting = waiting[:FAULTS_PER_ROUND], waiting[FAULTS_PER_ROUND:]
+            self.play(steps)
+            if not is_restored and self.minutes >= minutes / 2:
+                is_restored = self.restore()
+                waiting = waiting or [self.torturer.harm]
+        self.check_counts(minutes)
+
+    def upgrade(self) -> None:
+        """Replace one node after the other, with a fault after each. Only faults that the last release survives."""
+        torturer, chance = self.torturer, self.torturer.chance
+        harms = chance.sample((torturer.kill, torturer.pause, torturer.isolate, torturer.one_way), 2)
+        first, second, third = (partial(self.replace, name) for name in chance.sample(sorted(self.cluster.nodes), 3))
+        steps = [first, partial(torturer.harm, harms[0]), second, partial(torturer.harm, harms[1]), third, self.finish]
+        self.play(steps, has_old_members=True)
+
+    def replace(self, name: str) -> str:
+        node = self.cluster[name]
+        if self.torturer.chance.random() < 0.5:
+            node.kill()
+        else:
+            stop_in_order(node)
+        TODAY.put_on(node)
+        node.start()
+        return f"upgrade {name}"
+
+    def finish(self) -> str:
+        with self.cluster.root() as root:
+            assert root.status().cluster_version == NEWEST - 1
+            until(
+                lambda: self.cluster.command("upgrade", "finish").returncode == 0, PATIENCE_S, "the end of the upgrade"
+            )
+            until(lambda: root.status().cluster_version == NEWEST, PATIENCE_S, "the new cluster version")
+        self.torturer.fired["upgrade"] += 1
+        return "finish the upgrade"
+
+    def play(self, steps: Sequence[Callable[[], str]], *, has_old_members: bool = False) -> None:
+        """Run a round with these faults, and judge it."""
+        self.rounds += 1
+        chance = random.Random(f"{self.seed} {self.rounds}")
+        with self.cluster.root() as root:
+            root.delete("soak/", prefix=True)
+            revision = root.put("round", b"%d" % self.rounds)
+            root.compact(revision)
+        round_ = Round(self.cluster, self.rounds, revision, chance, has_old_members)
+        with round_.running():
+            round_.wait_for_writes(1)
+            backup_at = chance.randrange(len(steps))
+            for number, step in enumerate(steps):
+                with self.backing_up(round_, is_due=number == backup_at):
+                    self.say(step())
+                round_.wait_for_writes(1)
+                time.sleep(REST_S)
+        self.check(round_)
+
+    @contextmanager
+    def backing_up(self, round_: Round, *, is_due: bool) -> Iterator[None]:
+        """Make a backup during the block. If its fault breaks the backup, make another after it."""
+        if not is_due:
+            yield
+            return
+        seen = max(one.revision for one in round_.history.operations)
+        with ThreadPoolExecutor(1) as thread:
+            saving = thread.submit(self.save)
+            yield
+        revision, keys = saving.result() or until(self.save, PATIENCE_S, "a backup")
+        assert revision >= seen, f"a backup has revision {revision}, after a client saw {seen}"
+        self.backups.append((revision, keys))
+
+    def save(self) -> tuple[int, int] | None:
+        """Return the revision and the number of keys of a new backup, or None if it fails."""
+        self.backup_file.unlink(missing_ok=True)
+        saved = self.cluster.command("snapshot", "save", str(self.backup_file))
+        assert "Traceback" not in saved.stderr, saved.stderr
+        if saved.returncode:
+            return None
+        with self.backup_file.open("rb") as file:
+            contents = inspect(file.read, file.name)
+        return contents.meta.revision, contents.keys
+
+    def check(self, round_: Round) -> None:
+        self.cluster.check_agreement()
+        with self.cluster.root() as root:
+            until(lambda: not root.leases() or time.sleep(0.5), PATIENCE_S, "the end of all leases")
+            assert not root.alarms().alarms
+            last_index = root.status().raft_applied_index
+        found = self.judge.judge(round_, last_index)
+        for revision, keys in self.backups:
+            if keys != len(self.judge.model.past[revision]):
+                found.append(f"a backup has {keys} keys at revision {revision}, unlike the model")
+        for path in self.cluster.directory.glob("n*/*.log"):
+            if "Traceback" in path.read_text():
+                found.append(f"{path} has a traceback")
+        operations = round_.history.operations
+        if found:
+            (self.cluster.directory / "history.txt").write_text("\n".join(map(str, operations)))
+            raise AssertionError(f"{len(found)} faults in round {self.rounds}:\n" + "\n".join(found[:10]))
+        self.torturer.fired["backup"] += len(self.backups)
+        self.backups.clear()
+        self.done += round_.done
+        answered = sum(one.is_done for one in operations)
+        self.say(
+            f"round {self.rounds} is right: {answered} of {len(operations)} calls done, {len(round_.holdings)} owners"
+        )
+
+    def restore(self) -> bool:
+        """Go on with a cluster that is restored from a backup. Return False if a late write has come in between."""
+        if until(self.save, PATIENCE_S, "a backup")[0] != self.judge.model.revision:
+            return False
+        first, *others = self.cluster.nodes.values()
+        for node in (first, *others):
+            node.kill()
+            shutil.rmtree(node.data)
+            shutil.rmtree(node.directory / OLD_DISK, ignore_errors=True)
+        self.judge.restore()
+        flags = (f"--name={first.name}", f"--data-dir={first.data}", f"--initial-advertise-peer-urls={first.peer_url}")
+        restored = self.cluster.command("snapshot", "restore", str(self.backup_file), *flags, first.flags[0])
+        assert restored.returncode == 0, restored.stderr
+        first.start()
+        self.cluster.start()
+        with self.cluster.root() as root:
+            until(lambda: not any(one.is_learner for one in root.member_list().members), PATIENCE_S, "three voters")
+            assert [list(pair) for pair in root.range("", prefix=True)] == sorted(self.judge.model.now.values())
+        self.torturer.fired["restore"] += 1
+        self.say("restore")
+        return True
+
+    def check_counts(self, minutes: float) -> None:
+        """A soak in which little has happened shows nothing."""
+        fired = self.torturer.fired
+        self.say("faults: " + ", ".join(f"{count} {kind}" for kind, count in sorted(fired.items())))
+        for door in DOORS:
+            done = [
+                f"{count} {kind}" for (name, kind), count in sorted(self.done.items()) if name == door.name and kind
+            ]
+            self.say(f"{door.name}: {', '.join(done)}")
+        self.say(f"the search for an order gave up on {self.judge.undecided} keys")
+        kinds = ("backup", *(harm.__name__ for harm in self.torturer.harms))
+        few = [kind for kind in kinds if fired[kind] < max(1, minutes // MINUTES_PER_FAULT)]
+        assert not few, f"too few faults had an effect: {few}"
+        wanted = {(door.name, kind): least for door in DOORS for kind, least in LEAST_PER_MINUTE.items()}
+        rare = [key for key, least in (wanted | LEAST_OF_ONE_DOOR).items() if self.done[key] < max(1, least * minutes)]
+        assert not rare, f"too few operations have succeeded: {rare}"
+
+
+def soak(directory: Path, seed: int, minutes: float) -> None:
+    """Run for at least so many minutes. Raises `AssertionError`."""
+    before = unpack(SECOND, directory / "before")
+    cluster = SoakCluster(directory, has_proxies=True)
+    try:
+        for node in cluster.nodes.values():
+            before.put_on(node)
+        cluster.start()
+        cluster.add_users()
+        Soak(cluster, seed, Torturer(cluster, random.Random(seed)), Judge(directory / "archive")).run(minutes)
+    except BaseException as failure:
+        failure.add_note(f"SEED={seed}. The nodes' logs, data and archives are in {directory}")
+        raise
+    finally:
+        cluster.cleanup()
