@@ -16,12 +16,12 @@ from contextlib import closing, contextmanager, suppress
 from typing import Any
 
 from attrs import define, field
-from simulators.checks.locks import Holding
 
 from coord.errors import ApiError, ClientError, Code, CoordError, OutcomeUnknown
 from coord.protocol.ops import Method, Op
 from coord.testing.history import History, Kind, Operation, WatchRecord
 from coord.types import PermissionType
+from simulators.checks.locks import Holding
 from tests.integration.processes import ProcessCluster, until
 
 from .doors import DOORS, Door, EtcdDoor, OwnDoor

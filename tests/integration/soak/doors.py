@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Any
 
 import grpc
-from simulators.nodes.etcd_connection import CALLS, CODES, request_of, result_of, told_of
 
 import coord
 from coord.client.verbs import Verb
@@ -28,6 +27,7 @@ from coord.etcd.json_paths import PATHS
 from coord.etcd.schema import ENUMS, MESSAGES
 from coord.protocol.ops import Method, Op
 from coord.testing.history import WatchEvents, WatchProgress, WatchRecord
+from simulators.nodes.etcd_connection import CALLS, CODES, request_of, result_of, told_of
 from tests.integration.processes import ProcessCluster
 
 TIMEOUT_S = 3.0

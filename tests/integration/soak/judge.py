@@ -13,7 +13,6 @@ from itertools import accumulate
 from pathlib import Path
 
 from attrs import define, evolve, field
-from simulators.checks.locks import check_fences, check_locks
 
 from coord.errors import DamageError
 from coord.mvcc.restored import JUMP
@@ -25,6 +24,7 @@ from coord.wal.stretch import ArchiveFile
 from simulators.checks.histories import check_history
 from simulators.checks.leases import check_leases
 from simulators.checks.linearizability import Verdict, check_linearizable
+from simulators.checks.locks import check_fences, check_locks
 from simulators.checks.watches import check_watches
 from tests.integration.processes import until
 
