@@ -370,8 +370,8 @@ MUTANTS: Final = (
         "S30",
         (
             "coord.node.watches.broadcaster",
-            "                    watch.next_revision = revision\n",
-            "                    watch.next_revision = revision + 1\n",
+            "self._make_late(lagging, revision)",
+            "self._make_late(lagging, revision + 1)",
         ),
     ),
     _mutant(
@@ -388,32 +388,27 @@ MUTANTS: Final = (
         "go on inside a revision",
         "S30",
         (
-            "coord.node.watches.broadcaster",
-            "                lagging = [watch for receiver in wanted for watch in receiver.watches]\n",
-            "                lagging = [watch for receiver in wanted for watch in receiver.watches]\n"
-            "                self.delivery.deliver(sink, revision, {one: told[:1] for one, told in wanted.items()})\n"
-            "                lagging = [one for one in lagging if len(wanted[one.audience or one]) > 1]\n",
+            "coord.node.watches.delivery",
+            "                slow = _with(slow, receivers)\n",
+            "                slow = _with(slow, receivers)\n"
+            "                self.send(receivers, revision, 1, self.encode(changes[:1], prev_kv))\n",
         ),
         (
             "coord.node.watches.broadcaster",
-            "                    watch.next_revision = revision\n",
-            "                    watch.next_revision = revision + 1\n",
+            "self._make_late(lagging, revision)",
+            "self._make_late(lagging, revision + 1)",
         ),
     ),
     # etcd #15220.
     _mutant(
         "let a progress notice overtake events",
         "S30",
-        (
-            "coord.node.watches.broadcaster",
-            "                lowest[asked.sink] = self.late.lowest(asked.sink, self.machine.revision + 1)\n",
-            "                lowest[asked.sink] = self.machine.revision + 1\n",
-        ),
+        ("coord.node.watches.progress", "else self.late.lowest(sink, given + 1) - 1\n", "else given\n"),
     ),
     _mutant(
         "tell how far the quick watches are for the slow ones",
         "S30",
-        ("coord.node.watches.broadcaster", "self.late.lowest(sink, given + 1) - 1)\n", "given)\n"),
+        ("coord.node.watches.progress", "self.late.lowest(sink, given + 1) - 1)\n", "given)\n"),
     ),
 )
 

@@ -15,6 +15,7 @@ def _mutant(name: str, rule: str, test: str, *patches: tuple[str, str, str]) -> 
 
 
 _SCOPES: Final = "coord.transport.on_asyncio.scopes"
+_STREAMS: Final = "tests/etcd/test_slow_streams.py::"
 _ASYNCIO: Final = "tests/client/test_asyncio.py::"
 
 MUTANTS: Final = (
@@ -47,6 +48,30 @@ MUTANTS: Final = (
         "S38",
         "tests/client/recipes/test_keeping_alive.py::test_a_restore_ends_sessions_and_cancels_their_locks",
         ("coord.client.keeping", "            core.on_restored()\n", ""),
+    ),
+    _mutant(
+        "tell etcd's clients a progress before the start of a watch",
+        "S40",
+        _STREAMS + "test_progress_is_not_told_before_the_start_of_a_watch",
+        ("coord.etcd.watching", "            if not self._starts:\n", "            if True:\n"),
+    ),
+    _mutant(
+        "tell an idle watch of etcd the revision before its start",
+        "S40",
+        _STREAMS + "test_progress_is_not_told_before_the_start_of_a_watch",
+        ("coord.etcd.watching", " if self._starts.get(one, 0) <= revision]", "]"),
+    ),
+    _mutant(
+        "count the waiting data of all streams against each",
+        "S30",
+        _STREAMS + "test_an_unread_stream_holds_up_no_other_and_goes_on_when_it_is_read",
+        ("coord.transport.http2.output", "stream.waiting_bytes > allowed_bytes", "self.waiting_bytes > allowed_bytes"),
+    ),
+    _mutant(
+        "remove history under a watch that is reading it",
+        "S7",
+        "tests/node/watches/test_large_revisions.py::test_a_compaction_waits_for_a_client_that_reads",
+        ("coord.node.compose", " or not node.watches.may_remove(revision)", ""),
     ),
 )
 

@@ -250,11 +250,11 @@ class WatchStream(CallStream):
             yield False
 
     def _translated(self, piece: Piece) -> bytes:
-        form = self.connection.form
-        if type(form) not in piece.translations:
-            events = _events(decode_trusted(array_head(piece.count) + piece.events))
-            piece.translations[type(form)] = form.items(self.gives, _EVENTS, events)
-        return piece.translations[type(form)]
+        return piece.translated(type(self.connection.form), self._translate)
+
+    def _translate(self, piece: Piece) -> bytes:
+        events = _events(decode_trusted(array_head(piece.count) + piece.events()))
+        return self.connection.form.items(self.gives, _EVENTS, events)
 
     # ---- where the answers go
 

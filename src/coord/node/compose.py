@@ -269,7 +269,7 @@ def _make_archiver(node: Node, recovery: Recovery) -> Archiver | None:
 
 def _connect_storage(node: Node, wal: Wal, recovery: Recovery) -> None:
     options, seams, wake = node.options, node.seams, node.loop.wake
-    node.log_writer = LogWriter(
+    log_writer = node.log_writer = LogWriter(
         wal,
         seams.log_worker,
         seams.prepare_worker,
@@ -281,7 +281,6 @@ def _connect_storage(node: Node, wal: Wal, recovery: Recovery) -> None:
         seams.observe_sync,
         is_answer_due=lambda: node.applier.lag > 0 and node.raft.role is Role.LEADER,
     )
-    log_writer = node.log_writer
     archiver = node.archiver = _make_archiver(node, recovery)
     node.keeper = StoreKeeper(
         store=node.store,

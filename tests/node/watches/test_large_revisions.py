@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import random
 from itertools import pairwise
 from typing import Any
@@ -11,6 +12,7 @@ import trio
 
 from coord.limits import WATCH_HOLD_IDLE_S, WATCH_HOLD_S_MAX
 from coord.node.node import Node
+from coord.node.watches.pieces import Piece
 from coord.protocol.ops import Method, Op
 from coord.testing.sim_node import SimClient, SimHost
 from tests.node.conftest import play
@@ -27,6 +29,7 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
         "delivery.WATCH_MATCHES_MAX": 30,
         "delivery.WATCH_FRAGMENT_BYTES": 5_000,
         "pieces.WATCH_SLICE_RECORDS": 8,
+        "pieces.WATCH_PIECES_KEPT_BYTES": 12_000,
         "transfers.WATCH_SLICE_RECORDS": 8,
         "late.WATCH_SLICE_RECORDS": 8,
         "spans._STEP": 16,
@@ -133,6 +136,23 @@ def test_a_client_that_does_not_read_holds_up_no_other() -> None:
         assert node.watches.late_count == 0
         assert not node.watches.late.transfers._queues
 
+    play(scenario)
+
+
+def test_transfers_that_wait_keep_no_events() -> None:
+    async def scenario(host: SimHost, node: Node) -> None:
+        writer, clients = SimClient(node), [Reading(node) for _ in range(20)]
+        await fill(writer, KEYS)
+        ids = [await watch(client, KEYS[number], b"l") for number, client in enumerate(clients)]
+        await writer.write(Op.DELETE_RANGE, [b"k", b"l"])
+        await trio.sleep(1)
+        pieces = [one for one in gc.get_objects() if isinstance(one, Piece)]
+        assert len(pieces) >= len(clients)
+        assert sum(len(piece.events()) for piece in pieces if piece.kept) <= 12_000
+        await read_for(clients[0], 2)
+        assert received(clients[0], ids[0]) == deleted(node.revision, KEYS)
+
+    gc.collect()
     play(scenario)
 
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final, NamedTuple
 
 from attrs import define, field
@@ -35,14 +36,30 @@ class Query(NamedTuple):
 
 @define(eq=False)
 class Piece:
-    """Some events of a revision, one after the other in CBOR. A piece without events is only a pause."""
+    """Some events of a revision. A piece without events is only a pause.
+
+    It has its bytes only while `Pieces` keeps it, and otherwise reads them again. So a transfer that waits for its
+    client takes no memory.
+    """
 
     count: int
-    events: bytes
     rest: int | None
     """The `sub` at which the next piece begins."""
-    translations: dict[type, bytes] = field(factory=dict)
-    """The events in other encodings, so that each is made once."""
+    read_again: Callable[[], Piece]
+    kept: dict[type | None, bytes] | None
+    """The events in CBOR under None, and in other encodings under their classes."""
+
+    def events(self) -> bytes:
+        """Return the events in CBOR, one after the other."""
+        return self.read_again().events() if self.kept is None else self.kept[None]
+
+    def translated(self, encoding: type, translate: Callable[[Piece], bytes]) -> bytes:
+        """Return the events in another encoding, which is made once for all who need it."""
+        if self.kept is None:
+            return translate(self)
+        if encoding not in self.kept:
+            self.kept[encoding] = translate(self)
+        return self.kept[encoding]
 
 
 @define
@@ -61,7 +78,7 @@ class Pieces:
             if piece is None:
                 piece = self._read(query, sub)
                 self._keep(query, sub, piece)
-            self.delivery.work += 1 + piece.count + (len(piece.events) >> 10)
+            self.delivery.work += 1 + piece.count + (len(piece.events()) >> 10)
             yield piece
             sub = piece.rest
 
@@ -72,9 +89,11 @@ class Pieces:
 
     def _keep(self, query: Query, sub: int, piece: Piece) -> None:
         self._kept[query, sub] = piece
-        self._kept_bytes += len(piece.events) + _OVERHEAD_BYTES
-        while self._kept_bytes > WATCH_PIECES_KEPT_BYTES:
-            self._kept_bytes -= len(self._kept.pop(next(iter(self._kept))).events) + _OVERHEAD_BYTES
+        self._kept_bytes += len(piece.events()) + _OVERHEAD_BYTES
+        while self._kept_bytes > WATCH_PIECES_KEPT_BYTES and len(self._kept) > 1:
+            oldest = self._kept.pop(next(iter(self._kept)))
+            self._kept_bytes -= len(oldest.events()) + _OVERHEAD_BYTES
+            oldest.kept = None
 
     def _read(self, query: Query, sub: int) -> Piece:
         delivery, revision, last = self.delivery, query.revision, query.span[1]
@@ -90,6 +109,8 @@ class Pieces:
             if not (query.no_put if change[1] == EventType.PUT else query.no_delete)
         ]
         events = delivery.encode([change for _, change in wanted], query.with_previous)
+        delivery.work += sum(map(len, events)) >> 10
+        rest = after[1] if after is not None and after[1] <= last else None
         if len(events) < len(wanted):
-            return Piece(len(events), b"".join(events), wanted[len(events)][0])
-        return Piece(len(events), b"".join(events), after[1] if after is not None and after[1] <= last else None)
+            rest = wanted[len(events)][0]
+        return Piece(len(events), rest, partial(self._read, query, sub), {None: b"".join(events)})

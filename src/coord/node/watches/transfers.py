@@ -191,7 +191,7 @@ class Transfers:
                 while sink.is_slow():
                     yield False
                 more = None if is_first and is_last else not is_last
-                self.delivery.send(list(transfer.watches), transfer.query.revision, piece.count, [piece.events], more)
+                self.delivery.send(list(transfer.watches), transfer.query.revision, piece.count, [piece.events()], more)
                 is_first = False
             yield True
         return None
@@ -202,8 +202,8 @@ class Transfers:
             yield False
         parts, count, size = [], 0, 0
         for piece in self._pieces.of(transfer.query):
-            parts.append(piece.events)
-            count, size = count + piece.count, size + len(piece.events)
+            parts.append(piece.events())
+            count, size = count + piece.count, size + len(parts[-1])
             if size > REPLY_BYTES_MAX:
                 return _TOO_LARGE
             yield True
