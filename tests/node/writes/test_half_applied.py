@@ -14,8 +14,9 @@ from coord.mvcc.applied import Applied
 from coord.mvcc.machine import StateMachine
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
-from coord.testing.sim_node import SimClient
+from coord.testing.sim_node import SimClient, SimHost
 from tests.node.cluster_rig import Trial, play_three, until
+from tests.node.conftest import play
 
 KEYS = 200
 PREFIX = [b"k", b"l"]
@@ -190,3 +191,25 @@ def test_only_the_member_that_answers_makes_a_large_result() -> None:
             await client.write(Op.DELETE_RANGE, [*PREFIX, True], number=1)
 
     play_three(story)
+
+
+def test_the_audit_names_all_keys_in_slices_also_if_the_answer_is_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pace, "SLICE_WORK", 20)
+    monkeypatch.setattr("coord.mvcc.apply.ANSWER_BYTES_MAX", 2_000)
+
+    async def scenario(host: SimHost, node: Node) -> None:
+        client, keys = SimClient(node), [b"k%03d" % number for number in range(KEYS)]
+        await client.write(Op.LEASE_GRANT, [60, 9])
+        await client.write_many([[0, int(Op.PUT), None, [key, b"", 9]] for key in keys])
+        lines: list[tuple[int, dict[str, Any]]] = []
+        node.audit.is_full = True
+        node.audit.log = lambda name, **fields: lines.append((node.loop.passes, fields))
+        with pytest.raises(AnswerGone):
+            await client.write(Op.TXN, [[], [[int(Op.RANGE), PREFIX], [int(Op.PUT), [b"z", b""]]], []])
+        _, line = lines.pop()
+        assert (line["outcome"], line["keys"][-1]) == ("done", "z")
+        await client.write(Op.LEASE_REVOKE, [9])
+        assert [key.encode() for _, line in lines for key in line["keys"]] == keys
+        assert len({passes for passes, _ in lines}) > 3
+
+    play(scenario)
