@@ -20,7 +20,7 @@ TELLING := tests/test_libraries.py tests/transport tests/protocol tests/observe 
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help cluster test libraries lint bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady bench-worst torture sim mutants conformance clients docs clean
+.PHONY: help cluster test libraries lint bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady bench-worst torture sim model mutants conformance clients docs clean
 
 help: ## show this
 	@sed -n 's/^\([a-z-]*\):[^#]*## \(.*\)/  make \1|\2/p' Makefile | column -t -s '|'
@@ -84,6 +84,9 @@ torture: $(VENV)/.dev ## kill, pause, cut off and fail the disks of real nodes u
 sim: $(VENV)/.dev ## run the simulators long (half an hour); SEED=n replays one run, with one line an event of Raft's
 	$(BIN)/python -m simulators.raft.sim $(if $(filter file,$(origin SEED)),--seeds 0:1500 --jobs 2,--seed $(SEED) --trace)
 	SEED=$(SEED) $(BIN)/python -m pytest -q -n 2 --dist worksteal -m sim --hypothesis-seed=$(SEED) </dev/null
+
+model: $(VENV)/.dev ## visit every state of the model of disks that go back in time (two minutes)
+	$(BIN)/python -m simulators.disks.search
 
 mutants: $(VENV)/.dev ## plant known bugs, one by one, and see that the simulators find each (some minutes)
 	$(BIN)/python -m simulators.mutants.hunt
