@@ -300,7 +300,8 @@ class Node:
             self.reader.expire(now)
             self.calls.expire()
             self.changes.expire()
-            self.standing.tick()
+            if not self.raft.is_asking:  # S33: it misses no leader yet
+                self.standing.tick()
             self.compactor.tick()
             self.watches.tick()
             self.state_check.hasher.tick()

@@ -201,6 +201,11 @@ class Raft:
         self._roles.caution.in_reach.discard(member)
 
     @property
+    def is_asking(self) -> bool:
+        """True while this member waits for the others after a restart."""
+        return self._roles.caution.is_asking
+
+    @property
     def are_all_in_reach(self) -> bool:
         """True if every other voter answers."""
         return self.configuration.all_voters - {self.member_id} <= self._roles.caution.in_reach

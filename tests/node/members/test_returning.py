@@ -69,6 +69,21 @@ def test_a_cluster_most_of_which_was_put_back_goes_on_with_what_is_left() -> Non
     play_three(story)
 
 
+def test_a_restarted_member_that_waits_for_a_dead_one_misses_no_leader() -> None:
+    async def story(trial: Trial) -> None:
+        await trial.leader()
+        await trial.kill("n3")
+        await trial.kill("n2")
+        await trial.start("n2")
+        await trio.sleep(0.9)
+        assert not trial.nodes["n2"].raft.leader_id
+        await trio.sleep(1.0)
+        assert trial.nodes["n2"].raft.leader_id
+        assert not trial.hosts["n2"].log.of("cluster.leader.missing")
+
+    play_three(story)
+
+
 def test_two_members_do_without_neither() -> None:
     async def story(trial: Trial) -> None:
         await trial.leader()

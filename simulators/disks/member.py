@@ -1,0 +1,274 @@
+"""One member of the model, and the product's own pure code, applied to it.
+
+`raft.caution` decides whether a member waits, and for which log it votes. `node.peers.hello` judges its hellos. The
+rest of `node.members.returning` is written down again here. All values are immutable, so results are cached.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import StrEnum
+from functools import cache
+from typing import Any, Final, NamedTuple
+
+from attrs import evolve, frozen
+
+from coord.node.peers.hello import LocalView, Resident, judge, life_of, rejudge
+from coord.protocol.entries import Member as Row
+from coord.protocol.hello import Hello, Refusal, RefusalCode
+from coord.protocol.knowledge import Knowledge, Place
+from coord.raft.caution import Caution
+from coord.raft.log import RaftLog
+from coord.raft.options import RaftOptions
+from coord.raft.state import State
+from coord.raft.types import Configuration, HardState
+
+IDS: Final = (1, 2, 3)
+NOWHERE: Final[Place] = (0, 0)
+_OPTIONS: Final = RaftOptions()
+_LISTEN_TICKS: Final = 75
+
+
+class Fault(StrEnum):
+    """A way to get the protocol wrong. Release 0.2 has all five."""
+
+    NONE = "none"
+    INDEX_ALONE = "index-alone"
+    """Positions are compared by index, and a leader keeps the match of a restarted follower (S31)."""
+    STALE_EVIDENCE = "stale-evidence"
+    """A late hello convicts if the second question gets no answer (S32)."""
+    CONFIRMS_AT_ONCE = "confirms-at-once"
+    """A restarted member holds back its votes, but answers a leader (S33)."""
+    DOES_NOT_LISTEN = "does-not-listen"
+    """A restarted member waits only for the voters that it knows (S34)."""
+    ENDLESS_CAUTION = "endless-caution"
+    """A convicted member never counts before it is published anew (S35)."""
+
+
+class Entry(NamedTuple):
+    """A write. With a `member`, it also makes that one a voter under this incarnation."""
+
+    term: int
+    member: int = 0
+    incarnation: int = 0
+
+
+class Disk(NamedTuple):
+    """What survives a restart, and what a copy holds."""
+
+    term: int = 0
+    log: tuple[Entry, ...] = ()
+    commit: int = 0
+    incarnation: int = 1
+    former: tuple[int, ...] = ()
+    told_committed: Place = NOWHERE
+    acknowledged: frozenset[tuple[int, int, Place]] = frozenset()
+    gone_back: frozenset[tuple[int, int]] = frozenset()
+    """`(member, incarnation)` of the disks that are known to have gone back in time."""
+
+    @property
+    def last(self) -> Place:
+        """Where the log ends."""
+        return self.place(len(self.log))
+
+    def place(self, index: int) -> Place:
+        """Return the place of an entry of the log."""
+        return (self.log[index - 1].term, index) if index else NOWHERE
+
+
+@frozen(cache_hash=True)
+class Member:
+    """A running member. One that is down is one that takes no step."""
+
+    id: int
+    disk: Disk
+    remembers: frozenset[int] = frozenset()
+    """The members whose acknowledgements it remembers: those that can ever seem to lack one in this search."""
+    incarnations: int = 1
+    """How many it has drawn, so that none comes twice."""
+    leads: bool = False
+    matched: frozenset[int] = frozenset()
+    """On a leader: the followers that it believes to have its whole log."""
+    ends: tuple[Place | None, ...] = (NOWHERE,) * len(IDS)
+    """For each member: the lowest end of its log since this start, or None before its first answer."""
+    silent: frozenset[int] = frozenset()
+    """The members that have answered, and now fail to. Only an election looks at that, so no state keeps it."""
+    called_voters: frozenset[int] = frozenset()
+    has_waited: bool = True
+    do_all_count: bool = False
+    is_published: bool = False
+    """Another member has said that it applied this one's incarnation."""
+    has_old_boot: bool = False
+    """The others have seen a later start than its disk knows of."""
+    is_intact: bool = True
+    """Its disk was never replaced. Only the checks read this."""
+
+
+class View(NamedTuple):
+    """What follows from a member's state."""
+
+    rows: Mapping[int, int]
+    """The incarnation of each voter, as applied."""
+    gone_back: frozenset[int]
+    is_away: bool
+    configuration: Configuration
+    in_reach: frozenset[int]
+    knowledge: Knowledge
+
+
+@cache
+def view(member: Member) -> View:
+    """Return what `Returning` computes."""
+    disk = member.disk
+    rows = {entry.member: entry.incarnation for entry in disk.log[: disk.commit] if entry.member}
+    is_away = bool(disk.former) and rows.get(member.id) != disk.incarnation and not member.is_published
+    gone = frozenset(other for other, incarnation in disk.gone_back if rows.get(other) == incarnation)
+    gone |= {member.id} if is_away else set()
+    configuration = Configuration(frozenset(rows), blank=frozenset() if member.do_all_count else gone)
+    heard = frozenset(other for other, end in zip(IDS, member.ends, strict=True) if end is not None)
+    held = disk.place(disk.commit)
+    knowledge = Knowledge(
+        committed=max(held, disk.told_committed),
+        last=disk.last,
+        is_away=is_away,
+        former=disk.former,
+        acknowledged=tuple(sorted(disk.acknowledged)),
+        term=disk.term,
+        is_voter=member.id in rows,
+        held=held,
+    )
+    return View(rows, gone, is_away, configuration, heard - member.silent - {member.id}, knowledge)
+
+
+def _log_of(disk: Disk) -> RaftLog:
+    log = RaftLog(committed=disk.commit)
+    log.extend([(index, entry.term, b"") for index, entry in enumerate(disk.log, 1)])
+    return log
+
+
+@cache
+def caution(member: Member, fault: Fault) -> Caution:
+    """Return the product's `Caution` after it was told what this member was told. Do not change it."""
+    disk, ticks = member.disk, _LISTEN_TICKS if member.has_waited else 0
+    state = State(member.id, _OPTIONS, _log_of(disk), HardState(), view(member).configuration, int, 0, ticks=ticks)
+    found = Caution(state)
+    found.await_others(0 if fault is Fault.DOES_NOT_LISTEN else _LISTEN_TICKS)
+    found.told(0, Knowledge(disk.told_committed))
+    for other, end in zip(IDS, member.ends, strict=True):
+        if end is not None and other != member.id:
+            found.told(other, Knowledge(last=end, is_voter=other in member.called_voters))
+    found.in_reach -= member.silent
+    return found
+
+
+@cache
+def hear(member: Member, other: int, knowledge: Knowledge) -> Member:
+    """Return a member after it has taken what another one said at a hello."""
+    disk, rows, end = member.disk, view(member).rows, member.ends[other - 1]
+    asked = Caution(caution(member, Fault.NONE)._state, disk.told_committed)
+    asked.await_others(0)
+    if end is not None:
+        asked.told(other, Knowledge(last=end))
+    term = max(disk.term, asked.told(other, knowledge))
+    for about, incarnation, place in knowledge.acknowledged:
+        if about != member.id and rows.get(about) == incarnation:
+            disk = with_acknowledged(disk, about, incarnation, place)
+    ends = list(member.ends)
+    ends[other - 1] = min(end or knowledge.last, knowledge.last)
+    return changed(
+        member,
+        disk=disk._replace(term=term, told_committed=asked.committed),
+        leads=member.leads and term == disk.term and asked.committed <= disk.last,
+        ends=tuple(ends),
+        called_voters=member.called_voters | {other} if knowledge.is_voter else member.called_voters,
+    )
+
+
+def with_acknowledged(disk: Disk, about: int, incarnation: int, place: Place) -> Disk:
+    """Return a disk that remembers what a member has acknowledged."""
+    mine = {row for row in disk.acknowledged if row[0] == about}
+    place = max([place, *(known for _, under, known in mine if under == incarnation)])
+    return disk._replace(acknowledged=disk.acknowledged - mine | {(about, incarnation, place)})
+
+
+@cache
+def changed(member: Member, **changes: Any) -> Member:
+    """Return a changed member. Equal members are one object, which makes states quick to compare."""
+    return _one(_settled(_one(evolve(member, **changes))))
+
+
+@cache
+def _one(member: Member) -> Member:
+    return member
+
+
+def _settled(member: Member) -> Member:
+    """Follow the applied members, and drop what has no effect any more, so that equal states are equal values."""
+    disk, seen = member.disk, view(member)
+    rows = ((entry.member, entry.incarnation) for entry in disk.log[: disk.commit] if entry.member)
+    replaced = {(other, under) for other, under in rows if other != member.id and under != seen.rows[other]}
+    # A log that is not longer than the own one binds no vote further than Raft does.
+    ends = tuple(NOWHERE if end is not None and end <= disk.last else end for end in member.ends)
+    longer = {other for other, end in zip(IDS, ends, strict=True) if end not in (None, NOWHERE)}
+    leads = member.leads and member.id not in seen.configuration.blank
+    return evolve(
+        member,
+        disk=disk._replace(
+            told_committed=disk.told_committed if disk.told_committed > disk.last else NOWHERE,
+            acknowledged=frozenset(row for row in disk.acknowledged if seen.rows.get(row[0]) == row[1]),
+            gone_back=disk.gone_back | replaced,
+        ),
+        leads=leads,
+        matched=member.matched if leads else frozenset(),
+        ends=ends,
+        called_voters=member.called_voters & longer,
+        has_waited=member.has_waited or (None not in ends and len(seen.rows) == len(IDS)),
+        do_all_count=member.do_all_count and bool(seen.gone_back),
+        is_published=member.is_published and seen.rows.get(member.id) != disk.incarnation,
+    )
+
+
+@cache
+def verdict(local: Member, sender: Member, before: Member | None, fault: Fault) -> RefusalCode | None:
+    """Return how `local` refuses the hello of `sender`, or None if it lets it in.
+
+    `before` is `local` at the moment when it asked again, and `sender` answered. It is None if no answer came.
+    """
+    knowledge = view(sender).knowledge
+    life = sender.disk.incarnation, 1 if sender.has_old_boot else 3, 1
+    hello = Hello(0, 1, sender.id, (), *life, local.id, "", (), knowledge.last[1], knowledge=knowledge)
+    now = _local_view(local, fault)
+    if before is None and fault is Fault.STALE_EVIDENCE:
+        answer = judge(hello, now)
+    else:
+        resident = None if before is None else Resident("", life_of(hello), knowledge)
+        answer = rejudge(hello, _local_view(before or local, fault), now, resident)
+    return answer.code if isinstance(answer, Refusal) else None
+
+
+@cache
+def _local_view(member: Member, fault: Fault) -> LocalView:
+    disk, seen = member.disk, view(member)
+    voters = frozenset(seen.rows)
+    local = LocalView(
+        cluster_id=1,
+        bootstrap_id=0,
+        member_id=member.id,
+        incarnation=disk.incarnation,
+        boot=1,
+        nonce=1,
+        members={other: Row(other, "", (), (), incarnation=under) for other, under in seen.rows.items()},
+        outgoing=frozenset(),
+        removed=frozenset(),
+        peers={other: (under, 2, 1) for other, under in seen.rows.items()},
+        leader_id=0,
+        acknowledged={other: place for other, _, place in disk.acknowledged},
+        gone_back={other: tuple(under for one, under in disk.gone_back if one == other) for other in IDS},
+        went_on_without=_log_of(disk).went_on_without,
+        can_do_without=lambda other: 2 * len((seen.gone_back | {other}) & voters) < len(voters),
+        do_all_count=member.do_all_count,
+        applied_index=disk.commit,
+    )
+    if fault is Fault.INDEX_ALONE:
+        return evolve(local, acknowledged={other: (0, index) for other, (_, index) in local.acknowledged.items()})
+    return local

@@ -1,0 +1,40 @@
+"""S31 to S35: the model of old disks finds each fault of the protocol, and none where the protocol is right.
+
+`make model` runs larger searches.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from simulators.disks.member import Fault
+from simulators.disks.search import main, search
+from simulators.disks.steps import Bounds
+
+FOUND = {
+    Fault.INDEX_ALONE: (Bounds(entries=2, rollbacks=(1,)), "has committed another entry"),
+    Fault.STALE_EVIDENCE: (Bounds(entries=1, late_hellos=1), "whose disk is intact"),
+    Fault.CONFIRMS_AT_ONCE: (Bounds(entries=1, rollbacks=(1,)), "misses an acknowledged write"),
+    Fault.DOES_NOT_LISTEN: (Bounds(entries=1, rollbacks=(1,), grows=True), "n1 can elect n1"),
+    Fault.ENDLESS_CAUTION: (Bounds(entries=0, rollbacks=(1, 2)), "do not all follow one leader"),
+}
+
+
+@pytest.mark.parametrize("fault", [fault for fault in Fault if fault is not Fault.NONE])
+def test_a_fault_is_found(fault: Fault) -> None:
+    bounds, failure = FOUND[fault]
+    result = search(bounds, fault)
+    assert failure in result.failure
+    assert result.way
+
+
+@pytest.mark.parametrize("fault", [Fault.STALE_EVIDENCE, Fault.CONFIRMS_AT_ONCE, Fault.ENDLESS_CAUTION])
+def test_the_protocol_passes_where_a_fault_fails(fault: Fault) -> None:
+    result = search(FOUND[fault][0])
+    assert not result.failure, result.way
+    assert result.states > 500
+
+
+def test_the_command_fails_with_the_way_to_a_failure(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["late-hello", "--fault", "stale-evidence"]) == 1
+    assert "n1 speaks to n2 on a slow link" in capsys.readouterr().out
