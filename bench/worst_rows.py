@@ -127,10 +127,10 @@ def _deep(levels: int) -> list[Values]:
 
 
 def _wide(operation: Callable[[int], Values]) -> Callable[[Setting], Send]:
-    """As in etcd, each nested transaction gets all operations that are left. Only the size of a request limits them."""
+    """As in etcd, each nested transaction gets all operations that are left. Only the limits of a request bound them."""
 
     def requests(at: Setting) -> list[Values]:
-        width = max(2, round((28 if at.door_name == "json" else 36) * at.scale ** (1 / 3)))
+        width = max(2, round({"coord": 36, "grpc": 31, "json": 28}[at.door_name] * at.scale ** (1 / 3)))
         numbers = itertools.count()
 
         def level(depth: int) -> list[Values]:
