@@ -6,6 +6,7 @@ BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip install --quiet --quiet --disable-pip-version-check
 SEED ?= 0
 ROUNDS ?= 40
+MINUTES ?= 10
 
 QUICK := not sim and not conformance and not torture
 # Clusters of processes. Their tests mostly wait: two at a time leave half of two processors to those that look at the
@@ -20,7 +21,7 @@ TELLING := tests/test_libraries.py tests/transport tests/protocol tests/observe 
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help cluster test libraries lint bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady bench-worst torture sim model mutants conformance clients docs clean
+.PHONY: help cluster test libraries lint bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady bench-worst torture soak sim model mutants conformance clients docs clean
 
 help: ## show this
 	@sed -n 's/^\([a-z-]*\):[^#]*## \(.*\)/  make \1|\2/p' Makefile | column -t -s '|'
@@ -80,6 +81,11 @@ bench-worst: $(VENV)/.dev ## send a node the worst requests that the limits allo
 torture: $(VENV)/.dev ## kill, pause, cut off and fail the disks of real nodes under load; needs strace
 	@command -v strace >/dev/null || { echo 'needs strace, to make syncs fail: apt-get install strace'; exit 1; }
 	SEED=$(SEED) ROUNDS=$(ROUNDS) $(BIN)/python -m pytest -q -m torture tests/integration
+
+soak: $(VENV)/.dev ## run all features at once on real nodes, under the faults of torture and an upgrade; MINUTES=n, SEED=n
+	@mkdir -p build
+	SEED=$(SEED) MINUTES=$(MINUTES) GRPC_VERBOSITY=NONE $(BIN)/python -m pytest -q -s --tb=short --basetemp=build/soak \
+		tests/integration/test_torture.py::test_soak </dev/null
 
 sim: $(VENV)/.dev ## run the simulators long (half an hour); SEED=n replays one run, with one line an event of Raft's
 	$(BIN)/python -m simulators.raft.sim $(if $(filter file,$(origin SEED)),--seeds 0:1500 --jobs 2,--seed $(SEED) --trace)

@@ -127,7 +127,7 @@ def _deep(levels: int) -> list[Values]:
 
 
 def _wide(operation: Callable[[int], Values]) -> Callable[[Setting], Send]:
-    """As in etcd, each nested transaction gets all operations that are left. Only the limits of a request bound them."""
+    """As in etcd, each nested transaction gets all operations that are left. Only the size of a request bounds them."""
 
     def requests(at: Setting) -> list[Values]:
         width = max(2, round({"coord": 36, "grpc": 31, "json": 28}[at.door_name] * at.scale ** (1 / 3)))
