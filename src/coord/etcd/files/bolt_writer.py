@@ -30,7 +30,7 @@ PAGE_BYTES: Final = 4096
 _FREELIST_PAGE: Final = 2
 _PIECE_BYTES: Final = 1 << 20
 _CHILDREN_MIN: Final = 2
-"""bbolt panics when it deletes below a branch page with fewer children. Its checker lets such a page pass."""
+"""When bbolt deletes below a branch page with fewer children, it panics or loses pages, depending on its release."""
 
 
 @define
