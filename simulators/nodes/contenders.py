@@ -50,17 +50,13 @@ async def _call(caller: Caller, method: str, *fields: Any) -> list[Any] | None:
     """Make a call without much patience. It may be so slow on its way that it arrives after the next one."""
     chance, connection = caller.chance, caller.connect()
     assert isinstance(connection, EtcdConnection)
-    network, ends = connection.channel.endpoint.network, (caller.name, caller.member.name)
     try:
         with trio.move_on_after(chance.choice((0.01, 0.03, 0.3, 1.0))):
             await caller.log_in(connection)
-            network.slow(*ends, chance.choice((0.0, 0.0, 0.1, 0.3)))
-            try:
-                return await connection.call(method, method.rpartition("/")[2], *fields)
-            finally:
-                network.slow(*ends, 0.0)
+            connection.channel.delay(chance.choice((0.0, 0.0, 0.1, 0.3)))
+            return await connection.call(method, method.rpartition("/")[2], *fields)
     except (ApiError, ConnectionLost) as error:
-        caller.world.trace("failed", client=caller.name, at=ends[1], call=method, text=str(error))
+        caller.world.trace("failed", client=caller.name, at=caller.member.name, call=method, text=str(error))
     caller.connect(anew=True)
     return None
 

@@ -16,6 +16,7 @@ from coord.testing.sim_network import Endpoint
 from coord.transport.http2 import frames
 from coord.transport.http2.hpack import HeaderTable
 from coord.transport.link import Link, LinkClosed, LinkFailed
+from coord.transport.memory import MemoryLink
 
 _CANCEL: Final = 0x8
 _PREFIX: Final = struct.Struct("!BL")
@@ -113,6 +114,13 @@ class Channel:
             self._unsent.append(data)
         else:
             self._link.send(data)
+
+    def delay(self, delay_s: float) -> None:
+        """Hold back what is sent in the next `delay_s` seconds. It then arrives at once, as after a lost packet."""
+        if isinstance(self._link, MemoryLink):
+            self._link.delay_s += delay_s
+            self._link.send(frames.frame(frames.PING, 0, 0, bytes(8)))
+            self._link.delay_s -= delay_s
 
     def read_slowly(self, is_slow: bool) -> None:
         """Stop or go on to give the streams room for more."""

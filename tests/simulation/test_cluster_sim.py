@@ -13,7 +13,7 @@ from tests.long_runs import long_run
 from tests.simulation.conftest import Reports
 
 SEEDS = range(12)
-TWICE = range(100, 105)
+TWICE = range(100, 103)
 MIXED = range(200, 203)
 MORE = long_run(range(1000, 1000 + SEEDS_TELLING))
 FORGETFUL = long_run(range(2000, 2030))

@@ -437,3 +437,21 @@ def test_random_watches_match_what_happened(seed: int) -> None:
             assert events(client, watch_id) == wanted
 
     play(scenario)
+
+
+def test_a_client_that_leaves_when_its_watch_is_refused_costs_no_other_its_events() -> None:
+    class Leaving(SimClient):
+        def notify(self, notification: bytes) -> None:
+            self.node.forget(self)  # as a stream of etcd's API does
+
+    async def scenario(host: SimHost, node: Node) -> None:
+        leaving, staying = Leaving(node), SimClient(node)
+        await watch(leaving, b"a")
+        await watch(leaving, b"b")
+        watch_id, _ = await watch(staying, b"a")
+        node.watches.judge(lambda watch: "no right" if watch.sink is leaving else "")
+        assert node.watches.watch_count == 1
+        await staying.put(b"a", b"x")
+        assert events(staying, watch_id) == [(2, 0, b"a", b"x")]
+
+    play(scenario)

@@ -1,0 +1,121 @@
+"""Bugs planted where features meet. Drawn faults find them, in runs of whole nodes that have the features concerned."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from simulators.mutants.hunt import Hunted, Mutant, Patch
+
+SEEDS_MAX: Final = 10
+
+MUTANTS: Final = (
+    Mutant(
+        "delete the owner's key for a call that was given up",
+        "S37",
+        (
+            Patch("coord.etcd.contending", "[int(Op.TXN), [[is_first], [], [delete]]])", "delete)"),
+            Patch(
+                "coord.etcd.contending",
+                "        if self.is_gone and place.revision != place.create_revision:\n",
+                "        if self.is_gone:\n            yield from _leave(place)\n",
+            ),
+        ),
+        SEEDS_MAX,
+        finds="its lease lived",
+        setting="locks",
+    ),
+    Mutant(
+        "hash the empty text instead of taking a hash",
+        "S42",
+        (
+            Patch("coord.etcd.users", "    if hashed:\n        with suppress", "    if False:\n        with suppress"),
+            Patch("coord.etcd.users", "    if not password:\n", "    if False:\n"),
+        ),
+        SEEDS_MAX,
+        finds="the password '' was let in",
+        setting="users",
+    ),
+    Mutant(
+        "keep a lock's session over a restore",
+        "S38",
+        (Patch("coord.client.keeping", "            core.on_restored()\n", ""),),
+        SEEDS_MAX,
+        finds="with the fence",
+        setting="locks restore",
+    ),
+    Mutant(
+        "send an older release the entries from before a lowering",
+        "S36",
+        (
+            Patch(
+                "coord.node.members.upgrade",
+                "is_truncated = self.truncate_log(max(self.lowered_index, self.machine.lowered_index))",
+                "is_truncated = True",
+            ),
+        ),
+        SEEDS_MAX,
+        finds="(S36)",
+        setting="releases",
+    ),
+    Mutant(
+        "finish an import after a restore to a moment before it",
+        "S27",
+        (
+            Patch(
+                "coord.store.replay",
+                "        if moment != Moment():\n            # The new cluster",
+                "        if False:\n            # The new cluster",
+            ),
+            Patch("coord.store.unfinished", "self._is_kept = any(key[ID_KEY.size :])", "self._is_kept = True"),
+        ),
+        SEEDS_MAX,
+        finds="than the model",
+        setting="imports restore",
+    ),
+    Mutant(
+        "subtract a refused watch twice",
+        "S30",
+        (
+            Patch(
+                "coord.node.watches.broadcaster",
+                "                    self._remove(watch)\n"
+                "                    self.delivery.tell_canceled(sink, [watch], 0, reason)\n",
+                "                    self.delivery.tell_canceled(sink, [watch], 0, reason)\n"
+                "                    self._remove(watch)\n",
+            ),
+        ),
+        SEEDS_MAX,
+        finds="events of revision",
+        setting="users etcd",
+    ),
+    Mutant(
+        "let a watch outlive its right",
+        "S30",
+        (Patch("coord.node.watches.broadcaster", "if not life.is_over and (reason :=", "if False and (reason :="),),
+        SEEDS_MAX,
+        finds="without the right",
+        setting="users",
+    ),
+    # All members of a run agree on this, and so does the model. Only the old source knows better.
+    Mutant(
+        "change a row without a new cluster version",
+        "S15",
+        (Patch("coord.mvcc.clients", "row = [*self.used, self.low,", "row = [self.used[0], 7, self.low,"),),
+        SEEDS_MAX,
+        finds="release 0.2",
+        setting="releases",
+    ),
+)
+
+
+def hunt(seed: int, setting: str) -> Hunted:
+    """Run one short seed with the features that `setting` names, and few other clients and faults."""
+    from simulators.nodes.plan import Plan
+    from simulators.nodes.restores import Way
+    from simulators.nodes.sim import run
+
+    plan = Plan.plain(seed)
+    plan.features, plan.way, plan.version = tuple(setting.split()), Way.REVISION, 2
+    plan.size, plan.seconds, plan.workers, plan.holders, plan.leavers, plan.faults = 3, 8.0, 1, 0, 0, ()
+    report = run(seed, plan=plan)
+    return Hunted(report.lines, "\n".join(report.found))
