@@ -30,6 +30,7 @@ MUTANTS: Final = (
         (
             Patch("coord.etcd.users", "    if hashed:\n        with suppress", "    if False:\n        with suppress"),
             Patch("coord.etcd.users", "    if not password:\n", "    if False:\n"),
+            Patch("coord.protocol.passwords", "bool(text and secret)", "bool(text)"),
         ),
         SEEDS_MAX,
         finds="the password '' was let in",

@@ -76,7 +76,7 @@ OF_FEATURES: Final = (
     "entries that an older release applied",
 )
 """The clients count most of these themselves."""
-STRUCK: Final = tuple(f"fault {kind}" for kind in (*EVERYTHING, *release_faults(NEWEST)))
+STRUCK: Final = tuple(f"fault {kind}" for kind in (*EVERYTHING, "several go back", *release_faults(NEWEST)))
 
 
 def must_happen() -> list[str]:
