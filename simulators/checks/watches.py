@@ -66,6 +66,8 @@ def _take(record: WatchRecord, received: Received, item: WatchEvents | WatchProg
         yield f"got a part of revision {received.open_revision} only"
     if isinstance(item, WatchProgress):
         received.open_revision = 0
+        if item.revision < record.start - 1:
+            yield f"was told of progress to {item.revision}, before its start (S40)"
         # A progress may be repeated, but must not go back.
         if item.revision < received.vouched:
             yield f"progress went back from {received.vouched} to {item.revision}"

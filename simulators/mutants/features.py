@@ -6,7 +6,7 @@ from typing import Final
 
 from simulators.mutants.hunt import Hunted, Mutant, Patch
 
-SEEDS_MAX: Final = 10
+SEEDS_MAX: Final = 60
 
 MUTANTS: Final = (
     Mutant(
@@ -83,6 +83,11 @@ MUTANTS: Final = (
                 "                    self.delivery.tell_canceled(sink, [watch], 0, reason)\n",
                 "                    self.delivery.tell_canceled(sink, [watch], 0, reason)\n"
                 "                    self._remove(watch)\n",
+            ),
+            Patch(
+                "coord.etcd.watching",
+                "            # client would end it.\n",
+                "            self.connection.finish(self.stream, UNAVAILABLE, rest[0])\n",
             ),
         ),
         SEEDS_MAX,

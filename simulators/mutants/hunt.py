@@ -30,6 +30,7 @@ LISTS: Final = (
     "simulators.mutants.clients",
     "simulators.mutants.loops",
     "simulators.mutants.past",
+    "simulators.mutants.features",
     "simulators.mutants.files",
     "simulators.mutants.reads",
     "simulators.mutants.entries",

@@ -13,6 +13,9 @@ from unittest.mock import patch
 
 import coord
 
+_OTHERS = ("WATCH_REVISION_RECORDS_MAX", "WATCH_CATCH_UP_REVISIONS")
+"""Sizes with the same effect, and another name."""
+
 
 @contextmanager
 def small_slices(chance: random.Random) -> Iterator[None]:
@@ -22,7 +25,7 @@ def small_slices(chance: random.Random) -> Iterator[None]:
     with ExitStack() as patches:
         for module in [module for name, module in sys.modules.items() if name.startswith("coord.")]:
             for name, value in tuple(vars(module).items()):
-                if "SLICE" in name and type(value) is int:
+                if ("SLICE" in name or name in _OTHERS) and type(value) is int:
                     # Modules that share a constant get the same size.
                     size = random.Random(f"{seed} {name}").choice((2, 3, 7, 20))
                     patches.enter_context(patch.object(module, name, size * 32 if name.endswith("BYTES") else size))

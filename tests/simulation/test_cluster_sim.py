@@ -6,7 +6,9 @@ from collections import Counter
 
 import pytest
 
+from simulators.nodes.imports import End
 from simulators.nodes.plan import Plan
+from simulators.nodes.restores import Way
 from simulators.nodes.sim import SEEDS_TELLING, Report, main, run, run_forgetful, run_mixed
 from simulators.nodes.tally import STRUCK, must_happen
 from tests.long_runs import long_run
@@ -26,6 +28,9 @@ RARE = {
     "writes whose place another entry took",
     "numbered writes that stand in the log twice",
     "watches ended by compaction",
+    "versions lowered",
+    *(End.REFUSED, End.UNKNOWN, End.GIVEN_UP),
+    *(Way.ARCHIVE, Way.REVISION, Way.TIME, Way.RECOVER),
     *STRUCK,
 }
 """Too rare for so few seeds. The command expects them over many seeds."""

@@ -149,3 +149,12 @@ def test_a_compacted_start_ends_with_the_revision() -> None:
     assert check_watches(server.history, server.model) == []
     record.told = []
     assert check_watches(server.history, server.model) == []
+
+
+def test_progress_before_the_start_is_found() -> None:
+    server, record = scene(asked=4)
+    record.told.insert(0, WatchProgress(3))
+    assert check_watches(server.history, server.model) == []
+    record.told[0] = WatchProgress(2)
+    (found,) = check_watches(server.history, server.model)
+    assert "before its start" in found
