@@ -1,4 +1,4 @@
-"""Large answers reach etcd's clients whole, at one revision, however slowly they read."""
+"""Large answers reach etcd's clients whole, at one revision, however slowly they read (S7)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The scenes for renewals and readiness hold, and find the bugs that are planted for them."""
+"""The scenes for renewals (S22) and readiness (S41) hold, and find the bugs that are planted for them."""
 
 from __future__ import annotations
 
