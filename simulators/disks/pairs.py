@@ -7,11 +7,15 @@ step that is taken later or never.
 from __future__ import annotations
 
 from functools import cache
+from typing import Final
 
 from coord.node.peers.hello import ABOUT_A_LIFE
 from coord.node.peers.service import GONE_BACK
 from coord.protocol.hello import RefusalCode
 from simulators.disks.member import Entry, Fault, Member, caution, changed, hear, verdict, view, with_acknowledged
+
+_INCARNATIONS_MAX: Final = 4
+"""The first one, and more than one for each of two rollbacks."""
 
 
 class Violation(Exception):
@@ -46,6 +50,8 @@ def judged(sender: Member, local: Member, said: Member, code: RefusalCode | None
         sender = changed(sender, is_published=True)
     if code in GONE_BACK:
         new = sender.incarnations + 1
+        if new > _INCARNATIONS_MAX:
+            raise Violation(f"n{sender.id} is convicted again and again")
         disk = sender.disk._replace(incarnation=new, former=(*sender.disk.former, sender.disk.incarnation))
         sender = changed(sender, disk=disk, incarnations=new, has_old_boot=False, is_published=False)
     return sender, local

@@ -24,17 +24,18 @@ from simulators.disks.pairs import Violation
 from simulators.disks.steps import Bounds, Protocol, Step, World, has_quorum
 
 SEARCHES: Final = {
+    "grown-and-two-disks": Bounds(entries=1, rollbacks=(1, 2), at_once=True, grows=True),
     "one-disk": Bounds(entries=2, rollbacks=(1,)),
     "two-disks": Bounds(entries=1, rollbacks=(1, 2), copies_first=True),
     "two-disks-at-once": Bounds(entries=1, rollbacks=(1, 2), at_once=True),
-    "one-disk-twice": Bounds(entries=1, rollbacks=(1, 1), copies_first=True),
+    "one-disk-twice": Bounds(entries=1, rollbacks=(1, 1)),
     "one-disk-and-a-restart": Bounds(entries=1, rollbacks=(1,), copies_first=True, restarts=1),
     "one-disk-and-a-late-hello": Bounds(entries=1, rollbacks=(1,), copies_first=True, late_hellos=1),
-    "one-disk-and-a-wiped-one": Bounds(entries=1, rollbacks=(1,), copies_first=True, wiped=2),
+    "one-disk-and-a-wiped-one": Bounds(entries=1, rollbacks=(1,), wiped=2),
     "late-hello": Bounds(entries=1, late_hellos=1, restarts=1),
-    "grown": Bounds(entries=1, rollbacks=(1,), grows=True),
-    "grown-and-two-disks": Bounds(entries=1, rollbacks=(1, 2), at_once=True, grows=True),
+    "grown": Bounds(entries=2, rollbacks=(1,), grows=True),
 }
+"""The longest comes first, so that the processes end together."""
 _CALM_STEPS_MAX: Final = 200
 _JOBS: Final = 2
 

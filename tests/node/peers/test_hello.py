@@ -259,7 +259,8 @@ def test_a_verdict_stands_until_the_member_has_taken_it() -> None:
 
 
 def test_when_all_count_a_member_that_went_back_is_let_in_but_no_copy_of_it() -> None:
-    hello = evolve(HELLO, incarnation=112, knowledge=Knowledge(last=(3, 100), is_away=True, former=(102,)))
+    """It still lacks what it had acknowledged, and is not convicted of that again."""
+    hello = evolve(HELLO, incarnation=112, last_index=9, knowledge=Knowledge(last=(3, 9), is_away=True, former=(102,)))
     local, resident = evolve(LOCAL, do_all_count=True), Resident("http://n2:7380", life_of(hello))
     assert code_of(rejudge(hello, local, local, resident)) is None
     assert code_of(rejudge(hello, local, local, None)) is RefusalCode.NOT_READY

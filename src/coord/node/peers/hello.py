@@ -312,9 +312,10 @@ def _judge_sender(hello: Hello, local: LocalView, resident: Resident | None) -> 
         return Refusal(RefusalCode.COPIED, copied(member, resident))
     if refusal := _judge_past(member, life, hello.knowledge, local):
         return refusal
-    if has_forgotten(local.acknowledged.get(member), hello.last_index, hello.knowledge) and local.can_do_without(
-        member
-    ):
+    # What was acknowledged binds the published incarnation. A new one would be convicted of the same loss for ever.
+    is_published = member in local.members and local.members[member].incarnation == life[0]
+    acknowledged = local.acknowledged.get(member) if is_published else None
+    if has_forgotten(acknowledged, hello.last_index, hello.knowledge) and local.can_do_without(member):
         # S1: committed entries may rest on its acknowledgement. Others may be cut from its log.
         return Refusal(
             RefusalCode.LOST_ENTRIES,
