@@ -28,10 +28,10 @@ def run(name: str, moment: str, *words: str) -> int:
             moment = ""
             os.kill(os.getpid(), signal.Signals[f"SIG{name}"])
 
-    def asking(cluster: Cluster, path: str, body: Any) -> Any:
+    def asking(cluster: Cluster, path: str, *more: Any) -> Any:
         if path in ("kv/txn", "lease/grant"):
             writing()
-        return ask(cluster, path, body)
+        return ask(cluster, path, *more)
 
     def storing(client: Any, op: Op, arguments: list[Any]) -> Any:
         writing("part" if op is Op.IMPORT_PART else "commit" if arguments[1] else "wait")
