@@ -302,6 +302,8 @@ def _is_promised(world: World, member: Member) -> bool:
 
     They must have told it of what it has forgotten: the acknowledged writes, and the terms. Anybody else may be silent.
     """
+    if member.is_intact or len(view(member).in_reach) == len(IDS) - 1:
+        return True
     told = max([member.disk.last, *(member.ends[other - 1] or NOWHERE for other in view(member).in_reach)])
     knows_terms = member.disk.term >= max(other.disk.term for other in world.members)
-    return member.is_intact or (knows_terms and told >= (world.acknowledged[-1].term, len(world.acknowledged)))
+    return knows_terms and told >= (world.acknowledged[-1].term, len(world.acknowledged))

@@ -1,4 +1,4 @@
-"""What a member considers besides its own disk, because that may have gone back in time (S33).
+"""What a member considers besides its own disk, because that may have gone back in time (S1, S33).
 
 Such a member has forgotten entries that it acknowledged, votes that it gave, and terms that it entered. By Raft's rules
 alone it could confirm a leader that was replaced, or elect one that lacks the same entries. It cannot tell a restart
