@@ -75,7 +75,7 @@ bench-curves: $(VENV)/.dev ## measure coord over clients, keys, members, sizes a
 bench-steady: $(VENV)/.dev ## see that coord stays as it is under load, beside a compaction and a snapshot (eleven minutes)
 	$(BIN)/python bench/steady.py --check $(ARGS)
 
-bench-worst: $(VENV)/.dev ## send a node the worst requests that the limits allow; ARGS="'tiny-*' --doors grpc" (a quarter of an hour)
+bench-worst: $(VENV)/.dev ## send a node the worst requests that the limits allow; ARGS="'tiny-*' --doors grpc" (half an hour)
 	$(BIN)/python bench/worst_requests.py --check $(ARGS)
 
 torture: $(VENV)/.dev ## kill, pause, cut off and fail the disks of real nodes under load; needs strace
