@@ -30,8 +30,8 @@ SHORT_MESSAGE_BYTES: Final = 8 * KIB
 """Decoding this takes a few milliseconds at most. A longer request is decoded only after its login is checked."""
 ETCD_FIELDS_MAX: Final = CBOR_ITEMS_MAX
 """The fields in one request of an etcd client, on all levels. Unknown fields count too."""
-ETCD_MESSAGES_MAX: Final = 64 * KIB
-"""The messages in one such request. A compare is one and an operation two, so the highest --max-txn-ops fits."""
+ETCD_MESSAGES_MAX: Final = 128 * KIB
+"""The messages in one such request. An operation is two, so as many fit as into a frame of coord's own clients."""
 INTAKE_TURN_S: Final = 0.01
 """How long the requests of one connection are handled before others get their turn."""
 REPLY_BYTES_MAX: Final = 64 * MIB
