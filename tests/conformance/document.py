@@ -25,6 +25,25 @@ BEYOND = """There are larger differences too:
 - [all others](internals/divergence.md#from-etcds-behavior), with the reasons
 """
 
+FIELDS = """## Fields of requests
+
+Each field of etcd's requests is obeyed or refused. Unknown fields are ignored, as in etcd. These requests differ:
+
+| request | coord | etcd 3.7 |
+| --- | --- | --- |
+| `UserAdd` with `hashedPassword` | The hash is stored. | It is dropped, and the empty password lets in. |
+| `UserAdd` without a password | The user is locked until it gets one. | The empty password lets in. |
+| `password` with `hashedPassword`, or either with `no_password` | It is refused. | One of them is dropped. |
+| `hashedPassword` that is no bcrypt hash | It is refused. | The user is locked. |
+| a new password for a user with `no_password` | It is refused. `coord user passwd` gives it one. | It is dropped. |
+| a compare with a non-zero operand of another target | It is refused. | It compares with zero. |
+| an unknown compare target or watch filter | It is refused. | The values count as equal, and the filter is skipped. |
+| a list of alarms with a `memberID` | It has that member's alarms. | It has those of all members. |
+| `Proclaim` or `Resign` whose name or lease contradicts the key | It is refused. | The key alone names the leader. |
+| more than 32 levels, 65 536 operations or 262 144 fields | It is refused. | Only `--max-txn-ops` and the size count. |
+| `Downgrade`, `RangeStream` | They are refused as unimplemented. | They are served. |
+"""
+
 TESTED = """## What is tested
 
 | rules about | number |
@@ -62,6 +81,7 @@ def page() -> str:
         NEWER,
         table("etcd 3.4", [row for row in ROWS if row.newer], "newer"),
         BEYOND,
+        FIELDS,
         TESTED.format(sections="\n".join(f"| {title} | {number} |" for title, number in sections.items())),
     ]
     return "\n\n".join(part.rstrip() for part in parts) + "\n"

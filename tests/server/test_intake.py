@@ -26,7 +26,9 @@ from coord.protocol.ops import PEER_SUBPROTOCOL, Method
 from coord.protocol.peer_protocol import check_call, decode_frame, encode_frame
 from coord.protocol.server_protocol import Refused, decode_message
 from coord.server.connection import Connection
+from coord.transport.intake import Steps, take_in_turns
 from coord.transport.link import CLOSE_TOO_BIG, LinkClosed
+from coord.transport.memory import MemoryWire
 from coord.transport.websocket import open_link
 
 from .fake_node import get
@@ -67,6 +69,28 @@ def test_others_get_their_turn_while_a_crowd_of_one_read_is_answered(
                 await made.replies(get(b"k", COUNT + 1))
 
     monkeypatch.setattr(Connection, "reply", slowly)
+    trio.run(main, clock=clock)
+
+
+def test_flooded_links_take_their_turns_one_at_a_time() -> None:
+    clock, done = MockClock(), []
+
+    def steps(messages: list[bytes]) -> Steps:
+        yield None
+        clock.jump(0.1)
+        done.append(messages)
+        yield None
+
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            for wire in [MemoryWire() for _ in range(20)]:
+                nursery.start_soon(take_in_turns, wire.server, steps, lambda: None)
+                wire.client.send(bytes(SHORT_MESSAGE_BYTES + 1))
+            while (before := len(done)) < 20:
+                await trio.lowlevel.checkpoint()
+                assert len(done) - before <= 3
+            nursery.cancel_scope.cancel()
+
     trio.run(main, clock=clock)
 
 

@@ -21,8 +21,8 @@ Fill = Callable[..., tuple[int, int]]
 FIELDS_AT_ONCE: Final = 1_024
 TXN_LEVELS_MAX: Final = 32
 """Real clients send three at most. Translating a transaction and its answer is recursive."""
-DEPTH_MAX: Final = 2 * TXN_LEVELS_MAX
-"""A level has two messages: the transaction and the operation."""
+DEPTH_MAX: Final = 2 * TXN_LEVELS_MAX + 1
+"""A level has two messages: the transaction and the operation. An answer has a header below the last."""
 
 
 def in_steps(name: str, fill: Fill, *first: Any) -> Generator[None, None, None]:

@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.codec import array_head, decode_trusted
-from coord.errors import ApiError, Code, PermissionDenied, Unauthenticated, too_many_requests
+from coord.errors import ApiError, Code, InvalidArgument, PermissionDenied, Unauthenticated, too_many_requests
 from coord.etcd.asking import Asker
 from coord.etcd.calls import key_value
 from coord.etcd.protobuf import Message
@@ -93,6 +93,10 @@ class WatchStream(CallStream):
         create, cancel, progress = request
         if create is not None:
             key, range_end, start, progress_notify, filters, prev_kv, watch_id, fragment = create
+            if unknown := set(filters) - {0, 1}:
+                # S42: etcd skips it, and sends the events that the client did not want.
+                self._created(start, 0, None, InvalidArgument(f"coord: unknown watch filter {min(unknown)}"))
+                return
             no_put, no_delete = 0 in filters, 1 in filters
             arguments = [key, range_end, start, watch_id, no_put, no_delete, prev_kv, progress_notify, fragment]
             self._asker.ask(Method.WATCH_CREATE, arguments, partial(self._created, start))

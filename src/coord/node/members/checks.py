@@ -217,7 +217,7 @@ def _check_unused(roster: Roster, urls: tuple[str, ...], member_id: int) -> None
 
 def _checked_urls(peer_urls: Sequence[Any]) -> tuple[str, ...]:
     try:
-        urls = tuple(str(parse_url(url).plain) for url in peer_urls)
+        urls = tuple(str(parse_url(url).plain) for url in peer_urls[: PEER_URLS_MAX + 1])
     except (ValueError, TypeError, AttributeError):
         urls = ()
     if not urls or len(set(urls)) != len(urls) or len(urls) > PEER_URLS_MAX:
