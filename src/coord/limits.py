@@ -39,7 +39,7 @@ REPLY_BYTES_MAX: Final = 64 * MIB
 ANSWER_BYTES_MAX: Final = REPLY_BYTES_MAX + 32 * KIB
 """The result of a transaction or a delete: the largest range, and what is around it. A write with a larger result is
 applied, and answered with `AnswerGone`. A transaction that only reads is refused."""
-ENTRY_ANSWER_BYTES_MAX: Final = 96 * MIB
+ENTRY_ANSWER_BYTES_MAX: Final = 72 * MIB
 """The results of all writes of one entry. Those that come after it is reached get `AnswerGone` if they are large."""
 WATCH_FRAGMENT_BYTES: Final = MAX_REQUEST_BYTES_DEFAULT + 512 * KIB
 TXN_DEPTH_MAX: Final = MAX_TXN_OPS_DEFAULT + 1
@@ -122,6 +122,8 @@ ENTRY_FRAMES_MAX: Final = 256
 ENTRY_BYTES_SHARED_MAX: Final = 32 * KIB
 """Data of clients in one entry with several frames. A larger entry would save nothing more, and above 128 KiB each copy
 needs its own memory mapping."""
+ENTRY_COPIED_BYTES_MAX: Final = MAX_TXN_OPS_DEFAULT * MAX_REQUEST_BYTES_DEFAULT
+"""The values that the puts with `ignore_value` of one entry store again: as much as one transaction can by default."""
 INTERNAL_RESERVE: Final = 1_024
 """The part of the proposal queue that is reserved for internal entries (S11)."""
 READS_PENDING_MAX: Final = 65_536

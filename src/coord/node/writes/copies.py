@@ -15,13 +15,11 @@ from attrs import define, field
 from coord import errors
 from coord.codec import decode_trusted, encode
 from coord.errors import ResourceExhausted
-from coord.limits import MAX_REQUEST_BYTES_DEFAULT, MAX_TXN_OPS_DEFAULT, MIB
+from coord.limits import ENTRY_COPIED_BYTES_MAX, MIB
 from coord.node.writes.waiters import Waiter
 from coord.protocol.entries import Settling
 from coord.protocol.ops import Op, Settled
 
-ENTRY_COPIED_BYTES_MAX: Final = MAX_TXN_OPS_DEFAULT * MAX_REQUEST_BYTES_DEFAULT
-"""The values that the puts with `ignore_value` of one entry store again: as much as one transaction can by default."""
 _PUT: Final = int(Op.PUT)
 _TXN: Final = int(Op.TXN)
 _TOO_MUCH: Final = ResourceExhausted(

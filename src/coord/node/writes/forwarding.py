@@ -21,9 +21,14 @@ from time import time
 from attrs import define, field
 
 from coord.errors import ApiError, OutcomeUnknown
-from coord.limits import APPEND_BYTES_MAX, ENTRY_BYTES_SHARED_MAX, ENTRY_FRAMES_MAX, FORWARD_BYTES_MAX
+from coord.limits import (
+    APPEND_BYTES_MAX,
+    ENTRY_BYTES_SHARED_MAX,
+    ENTRY_COPIED_BYTES_MAX,
+    ENTRY_FRAMES_MAX,
+    FORWARD_BYTES_MAX,
+)
 from coord.node.ports import Sink
-from coord.node.writes.copies import ENTRY_COPIED_BYTES_MAX
 from coord.node.writes.waiters import Proposal, Waiter, Waiters
 from coord.protocol.bodies import registers
 from coord.protocol.entries import WritesHeader, encode_writes
