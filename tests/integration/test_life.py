@@ -64,6 +64,12 @@ def test_a_data_directory_of_another_member_cluster_or_release_is_refused(node: 
     node.start()
 
 
+def test_an_overridden_flag_is_reported_as_an_event_of_the_log(node: NodeProcess) -> None:
+    node.start("--log-level=info")
+    (event,) = node.events("config.flag.ignored")
+    assert event["reason"].startswith("--log-level has several values")
+
+
 def test_a_port_in_use_is_named(node: NodeProcess) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))

@@ -22,7 +22,7 @@ class Command(click.Command):
     """One command. `run` gets its line, read, and the settings.
 
     `usage` is what follows the name in the help, `text` says what the command does, `examples` are lines to paste.
-    One that is not `is_of_clients` does without the global flags.
+    One that is not `is_of_clients` does without the global flags. One that `has_log` reports there what it ignores.
     """
 
     def __init__(
@@ -35,10 +35,12 @@ class Command(click.Command):
         examples: str,
         flags: Sequence[Flag] = (),
         is_of_clients: bool = True,
+        has_log: bool = False,
     ) -> None:
         about = dedent(text).strip()
         super().__init__(name, help=about, short_help=about.split("\n\n")[0].replace("\n", " "))
         self.run = run
+        self.has_log = has_log
         self.usage = usage
         self.examples = dedent(examples).strip()
         self.flags = tuple(flags)
@@ -57,6 +59,8 @@ class Command(click.Command):
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command."""
+        if not self.has_log:
+            report_ignored(ctx.obj.ignored)
         return self.run(ctx.obj, settings_of(ctx.obj))
 
     def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -174,15 +178,15 @@ def _read(ctx: click.Context, args: list[str], flags: Sequence[Flag], *, stop_at
         ctx.exit()
     before: Mapping[str, Any] = ctx.parent.obj.given if ctx.parent is not None and ctx.parent.obj else {}
     given = {**before, **line.given}
-    report_ignored(line.ignored)
+    ignored = [*(ctx.parent.obj.ignored if ctx.parent is not None and ctx.parent.obj else ()), *line.ignored]
     for flag in flags:
         if flag.name not in before or flag.name not in line.given:
             continue
         if flag.read is list_value:
             given[flag.name] = (*before[flag.name], *line.given[flag.name])
         elif before[flag.name] != line.given[flag.name]:
-            report_ignored([repeated(flag)])
-    return Parsed(line.words, given, line.defaults, line.after_dashes, line.rest)
+            ignored.append(repeated(flag))
+    return Parsed(line.words, given, line.defaults, line.after_dashes, line.rest, tuple(ignored))
 
 
 def _click_options(flags: Sequence[Flag]) -> list[click.Parameter]:

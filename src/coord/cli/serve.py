@@ -24,7 +24,7 @@ def _serve(line: Parsed, settings: Settings) -> None:
         raise CommandError(str(error), hint="Run 'coord serve --help' for all options.") from None
     from coord.server.main import run
 
-    status = run(config, make_certificate)
+    status = run(config, make_certificate, line.ignored)
     if status:
         # The log has told why.
         raise CommandError("", status=status)
@@ -68,4 +68,5 @@ serve = Command(
         for option in OPTIONS
     ],
     is_of_clients=False,
+    has_log=True,
 )

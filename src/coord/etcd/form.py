@@ -59,7 +59,7 @@ class Form(Protocol):
     def around_message(self, field: Field | None, size_bytes: int) -> tuple[bytes, bytes]:
         """Return what stands before and after the fields of a message. It is in `field`, or by itself."""
 
-    def events(self, revision: int, watches: Sequence[int], events: Message, is_fragment: bool) -> Iterator[bytes]:
+    def events(self, revision: int, watches: Sequence[int], events: Message) -> Iterator[bytes]:
         """Yield a `WatchResponse` for each watch that gets the same events."""
 
 
@@ -129,9 +129,9 @@ class Protobuf:
         """See `Form`."""
         return b"" if field is None else varint(field.number << 3 | 2) + varint(size_bytes), b""
 
-    def events(self, revision: int, watches: Sequence[int], events: Message, is_fragment: bool) -> Iterator[bytes]:
+    def events(self, revision: int, watches: Sequence[int], events: Message) -> Iterator[bytes]:
         """See `Form`. The events are encoded once."""
-        tail = write("WatchResponse", [None, 0, False, False, 0, "", is_fragment, events])
+        tail = write("WatchResponse", [None, 0, False, False, 0, "", False, events])
         header = self.only_header(revision)
         for watch_id in watches:
             yield b"%b\x10%b%b" % (header, varint(watch_id), tail) if watch_id else header + tail

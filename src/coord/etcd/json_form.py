@@ -100,10 +100,10 @@ class Json:
         """See `Form`."""
         return b"{" if field is None or field.is_repeated else b'"%b":{' % field.name.encode(), b"}"
 
-    def events(self, revision: int, watches: Sequence[int], events: Message, is_fragment: bool) -> Iterator[bytes]:
+    def events(self, revision: int, watches: Sequence[int], events: Message) -> Iterator[bytes]:
         """See `Form`."""
         for watch_id in watches:
-            values = [self.header(revision), watch_id, False, False, 0, "", is_fragment, events]
+            values = [self.header(revision), watch_id, False, False, 0, "", False, events]
             yield self.write("WatchResponse", values)
 
 

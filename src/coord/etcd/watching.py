@@ -169,7 +169,7 @@ class WatchStream(CallStream):
         """Send the events of several revisions in one message. etcd does so too, and clients read them faster."""
         if self._events:
             events, self._events, self._event_bytes = self._events, [], 0
-            self._tell(self.connection.form.events(self._revision, self._ids, events, False))
+            self._tell(self.connection.form.events(self._revision, self._ids, events))
 
     def _tell(self, messages: Iterator[bytes]) -> None:
         if not self._ending:

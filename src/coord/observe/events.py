@@ -156,6 +156,7 @@ _warn(
     "An environment variable COORD_… is not a setting. Check its spelling.",
     name=TEXT,
 )
+_warn("config.flag.ignored", "A flag was given several times, and only its last value counts.", reason=TEXT)
 _warn(
     "config.bind.exposed",
     "Other machines can reach this address without a certificate. Whoever does can read and write everything, unless "

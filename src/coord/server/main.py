@@ -11,7 +11,7 @@ import random
 import signal
 import sys
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -65,13 +65,16 @@ _TRIM_INTERVAL_S = 1.0
 _BUSY_LOOK_S = 0.2
 
 
-def run(config: ServeConfig, make_certificate: Make = make_none) -> int:
+def run(config: ServeConfig, make_certificate: Make = make_none, ignored: Sequence[str] = ()) -> int:
     """Run a node until it is asked to stop. Return the exit status.
 
-    `make_certificate` needs a package that nodes do without, and is called only for `--auto-tls`.
+    `make_certificate` needs a package that nodes do without, and is called only for `--auto-tls`. `ignored` says
+    what on the command line has no effect.
     """
     log = open_log(Level[config.log_level.upper()], config.log_format, os.environ)
     log.context = lambda: LogContext(config.name)
+    for reason in ignored:
+        log("config.flag.ignored", reason=reason)
     notifier = Notifier.from_environ(os.environ)
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     try:
