@@ -41,6 +41,8 @@ TOKENS_MAX: Final = 64
 UNWRITTEN_BYTES_MAX: Final = SEND_BUFFER_HIGH_BYTES // 4
 """Large messages wait with their streams while the socket has not taken this much. In the link's buffer they would
 delay all other streams, and stop the reading of requests."""
+_OWN_TURN_BYTES: Final = 16 * SHORT_MESSAGE_BYTES
+"""A longer message waits for a turn of its own. Those of many connections can become whole in one pass."""
 _PIPELINE_PAUSE_S: Final = 0.005
 _RANGE: Final = int(Method.RANGE)
 _GET: Final = CALLS["/etcdserverpb.KV/Range"]
@@ -208,6 +210,8 @@ class EtcdConnection:
 
     def _long_message(self, stream: int, data: bytes) -> Steps:
         """Decode a message in steps, and only for somebody whom the node would listen to."""
+        if len(data) > _OWN_TURN_BYTES:
+            yield 0.0
         try:
             if (handler := self._streams.get(stream)) is not None:
                 request = yield from self._reading(self.asker_of(handler.metadata), handler.takes, data)
