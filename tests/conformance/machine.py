@@ -100,7 +100,7 @@ class MachineDriver:
                 result: Any = [[decode(record) for record in records], more, count]
             case Txn():
                 answer, _ = machine.read_txn(wire.arguments_of(request), MAX_TXN_OPS)
-                result = decode(answer())
+                result = decode(run_range(answer()))
             case TimeToLive(lease, keys):
                 granted = machine.lease_ttl(lease)
                 result = [lease, granted or -1, granted, machine.lease_keys(lease) if keys else []]
