@@ -8,7 +8,7 @@ from coord.codec import decode, encode
 from coord.errors import ApiError
 from coord.mvcc.applied import RawEvent
 from coord.mvcc.machine import StateMachine
-from coord.mvcc.ranges import run as run_range
+from coord.mvcc.pace import run
 from coord.protocol.entries import Frame, WritesHeader, encode_writes
 from coord.protocol.ops import Op, Settled
 from coord.protocol.ranges import parse_range
@@ -96,11 +96,11 @@ class MachineDriver:
         machine = self._machine
         match request:
             case Range():
-                records, more, count = run_range(machine.range(parse_range(wire.arguments_of(request))))
+                records, more, count = run(machine.range(parse_range(wire.arguments_of(request))))
                 result: Any = [[decode(record) for record in records], more, count]
             case Txn():
                 answer, _ = machine.read_txn(wire.arguments_of(request), MAX_TXN_OPS)
-                result = decode(run_range(answer()))
+                result = decode(run(answer()))
             case TimeToLive(lease, keys):
                 granted = machine.lease_ttl(lease)
                 result = [lease, granted or -1, granted, machine.lease_keys(lease) if keys else []]

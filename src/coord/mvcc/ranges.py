@@ -41,16 +41,6 @@ def encode_range(result: RangeResult) -> bytes:
     return b"".join((b"\x83", array_head(len(records)), *records, *tail))
 
 
-def run(steps: RangeSteps) -> RangeResult:
-    """Run all steps of a range at once, as a transaction does."""
-    while True:
-        try:
-            next(steps)
-        except StopIteration as stop:
-            result: RangeResult = stop.value
-            return result
-
-
 class RangeReader:
     """Reads ranges from an index. `floor` returns the compacted revision."""
 
