@@ -126,7 +126,7 @@ def _deep(levels: int) -> list[Values]:
     return [_set(b"a")] if levels == 1 else [_nested(_deep(levels - 1))]
 
 
-def _wide(operation: Callable[[int], Values]) -> Callable[[Setting], Send]:
+def _wide(operation: Callable[[int], Values], times: int = 1) -> Callable[[Setting], Send]:
     """As in etcd, each nested transaction gets all operations that are left. Only the size of a request bounds them."""
 
     def requests(at: Setting) -> list[Values]:
@@ -136,7 +136,7 @@ def _wide(operation: Callable[[int], Values]) -> Callable[[Setting], Send]:
         def level(depth: int) -> list[Values]:
             return [_nested(level(depth - 1)) if depth else operation(next(numbers)) for _ in range(width)]
 
-        return [[[], level(2), []]]
+        return [[[], level(2), []]] * times
 
     return _calls("KV/Txn", requests)
 
@@ -233,6 +233,12 @@ def _add_users(at: Setting) -> None:
     at.own.ask(Op.USER_ADD, *([f"user-{number:06}", ""] for number in range(at.count(limits.USERS_MAX - 2))))
 
 
+def _lease_of_user(at: Setting) -> None:
+    at.own.ask(Op.ROLE_GRANT, ["app", 2, b"a", b"b"], ["app", 2, *ALL])
+    at.own.ask(Op.LEASE_GRANT, [3_600, LEASE])
+    _put(at.own, range(at.count(200_000)), 1, LEASE)
+
+
 def _import(at: Setting) -> Send:
     parts, puts = at.count(200), limits.IMPORT_PART_WRITES_MAX
     at.own.ask(Op.LEASE_GRANT, [3_600, LEASE])
@@ -277,6 +283,7 @@ ROWS = [
     Row("txn-deep", "empty", _txn(_deep(OPS))),
     Row("txn-wide-puts", "empty", _wide(lambda number: _set(b"%x" % number)), True),
     Row("txn-wide-deletes", "empty", _wide(lambda number: [None, None, [b"%x" % number], None])),
+    Row("txn-wide-many", "empty", _wide(lambda number: [None, None, [b"%x" % number], None], 80), True),
     *(Row(f"tiny-{kind}", "empty", _tiny(kind)) for kind in _TINY),
     Row("watches-many", "empty", _watched(None, 1, 20_000), True),
     Row("lease-expires", "empty", _lease_expires, True, doors=_OWN),
@@ -296,10 +303,15 @@ ROWS = [
         _after(lambda at: at.own.ask(Op.ROLE_GRANT, *_grants(at, "app")), _wide(lambda n: _set(b"k/0000000/%x" % n))),
         True, "app", _OWN,
     ),
+    Row(
+        "lease-keys-of-user", "users",
+        _after(_lease_of_user, _calls("Lease/LeaseTimeToLive", lambda at: [[LEASE, True]] * 8)), True, "app",
+    ),
     Row("users-list", "users", _after(_add_users, _call("Auth/UserList")), True, "root"),
     Row("txn-gets", "60MB", _txn([_get(*ALL)] * OPS)),
     Row("txn-put-gets", "60MB", _txn([_WRITE, *[_get(*ALL)] * (OPS - 1)])),
     Row("gets-many", "60MB", _calls("KV/Range", lambda at: [ALL] * 16)),
+    Row("gets-of-one-key", "60MB", _calls("KV/Range", lambda at: [[b"k/0000000", b""]] * at.count(500))),
     Row("range-200MB", "200MB", _call("KV/Range", *ALL)),
     Row("range-200MB-sorted", "200MB", _call("KV/Range", *ALL, 1, 0, 2, 4)),
     Row("compares-200MB", "200MB", _txn([_WRITE], [_UNEQUAL] * OPS)),
