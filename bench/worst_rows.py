@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import itertools
+import json
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -12,7 +13,8 @@ from typing import Any
 from attrs import frozen
 
 from coord import limits
-from coord.codec import array_head
+from coord.codec import array_head, encode
+from coord.etcd.protobuf import write
 from coord.protocol.ops import Method, Op
 from coord.protocol.passwords import hash_password
 from doors import PASSWORD, Door, OwnDoor, Refused, Values
@@ -126,7 +128,7 @@ def _deep(levels: int) -> list[Values]:
     return [_set(b"a")] if levels == 1 else [_nested(_deep(levels - 1))]
 
 
-def _wide(operation: Callable[[int], Values], times: int = 1) -> Callable[[Setting], Send]:
+def _wide(operation: Callable[[int], Values]) -> Callable[[Setting], Send]:
     """As in etcd, each nested transaction gets all operations that are left. Only the size of a request bounds them."""
 
     def requests(at: Setting) -> list[Values]:
@@ -136,9 +138,34 @@ def _wide(operation: Callable[[int], Values], times: int = 1) -> Callable[[Setti
         def level(depth: int) -> list[Values]:
             return [_nested(level(depth - 1)) if depth else operation(next(numbers)) for _ in range(width)]
 
-        return [[[], level(2), []]] * times
+        return [[[], level(2), []]]
 
     return _calls("KV/Txn", requests)
+
+
+def _wide_crowd(at: Setting) -> Send:
+    """Each of many connections sends a wide transaction. Decoded, it takes far more memory than its bytes."""
+
+    def wide(leaf: Any, nest: Callable[[list[Any]], Any], width: int) -> list[Any]:
+        return [nest([nest([leaf] * width)] * width)] * width
+
+    if at.door_name == "coord":
+        operations = wide([int(Op.DELETE_RANGE), [b"ab"]], lambda inner: [int(Op.TXN), [[], inner, []]], 39)
+        body = encode([[0, int(Op.TXN), None, [[], operations, []]]])
+    elif at.door_name == "grpc":
+        body = write("TxnRequest", [[], wide([None, None, [b"ab"], None], _nested, 31), []])
+    else:
+        operations = wide(
+            {"request_delete_range": {"key": "YWI="}}, lambda inner: {"request_txn": {"success": inner}}, 31
+        )
+        body = json.dumps({"success": operations}, separators=(",", ":")).encode()
+    doors = [at.open_door() for _ in range(at.count(80))]
+
+    def send() -> int:
+        with ThreadPoolExecutor(len(doors)) as threads:
+            return sum(threads.map(lambda door: door.raw("KV/Txn", body), doors))
+
+    return send
 
 
 def _tiny(kind: str) -> Callable[[Setting], Send]:
@@ -283,7 +310,7 @@ ROWS = [
     Row("txn-deep", "empty", _txn(_deep(OPS))),
     Row("txn-wide-puts", "empty", _wide(lambda number: _set(b"%x" % number)), True),
     Row("txn-wide-deletes", "empty", _wide(lambda number: [None, None, [b"%x" % number], None])),
-    Row("txn-wide-many", "empty", _wide(lambda number: [None, None, [b"%x" % number], None], 80), True),
+    Row("txn-wide-many", "empty", _wide_crowd, True),
     *(Row(f"tiny-{kind}", "empty", _tiny(kind)) for kind in _TINY),
     Row("watches-many", "empty", _watched(None, 1, 20_000), True),
     Row("lease-expires", "empty", _lease_expires, True, doors=_OWN),
