@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from time import time
+from typing import Final
 
 from attrs import define, field
 
@@ -27,10 +28,10 @@ from coord.limits import (
     ENTRY_COPIED_BYTES_MAX,
     ENTRY_FRAMES_MAX,
     FORWARD_BYTES_MAX,
+    MIB,
 )
 from coord.node.ports import Sink
 from coord.node.writes.waiters import Proposal, Waiter, Waiters
-from coord.protocol.bodies import registers
 from coord.protocol.entries import WritesHeader, encode_writes
 from coord.protocol.messages import PeerMessage, Propose, Proposed
 from coord.raft.core import Raft
@@ -38,6 +39,9 @@ from coord.types import Role
 
 _BROKEN = OutcomeUnknown("etcdserver: leader changed: the link to the leader broke, and the write may still be applied")
 _UNANSWERED = OutcomeUnknown("etcdserver: leader changed: the former leader does not answer; the write may be applied")
+
+DECODED_BYTES_MAX: Final = 4 * MIB
+"""Frames that wait behind more bytes than this are decoded again when they are applied."""
 
 
 @define
@@ -100,6 +104,8 @@ class Forwarder:
 
     def submit(self, waiter: Waiter) -> None:
         """Queue a frame for the log."""
+        if self.bytes + self.waiters.placed_load.bytes > DECODED_BYTES_MAX:
+            waiter.drop_decoded()
         self._queue.append(waiter)
         self._queue_bytes += len(waiter.frame.body)
 
@@ -252,7 +258,7 @@ class Forwarder:
         for waiter in islice(queue, ENTRY_FRAMES_MAX):
             frame = waiter.frame
             # S17: the index of the entry becomes the client's id, so a registration has an entry of its own.
-            is_alone = registers(frame.decoded)
+            is_alone = waiter.is_registration
             size += len(frame.body)
             copied += waiter.copied_bytes_max
             if count and (is_alone or size > ENTRY_BYTES_SHARED_MAX or copied > ENTRY_COPIED_BYTES_MAX):

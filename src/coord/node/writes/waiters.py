@@ -12,10 +12,12 @@ from typing import Final
 
 from attrs import define, field
 
+from coord.codec import decode_trusted
 from coord.errors import ApiError, OutcomeUnknown
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error
 from coord.node.ports import Sink
+from coord.protocol.bodies import registers
 from coord.protocol.entries import Frame, WritesHeader
 from coord.protocol.id_run import IdRun
 from coord.protocol.ops import EntryKind
@@ -51,6 +53,22 @@ class Waiter:
         """True if nobody waits any more. The writes may go on."""
         return self.sink is None or all(request_id == ANSWERED for request_id, _ in self.ids)
 
+    @property
+    def is_registration(self) -> bool:
+        """True if the frame registers a client."""
+        return self.frame.decoded is not None and registers(self.frame.decoded)
+
+    def drop_decoded(self) -> None:
+        """Keep only the bytes of the frame, until `decoded_frame`. Its objects can take thirty times as much (S39)."""
+        if len(self.ids) > 1 or not self.is_registration:
+            self.frame = self.frame._replace(decoded=None)
+
+    def decoded_frame(self) -> Frame:
+        """Return the frame with its decoded body."""
+        if self.frame.decoded is None:
+            self.frame = self.frame._replace(decoded=decode_trusted(self.frame.body))
+        return self.frame
+
 
 @define(eq=False)
 class Proposal:
@@ -70,7 +88,7 @@ class Proposal:
     @property
     def decoded(self) -> tuple[int, WritesHeader, list[Frame]]:
         """The decoded form of `data`, so that apply need not decode it."""
-        return int(EntryKind.WRITES), self.header, [waiter.frame for waiter in self.waiters]
+        return int(EntryKind.WRITES), self.header, [waiter.decoded_frame() for waiter in self.waiters]
 
     @property
     def is_answered(self) -> bool:
