@@ -37,7 +37,7 @@ from coord.mvcc.auth_rows import (
 )
 from coord.mvcc.backend import Backend, Table
 from coord.mvcc.leases import LeaseTable
-from coord.mvcc.pace import Pace, Steps
+from coord.mvcc.pace import Pace, Steps, slice_keys
 from coord.protocol.intervals import interval
 from coord.protocol.ops import Method, OldPassword, Op
 from coord.protocol.requests import SHAPES, Access, Right, accessed, leased
@@ -208,8 +208,19 @@ class AuthState:
         else:
             may = rights.is_root or all(key in rights.reads for key in self.leases.attached(lease))
         if not may:
-            # S15: the order of the keys differs between members, so none is named.
-            raise _denied(name, f"lease {lease:x} has keys that this user may not {access.name.lower()}")
+            raise _lease_denied(name, access, lease)
+
+    def check_reading(self, name: str, lease: int, keys: Sequence[bytes], pace: Pace) -> Steps[None]:
+        """Check in slices whether a user may read `keys`, a copy of those of a lease. Raises `PermissionDenied`."""
+        rights, at_once = self._rights_of(name), slice_keys()
+        for begin in range(0, 0 if rights.is_root else len(keys), at_once):
+            some = keys[begin : begin + at_once]
+            if not all(key in rights.reads for key in some):
+                raise _lease_denied(name, Access.READ, lease)
+            if pace.is_due(len(some) >> 1):
+                yield
+        if pace.is_due(1):
+            yield
 
     def may_put(self, name: str, run: Sequence[Any]) -> bool:
         """Return True if a user may make all puts of a run (coord.cddl)."""
@@ -470,6 +481,11 @@ def _check_keys(name: str, rights: Rights, access: Access, start: bytes, end: by
 
 def _denied(name: str, why: str) -> ApiError:
     return PermissionDenied(f"etcdserver: permission denied: user {name!r}: {why}")
+
+
+def _lease_denied(name: str, access: Access, lease: int) -> ApiError:
+    # S15: the order of the keys differs between members, so none is named.
+    return _denied(name, f"lease {lease:x} has keys that this user may not {access.name.lower()}")
 
 
 def _shown(key: bytes | None) -> str:

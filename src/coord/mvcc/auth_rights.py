@@ -45,7 +45,7 @@ class Rights:
     _held: dict[int, Mark] = field(factory=dict)
     """Leases of which the user may write all keys up to a mark."""
     _barred: tuple[int, bytes] = (0, b"")
-    """A lease, and a key that it had when `look_at` found that the user may not write that key."""
+    """A lease, and a key that it had and that the user may not write. A repeated refusal then costs nothing."""
 
     def add(self, kind: int, start: bytes, end: bytes | None) -> None:
         """Add a permission."""
@@ -81,9 +81,10 @@ class Rights:
             return True
         if self._barred[0] == lease and self.leases.has(*self._barred):
             return False
-        keys = self.leases.joined(lease, known)
-        if not self.is_root and not all(self.may_put(key, key) or key in self.writes for key in keys):
-            return False
+        for key in () if self.is_root else self.leases.joined(lease, known):
+            if not self.may_put(key, key) and key not in self.writes:
+                self._barred = lease, key
+                return False
         self._hold(lease)
         return True
 

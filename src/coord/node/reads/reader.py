@@ -24,8 +24,9 @@ from coord.mvcc.ranges import encode_range
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_ok
 from coord.node.ports import Refused, Sink
-from coord.node.reads.slices import Slices, Steps
+from coord.node.reads.slices import SMALL_RESULT_BYTES, Slices, Steps
 from coord.node.reads.views import Views
+from coord.protocol.ops import Method
 from coord.protocol.ranges import RangeRequest
 
 Serve = Callable[[], bytes | Steps | None]
@@ -146,7 +147,7 @@ class Reader:
 
     def __attrs_post_init__(self) -> None:
         self.views = Views(self.machine, self.clock)
-        self._slices = Slices(self.machine, self._succeed, self._fail)
+        self._slices = Slices(self.machine, self._succeed, self._refuse)
 
     @property
     def open_count(self) -> int:
@@ -378,14 +379,17 @@ class Reader:
                     auth.check(read.sink.login.name, read.method, list(read.arguments))
             served = read.serve()
         except ApiError as error:
-            self.on_refused(read.sink.login, read.method, error)
-            self._fail(read, error)
+            self._refuse(read, error)
             return
         read.revision = 0
-        if isinstance(served, bytes):
+        if not isinstance(served, bytes):
+            if served is not None:
+                self._slices.add(read, served)
+        elif len(served) > SMALL_RESULT_BYTES and read.method == Method.RANGE and read.sink.is_slow():
+            # Gets of large values are served faster than a client can read, and would overflow its connection.
+            self._slices.postponed.append(read)
+        else:
             self._succeed(read, served)
-        elif served is not None:
-            self._slices.add(read, served)
 
     def _retry(self) -> None:
         """Find the reads that can go on, now that more entries are applied."""
@@ -428,6 +432,10 @@ class Reader:
 
     def _succeed(self, read: Read, result: bytes) -> None:
         self.outbox.reply(read.sink, reply_ok(read.request_id, read.revision or self.machine.revision, result))
+
+    def _refuse(self, read: Read, error: ApiError) -> None:
+        self.on_refused(read.sink.login, read.method, error)
+        self._fail(read, error)
 
     def _fail(self, read: Read, error: ApiError) -> None:
         self.outbox.reply(read.sink, reply_error(read.request_id, self.machine.revision, error))

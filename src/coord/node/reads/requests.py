@@ -16,8 +16,9 @@ from attrs import define, field
 from coord import errors
 from coord.codec import encode
 from coord.errors import ApiError, InvalidArgument, Unimplemented
-from coord.limits import PEER_SEND_BUFFER_HIGH_BYTES, RANGE_SLICE_KEYS, REPLY_BYTES_MAX, REQUEST_TIMEOUT_MS_MAX
+from coord.limits import PEER_SEND_BUFFER_HIGH_BYTES, REPLY_BYTES_MAX, REQUEST_TIMEOUT_MS_MAX
 from coord.mvcc.machine import StateMachine
+from coord.mvcc.pace import Pace
 from coord.mvcc.ranges import encode_range
 from coord.node.clients.logins import Logins
 from coord.node.clients.outbox import Outbox
@@ -29,7 +30,7 @@ from coord.node.ports import Sink
 from coord.node.reads.calls import Caller, Calls
 from coord.node.reads.lists import sorted_list
 from coord.node.reads.reader import Read, Reader
-from coord.node.reads.slices import Steps
+from coord.node.reads.slices import SMALL_RESULT_BYTES, Steps
 from coord.node.reads.users import SHOWING, show
 from coord.node.reads.views import SlicedSink
 from coord.node.snapshots.backups import Backups
@@ -38,7 +39,7 @@ from coord.node.watches.delivery import Life, Watch
 from coord.node.writes.audit import Audit
 from coord.protocol.ops import CLUSTER_CHANGES, Method
 from coord.protocol.ranges import RangeRequest, parse_range
-from coord.protocol.requests import SHAPES, Access, Right, check_request
+from coord.protocol.requests import SHAPES, Right, check_request
 
 _Handler = Callable[[Sink, int, float, list[Any]], None]
 _RANGE: Final = Method.RANGE
@@ -146,12 +147,13 @@ class Requests:
         return steps
 
     def _from_view(self, sink: SlicedSink, request_id: int, steps: Steps, asked: RangeRequest | list[Any]) -> Steps:
-        """Answer a range or a transaction at once if one step is enough. Otherwise give the sink a view to read."""
+        """Answer a range or a transaction at once if one step is enough and there is room, or else by a view."""
         try:
             next(steps)
         except StopIteration as stop:
             reply: bytes = stop.value
-            return reply
+            if len(reply) <= SMALL_RESULT_BYTES or not sink.is_slow():
+                return reply
         steps.close()
         revision = self.machine.revision
         if isinstance(asked, RangeRequest):
@@ -178,29 +180,33 @@ class Requests:
         lease, with_keys = arguments if len(arguments) > 1 else (arguments[0], False)
 
         def serve() -> Steps:
+            auth = self.machine.auth
             if not self.leases.is_leading:
                 self._elsewhere(sink, request_id, deadline, Method.LEASE_TIME_TO_LIVE, arguments)
                 return None
             granted_s = self.machine.lease_ttl(lease)
             if not granted_s:
                 return encode([lease, -1, 0, []])
-            keys = list(self.machine.auth.leases.attached(lease)) if with_keys else []
+            keys = list(auth.leases.attached(lease)) if with_keys else []
             head = encode([lease, self.leases.remaining_s(lease), granted_s, None])[:-1]
+            if auth.is_on:
+                yield from auth.check_reading(sink.login.name, lease, keys, Pace())
             # A larger answer would break the link to the member that asks.
             bytes_max = PEER_SEND_BUFFER_HIGH_BYTES if isinstance(sink, Caller) else REPLY_BYTES_MAX
             return head + (yield from sorted_list(keys, bytes_max))
 
-        self._on_leader(Read(sink, request_id, deadline, serve), Method.LEASE_TIME_TO_LIVE, arguments)
+        # The keys are left out of the reader's check, because `serve` judges them in slices.
+        read = Read(sink, request_id, deadline, serve, method=Method.LEASE_TIME_TO_LIVE, arguments=[lease])
+        self._on_leader(read, arguments)
 
     def _lease_list(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
 
         def serve() -> Steps:
             auth, order = self.machine.auth, self.leases.order()
             leases = [lease for lease, *_ in auth.leases.copy()]
-            for number, lease in enumerate(leases if auth.is_on else (), 1):
-                auth.check_lease(sink.login.name, Access.READ, lease)
-                if number % RANGE_SLICE_KEYS == 0:
-                    yield
+            pace = Pace()
+            for lease in leases if auth.is_on else ():
+                yield from auth.check_reading(sink.login.name, lease, list(auth.leases.attached(lease)), pace)
             return (yield from sorted_list(leases, REPLY_BYTES_MAX, order))
 
         self.reader.linearizable(Read(sink, request_id, deadline, serve, method=Method.LEASE_LEASES))
@@ -210,21 +216,21 @@ class Requests:
         if not ids or not all(type(lease) is int for lease in ids):
             raise InvalidArgument("lease-keep-alive needs a list of lease ids")
         read = Read(sink, request_id, deadline, lambda: self._renew(read, arguments))
+        read.method, read.arguments = Method.LEASE_KEEP_ALIVE, arguments
         read.is_due = partial(self._may_renew, ids, sink.login.name)
-        self._on_leader(read, Method.LEASE_KEEP_ALIVE, arguments)
+        self._on_leader(read, arguments)
 
     def _may_renew(self, leases: list[int], user: str, index: int) -> bool:
         if self.leases.is_leading:
             return self.unapplied.lets_renew(leases, user, index)
         return self.machine.applied_index >= index
 
-    def _on_leader(self, read: Read, method: Method, arguments: list[Any]) -> None:
+    def _on_leader(self, read: Read, arguments: list[Any]) -> None:
         """Serve a read on the leader, because only the leader counts the time of leases."""
-        read.method, read.arguments = method, arguments
         if self.calls.is_here:
             self.reader.linearizable(read)
         else:
-            self.calls.forward(read.sink, read.request_id, read.deadline, method, arguments)
+            self.calls.forward(read.sink, read.request_id, read.deadline, read.method, arguments)
 
     def _elsewhere(self, sink: Sink, request_id: int, deadline: float, method: Method, arguments: list[Any]) -> None:
         # S9: this member led when it took the request, but no longer does. What it knows of its leases is void.

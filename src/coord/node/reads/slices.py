@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from attrs import define, field
 
 from coord.errors import ApiError
-from coord.limits import RANGES_COLLECTED_MAX
+from coord.limits import RANGES_COLLECTED_MAX, REPLY_BYTES_MAX, REQUESTS_OPEN_PER_CONNECTION
 from coord.mvcc.machine import StateMachine
 from coord.node.ports import Sink
 from coord.node.reads.views import SlicedSink
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 Steps = Generator[None, None, bytes | None]
 """Returns the encoded result, or None if the request is answered in another way."""
 
+SMALL_RESULT_BYTES: Final = REPLY_BYTES_MAX // REQUESTS_OPEN_PER_CONNECTION
+"""Such a result is sent even to a slow client: those of all its open requests are no larger than one reply."""
 _LOOKED_AT_MAX: Final = 256
 """How many postponed reads a turn looks at."""
 
@@ -56,7 +58,7 @@ class Slices:
         """Return a read that can begin again, or None."""
         for _ in range(min(len(self.postponed), _LOOKED_AT_MAX)):
             read = self.postponed.popleft()
-            if self._has_place(read.sink) and not _is_slow(read.sink):
+            if self._has_place(read.sink) and not read.sink.is_slow():
                 return read
             self.postponed.append(read)
         return None

@@ -1,0 +1,76 @@
+"""A user needs rights to all keys of a lease. The node judges many keys in slices, and a refusal only once."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from coord.errors import PermissionDenied
+from coord.mvcc.pace import slice_keys
+from coord.node.node import Node
+from coord.protocol.intervals import Union
+from coord.protocol.ops import Method, Op
+from coord.testing.sim_node import SimClient, SimHost
+from tests.node.conftest import play
+from tests.node.test_users import host, secure, user
+
+KEYS = 8 * slice_keys()
+
+
+async def lease_with_keys(node: Node, first: bytes) -> SimClient:
+    """Return ann, who may read and write all keys of lease 5 but perhaps the first."""
+    root = SimClient(node)
+    await secure(root)
+    await root.write(Op.ROLE_GRANT, ["app", 2, b"many/", b"many0"])
+    await root.write(Op.LEASE_GRANT, [600, 5])
+    keys = [first, *(b"many/%d" % number for number in range(1, KEYS))]
+    for begin in range(0, KEYS, 1_000):
+        await root.write_many([[0, int(Op.PUT), None, [key, b"", 5]] for key in keys[begin : begin + 1_000]])
+    return await user(node, "ann")
+
+
+def judged_by_pass(node: Node, monkeypatch: pytest.MonkeyPatch) -> Counter[int]:
+    """Count the keys that are judged in each pass of the loop. Each takes ten microseconds."""
+    judged: Counter[int] = Counter()
+    contains, clock = Union.__contains__, node.reader.clock
+
+    def counted(union: Union, key: bytes) -> bool:
+        judged[node.loop.passes] += 1
+        return contains(union, key)
+
+    monkeypatch.setattr(Union, "__contains__", counted)
+    node.reader.clock = lambda: clock() + judged.total() * 1e-5
+    return judged
+
+
+@pytest.mark.parametrize("asked", [(Method.LEASE_TIME_TO_LIVE, [5, True]), (Method.LEASE_LEASES, [])], ids=str)
+def test_the_right_to_read_is_judged_in_slices(
+    asked: tuple[Method, list[object]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(machine: SimHost, node: Node) -> None:
+        ann = await lease_with_keys(node, b"app/1")
+        judged = judged_by_pass(node, monkeypatch)
+        await ann.request(*asked)
+        assert judged.total() == KEYS
+        assert max(judged.values()) < KEYS / 3
+        await (await user(node, "root")).put(b"secret", b"", 5)
+        with pytest.raises(PermissionDenied, match="lease 5 has keys that this user may not read"):
+            await ann.request(*asked)
+        assert [line["user"] for line in machine.log.of("client.read.denied")] == ["ann"]
+
+    play(scenario, host())
+
+
+def test_a_refused_renewal_is_judged_once_and_again_when_the_key_has_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(machine: SimHost, node: Node) -> None:
+        ann = await lease_with_keys(node, b"secret")
+        judged = judged_by_pass(node, monkeypatch)
+        for _ in range(3):
+            with pytest.raises(PermissionDenied):
+                await ann.request(Method.LEASE_KEEP_ALIVE, [[5]])
+        assert judged.total() == KEYS
+        await (await user(node, "root")).write(Op.DELETE_RANGE, [b"secret"])
+        assert await ann.request(Method.LEASE_KEEP_ALIVE, [[5]]) == [[5, 600]]
+
+    play(scenario, host())
