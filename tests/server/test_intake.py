@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from itertools import product
+from itertools import groupby, product
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -26,7 +27,7 @@ from coord.protocol.ops import PEER_SUBPROTOCOL, Method
 from coord.protocol.peer_protocol import check_call, decode_frame, encode_frame
 from coord.protocol.server_protocol import Refused, decode_message
 from coord.server.connection import Connection
-from coord.transport.intake import Steps, take_in_turns
+from coord.transport.intake import LARGE_MESSAGE_BYTES, Steps, take_in_turns
 from coord.transport.link import CLOSE_TOO_BIG, LinkClosed
 from coord.transport.memory import MemoryWire
 from coord.transport.websocket import open_link
@@ -92,6 +93,47 @@ def test_flooded_links_take_their_turns_one_at_a_time() -> None:
             nursery.cancel_scope.cancel()
 
     trio.run(main, clock=clock)
+
+
+def test_large_messages_are_decoded_one_after_the_other_and_hold_up_no_others() -> None:
+    clock, order = MockClock(), []
+
+    def decoding(name: int) -> Steps:
+        for _ in range(10):
+            clock.jump(0.1)
+            order.append(name)
+            yield None
+
+    def steps(messages: list[bytes]) -> Steps:
+        name = messages[0][0]
+        yield from (decoding(name),) if name else decoding(name)
+        order.append(name)
+
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            for name, wire in enumerate([MemoryWire() for _ in range(5)]):
+                nursery.start_soon(take_in_turns, wire.server, steps, lambda: None)
+                wire.client.send(bytes([name]))
+            while len(order) < 55:
+                await trio.lowlevel.checkpoint()
+            nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=clock)
+    ends = {name: place for place, name in enumerate(order)}
+    large = [name for place, name in enumerate(order) if name and place != ends[name]]
+    assert [len(list(run)) for _, run in groupby(large)] == [10] * 4
+    assert 0 not in order[30:]
+
+
+@on_a_bench
+async def test_a_large_message_is_decoded_only_in_its_own_steps_and_keeps_its_place(bench: Bench) -> None:
+    large = get(bytes(LARGE_MESSAGE_BYTES), 2)
+    assert not isinstance(next(Connection._take_all(Mock(), [large])), float | None)
+    bench.client.send_many([get(b"k", 1), large])
+    replies = await bench.replies(get(b"k", 3))
+    while len(replies) < 3:
+        replies += decode(await bench.client.recv())[5]
+    assert [reply[0] for reply in replies] == [1, 2, 3]
 
 
 def refuse(login: Login) -> None:

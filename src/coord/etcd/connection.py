@@ -33,7 +33,7 @@ from coord.observe.metrics import Metrics
 from coord.protocol.ops import Method
 from coord.transport.http2.events import Called, Cancelled, Ended, Event, HalfClosed, Message
 from coord.transport.http2.server import Http2Server
-from coord.transport.intake import Steps, take_in_turns
+from coord.transport.intake import LARGE_MESSAGE_BYTES, Steps, run_at_once, take_in_turns
 from coord.transport.link import CLOSE_NORMAL, CLOSE_POLICY, LinkClosed
 
 TOKENS_MAX: Final = 64
@@ -41,8 +41,6 @@ TOKENS_MAX: Final = 64
 UNWRITTEN_BYTES_MAX: Final = SEND_BUFFER_HIGH_BYTES // 4
 """Large messages wait with their streams while the socket has not taken this much. In the link's buffer they would
 delay all other streams, and stop the reading of requests."""
-_OWN_TURN_BYTES: Final = 16 * SHORT_MESSAGE_BYTES
-"""A longer message waits for a turn of its own. Those of many connections can become whole in one pass."""
 _PIPELINE_PAUSE_S: Final = 0.005
 _RANGE: Final = int(Method.RANGE)
 _GET: Final = CALLS["/etcdserverpb.KV/Range"]
@@ -129,8 +127,7 @@ class EtcdConnection:
 
     def _take(self, chunks: list[bytes]) -> None:
         """Handle little data in one turn."""
-        for _ in self._steps(chunks):
-            pass
+        run_at_once(self._steps(chunks))
         self._end_turn()
 
     def _steps(self, chunks: list[bytes]) -> Steps:
@@ -138,7 +135,8 @@ class EtcdConnection:
             self.metrics.client_received_bytes_total += len(chunk)
             for event in self._speaker.receive(chunk):
                 if type(event) is Message and len(event.data) > SHORT_MESSAGE_BYTES:
-                    yield from self._long_message(*event)
+                    steps = self._long_message(*event)
+                    yield from (steps,) if len(event.data) > LARGE_MESSAGE_BYTES else steps
                 else:
                     self._handlers[type(event)](self, event)
                 if type(event) is not HalfClosed:
@@ -210,8 +208,6 @@ class EtcdConnection:
 
     def _long_message(self, stream: int, data: bytes) -> Steps:
         """Decode a message in steps, and only for somebody whom the node would listen to."""
-        if len(data) > _OWN_TURN_BYTES:
-            yield 0.0
         try:
             if (handler := self._streams.get(stream)) is not None:
                 request = yield from self._reading(self.asker_of(handler.metadata), handler.takes, data)

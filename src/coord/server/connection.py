@@ -27,7 +27,7 @@ from coord.protocol.server_protocol import (
     goodbye,
     reply_id,
 )
-from coord.transport.intake import Steps, take_in_turns
+from coord.transport.intake import LARGE_MESSAGE_BYTES, Steps, take_in_turns
 from coord.transport.link import CLOSE_POLICY, Link, LinkClosed
 
 FRAME_SPLIT_BYTES: Final = MIB
@@ -74,10 +74,13 @@ class Connection(Conversation):
 
     # ---- from the client
 
-    def _take_all(self, messages: list[bytes]) -> Steps:
+    def _take_all(self, messages: list[bytes], bytes_max: int = LARGE_MESSAGE_BYTES) -> Steps:
         metrics = self.metrics
-        metrics.client_frames_received_total += len(messages)
         for data in messages:
+            if len(data) > bytes_max:
+                yield self._take_all([data], len(data))
+                continue
+            metrics.client_frames_received_total += 1
             metrics.client_received_bytes_total += len(data)
             if len(data) > SHORT_MESSAGE_BYTES or len(messages) > 1:
                 yield None

@@ -3,11 +3,14 @@
 Nearly every read is handled at once, within the hub's call. If the time is up first, the task of the link does the
 rest. Meanwhile the link is not read, so nothing piles up. Such links take their turns one at a time, so that a crowd
 of them pauses the loop no longer than one.
+
+A decoded message can take thirty times the memory of its bytes. So large messages are handled one after the other.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -16,8 +19,13 @@ from attrs import define, field
 from coord.limits import INTAKE_TURN_S, SEND_BUFFER_HIGH_BYTES, SHORT_MESSAGE_BYTES
 from coord.transport.link import Link, LinkClosed
 
-Steps = Iterator[float | None]
-"""Work that yields None where it may pause, or the seconds for which it must."""
+LARGE_MESSAGE_BYTES: Final = 16 * SHORT_MESSAGE_BYTES
+
+Steps = Iterator["float | Steps | None"]
+"""Work that yields None where it may pause, or the seconds for which it must.
+
+For a message above `LARGE_MESSAGE_BYTES`, it yields the steps of that message, and goes on when these have run.
+"""
 
 
 @define
@@ -25,7 +33,7 @@ class _Unfinished(Exception):
     """Ends `Link.deliver`, and so the reading."""
 
     steps: Steps
-    pause_s: float
+    waits_for: float | Steps
 
 
 @define
@@ -33,11 +41,44 @@ class _Queue:
     """What the links of one event loop share."""
 
     lock: trio.Lock = field(factory=trio.Lock)
+    large_lock: trio.Lock = field(factory=trio.Lock)
+    """Held from the first step of a large message to the last. Its holder never waits for its client."""
     busy_until: float = float("-inf")
     """A turn has just used up its time. Until then, long reads wait for a turn of their own."""
 
+    def turn(self, steps: Steps, done: Callable[[], None], ends: float = 0.0) -> None:
+        """Run steps until the time is up. Raises `_Unfinished` if some are left."""
+        for waits_for in steps:
+            now = trio.current_time()
+            ends = ends or now + INTAKE_TURN_S
+            if waits_for is not None or now > ends:
+                done()
+                if now > ends:
+                    self.busy_until = trio.current_time() + INTAKE_TURN_S
+                raise _Unfinished(steps, waits_for or 0.0)
+        done()
+
+    async def next_turn(self, steps: Steps, done: Callable[[], None]) -> None:
+        """Wait for a turn, and take it."""
+        async with self.lock:
+            self.turn(steps, done, trio.current_time() + INTAKE_TURN_S)
+
+    async def take_large(self, steps: Steps, done: Callable[[], None]) -> None:
+        """Wait for earlier large messages, and run all steps of this one in turns."""
+        async with self.large_lock:
+            while True:
+                with suppress(_Unfinished):
+                    return await self.next_turn(steps, done)
+
 
 _QUEUE: Final[trio.lowlevel.RunVar[_Queue | None]] = trio.lowlevel.RunVar("coord.transport.intake")
+
+
+def run_at_once(steps: Steps) -> None:
+    """Run steps without a pause."""
+    for waits_for in steps:
+        if isinstance(waits_for, Iterator):
+            run_at_once(waits_for)
 
 
 async def take_in_turns(link: Link, steps_for: Callable[[list[bytes]], Steps], done: Callable[[], None]) -> LinkClosed:
@@ -48,27 +89,18 @@ async def take_in_turns(link: Link, steps_for: Callable[[list[bytes]], Steps], d
     def take(messages: list[bytes]) -> None:
         if sum(map(len, messages)) > SHORT_MESSAGE_BYTES and trio.current_time() < queue.busy_until:
             raise _Unfinished(steps_for(messages), 0.0)
-        turn(steps_for(messages))
-
-    def turn(steps: Steps, ends: float = 0.0) -> None:
-        for pause_s in steps:
-            now = trio.current_time()
-            ends = ends or now + INTAKE_TURN_S
-            if pause_s is not None or now > ends:
-                done()
-                if now > ends:
-                    queue.busy_until = trio.current_time() + INTAKE_TURN_S
-                raise _Unfinished(steps, pause_s or 0.0)
-        done()
+        queue.turn(steps_for(messages), done)
 
     rest: _Unfinished | None = None
     while True:
         try:
             if rest is not None:
-                await trio.sleep(rest.pause_s)
+                if isinstance(rest.waits_for, Iterator):
+                    await queue.take_large(rest.waits_for, done)
+                else:
+                    await trio.sleep(rest.waits_for)
                 await link.wait_drained(SEND_BUFFER_HIGH_BYTES)
-                async with queue.lock:
-                    turn(rest.steps, trio.current_time() + INTAKE_TURN_S)
+                await queue.next_turn(rest.steps, done)
                 rest = None
             # While a client does not read its answers, nothing is read from it either.
             return await link.deliver(take, SEND_BUFFER_HIGH_BYTES)
