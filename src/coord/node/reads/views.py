@@ -70,6 +70,10 @@ class SlicedSink(ABC):
     def reply_from(self, request_id: int, view: View) -> None:
         """Answer a request from a view, and close that in the end."""
 
+    @abstractmethod
+    def is_slow(self) -> bool:
+        """See `Sink`."""
+
 
 @define
 class Views:
