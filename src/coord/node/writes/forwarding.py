@@ -40,7 +40,7 @@ from coord.types import Role
 _BROKEN = OutcomeUnknown("etcdserver: leader changed: the link to the leader broke, and the write may still be applied")
 _UNANSWERED = OutcomeUnknown("etcdserver: leader changed: the former leader does not answer; the write may be applied")
 
-DECODED_BYTES_MAX: Final = 4 * MIB
+DECODED_BYTES_MAX: Final = MIB
 """Frames that wait behind more bytes than this are decoded again when they are applied."""
 
 
