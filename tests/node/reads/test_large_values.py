@@ -39,7 +39,7 @@ def test_gets_of_a_large_value_are_answered_as_their_client_reads_and_small_ones
     play(scenario)
 
 
-def test_a_short_range_of_a_slow_client_of_etcd_is_left_in_the_store() -> None:
+def test_a_slow_client_of_etcd_gets_a_view_for_a_range_and_any_time_for_a_get() -> None:
     views: list[View] = []
 
     class EtcdClient(SimClient, SlicedSink):
@@ -58,5 +58,13 @@ def test_a_short_range_of_a_slow_client_of_etcd_is_left_in_the_store() -> None:
         node.request(client, 100, Method.RANGE, 0, [b"k", b"l"])
         await trio.sleep(0.1)
         assert [view.revision for view in views] == [node.revision]
+        replies: list[list[Any]] = []
+        client.answered = replies.append
+        node.request(client, 101, Method.RANGE, 0, [b"k"])
+        await trio.sleep(2 * node.options.request_timeout_s)
+        assert not replies
+        client.slow = False
+        await trio.sleep(0.1)
+        assert replies[0][2][0][0][5] == LARGE
 
     play(scenario)

@@ -387,7 +387,7 @@ class Reader:
                 self._slices.add(read, served)
         elif len(served) > SMALL_RESULT_BYTES and read.method == Method.RANGE and read.sink.is_slow():
             # Gets of large values are served faster than a client can read, and would overflow its connection.
-            self._slices.postponed.append(read)
+            self._slices.wait_for_client(read)
         else:
             self._succeed(read, served)
 

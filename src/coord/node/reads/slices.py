@@ -54,6 +54,11 @@ class Slices:
         """Queue the steps of a read."""
         self._running.append((read, steps))
 
+    def wait_for_client(self, read: Read) -> None:
+        """Postpone a read until its client has taken its earlier replies."""
+        _begin(read)
+        self.postponed.append(read)
+
     def take_postponed(self) -> Read | None:
         """Return a read that can begin again, or None."""
         for _ in range(min(len(self.postponed), _LOOKED_AT_MAX)):
@@ -111,8 +116,7 @@ class Slices:
         return len(self._long) < RANGES_COLLECTED_MAX and sink not in self._long
 
     def _interrupt(self, read: Read, steps: Steps) -> None:
-        if isinstance(read.sink, SlicedSink):
-            read.deadline = inf  # etcd does not limit the time of a read that has begun. Its client may cancel it.
+        _begin(read)
         if self._has_place(read.sink):
             self._long[read.sink] = read
             self._running.append((read, steps))
@@ -122,6 +126,11 @@ class Slices:
     def _postpone(self, read: Read, steps: Steps) -> None:
         steps.close()
         self.postponed.append(read)
+
+
+def _begin(read: Read) -> None:
+    if isinstance(read.sink, SlicedSink):
+        read.deadline = inf  # etcd does not limit the time of a read that has begun. Its client may cancel it.
 
 
 def _is_slow(sink: Sink) -> bool:
