@@ -86,6 +86,28 @@ def test_a_stranger_renews_nothing_once_it_is_committed_that_users_count() -> No
     play(scenario, host())
 
 
+def test_a_transaction_is_looked_through_only_if_users_may_count_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    looked_at: list[Any] = []
+    monkeypatch.setattr("coord.node.leases.unapplied.leased", lambda op, arguments: looked_at.append(arguments) or ())
+
+    async def scenario(_: SimHost, node: Node) -> None:
+        root = SimClient(node)
+        await secure(root)
+        await root.write(Op.AUTH_DISABLE, [])
+        await root.write(Op.LEASE_GRANT, [60, LEASE])
+        node.applier.is_held = True
+        before, after = ([[], [[int(Op.PUT), [key, b"", LEASE]]], []] for key in (b"before", b"after"))
+        writes = [[0, int(Op.TXN), None, before], [0, int(Op.AUTH_ENABLE), None, [True]], [0, int(Op.TXN), None, after]]
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(root.write_many, writes)
+            await trio.sleep(0.1)
+            await renewed(root, LEASE)
+            assert looked_at == [after]
+            nursery.cancel_scope.cancel()
+
+    play(scenario, host())
+
+
 def test_leases_are_renewed_between_the_slices_of_a_revoke(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(_: SimHost, node: Node) -> None:
         client = SimClient(node)

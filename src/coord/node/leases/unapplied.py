@@ -46,6 +46,7 @@ _OF_FIRST_ARGUMENT: Final[dict[int, _Effect]] = {
     **dict.fromkeys((Op.ROLE_DELETE, Op.ROLE_GRANT, Op.ROLE_REVOKE), _Effect.RESTRICTS_ROLE),
 }
 _OF_ALL: Final[dict[int, _Effect]] = {Op.LEASE_GRANT: _Effect.GRANTS_LEASE, Op.AUTH_ENABLE: _Effect.ENABLES_AUTH}
+_MAY_ENABLE_AUTH: Final = (_Effect.ENABLES_AUTH, _Effect.RESTRICTS_ALL)
 _SEVERAL: Final = ""
 
 
@@ -143,7 +144,8 @@ class Unapplied:
         if is_run(frame.decoded):
             return
         for write in frame.decoded:
-            if check_write(write, max_txn_ops) is not None:
+            # A wide transaction takes long to check. It can only attach keys, which matters only with users.
+            if (write[1] == Op.TXN and not self._may_have_users()) or check_write(write, max_txn_ops) is not None:
                 continue
             _, op, _, arguments = write
             if op in _OF_FIRST_ARGUMENT:
@@ -153,6 +155,9 @@ class Unapplied:
             else:
                 for _, lease in leased(op, arguments):
                     self._note(_Effect.ATTACHES_KEY, lease, frame.principal)
+
+    def _may_have_users(self) -> bool:
+        return self.machine.auth.is_on or any((one, None) in self._effects for one in _MAY_ENABLE_AUTH)
 
     def _note(self, effect: _Effect, subject: Any = None, user: str = _SEVERAL) -> None:
         _, before = self._effects.pop((effect, subject), (0, user))
