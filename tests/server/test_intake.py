@@ -99,7 +99,7 @@ def test_large_messages_are_decoded_one_after_the_other_and_hold_up_no_others() 
     clock, order = MockClock(), []
 
     def decoding(name: int) -> Steps:
-        for _ in range(10):
+        for _ in range(50 if name else 3):
             clock.jump(0.1)
             order.append(name)
             yield None
@@ -114,15 +114,15 @@ def test_large_messages_are_decoded_one_after_the_other_and_hold_up_no_others() 
             for name, wire in enumerate([MemoryWire() for _ in range(5)]):
                 nursery.start_soon(take_in_turns, wire.server, steps, lambda: None)
                 wire.client.send(bytes([name]))
-            while len(order) < 55:
+            while len(order) < 4 * 51 + 4:
                 await trio.lowlevel.checkpoint()
             nursery.cancel_scope.cancel()
 
     trio.run(main, clock=clock)
     ends = {name: place for place, name in enumerate(order)}
     large = [name for place, name in enumerate(order) if name and place != ends[name]]
-    assert [len(list(run)) for _, run in groupby(large)] == [10] * 4
-    assert 0 not in order[30:]
+    assert [len(list(run)) for _, run in groupby(large)] == [50] * 4
+    assert ends[0] == min(ends.values())
 
 
 @on_a_bench
