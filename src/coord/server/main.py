@@ -73,8 +73,8 @@ def run(config: ServeConfig, make_certificate: Make = make_none, ignored: Sequen
     """
     log = open_log(Level[config.log_level.upper()], config.log_format, os.environ)
     log.context = lambda: LogContext(config.name)
-    for reason in ignored:
-        log("config.flag.ignored", reason=reason)
+    for text in ignored:
+        log("config.flag.ignored", reason=text)
     notifier = Notifier.from_environ(os.environ)
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     try:
