@@ -324,6 +324,43 @@ def test_a_generator_that_ends_in_another_task_releases_its_lock_and_spares_the_
     told(story)
 
 
+async def export(session: coord.Session) -> AsyncGenerator[int]:
+    async with session.lock("export"):
+        yield 1
+        yield 2
+
+
+def test_a_block_that_reads_from_a_generator_with_a_lock_is_told_of_its_own_loss() -> None:
+    async def story(client: Client, node: MachineNode) -> None:
+        async with client.session() as lost, client.session() as session:
+
+            async def hold() -> None:
+                async with lost.lock("outer"):
+                    async for _ in export(session):
+                        node.expire(lost.lease)
+                        await asyncio.sleep(100)
+
+            task = asyncio.create_task(hold())
+            await asyncio.wait([task])
+            assert not task.cancelled()
+            assert isinstance(task.exception(), LockLost)
+            await asyncio.sleep(1)
+            assert node.keys_below(b"export/") == []
+
+    told(story)
+
+
+def test_a_task_can_take_the_lock_of_a_generator_that_it_has_just_dropped() -> None:
+    async def story(client: Client, node: MachineNode) -> None:
+        async with client.session() as session:
+            async for _ in export(session):
+                break
+            assert [row async for row in export(session)] == [1, 2]
+            assert node.keys_below(b"export/") == []
+
+    told(story)
+
+
 def test_a_loop_that_is_closed_by_hand_does_not_complain_of_the_timer_of_links() -> None:
     program = """
 import asyncio

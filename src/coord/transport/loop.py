@@ -149,6 +149,8 @@ class Loop:
     """Raised in a task that waits for a file that is closed."""
     busy: type[Exception]
     """Raised in a second task where only one may wait."""
+    nests_scopes: bool = True
+    """True if a task must leave its scopes in reverse order."""
 
     def __reduce__(self) -> tuple[Callable[[], Loop], tuple[()]]:
         return current_loop, ()

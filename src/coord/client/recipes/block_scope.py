@@ -15,12 +15,12 @@ _innermost: ContextVar[BlockScope | None] = ContextVar("innermost", default=None
 class BlockScope:
     """Cancels a block when its lock is lost.
 
-    Cancel scopes must be left in reverse order, but locks need not be: a program may take the next lock before it
-    releases the last one. If a scope ends too early, it stays open without effect until the scopes inside it have
-    ended.
+    Trio's cancel scopes must be left in reverse order, but locks need not be: a program may take the next lock before
+    it releases the last one. If such a scope ends too early, it stays open without effect until the scopes inside it
+    have ended. Under asyncio it is left at once, because a suspended generator may keep a scope inside it open.
     """
 
-    __slots__ = ("_has_ended", "_is_left", "_loop", "_outer", "_task", "misuse", "scope")
+    __slots__ = ("_has_ended", "_is_open", "_loop", "_outer", "_task", "misuse", "scope")
 
     def __init__(self, loop: Loop, task: object) -> None:
         self.scope = loop.scope()
@@ -29,7 +29,7 @@ class BlockScope:
         """The event loop's error if the program did not leave one of its own scopes or nurseries before."""
         self._task = task
         self._outer: BlockScope | None = None
-        self._has_ended = self._is_left = False
+        self._has_ended = self._is_open = False
 
     def is_of_another(self) -> bool:
         """Tell whether another task runs the block. A task that ended without leaving it does not count."""
@@ -38,40 +38,52 @@ class BlockScope:
 
     def abandon(self) -> None:
         """Leave the scope from another task than the one that entered it."""
-        self._has_ended = self._is_left = True
+        self._has_ended = True
         # Trio refuses this. It does not allow a generator to yield inside a scope either.
         with suppress(RuntimeError):
-            self.scope.__exit__(None, None, None)
+            self._exit()
 
     def enter(self) -> None:
         """Enter the scope."""
-        self._outer = _innermost.get()
-        _innermost.set(self)
         self.scope.__enter__()
+        self._is_open = True
+        if self._loop.nests_scopes:
+            self._outer = _innermost.get()
+            _innermost.set(self)
 
     def leave(self) -> None:
-        """Leave the scope, without raising. Does nothing the second time, or if it was not entered."""
+        """Leave the scope after its block has ended, if it is still entered."""
         self._has_ended = True
+        if not self._loop.nests_scopes:
+            self._exit()
         while (inner := _innermost.get()) is not None and inner._has_ended and inner._task is self._task:
             _innermost.set(inner._outer)
             try:
-                if not inner._is_left:
-                    inner.scope.__exit__(None, None, None)
+                inner._exit()
             except RuntimeError as error:
                 self.misuse = error
 
     def leave_by(self, error: BaseException) -> BaseException | None:
         """Leave the scope with an error, and return what remains of the error."""
-        inner = _innermost.get()
-        while inner is not None and inner._is_left:
-            inner = inner._outer
-        if inner is not self:
+        if not self._is_open or self._task is not self._loop.task():
             return error
-        _innermost.set(self._outer)
+        if self._loop.nests_scopes:
+            inner = _innermost.get()
+            while inner is not None and not inner._is_open:
+                inner = inner._outer
+            if inner is not self:
+                return error
+            _innermost.set(self._outer)
+        self._is_open = False
         try:
             return None if self.scope.__exit__(type(error), error, error.__traceback__) else error
         except BaseException as rest:
             return rest
+
+    def _exit(self) -> None:
+        if self._is_open:
+            self._is_open = False
+            self.scope.__exit__(None, None, None)
 
 
 def is_in_async_generator() -> bool:

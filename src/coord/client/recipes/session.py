@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Final, Self
 
 from coord.client import verbs
 from coord.client.clock import Clock
@@ -31,6 +31,9 @@ from coord.client.txn import Key, integer
 from coord.errors import CoordError, LockTimeout, OutcomeUnknown
 from coord.transport.loop import Nursery
 from coord.types import LEASE_ID_MAX, LeaseId
+
+_CLOSING_PASSES: Final = 3
+"""So many passes of asyncio's event loop after a generator is dropped, its blocks have begun to end."""
 
 
 class Session:
@@ -282,7 +285,14 @@ class Session:
         """
         self.driver.require_own_run()
         claim = Claim(claimant, shared, self._loop.task())
-        if self._claims.join(claim):
+        try:
+            has_key = self._claims.join(claim)
+        except ValueError:
+            # The key may be that of a dropped generator, which asyncio is about to close.
+            for _ in range(_CLOSING_PASSES):
+                await self._loop.checkpoint()
+            has_key = self._claims.join(claim)
+        if has_key:
             return
         try:
             while not self._claims.has_turn(claim):
@@ -305,6 +315,7 @@ class Session:
         if not self._claims.has_key(contender):
             return True
         is_removed = self.is_lost  # the key is deleted with the lease
+        self._claims.leave(contender, owes=True)  # from now on, any claim may wait for the key
         try:
             is_removed = is_removed or await self._remove(contender, when_sent)
         finally:

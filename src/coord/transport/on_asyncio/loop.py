@@ -81,6 +81,7 @@ ASYNCIO: Final[Loop] = Loop(
     cancelled=CancelledError,
     closed=ClosedError,
     busy=BusyError,
+    nests_scopes=False,
 )
 
 
