@@ -53,3 +53,9 @@ def test_nobody_has_a_password_that_is_always_right() -> None:
     assert not is_password("", "")
     assert not is_password("", NOBODYS)
     assert is_hash(NOBODYS)
+
+
+def test_a_hash_whose_salt_bcrypt_refuses_fits_no_password() -> None:
+    text = "$2a$04$" + "z" * 53
+    assert is_hash(text)
+    assert not is_password("secret", text)

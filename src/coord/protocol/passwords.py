@@ -56,4 +56,7 @@ def is_password(password: str, text: str) -> bool:
     """
     # An older etcd took longer passwords too, and cut them.
     secret = password.encode()[:PASSWORD_BYTES_MAX]
-    return bool(text and secret) and b"\0" not in secret and bcrypt.checkpw(secret, text.encode())
+    try:
+        return bool(text and secret) and b"\0" not in secret and bcrypt.checkpw(secret, text.encode())
+    except ValueError:
+        return False  # bcrypt refuses some salts that have the form of one
