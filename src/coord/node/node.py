@@ -255,8 +255,8 @@ class Node:
         """Run until cancelled. Errors of the state machine or the disk are raised (law 7)."""
         self.loop.wake()
         self.returning.start(self.options, self.membership.returned)
-        self.upgrade.start()
-        self.state_check.start()
+        for part in (self.standing, self.upgrade, self.state_check):
+            part.start()
         self.reader.after_round(self._on_caught_up, float("inf"))
         async with trio.open_nursery() as nursery:
             self._nursery = nursery

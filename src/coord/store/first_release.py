@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import cached_property
 
 from attrs import frozen
 
@@ -26,8 +27,10 @@ class ForItsVersion:
 
     def pairs(self, name: str) -> Iterator[Pair]:
         """See `View`."""
-        if name == Table.AUTH:
-            rows = (read_meta(open_value(Table.META, *pair)) for pair in self.view.pairs(Table.META))
-            if not all(USERS.is_on(meta.cluster_version) for meta in rows):
-                return iter(())
-        return self.view.pairs(name)
+        pairs = self.view.pairs(name)
+        return (pair for pair in pairs if self._has_users) if name == Table.AUTH else pairs
+
+    @cached_property
+    def _has_users(self) -> bool:
+        rows = (read_meta(open_value(Table.META, *pair)) for pair in self.view.pairs(Table.META))
+        return all(USERS.is_on(meta.cluster_version) for meta in rows)

@@ -31,6 +31,7 @@ class Rig:
             election_s=1.0,
             on_leaderless=self.told.append,
         )
+        self.standing.start()
 
     def tick(self, seconds: float) -> None:
         for _ in range(round(seconds * 10)):

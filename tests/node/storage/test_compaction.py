@@ -136,7 +136,7 @@ class Paced:
     def __init__(self, slices: int, removed_a_slice: int = 0) -> None:
         self.now = self.worked_s = self.flushed_s = 0.0
         self.work = self.overlay_bytes = 0
-        self.is_level = True
+        self.is_level, self.is_applying = True, False
         self.compact_revision = 1
         self.flushing: list[Callable[[], None]] = []
         self.compactor = Compactor(

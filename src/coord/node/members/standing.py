@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 
-from attrs import define, field
+from attrs import define
 
 from coord import errors
 from coord.errors import ApiError, Unavailable
@@ -47,13 +47,14 @@ class Standing:
     """A leader has confirmed, since this start, that everything applied here was current (S29)."""
     _leaderless_since: float | None = None
     _told_at: float | None = None
-    _confirmed_at: float = field(init=False)
+    _confirmed_at: float = 0.0
     """When the last round began that was confirmed."""
     _unconfirmed_s: float = 0.0
     """For how long since then this member has run and known a leader."""
-    _ticked_at: float = field(init=False)
+    _ticked_at: float = 0.0
 
-    def __attrs_post_init__(self) -> None:
+    def start(self) -> None:
+        """Start to count the time."""
         self._confirmed_at = self._ticked_at = self.clock()
 
     @property
