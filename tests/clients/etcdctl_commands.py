@@ -21,6 +21,7 @@ get --prefix txn/
 LEARNS_FIRST = "coord lets a member vote when it has caught up"
 LATER_WORDS = "coord says it as etcd 3.5 and later do"
 ROOT_COMPACTS = "only root may compact coord, as with etcd 3.5 and later"
+SAME_REFUSAL = "coord does not tell a stranger that a user has no password"
 NO_PASSWORD = "coord refuses a password for a user without one, which etcd drops"
 NOTHING_TO_DEFRAGMENT = "coord has nothing to defragment, and lets everybody ask"
 OTHER_RELEASES = "releases of coord are other ones"
@@ -215,7 +216,7 @@ def users(ctl: Transcript) -> None:
         "put other 1", "auth enable", "auth status", "get app/1", "user list",
     ):  # fmt: skip
         ctl(line)
-    ctl("user passwd bob --interactive=false --user=root:top", stdin="new\n", why_other=NO_PASSWORD)
+    ctl("user passwd alice --interactive=false --user=root:top", stdin="secret\n")
     for line in (
         "auth status", "auth enable", "user list", "user get alice", "user get alice --detail", "role list",
         "role get app", "role get app --write-out=json", "role get root", "user get alice --write-out=json",
@@ -238,7 +239,7 @@ def users(ctl: Transcript) -> None:
     ctl("get app/1 --user=alice:wrong")
     ctl("get app/1 --user=nobody:nothing")
     ctl("defrag --user=alice:secret", why_other=NOTHING_TO_DEFRAGMENT)
-    ctl("get app/1 --user=bob:new", why_other=NO_PASSWORD)
+    ctl("get app/1 --user=bob:new", why_other=SAME_REFUSAL)
     for line in (
         "user revoke-role alice app",
         "user delete bob",
@@ -251,6 +252,8 @@ def users(ctl: Transcript) -> None:
     ctl("get app/1 --user=alice:secret")
     ctl("user delete alice")
     ctl("user list")
+    ctl("user add bob --no-password")
+    ctl("user passwd bob --interactive=false", stdin="new\n", why_other=NO_PASSWORD)
 
 
 STEPS = (pairs, transactions, watches, leases, endpoints, members, leadership, contenders, mirrors, snapshots, users)
