@@ -62,7 +62,9 @@ def _told_to_differ(cluster: Cluster) -> list[str]:
 
 async def renew_outdated(cluster: Cluster, *, but: Collection[str] = ()) -> None:
     """Start the newer release on members that the others refuse because of their old one."""
-    version = max((cluster.node(name).machine.version for name in cluster.in_state(State.UP)), default=OLDEST)
+    nodes = (cluster.members[name].node for name in cluster.in_state(State.UP))
+    # A member that is still starting has no node yet.
+    version = max((node.machine.version for node in nodes if node is not None), default=OLDEST)
     for name in cluster.in_state(State.UP):
         host = cluster.members[name].host
         if host.release.knows < version and name not in but:
