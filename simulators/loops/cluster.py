@@ -6,7 +6,7 @@ It runs on every event loop, while coord's real nodes run only on Trio.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Sequence
 from enum import Enum
 from operator import itemgetter
 from random import Random
@@ -18,6 +18,7 @@ from coord.codec import NULL, decode, encode
 from coord.errors import ApiError, OutcomeUnknown, no_leader
 from coord.mvcc.applied import Applied
 from coord.mvcc.machine import StateMachine
+from coord.mvcc.pace import run
 from coord.protocol import server_protocol as protocol
 from coord.protocol.bodies import encode_body, writes_of
 from coord.protocol.entries import Frame, Member, WritesHeader, encode_entry, encode_writes
@@ -95,10 +96,10 @@ class Cluster:
     def ask(self, method: int, arguments: list[Any]) -> Any:
         """Answer a request that writes nothing."""
         if method == Method.RANGE:
-            records, more, count = _run(self.machine.range(parse_range(arguments)))
+            records, more, count = run(self.machine.range(parse_range(arguments)))
             return [[decode(record) for record in records], more, count]
         if method == Method.TXN:
-            return decode(_run(self.machine.read_txn(arguments, OPS_MAX)[0]()))
+            return decode(run(self.machine.read_txn(arguments, OPS_MAX)[0]()))
         assert method == Method.LEASE_KEEP_ALIVE, method
         kept = [(lease, self.machine.lease_ttl(lease)) for lease in arguments[0]]
         self.ends.update({lease: self.now() + ttl_s for lease, ttl_s in kept if ttl_s > 0})
@@ -124,14 +125,6 @@ class Cluster:
         """Return the living keys that begin with `prefix`, with their values."""
         pairs = self.ask(Method.RANGE, [b"\0", b"\0"])[0]
         return [(pair[0], pair[5]) for pair in pairs if pair[0].startswith(prefix)]
-
-
-def _run(steps: Generator[Any, None, Any]) -> Any:
-    while True:
-        try:
-            next(steps)
-        except StopIteration as end:
-            return end.value
 
 
 @define(eq=False)
