@@ -6,8 +6,11 @@ it is first used, so a script with the blocking client does not load Trio.
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
+
+from coord.moved import Finder
 
 if TYPE_CHECKING:
     from coord import errors as errors
@@ -42,6 +45,8 @@ if TYPE_CHECKING:
     from coord.types import Event, EventType, KeyValue, SortOrder, SortTarget, to_json
 
 __version__ = "0.3.0"
+
+sys.meta_path.append(Finder())
 
 _MODULES = {"errors": "coord.errors", "op": "coord.client.op"}
 _HOMES = {

@@ -1,0 +1,45 @@
+"""Import paths of earlier releases. Programs and pickles that name them keep working."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+from typing import Any, Final
+
+MOVED: Final[dict[str, str]] = {}
+"""Each module of 0.1 or 0.2 that had a public name (without `coord.`), and the module that has the name today."""
+
+
+class Finder:
+    """Imports an old path as today's module. It stands last in `sys.meta_path`, so only missing modules come here."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        """Return how to load `name`, if it is an old path."""
+        is_moved = name.startswith("coord.") and name.removeprefix("coord.") in MOVED
+        return ModuleSpec(name, self) if is_moved else None  # type: ignore[arg-type]
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        """Let Python make the empty module that `exec_module` replaces."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        """Make the old path a second name of today's module."""
+        sys.modules[module.__name__] = _today(module.__name__)
+
+
+def classes_of(package: str) -> Callable[[str], Any]:
+    """Return the `__getattr__` of a package that was a module. `Finder` is not asked for a path that exists."""
+
+    def find(name: str) -> Any:
+        # `from package import sync` asks here first, and must not load the async module.
+        if not name[:1].isupper():
+            raise AttributeError(f"module {package!r} has no attribute {name!r}")
+        return getattr(_today(package), name)
+
+    return find
+
+
+def _today(old: str) -> ModuleType:
+    return import_module(MOVED[old.removeprefix("coord.")])
