@@ -1,6 +1,6 @@
 """Bare clients for coord's own protocol, etcd's gRPC and etcd's JSON. They check nothing, and repeat nothing.
 
-A request is the name of etcd's method, such as `KV/Put`, and the values of its message (`coord.etcd.schema`).
+A request is the name of etcd's method, such as `KV/Put`, and the values of its message (`coord.etcd.encoding.schema`).
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from websockets.typing import Subprotocol
 
 from coord import limits
 from coord.codec import decode, encode
-from coord.etcd.calls import CALLS
+from coord.etcd.encoding.protobuf import read, write
+from coord.etcd.encoding.schema import MESSAGES
 from coord.etcd.json_paths import PATHS
-from coord.etcd.protobuf import read, write
-from coord.etcd.schema import MESSAGES
+from coord.etcd.services.unary import CALLS
 from coord.protocol.ops import SUBPROTOCOL, ClientMessage, Method, Op, ServerMessage
 
 Values = Sequence[Any]

@@ -32,7 +32,7 @@ from attrs import define
 
 import coord
 from cluster import Node
-from coord.etcd.protobuf import read, write
+from coord.etcd.encoding.protobuf import read, write
 
 MIB = 1 << 20
 PAGE_KEYS = 10_000

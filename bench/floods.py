@@ -25,7 +25,7 @@ from hpack import Encoder
 
 from cluster import HOST, Node
 from coord.codec import encode
-from coord.etcd.protobuf import write
+from coord.etcd.encoding.protobuf import write
 from coord.limits import CBOR_ITEMS_MAX, ETCD_MESSAGES_MAX, KIB, MIB, REQUESTS_OPEN_PER_CONNECTION
 from coord.protocol.ops import SUBPROTOCOL, Method, Op
 from coord.transport.frames import masked_binary_frame

@@ -19,8 +19,8 @@ from hpack import Encoder
 
 from coord.codec import NULL, encode
 from coord.etcd.connection import EtcdConnection
-from coord.etcd.form import Protobuf
-from coord.etcd.protobuf import read, write
+from coord.etcd.encoding.base import Protobuf
+from coord.etcd.encoding.protobuf import read, write
 from coord.node.clients.replies import reply_ok
 from coord.observe.metrics import Metrics
 from coord.protocol.id_run import IdRun, reply_run

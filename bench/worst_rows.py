@@ -14,7 +14,7 @@ from attrs import frozen
 
 from coord import limits
 from coord.codec import array_head, encode
-from coord.etcd.protobuf import write
+from coord.etcd.encoding.protobuf import write
 from coord.protocol.ops import Method, Op
 from coord.protocol.passwords import hash_password
 from doors import PASSWORD, Door, OwnDoor, Refused, Values

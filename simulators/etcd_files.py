@@ -8,11 +8,11 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from coord.disk import RealDisk
-from coord.etcd.files.bolt import Bolt, Pair
+from coord.etcd.encoding.protobuf import write
+from coord.etcd.files.bolt_pages import BRANCH, BUCKET, CHILD, ENTRY_BYTES, HEAD, HEAD_BYTES, LEAF, ROW, read_meta
+from coord.etcd.files.bolt_reader import Bolt, Pair
 from coord.etcd.files.bolt_writer import PAGE_BYTES, BoltWriter
-from coord.etcd.files.incoming import EtcdView
-from coord.etcd.files.pages import BRANCH, BUCKET, CHILD, ENTRY_BYTES, HEAD, HEAD_BYTES, LEAF, ROW, read_meta
-from coord.etcd.protobuf import write
+from coord.etcd.files.from_etcd import EtcdView
 from coord.types import PermissionType
 
 _FIRST_PAGE_OF_TREES = 3

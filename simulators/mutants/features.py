@@ -13,9 +13,9 @@ MUTANTS: Final = (
         "delete the owner's key for a call that was given up",
         "S37",
         (
-            Patch("coord.etcd.contending", "[int(Op.TXN), [[is_first], [], [delete]]])", "delete)"),
+            Patch("coord.etcd.services.concurrency", "[int(Op.TXN), [[is_first], [], [delete]]])", "delete)"),
             Patch(
-                "coord.etcd.contending",
+                "coord.etcd.services.concurrency",
                 "        if self.is_gone and place.revision != place.create_revision:\n",
                 "        if self.is_gone:\n            yield from _leave(place)\n",
             ),
@@ -28,8 +28,12 @@ MUTANTS: Final = (
         "hash the empty text instead of taking a hash",
         "S42",
         (
-            Patch("coord.etcd.users", "    if hashed:\n        with suppress", "    if False:\n        with suppress"),
-            Patch("coord.etcd.users", "    if not password:\n", "    if False:\n"),
+            Patch(
+                "coord.etcd.services.auth",
+                "    if hashed:\n        with suppress",
+                "    if False:\n        with suppress",
+            ),
+            Patch("coord.etcd.services.auth", "    if not password:\n", "    if False:\n"),
             Patch("coord.protocol.passwords", "bool(text and secret)", "bool(text)"),
         ),
         SEEDS_MAX,
@@ -85,7 +89,7 @@ MUTANTS: Final = (
                 "                    self._remove(watch)\n",
             ),
             Patch(
-                "coord.etcd.watching",
+                "coord.etcd.services.watch",
                 "            # client would end it.\n",
                 "            self.connection.finish(self.stream, UNAVAILABLE, rest[0])\n",
             ),

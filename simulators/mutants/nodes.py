@@ -252,7 +252,7 @@ MUTANTS: Final = (
         "renew a lease without a round",
         "S22",
         (
-            "coord.node.reads.requests",
+            "coord.node.dispatch",
             "        if self.calls.is_here:\n            self.reader.linearizable(read)",
             "        if self.calls.is_here:\n            self.reader.serializable(read)",
         ),
@@ -275,7 +275,7 @@ MUTANTS: Final = (
         "renew a lease whose expiry is proposed",
         "S22",
         (
-            "coord.node.reads.requests",
+            "coord.node.dispatch",
             "        if expiring := self.leases.is_expiring(ids):\n",
             "        if expiring := 0:\n",
         ),
@@ -309,7 +309,7 @@ MUTANTS: Final = (
         "acknowledge a renewal without clearing its checkpoint",
         "S23",
         (
-            "coord.node.reads.requests",
+            "coord.node.dispatch",
             "        elif missed := self.leases.clear_checkpoints(ids):\n",
             "        elif missed := 0:\n",
         ),
@@ -320,7 +320,7 @@ MUTANTS: Final = (
         "acknowledge a renewal before its checkpoint is cleared",
         "S23",
         (
-            "coord.node.reads.requests",
+            "coord.node.dispatch",
             "        elif missed := self.leases.clear_checkpoints(ids):\n",
             "        elif (missed := self.leases.clear_checkpoints(ids)) and False:\n",
         ),

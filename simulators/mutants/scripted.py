@@ -53,13 +53,13 @@ MUTANTS: Final = (
         "tell etcd's clients a progress before the start of a watch",
         "S40",
         _STREAMS + "test_progress_is_not_told_before_the_start_of_a_watch",
-        ("coord.etcd.watching", "            if not self._starts:\n", "            if True:\n"),
+        ("coord.etcd.services.watch", "            if not self._starts:\n", "            if True:\n"),
     ),
     _mutant(
         "tell an idle watch of etcd the revision before its start",
         "S40",
         _STREAMS + "test_progress_is_not_told_before_the_start_of_a_watch",
-        ("coord.etcd.watching", " if self._starts.get(one, 0) <= revision]", "]"),
+        ("coord.etcd.services.watch", " if self._starts.get(one, 0) <= revision]", "]"),
     ),
     _mutant(
         "count the waiting data of all streams against each",

@@ -15,7 +15,7 @@ import trio
 from attrs import define, field
 
 from coord.errors import ApiError, Code, OutcomeUnknown
-from coord.etcd import protobuf
+from coord.etcd.encoding import protobuf
 from coord.protocol.ops import Method, Op
 from coord.testing.cluster_connection import Process
 from coord.testing.history import WatchEnd, WatchEvents, WatchProgress, WatchRecord

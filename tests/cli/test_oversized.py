@@ -18,7 +18,7 @@ from crc32c import crc32c
 
 from coord.codec import decode, encode
 from coord.disk import RealDisk
-from coord.etcd.files.outgoing import write_etcd
+from coord.etcd.files.to_etcd import write_etcd
 from coord.limits import GIB, MIB
 from coord.store.contents import inspect
 from coord.store.snapshot import MAGIC

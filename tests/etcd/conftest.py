@@ -6,8 +6,8 @@ from typing import Any
 import grpc
 import pytest
 
-from coord.etcd.calls import CALLS
-from coord.etcd.protobuf import read, write
+from coord.etcd.encoding.protobuf import read, write
+from coord.etcd.services.unary import CALLS
 from tests.integration.cluster import NodeProcess
 
 Ask = Callable[..., list[Any]]

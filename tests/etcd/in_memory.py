@@ -12,10 +12,10 @@ from h2.events import DataReceived
 from h2.events import Event as H2Event
 
 from coord.etcd.connection import EtcdConnection, JsonConnection
-from coord.etcd.form import Protobuf
-from coord.etcd.json_form import Json
+from coord.etcd.encoding.base import Protobuf
+from coord.etcd.encoding.json import Json
+from coord.etcd.encoding.protobuf import read, write
 from coord.etcd.json_server import JsonServer
-from coord.etcd.protobuf import read, write
 from coord.limits import MIB
 from coord.node.node import Node
 from coord.observe.metrics import Metrics

@@ -8,7 +8,7 @@ from typing import Any
 
 from coord.errors import ApiError
 from coord.etcd.connection import JsonConnection
-from coord.etcd.json_form import Json
+from coord.etcd.encoding.json import Json
 from coord.etcd.json_paths import PATHS
 from coord.etcd.json_server import JsonServer
 from coord.limits import FRAME_BYTES_MAX

@@ -16,12 +16,12 @@ import grpc
 import pytest
 
 from coord.errors import DecodeError
-from coord.etcd.calls import CALLS
+from coord.etcd.encoding.protobuf import read, write
+from coord.etcd.encoding.schema import ENUMS, MESSAGES, Field
 from coord.etcd.json_paths import PATHS
-from coord.etcd.local import LOCAL
-from coord.etcd.protobuf import read, write
-from coord.etcd.schema import ENUMS, MESSAGES, Field
-from coord.etcd.services import STREAMS
+from coord.etcd.services.health import LOCAL
+from coord.etcd.services.streaming import STREAMS
+from coord.etcd.services.unary import CALLS
 from coord.protocol.ops import Method, Op
 from coord.protocol.passwords import NOBODYS
 from coord.protocol.requests import SHAPES

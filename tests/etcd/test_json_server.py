@@ -11,9 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coord.errors import DecodeError
-from coord.etcd.json_form import Json, Pieces
+from coord.etcd.encoding.json import Json, Pieces
+from coord.etcd.encoding.schema import MESSAGES
 from coord.etcd.json_server import JsonServer
-from coord.etcd.schema import MESSAGES
 from coord.transport.http2.events import Called, Event, HalfClosed, Message
 from tests.server.fake_node import FakeNode
 

@@ -13,9 +13,9 @@ import pytest
 
 import coord
 from coord.errors import InvalidArgument, PermissionDenied
-from coord.etcd.protobuf import write
+from coord.etcd.encoding.protobuf import write
 from tests.etcd.files.files import real, written
-from tests.etcd.files.test_moves import etcd_file
+from tests.etcd.files.test_round_trips import etcd_file
 
 from .cluster import NodeProcess
 

@@ -19,7 +19,7 @@ import trio
 
 import coord
 from coord.errors import ApiError, InvalidArgument, PermissionDenied, PutsFailed, Unauthenticated
-from coord.etcd.protobuf import read, write
+from coord.etcd.encoding.protobuf import read, write
 from coord.protocol.passwords import RESET_FILE
 from tests.cli.players import clean_environ, run_here
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from coord.etcd.schema import MESSAGES
+from coord.etcd.encoding.schema import MESSAGES
 from coord.protocol.ops import Method, Op
 from coord.protocol.requests import SHAPES, Access, Right, accessed
 

@@ -8,7 +8,7 @@ import pytest
 
 from coord import __version__
 from coord.errors import no_leader, not_for_learner
-from coord.etcd.replies import ETCD_RELEASE
+from coord.etcd.status import ETCD_RELEASE
 from coord.observe.log import RecordingLog
 from coord.observe.metrics import Metrics
 from coord.server.http import Pages

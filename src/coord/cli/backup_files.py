@@ -14,8 +14,8 @@ from coord.cli.etcd_files import read_etcd
 from coord.cli.failure import CommandError, bad_arguments
 from coord.cli.flags import Parsed
 from coord.errors import NodeError
-from coord.etcd.files.bolt import size_of
-from coord.etcd.files.pages import is_like_meta
+from coord.etcd.files.bolt_pages import is_like_meta
+from coord.etcd.files.bolt_reader import size_of
 from coord.limits import MIB
 from coord.store.snapshot import Read
 

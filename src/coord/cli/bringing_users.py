@@ -6,7 +6,7 @@ from coord.cli.batch import Batch
 from coord.cli.bringing import Done
 from coord.cli.failure import CommandError
 from coord.client.blocking import BlockingClient
-from coord.etcd.files.rights import named, permit
+from coord.etcd.files.auth import named, permit
 from coord.limits import PERMISSIONS_MAX, USERS_MAX
 from coord.mvcc.auth import BACKUP
 from coord.mvcc.auth_rows import Permissions, StoredAuth

@@ -23,11 +23,11 @@ from coord.cli.output.rows import human_bytes
 from coord.client.blocking import BlockingClient
 from coord.disk import RealDisk, RealFile
 from coord.errors import DamageError, NodeError
-from coord.etcd.files.bolt import open_bolt
+from coord.etcd.files.bolt_reader import open_bolt
 from coord.etcd.files.counts import Counts
-from coord.etcd.files.incoming import EtcdSnapshot, EtcdView, joined
+from coord.etcd.files.from_etcd import EtcdSnapshot, EtcdView, joined
 from coord.etcd.files.living import living
-from coord.etcd.files.outgoing import write_etcd
+from coord.etcd.files.to_etcd import write_etcd
 from coord.mvcc.auth_rows import StoredAuth
 from coord.mvcc.backend import Table
 from coord.store.contents import Contents

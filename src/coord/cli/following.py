@@ -23,8 +23,8 @@ from coord.cli.mirroring.plan import Room, Route
 from coord.cli.mirroring.whole import WholeMirror
 from coord.cli.output.printer import Report
 from coord.errors import PermissionDenied
-from coord.etcd.files.bolt import open_bolt
-from coord.etcd.files.incoming import EtcdView
+from coord.etcd.files.bolt_reader import open_bolt
+from coord.etcd.files.from_etcd import EtcdView
 from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
 from coord.mvcc.auth_rows import StoredAuth
 

@@ -13,9 +13,9 @@ from typing import Final
 import h11
 import orjson
 
-from coord.etcd.json_form import Pieces
+from coord.etcd.encoding.json import Pieces
 from coord.etcd.json_paths import method_of
-from coord.etcd.replies import UNIMPLEMENTED
+from coord.etcd.status import UNIMPLEMENTED
 from coord.limits import HTTP_HEAD_BYTES_MAX, SEND_BUFFER_HIGH_BYTES
 from coord.transport.http import HttpRequest, HttpResponse, RefusedError, request_of
 from coord.transport.http2.events import Called, Ended, Event, HalfClosed, Message

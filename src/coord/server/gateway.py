@@ -13,8 +13,8 @@ from attrs import define, field
 from coord import __version__, errors
 from coord.config import Url
 from coord.etcd.connection import EtcdConnection, JsonConnection
-from coord.etcd.form import Protobuf
-from coord.etcd.json_form import Json
+from coord.etcd.encoding.base import Protobuf
+from coord.etcd.encoding.json import Json
 from coord.etcd.json_paths import is_api
 from coord.etcd.json_server import JsonServer
 from coord.etcd.link import ByteLink, JsonLink

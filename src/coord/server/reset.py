@@ -12,7 +12,7 @@ from typing import Any, Final
 import trio
 
 from coord.errors import ApiError
-from coord.etcd.asking import Asker
+from coord.etcd.requester import Asker
 from coord.mvcc.auth import ITSELF, ROOT
 from coord.node.ports import NodePort
 from coord.observe.log import Log

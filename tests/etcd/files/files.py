@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from coord.disk import RealDisk
-from coord.etcd.files.bolt import Bolt, Pair, open_bolt
+from coord.etcd.files.bolt_reader import Bolt, Pair, open_bolt
 from coord.etcd.files.bolt_writer import BoltWriter
 
 RELEASES = ("3.4", "3.5", "3.6", "3.7")

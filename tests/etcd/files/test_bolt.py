@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from coord.errors import DamageError, DataDirError
-from coord.etcd.files import pages
-from coord.etcd.files.bolt import Bolt
+from coord.etcd.files import bolt_pages as pages
+from coord.etcd.files.bolt_pages import BRANCH, HEAD, read_meta
+from coord.etcd.files.bolt_reader import Bolt
 from coord.etcd.files.bolt_writer import PAGE_BYTES
-from coord.etcd.files.pages import BRANCH, HEAD, read_meta
 from coord.limits import MIB
 from simulators.etcd_files import check_trees, rows_for
 from tests.etcd.files.files import RELEASES, contents, made, opened, real, written

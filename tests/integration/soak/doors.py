@@ -22,9 +22,9 @@ import grpc
 import coord
 from coord.client.verbs import Verb
 from coord.errors import ApiError, ConnectionFailed, OutcomeUnknown, Unauthenticated, Unavailable
-from coord.etcd import protobuf
+from coord.etcd.encoding import protobuf
+from coord.etcd.encoding.schema import ENUMS, MESSAGES
 from coord.etcd.json_paths import PATHS
-from coord.etcd.schema import ENUMS, MESSAGES
 from coord.protocol.ops import Method, Op
 from coord.testing.history import WatchEvents, WatchProgress, WatchRecord
 from simulators.nodes.etcd_connection import CALLS, CODES, request_of, result_of, told_of

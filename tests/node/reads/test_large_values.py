@@ -7,7 +7,7 @@ from typing import Any
 import trio
 
 from coord.node.node import Node
-from coord.node.reads.slices import SMALL_RESULT_BYTES
+from coord.node.reads.long_reads import SMALL_RESULT_BYTES
 from coord.node.reads.views import SlicedSink, View
 from coord.protocol.ops import Method
 from coord.testing.sim_node import SimClient, SimHost

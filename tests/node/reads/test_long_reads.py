@@ -11,9 +11,9 @@ from coord.errors import Compacted, ResourceExhausted, Unavailable
 from coord.limits import COMPACTION_HELD_S_MAX, RANGE_SLICE_KEYS, RANGES_COLLECTED_MAX
 from coord.mvcc.auth import STRANGER
 from coord.mvcc.pace import run
-from coord.node.reads.lists import sorted_list
+from coord.node.reads.long_reads import Steps
 from coord.node.reads.reader import Read
-from coord.node.reads.slices import Steps
+from coord.node.reads.sorted_lists import sorted_list
 from coord.node.reads.views import SlicedSink, View, Views
 from coord.protocol.ranges import RangeRequest
 from tests.mvcc.rig import Rig as Machine

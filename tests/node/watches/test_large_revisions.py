@@ -12,11 +12,11 @@ import trio
 
 from coord.limits import WATCH_HOLD_IDLE_S, WATCH_HOLD_S_MAX
 from coord.node.node import Node
-from coord.node.watches.pieces import Piece
+from coord.node.watches.fragments import Piece
 from coord.protocol.ops import Method, Op
 from coord.testing.sim_node import SimClient, SimHost
 from tests.node.conftest import play
-from tests.node.watches.test_late_watches import Reading
+from tests.node.watches.test_unsynced import Reading
 
 KEYS = [b"k%03d" % number for number in range(300)]
 
@@ -157,7 +157,7 @@ def test_transfers_that_wait_keep_no_events() -> None:
 
 
 def test_without_fragments_a_revision_is_one_notification_or_a_clear_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.node.watches.transfers.REPLY_BYTES_MAX", 200_000)
+    monkeypatch.setattr("coord.node.watches.large_revisions.REPLY_BYTES_MAX", 200_000)
 
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)

@@ -11,8 +11,7 @@ from typing import Final
 from attrs import define, field
 
 from coord.disk import File
-from coord.etcd.files.bolt import Pair
-from coord.etcd.files.pages import (
+from coord.etcd.files.bolt_pages import (
     BRANCH,
     BUCKET,
     CHILD,
@@ -25,6 +24,7 @@ from coord.etcd.files.pages import (
     ROW,
     Meta,
 )
+from coord.etcd.files.bolt_reader import Pair
 
 PAGE_BYTES: Final = 4096
 _FREELIST_PAGE: Final = 2

@@ -8,7 +8,7 @@ from typing import Final
 
 from coord.codec import decode_trusted
 from coord.errors import DecodeError
-from coord.etcd.protobuf import read, varint
+from coord.etcd.encoding.protobuf import read, varint
 from coord.mvcc.records import encode_record, encode_tombstone
 
 _ROW: Final = Struct(">QcQ")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from coord.errors import DamageError, DecodeError
-from coord.etcd.files.bolt import Bolt
+from coord.etcd.files.bolt_reader import Bolt
 from coord.etcd.files.key_values import read_key_value
 
 

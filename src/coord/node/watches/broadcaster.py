@@ -33,11 +33,11 @@ from coord.mvcc.applied import RawEvent
 from coord.mvcc.machine import StateMachine
 from coord.node.clients.outbox import Outbox
 from coord.node.ports import Log, Sink
-from coord.node.watches.current import CurrentWatches
 from coord.node.watches.delivery import Audience, Delivery, Life, Watch
-from coord.node.watches.late import LateWatches
 from coord.node.watches.progress import Asked, Progress
 from coord.node.watches.spans import WHOLE, Span, find_spans
+from coord.node.watches.synced import CurrentWatches
+from coord.node.watches.unsynced import LateWatches
 
 _DETACHED_PER_LOOK = 256
 _LATE_PER_LOOK = 4096

@@ -12,7 +12,7 @@ from attrs import define, field, frozen
 
 from coord.node.ports import Sink
 from coord.node.watches.delivery import Delivery, Life
-from coord.node.watches.late import LateWatches
+from coord.node.watches.unsynced import LateWatches
 
 _TOLD_PER_TURN = 256
 _TELL_INTERVAL_S = 30.0

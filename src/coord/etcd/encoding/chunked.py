@@ -1,0 +1,260 @@
+"""Encodes a large answer piece by piece, from a read view or from the node's encoded reply.
+
+A message is the values of its fields in order, as everywhere in the gateway. Here they are made only when they are
+written, so neither the pairs nor their encoding are ever in memory as a whole.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, Final
+
+from attrs import define, field, frozen
+
+from coord.codec import decode_trusted, head_at
+from coord.etcd.encoding.base import Form
+from coord.etcd.encoding.schema import MESSAGES, Field
+from coord.etcd.services.unary import key_value
+from coord.limits import RANGE_SLICE_BYTES
+from coord.mvcc.ranges import RangeSlices
+from coord.node.reads.views import View
+from coord.protocol.ops import Op
+
+Piece = bytes | bytearray | None
+"""None is a pause."""
+Values = Iterator[Any]
+
+_ITEMS_AT_ONCE: Final = 500
+
+
+@frozen
+class _Nested:
+    """A message whose values are made when they are written."""
+
+    values: Iterable[Any]
+
+
+@frozen
+class _Repeated:
+    """A repeated field, as lists of items and as single messages. An empty list is a pause."""
+
+    batches: Iterable[list[Any] | _Nested]
+
+
+@define
+class Encoder:
+    """Encodes one answer, as often as it is asked to.
+
+    In protobuf, the size of a nested message comes before it. The first run yields an empty `bytearray` there, and
+    fills it at the end of that message. Later runs know the sizes.
+    """
+
+    form: Form
+    name: str
+    header: Any
+    values: Callable[[], Values]
+    """Returns the values behind the header."""
+    size_bytes: int = 0
+    """The size of the pieces of this run so far."""
+    _sizes: list[int] = field(factory=list)
+    _begun: int = 0
+
+    def pieces(self) -> Iterator[Piece]:
+        """Yield the encoded message."""
+        self.size_bytes = self._begun = 0
+        opening, closing = self.form.around_message(None, 0)
+        yield self._counted(opening)
+        yield from self._fields(self.name, _with_header(self.header, self.values()))
+        yield self._counted(closing)
+
+    def _counted(self, data: bytes) -> bytes:
+        self.size_bytes += len(data)
+        return data
+
+    def _fields(self, name: str, values: Iterable[Any]) -> Iterator[Piece]:
+        form, before = self.form, b""
+        for place, value in enumerate(values):
+            known = MESSAGES[name][place]
+            size_bytes = self.size_bytes
+            if type(value) is _Repeated:
+                yield from self._repeated(name, place, value, before)
+            elif type(value) is _Nested:
+                yield self._counted(before)
+                yield from self._nested(known, value)
+            elif value and (data := form.field(name, place, value)):
+                yield self._counted(before + data)
+            if self.size_bytes > size_bytes:
+                before = form.separator
+
+    def _repeated(self, name: str, place: int, value: _Repeated, before: bytes) -> Iterator[Piece]:
+        form, known = self.form, MESSAGES[name][place]
+        opening, closing = form.around_items(known)
+        before, after = before + opening, b""
+        for batch in value.batches:
+            if not batch:
+                yield None
+                continue
+            yield self._counted(before)
+            before, after = form.separator, closing
+            if isinstance(batch, _Nested):
+                yield from self._nested(known, batch)
+            else:
+                yield self._counted(form.items(name, place, batch))
+        yield self._counted(after)
+
+    def _nested(self, known: Field, value: _Nested) -> Iterator[Piece]:
+        number, self._begun = self._begun, self._begun + 1
+        is_measured = number < len(self._sizes)
+        if not is_measured:
+            self._sizes.append(0)
+        opening, closing = self.form.around_message(known, self._sizes[number])
+        piece = bytearray(opening)
+        yield piece
+        began = self.size_bytes
+        yield from self._fields(known.type, value.values)
+        if not is_measured:
+            self._sizes[number] = self.size_bytes - began
+            piece[:], _ = self.form.around_message(known, self._sizes[number])
+        self.size_bytes += len(piece)
+        yield self._counted(closing)
+
+
+def _with_header(header: Any, values: Values) -> Values:
+    yield header
+    yield from values
+
+
+def _operation(op: int, revision: int, values: Values) -> _Nested:
+    """Return a `ResponseOp`."""
+    return _Nested([*[None] * _PLACES.index(op), _Nested(_with_header([0, 0, revision, 0], values))])
+
+
+_PLACES: Final = (Op.RANGE, Op.PUT, Op.DELETE_RANGE, Op.TXN)
+
+
+# ---- from a view
+
+
+def of_view(view: View) -> Values:
+    """Yield the values of a `RangeResponse` or a `TxnResponse`."""
+    ranges = (_range_of(view.slices(request, revision)) for request, revision in view.ranges)
+    if view.succeeded is None:
+        yield from next(ranges)
+    else:
+        yield view.succeeded
+        yield _Repeated(_paced(_operation(Op.RANGE, view.revision, values) for values in ranges))
+
+
+def _paced(operations: Iterable[_Nested]) -> Iterator[_Nested | list[Any]]:
+    # Each range may look at many keys without a pause, and find none.
+    for operation in operations:
+        yield operation
+        yield []
+
+
+def _range_of(slices: RangeSlices) -> Values:
+    ending: list[Any] = []
+
+    def records() -> Iterator[list[bytes]]:
+        ending.extend((yield from slices))
+
+    yield _Repeated([key_value(decode_trusted(record)) for record in batch] for batch in records())
+    yield from ending
+
+
+# ---- from a reply
+
+
+@define
+class _Reply:
+    """Decodes a reply of coord.cddl from front to back. Each method yields the values of one kind of result."""
+
+    data: bytes
+    place: int = 0
+
+    def length(self) -> int:
+        """Enter an array."""
+        length, self.place = head_at(self.data, self.place)
+        return length
+
+    def item(self) -> Any:
+        """Return the next item. These results have numbers, bytes, arrays, booleans and null."""
+        major = self.data[self.place] >> 5
+        number, self.place = head_at(self.data, self.place)
+        if major == 0:
+            return number
+        if major == 2:
+            self.place += number
+            return self.data[self.place - number : self.place]
+        if major == 4:
+            return [self.item() for _ in range(number)]
+        return -1 - number if major == 1 else _SIMPLE[number]
+
+    def items(self, convert: Callable[[Any], Any]) -> Iterator[list[Any]]:
+        """Yield the items of an array, some at a time."""
+        left = self.length()
+        while left:
+            batch: list[Any] = []
+            end = self.place + RANGE_SLICE_BYTES
+            while len(batch) < min(left, _ITEMS_AT_ONCE) and self.place < end:
+                batch.append(convert(self.item()))
+            left -= len(batch)
+            yield batch
+            if left:
+                yield []
+
+    def range(self) -> Values:
+        """`range-result`."""
+        self.length()
+        yield _Repeated(self.items(key_value))
+        yield from (self.item(), self.item())
+
+    def put(self) -> Values:
+        """`put-result`."""
+        previous = self.item()
+        yield previous and key_value(previous)
+
+    def delete(self) -> Values:
+        """`delete-result`."""
+        self.length()
+        yield self.item()
+        yield _Repeated(self.items(key_value))
+
+    def txn(self) -> Values:
+        """`txn-result`."""
+        self.length()
+        yield self.item()
+        yield _Repeated(self._operation() for _ in range(self.length()))
+
+    def _operation(self) -> _Nested:
+        self.length()
+        op, revision = self.item(), self.item()
+        return _operation(op, revision, (self.range, self.put, self.delete, self.txn)[_PLACES.index(op)]())
+
+    def time_to_live(self) -> Values:
+        """The result of `lease-time-to-live`."""
+        self.length()
+        yield from (self.item(), self.item(), self.item())
+        yield _Repeated(self.items(bytes))
+
+    def leases(self) -> Values:
+        """The result of `lease-leases`."""
+        yield _Repeated(self.items(lambda lease: [lease]))
+
+
+_SIMPLE: Final = {20: False, 21: True, 22: None}
+RESULTS: Final[Mapping[str, Callable[[_Reply], Values]]] = {
+    "TxnResponse": _Reply.txn,
+    "DeleteRangeResponse": _Reply.delete,
+    "LeaseTimeToLiveResponse": _Reply.time_to_live,
+    "LeaseLeasesResponse": _Reply.leases,
+}
+"""The answers that can have many items. A range is not among them, because a large one is read from a view."""
+
+
+def of_reply(name: str, reply: bytes) -> tuple[int, Callable[[], Values]]:
+    """Return the revision of a reply without an error, and a function that yields the values of the message `name`."""
+    head = _Reply(reply)
+    head.length()
+    _, revision = head.item(), head.item()
+    return revision, lambda: RESULTS[name](_Reply(reply, head.place))

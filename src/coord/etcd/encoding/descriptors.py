@@ -1,0 +1,128 @@
+"""Builds protobuf descriptors of the served proto files from `schema`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final
+
+from attrs import define, field, frozen
+
+from coord.etcd.encoding.protobuf import write
+from coord.etcd.encoding.schema import CHOICES, ENUMS, MESSAGES, PACKAGES, Field
+
+_TYPES: Final = {"int64": 3, "uint64": 4, "int32": 5, "bool": 8, "string": 9, "bytes": 12, "uint32": 13}
+_MESSAGE, _ENUM = 11, 14
+_OPTIONAL, _REPEATED = 1, 3
+_NAMES: Final = {
+    "mvccpb": "kv.proto",
+    "etcdserverpb": "rpc.proto",
+    "authpb": "auth.proto",
+    "leasepb": "lease.proto",
+    "v3lockpb": "v3lock.proto",
+    "v3electionpb": "v3election.proto",
+    "grpc.health.v1": "grpc/health/v1/health.proto",
+    "grpc.reflection.v1": "grpc/reflection/v1/reflection.proto",
+    "grpc.reflection.v1alpha": "grpc/reflection/v1alpha/reflection.proto",
+}
+"""For each package, the file's usual name."""
+_SAME: Final = {"grpc.reflection.v1alpha": "grpc.reflection.v1"}
+"""Packages with the same messages as another one."""
+
+
+@frozen
+class Method:
+    """A method of a service."""
+
+    path: str
+    takes: str
+    gives: str
+    takes_many: bool = False
+    gives_many: bool = False
+
+
+@frozen
+class File:
+    """A proto file: its descriptor, and the full names of its contents."""
+
+    name: str
+    data: bytes
+    dependencies: tuple[str, ...]
+    services: tuple[str, ...]
+    symbols: frozenset[str]
+
+
+def files_of(methods: Iterable[Method]) -> dict[str, File]:
+    """Return the files with these methods, and those that they import, by name."""
+    services: dict[str, dict[str, list[Method]]] = {"mvccpb": {}, "authpb": {}}
+    for method in methods:
+        package, _, service = method.path.split("/")[1].rpartition(".")
+        services.setdefault(package, {}).setdefault(service, []).append(method)
+    files = [_Builder(package).build(inside) for package, inside in services.items()]
+    return {file.name: file for file in files}
+
+
+def _owners() -> Iterator[tuple[str, str]]:
+    for enum in ENUMS:
+        users = {name for name, fields in MESSAGES.items() if any(one.type == enum for one in fields)}
+        if len(users) == 1:
+            yield enum, users.pop()
+
+
+_OWNERS: Final[Mapping[str, str]] = dict(_owners())
+"""For each enumeration, the message that contains it, if there is one."""
+_HOMES: Final = {name: package for package, messages in PACKAGES.items() for name in messages}
+
+
+@define
+class _Builder:
+    """Builds the file of one package."""
+
+    package: str
+    _needs: set[str] = field(factory=set)
+    _symbols: set[str] = field(factory=set)
+
+    def build(self, services: Mapping[str, list[Method]]) -> File:
+        messages = PACKAGES[_SAME.get(self.package, self.package)]
+        described = [self._message(name, fields) for name, fields in messages.items()]
+        used = {one.type for fields in messages.values() for one in fields}
+        enums = [self._enum(name, "") for name in ENUMS if name in used and name not in _OWNERS]
+        offered = [[service, [self._method(service, one) for one in inside]] for service, inside in services.items()]
+        name, needs = _NAMES[self.package], tuple(sorted(self._needs))
+        data = write("FileDescriptorProto", [name, self.package, needs, described, enums, offered, "proto3"])
+        names = tuple(f"{self.package}.{service}" for service in services)
+        return File(name, data, needs, names, frozenset((*self._symbols, *names)))
+
+    def _message(self, name: str, fields: tuple[Field, ...]) -> list[Any]:
+        self._add(name)
+        enums = [self._enum(enum, f"{name}.") for enum, owner in _OWNERS.items() if owner == name]
+        choice = [[CHOICES[name]]] if name in CHOICES else []
+        return [name, list(map(self._field, fields)), enums, choice]
+
+    def _field(self, one: Field) -> list[Any]:
+        label = _REPEATED if one.is_repeated else _OPTIONAL
+        kind, type_name = _TYPES.get(one.type, 0), ""
+        if not kind:
+            kind, type_name = _MESSAGE if one.type in MESSAGES else _ENUM, self._full_name(one.type)
+        return [one.name, one.number, label, kind, type_name, 0 if one.is_choice else None]
+
+    def _enum(self, name: str, scope: str) -> list[Any]:
+        self._add(scope + name)
+        return [name, [[value, number] for number, value in enumerate(ENUMS[name])]]
+
+    def _method(self, service: str, method: Method) -> list[Any]:
+        name = method.path.rpartition("/")[2]
+        self._add(f"{service}.{name}")
+        types = self._full_name(method.takes), self._full_name(method.gives)
+        return [name, *types, method.takes_many, method.gives_many]
+
+    def _add(self, name: str) -> None:
+        self._symbols.add(f"{self.package}.{name}")
+
+    def _full_name(self, name: str) -> str:
+        owner = _OWNERS.get(name)
+        home = _HOMES.get(owner or name, self.package)
+        if home == _SAME.get(self.package):
+            home = self.package
+        if home != self.package:
+            self._needs.add(_NAMES[home])
+        return f".{home}.{owner}.{name}" if owner else f".{home}.{name}"

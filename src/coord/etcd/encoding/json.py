@@ -1,0 +1,316 @@
+"""The messages of `schema` as JSON, like in etcd's gateway.
+
+Bytes are base64, 64-bit numbers are strings, and enumerations are names. Default values are left out.
+"""
+
+from __future__ import annotations
+
+import re
+from base64 import b64encode, urlsafe_b64decode
+from binascii import Error as Base64Error
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from functools import cache
+from typing import Any, ClassVar, Final
+
+import orjson
+from attrs import define, frozen
+
+from coord.errors import DecodeError
+from coord.etcd.encoding.protobuf import Message
+from coord.etcd.encoding.request_limits import DEPTH_MAX, FIELDS_AT_ONCE, Todo, check_counts, in_steps, too_deep
+from coord.etcd.encoding.schema import ENUMS, MESSAGES, Field
+from coord.etcd.services.unary import key_value
+from coord.node.ports import NodePort
+
+_INVALID_ARGUMENT: Final = 3
+_TO_URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
+_BITS: Final = {
+    "int64": (-(1 << 63), 1 << 63),
+    "uint64": (0, 1 << 64),
+    "int32": (-(1 << 31), 1 << 31),
+    "uint32": (0, 1 << 32),
+}
+_DIGITS_MAX: Final = 32
+_BRACES: Final = re.compile(rb'["\\{}]')
+_BLANKS: Final = b" \t\r\n"
+
+
+@define
+class Json:
+    """The encoding of the JSON gateway: see `Form`."""
+
+    node: NodePort
+    separator: ClassVar[bytes] = b","
+
+    def read(self, name: str, data: bytes) -> Message:
+        """See `Form`."""
+        values, steps = _steps(name, data)
+        for _ in steps:
+            pass
+        return values
+
+    def reading(self, name: str, data: bytes) -> Generator[None, None, Message]:
+        """See `Form`."""
+        # The parser cannot pause, and makes 70 bytes of each `{}`. No real name or URL has many of these characters.
+        objects = data.count(b"{")
+        check_counts(name, data.count(b",") + data.count(b"[") + objects, objects - 1)
+        values, steps = _steps(name, data)
+        yield
+        yield from steps
+        return values
+
+    def unreadable(self, error: DecodeError) -> tuple[int, str]:
+        """See `Form`."""
+        return _INVALID_ARGUMENT, str(error)
+
+    def header(self, revision: int) -> Message:
+        """See `Form`."""
+        cluster, term, _ = self.node.context
+        return [cluster, self.node.member_id, revision, term]
+
+    def write(self, name: str, values: Sequence[Any]) -> bytes:
+        """See `Form`."""
+        return orjson.dumps(_write(name, values))
+
+    def only_header(self, revision: int) -> bytes:
+        """See `Form`."""
+        return self.write("DefragmentResponse", [self.header(revision)])
+
+    def only_key(self, data: bytes) -> bytes:
+        """See `Form`. JSON does not need the fast path."""
+        return b""
+
+    def found(self, revision: int, record: Message) -> bytes:
+        """See `Form`."""
+        return self.write("RangeResponse", [self.header(revision), [key_value(record)], False, 1])
+
+    def field(self, name: str, place: int, value: Any) -> bytes:
+        """See `Form`."""
+        return self.write(name, [*[None] * place, value])[1:-1]
+
+    def items(self, name: str, place: int, items: Sequence[Any]) -> bytes:
+        """See `Form`."""
+        return orjson.dumps(list(map(_to_json(MESSAGES[name][place].type), items)))[1:-1]
+
+    def around_items(self, field: Field) -> tuple[bytes, bytes]:
+        """See `Form`."""
+        return b'"%b":[' % field.name.encode(), b"]"
+
+    def around_message(self, field: Field | None, size_bytes: int) -> tuple[bytes, bytes]:
+        """See `Form`."""
+        return b"{" if field is None or field.is_repeated else b'"%b":{' % field.name.encode(), b"}"
+
+    def events(self, revision: int, watches: Sequence[int], events: Message) -> Iterator[bytes]:
+        """See `Form`."""
+        for watch_id in watches:
+            values = [self.header(revision), watch_id, False, False, 0, "", False, events]
+            yield self.write("WatchResponse", values)
+
+
+class Pieces:
+    """Splits a body into its JSON objects. Each byte is read only once."""
+
+    def __init__(self) -> None:
+        self._data = bytearray()
+        self._seen = self._depth = 0
+        self._is_text = False
+
+    def feed(self, data: bytes) -> list[bytes]:
+        """Return the objects that end in `data`."""
+        self._data += data
+        found, start, place = [], 0, self._seen
+        while match := _BRACES.search(self._data, place):
+            mark, place = match[0], match.end()
+            if self._is_text:
+                if mark == b"\\":
+                    place += 1
+                self._is_text = mark != b'"'
+            elif mark == b'"':
+                self._is_text = True
+            elif mark != b"\\":
+                self._depth += 1 if mark == b"{" else -1
+                if self._depth <= 0:
+                    self._depth = 0
+                    found.append(bytes(self._data[start:place]))
+                    start = place
+        self._seen = max(place, len(self._data)) - start
+        del self._data[:start]
+        return found
+
+    def rest(self) -> bytes:
+        """Return what is not a whole object."""
+        return bytes(self._data).strip(_BLANKS)
+
+    def __len__(self) -> int:
+        return len(self._data)
+
+
+# ---- reading
+
+
+@frozen
+class _Plan:
+    """How to decode an object: the position and conversion for each field name, in both spellings."""
+
+    initial: Message
+    repeated: tuple[int, ...]
+    places: Mapping[str, tuple[int, Field, Callable[[Any], Any]]]
+
+    def new(self) -> Message:
+        """Return the values of an empty message."""
+        values = self.initial.copy()
+        for at in self.repeated:
+            values[at] = []
+        return values
+
+
+@cache
+def _plan(name: str) -> _Plan:
+    initial: Message = []
+    places = {}
+    for place, field in enumerate(MESSAGES[name]):
+        convert = _from_json(field)
+        for spelling in (field.name, _camel(field.name)):
+            places[spelling] = place, field, convert
+        is_absent = field.is_choice or field.is_repeated or field.type in MESSAGES
+        initial.append(None if is_absent else _DEFAULTS.get(field.type, 0))
+    return _Plan(initial, tuple(at for at, field in enumerate(MESSAGES[name]) if field.is_repeated), places)
+
+
+_DEFAULTS: Final[dict[str, Any]] = {"bytes": b"", "string": "", "bool": False}
+
+
+def _camel(name: str) -> str:
+    first, *others = name.split("_")
+    return first + "".join(word.capitalize() for word in others)
+
+
+def _steps(name: str, data: bytes) -> tuple[Message, Generator[None, None, None]]:
+    """Return the values of a message, and the steps that fill them in."""
+    try:
+        value = orjson.loads(data)
+    except orjson.JSONDecodeError as error:
+        raise DecodeError(f"this is not JSON: {error}") from None
+    values = _plan(name).new()
+    return values, in_steps(name, _fill, name, values, value, 0)
+
+
+def _fill(todo: Todo, name: str, values: Message, value: Any, depth: int) -> tuple[int, int]:
+    """See `decoding.Fill`."""
+    if type(value) is not dict:
+        raise DecodeError(f"a {name} is an object, not {_shown(value)}")
+    if depth > DEPTH_MAX:
+        raise too_deep(name)
+    places, before = _plan(name).places, len(todo)
+    fields, chosen = len(value), ""
+    for key, item in value.items():
+        known = places.get(key)
+        if known is None or item is None:
+            continue
+        place, field, convert = known
+        if field.is_choice:
+            if chosen:
+                raise DecodeError(f"a {name} has {chosen} or {key}, not both")  # S42
+            chosen = key
+        if field.is_repeated and type(item) is not list:
+            raise DecodeError(f"{field.name} is an array, not {_shown(item)}")
+        items = item if field.is_repeated else (item,)
+        if field.type in MESSAGES:
+            check_counts(name, 0, len(items))
+            converted = [_plan(field.type).new() for _ in items]
+            todo += [(field.type, *pair, depth + 1) for pair in zip(converted, items, strict=True)]
+        elif len(items) > FIELDS_AT_ONCE:
+            raise DecodeError(f"{field.name} of a {name} has more than {FIELDS_AT_ONCE} items")
+        else:
+            converted = list(map(convert, items))
+        values[place] = converted if field.is_repeated else converted[0]
+        fields += len(items) if field.is_repeated else 0
+    return fields, len(todo) - before
+
+
+def _shown(item: Any) -> str:
+    """Return the start of a value for an error. `repr` would go through all of it, however deep."""
+    if type(item) in (list, dict) and item:
+        return "an array" if type(item) is list else "an object"
+    return repr(item[:40] if type(item) is str else item)[:40]
+
+
+def _from_json(field: Field) -> Callable[[Any], Any]:
+    """Return a function that converts a JSON value that is no message."""
+    kind = field.type
+
+    def convert(item: Any) -> Any:
+        if kind in _BITS:
+            return _number(field, item)
+        if kind in ENUMS:
+            return _choice(field, item)
+        if kind == "bytes" and type(item) is str:
+            return _bytes(field, item)
+        if type(item) is (bool if kind == "bool" else str) and kind != "bytes":
+            return item
+        raise DecodeError(f"{field.name} is {_WORDS[kind]}, not {_shown(item)}")
+
+    return convert
+
+
+_WORDS: Final = {"bool": "true or false", "string": "text", "bytes": "base64 in quotes"}
+
+
+def _number(field: Field, item: Any) -> int:
+    lowest, end = _BITS[field.type]
+    try:
+        # A larger float has lost digits already, and would name another lease or revision.
+        is_whole = type(item) is float and item.is_integer() and abs(item) <= 1 << 53
+        if (type(item) is str and len(item) <= _DIGITS_MAX) or type(item) is int or is_whole:
+            number = int(item)
+            if lowest <= number < end:
+                return number
+    except ValueError:
+        pass
+    raise DecodeError(f"{field.name} is a whole number of type {field.type}, not {_shown(item)}")
+
+
+def _choice(field: Field, item: Any) -> int:
+    names = ENUMS[field.type]
+    if type(item) is int and -(1 << 31) <= item < 1 << 31:
+        return item
+    if item in names:
+        return names.index(item)
+    raise DecodeError(f"{field.name} is one of {', '.join(names)}, not {_shown(item)}")
+
+
+def _bytes(field: Field, item: str) -> bytes:
+    """Decode base64 in any form: URL-safe or not, with padding or not."""
+    try:
+        text = item.encode("ascii").translate(_TO_URL_SAFE).rstrip(b"=")
+        if not re.fullmatch(rb"[\w-]*", text):
+            raise ValueError(item)
+        return urlsafe_b64decode(text + b"=" * (-len(text) % 4))
+    except (ValueError, Base64Error):
+        raise DecodeError(f"{field.name} is base64, not {_shown(item)}") from None
+
+
+# ---- writing
+
+
+def _write(name: str, values: Sequence[Any]) -> dict[str, Any]:
+    written = {}
+    for value, field in zip(values, MESSAGES[name], strict=False):
+        if value or (field.is_choice and value is not None):
+            to_json = _to_json(field.type)
+            written[field.name] = list(map(to_json, value)) if field.is_repeated else to_json(value)
+    return written
+
+
+@cache
+def _to_json(kind: str) -> Callable[[Any], Any]:
+    if kind in MESSAGES:
+        return lambda value: _write(kind, value)
+    if kind in ("int64", "uint64"):
+        return str
+    if kind == "bytes":
+        return lambda value: b64encode(value).decode()
+    if kind in ENUMS:
+        names = ENUMS[kind]
+        return lambda value: names[value] if 0 <= value < len(names) else value
+    return lambda value: value

@@ -1,0 +1,321 @@
+"""Protobuf's wire format for the messages of `schema`. A message is a list of values.
+
+There are no classes or dictionaries for messages, because they would take most of the time for small ones.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Generator, Mapping, Sequence
+from functools import cache
+from typing import Any, Final
+
+from attrs import frozen
+
+from coord.errors import DecodeError
+from coord.etcd.encoding.request_limits import DEPTH_MAX, FIELDS_AT_ONCE, Todo, in_steps, too_deep
+from coord.etcd.encoding.schema import ENUMS, MESSAGES, Field
+
+Message = list[Any]
+_Convert = Callable[[Any], Any]
+"""Converts an encoded value that is no message."""
+
+_VARINT: Final = 0
+_BYTES: Final = 2
+_FIXED: Final = {1: 8, 5: 4}
+"""The size of a value, by wire type. No message here uses these types."""
+_STEP: Final = range(FIELDS_AT_ONCE)
+
+_UINT64: Final = 1 << 64
+_INT64: Final = 1 << 63
+_DEFAULTS: Final[dict[str, Any]] = {"bytes": b"", "string": "", "bool": False}
+_SIGNED: Final = frozenset(("int64", "int32", *ENUMS))
+
+
+def varint(value: int) -> bytes:
+    """Return an encoded integer. A negative one takes ten bytes."""
+    if 0 <= value < 0x80:
+        return _SMALL[value]
+    # Most revisions and lengths, without a loop.
+    if 0 <= value < 0x4000:
+        return bytes((value & 0x7F | 0x80, value >> 7))
+    if 0 <= value < 0x200000:
+        return bytes((value & 0x7F | 0x80, value >> 7 & 0x7F | 0x80, value >> 14))
+    value &= _UINT64 - 1
+    parts = bytearray()
+    while value >= 0x80:
+        parts.append(value & 0x7F | 0x80)
+        value >>= 7
+    parts.append(value)
+    return bytes(parts)
+
+
+_SMALL: Final = tuple(bytes((value,)) for value in range(0x80))
+
+
+def _read_varint(data: bytes, place: int) -> tuple[int, int]:
+    value = shift = 0
+    while True:
+        byte = data[place]
+        place += 1
+        value |= (byte & 0x7F) << shift
+        if byte < 0x80:
+            return value & _UINT64 - 1, place
+        shift += 7
+        if shift > 63:
+            raise DecodeError("a number is longer than ten bytes")
+
+
+def read(name: str, data: bytes) -> Message:
+    """Decode a message into the values of its fields. Unknown fields are ignored. Raises `DecodeError`."""
+    plan = _plan(name)
+    values = plan.new()
+    todo: Todo = deque()
+    _fill(todo, plan, values, data, 0, len(data), 0)
+    while todo:
+        _fill(todo, *todo.popleft())
+    return values
+
+
+def reading(name: str, data: bytes) -> Generator[None, None, Message]:
+    """Do what `read` does in steps, within the limits of a request. Raises `ApiError` too."""
+    plan = _plan(name)
+    values = plan.new()
+    yield from in_steps(name, _fill, plan, values, data, 0, len(data), 0)
+    return values
+
+
+def write(name: str, values: Sequence[Any]) -> bytes:
+    """Encode a message. Default values are left out, as in proto3.
+
+    A message in it may be given as encoded bytes.
+    """
+    return _writer(name)(values)
+
+
+@frozen
+class _Plan:
+    """How to decode a message.
+
+    `fields` has, for each tag: the position of the value, whether it repeats, its conversion or the name of its
+    message, and the positions of the other fields of its `oneof`.
+    """
+
+    name: str
+    initial: Message
+    repeated: tuple[int, ...]
+    fields: Mapping[int, tuple[int, bool, _Convert | None, str, tuple[int, ...]]]
+    by_number: Mapping[int, Field]
+
+    def new(self) -> Message:
+        """Return the values of an empty message."""
+        values = self.initial.copy()
+        for at in self.repeated:
+            values[at] = []
+        return values
+
+
+@cache
+def _plan(name: str) -> _Plan:
+    fields = list(enumerate(MESSAGES[name]))
+    return _Plan(
+        name,
+        [None if field.is_choice or field.is_repeated else _default(field) for _, field in fields],
+        tuple(place for place, field in fields if field.is_repeated),
+        {
+            _tag(field): (
+                place,
+                field.is_repeated,
+                _from_wire(field),
+                field.type if field.type in MESSAGES else "",
+                tuple(at for at, other in fields if field.is_choice and other.is_choice and at != place),
+            )
+            for place, field in fields
+        },
+        {field.number: field for _, field in fields},
+    )
+
+
+def _fill(todo: Todo, plan: _Plan, values: Message, data: bytes, place: int, end: int, depth: int) -> tuple[int, int]:
+    """See `decoding.Fill`. The message is `data[place:end]`: a copy for each level would multiply a large value."""
+    fields, queued = plan.fields, 0
+    try:
+        for count in _STEP:
+            if place >= end:
+                return count, queued
+            tag, place = (data[place], place + 1) if data[place] < 0x80 else _read_varint(data, place)
+            if tag & 5:
+                begin = place = place + _fixed_bytes(plan.name, tag)
+            else:
+                # A length or the value itself follows the tag.
+                number, begin = (data[place], place + 1) if data[place] < 0x80 else _read_varint(data, place)
+                place = begin + number if tag & _BYTES else begin
+            if place > end:
+                raise IndexError
+            field = fields.get(tag)
+            if field is None:
+                if tag >> 3 in plan.by_number:
+                    todo.appendleft((plan, values, data, place, end, depth))
+                    return count + 1 + _unpack(plan, values, tag, data[begin:place]), queued
+                continue
+            at, is_repeated, convert, inner, rivals = field
+            value: Any
+            if inner:
+                if depth >= DEPTH_MAX:
+                    raise too_deep(inner)
+                # As protobuf says, a message that comes twice is merged.
+                inner_plan = _plan(inner)
+                value = inner_plan.new() if is_repeated or values[at] is None else values[at]
+                todo.append((inner_plan, value, data, begin, place, depth + 1))
+                queued += 1
+            else:
+                value = data[begin:place] if tag & _BYTES else number
+                value = value if convert is None else convert(value)
+            if is_repeated:
+                values[at].append(value)
+            else:
+                values[at] = value
+                # As protobuf says, the last field of a `oneof` counts.
+                for rival in rivals:
+                    values[rival] = None
+    except IndexError:
+        raise DecodeError(f"a {plan.name} ends too early") from None
+    except UnicodeDecodeError as error:
+        raise DecodeError(f"a text in a {plan.name} is not UTF-8: {error}") from None
+    todo.appendleft((plan, values, data, place, end, depth))
+    return FIELDS_AT_ONCE, queued
+
+
+def _fixed_bytes(name: str, tag: int) -> int:
+    if tag & 7 not in _FIXED:
+        raise DecodeError(f"a {name} has a field of the unknown wire type {tag & 7}")
+    return _FIXED[tag & 7]
+
+
+def _unpack(plan: _Plan, values: Message, tag: int, data: bytes) -> int:
+    """Add the numbers of a packed repeated field, and return how many they are."""
+    field = plan.by_number[tag >> 3]
+    if tag & 7 != _BYTES or not field.is_repeated:
+        # S42: if it were skipped as unknown, a put would lose its lease, or a range its end.
+        raise DecodeError(f"{field.name} of a {plan.name} has the wrong wire type {tag & 7}")
+    at, _, convert, _, _ = plan.fields[_tag(field)]
+    place = count = 0
+    while place < len(data):
+        number, place = _read_varint(data, place)
+        values[at].append(number if convert is None else convert(number))
+        count += 1
+        if count > FIELDS_AT_ONCE:
+            raise DecodeError(f"{field.name} of a {plan.name} has more than {FIELDS_AT_ONCE} numbers")
+    return count
+
+
+def _tag(field: Field) -> int:
+    return field.number << 3 | (_BYTES if _is_long(field) else _VARINT)
+
+
+def _is_long(field: Field) -> bool:
+    return field.type in ("bytes", "string") or field.type in MESSAGES
+
+
+def _default(field: Field) -> Any:
+    return None if field.type in MESSAGES else _DEFAULTS.get(field.type, 0)
+
+
+def _from_wire(field: Field) -> _Convert | None:
+    """Return a function that converts an encoded value, or None if it needs no conversion."""
+    if field.type == "string":
+        return bytes.decode
+    if field.type == "bool":
+        return bool
+    if field.type in _SIGNED:
+        return lambda number: number - _UINT64 if number >= _INT64 else number
+    return None
+
+
+@cache
+def _writer(name: str) -> Callable[[Sequence[Any]], bytes]:
+    if name in _BY_HAND:
+        return _BY_HAND[name]
+    plan = [(_to_wire(field), field.is_choice) for field in MESSAGES[name]]
+
+    def write_message(values: Sequence[Any]) -> bytes:
+        parts: list[bytes] = []
+        for value, (to_wire, is_choice) in zip(values, plan, strict=False):
+            if value or (is_choice and value is not None):
+                parts.append(to_wire(value))
+        return b"".join(parts)
+
+    return write_message
+
+
+# These functions take a third of the time of the general ones. Most answers consist of these messages.
+
+
+def _write_key_value(values: Sequence[Any]) -> bytes:
+    key, create_revision, mod_revision, version, value, lease = values
+    parts = [b"\x0a", varint(len(key)), key]
+    if create_revision:
+        parts += (b"\x10", varint(create_revision))
+    parts += (b"\x18", varint(mod_revision))
+    if version:
+        parts += (b"\x20", varint(version))
+    if value:
+        parts += (b"\x2a", varint(len(value)), value)
+    if lease:
+        parts += (b"\x30", varint(lease))
+    return b"".join(parts)
+
+
+def write_found(header: bytes, record: Sequence[Any]) -> bytes:
+    """Return a `RangeResponse` with one pair, from a record of coord."""
+    key, create_revision, mod_revision, version, lease, value = record
+    created = varint(create_revision)
+    modified = created if mod_revision == create_revision else varint(mod_revision)
+    pair = b"\x0a%b%b\x10%b\x18%b\x20%b" % (varint(len(key)), key, created, modified, varint(version))
+    if value:
+        pair += b"\x2a%b%b" % (varint(len(value)), value)
+    if lease:
+        pair += b"\x30" + varint(lease)
+    return b"\x0a%b%b\x12%b%b\x20\x01" % (varint(len(header)), header, varint(len(pair)), pair)
+
+
+def _write_range_response(values: Sequence[Any]) -> bytes:
+    header, pairs, more, count = values
+    parts: list[bytes] = []
+    if header:
+        data = header if type(header) is bytes else _writer("ResponseHeader")(header)
+        parts += (b"\x0a", varint(len(data)), data)
+    for pair in pairs or ():
+        data = _write_key_value(pair)
+        parts += (b"\x12", varint(len(data)), data)
+    if more:
+        parts.append(b"\x18\x01")
+    if count:
+        parts += (b"\x20", varint(count))
+    return b"".join(parts)
+
+
+_BY_HAND: Final = {"KeyValue": _write_key_value, "RangeResponse": _write_range_response}
+
+
+def _to_wire(field: Field) -> Callable[[Any], bytes]:
+    """Return a function that encodes a field with its tag."""
+    tag, kind = varint(_tag(field)), field.type
+    if field.is_repeated and not _is_long(field):
+        packed = varint(field.number << 3 | _BYTES)
+
+        def write_numbers(value: Any) -> bytes:
+            numbers = b"".join(map(varint, value))
+            return packed + varint(len(numbers)) + numbers
+
+        return write_numbers
+
+    def write_one(value: Any) -> bytes:
+        if kind in MESSAGES and type(value) is not bytes:
+            # Looked up when needed, because messages can contain each other.
+            value = _writer(kind)(value)
+        data: bytes = value.encode() if kind == "string" else value
+        return tag + varint(len(data)) + data
+
+    one = write_one if _is_long(field) else lambda value: tag + varint(int(value))
+    return (lambda value: b"".join(map(one, value))) if field.is_repeated else one

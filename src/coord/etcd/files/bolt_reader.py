@@ -1,0 +1,191 @@
+"""Reads the buckets of a bbolt file, page by page. `pages` describes the format."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Callable, Iterator
+from typing import BinaryIO, Final, NoReturn
+
+from attrs import define, field
+from crc32c import crc32c
+
+from coord.errors import DamageError, DataDirError
+from coord.etcd.files.bolt_pages import (
+    BRANCH,
+    BUCKET,
+    CHILD,
+    ENTRY_BYTES,
+    HEAD,
+    HEAD_BYTES,
+    IS_BUCKET,
+    LEAF,
+    META_BYTES,
+    PAGE_SIZES,
+    ROW,
+    Meta,
+    is_like_meta,
+    read_meta,
+)
+
+ReadAt = Callable[[int, int], bytes]
+"""Returns so many bytes from an offset on, or fewer at the end."""
+Pair = tuple[bytes, bytes]
+
+_SHA_BYTES: Final = 32
+_UNIT_BYTES: Final = 512
+"""All page sizes are multiples of this. So a file with a checksum at its end can be told from one without."""
+_PIECE_BYTES: Final = 1 << 20
+_DEPTH_MAX: Final = 32
+_PAGE_BYTES_MAX: Final = 128 << 20
+"""With those on which it continues. bbolt splits a page that has more than four rows, and etcd's have some MiB."""
+
+
+def open_bolt(file: BinaryIO, name: str) -> Bolt | None:
+    """Return how to read a file, or None if it is not of bbolt. `name` is for errors.
+
+    Raises `DamageError` if it begins like one, but cannot be read, and `DataDirError` if only a later release can.
+    """
+    descriptor = file.fileno()
+
+    def read(offset: int, length: int) -> bytes:
+        return os.pread(descriptor, length, offset)
+
+    try:
+        if any(True for _ in _metas(read)):
+            return Bolt(read, os.fstat(descriptor).st_size, name)
+    except DataDirError as error:
+        raise DataDirError(f"{name} cannot be read: {error}; use a later one") from None
+    for offset in (0, *PAGE_SIZES):
+        if is_like_meta(read(offset, META_BYTES)):
+            raise DamageError(f"{name} is damaged or cut off in the page at byte {offset}; take the snapshot again")
+    return None
+
+
+def size_of(start: bytes) -> int:
+    """Return how many bytes the pages of a file have that begins like this, or 0 if that cannot be told."""
+    metas = _metas(lambda offset, length: start[offset : offset + length])
+    return max((meta.end * meta.page_size for meta in metas), default=0)
+
+
+def _metas(read: ReadAt) -> Iterator[Meta]:
+    for offset in (0, *PAGE_SIZES):
+        meta = read_meta(read(offset, META_BYTES))
+        if meta is not None and meta.page_size in PAGE_SIZES and offset in (0, meta.page_size):
+            yield meta
+
+
+@define
+class Bolt:
+    """A file of bbolt, see `open_bolt`. The methods raise `DamageError`, which names the place."""
+
+    read: ReadAt
+    size_bytes: int
+    name: str
+    _meta: Meta = field(init=False)
+    _visited: int = 0
+
+    def __attrs_post_init__(self) -> None:
+        self._meta = max(_metas(self.read), key=lambda meta: meta.transaction)
+        ends_at = self._meta.end * self._meta.page_size
+        if self.size_bytes < ends_at:
+            raise DamageError(
+                f"{self.name} is cut off: it ends at byte {self.size_bytes} of {ends_at}; take the snapshot again"
+            )
+
+    def check(self) -> None:
+        """Compare the file with its SHA-256, and with the rules of the format if it is wrong."""
+        if self.size_bytes % _UNIT_BYTES != _SHA_BYTES:
+            raise DamageError(
+                f"{self.name} has no SHA-256 after its last page: it is cut off there, or was copied from a data "
+                "directory, which 'coord snapshot restore --skip-hash-check' takes too"
+            )
+        digest, end = hashlib.sha256(), self.size_bytes - _SHA_BYTES
+        for offset in range(0, end, _PIECE_BYTES):
+            digest.update(self.read(offset, min(_PIECE_BYTES, end - offset)))
+        if digest.digest() != self.read(end, _SHA_BYTES):
+            for bucket in self.buckets().values():
+                for _ in self.pairs(bucket):
+                    pass
+            raise DamageError(
+                f"{self.name} is damaged: its SHA-256 at byte {end} does not match the {end} bytes before it, which "
+                "are well-formed: a value has changed; take the snapshot again"
+            )
+
+    def short_hash(self) -> int:
+        """Return the hash that `etcdctl snapshot status` prints. It covers all rows, but no page."""
+        value = 0
+        for name, bucket in self.buckets().items():
+            value = crc32c(name, value)
+            for rows in self.pairs(bucket):
+                value = crc32c(b"".join([part for row in rows for part in row]), value)
+        return value
+
+    def buckets(self) -> dict[bytes, bytes]:
+        """Return what `pairs` needs to read each bucket, by name."""
+        return {key: value for rows in self._leaves(self._meta.root, IS_BUCKET) for key, value in rows}
+
+    def pairs(self, bucket: bytes) -> Iterator[list[Pair]]:
+        """Yield the rows of a bucket in key order, page by page."""
+        root = BUCKET.unpack_from(bucket)[0] if len(bucket) >= BUCKET.size else 0
+        if root:
+            yield from self._leaves(root, 0)
+        elif len(bucket) >= BUCKET.size + HEAD_BYTES:
+            yield self._rows(0, bucket[BUCKET.size :], 0)
+        else:
+            self._fail(self._meta.root, "a bucket has no pages")
+
+    def _leaves(self, root: int, flags: int) -> Iterator[list[Pair]]:
+        self._visited = 0
+        last = b""
+        for rows in self._walk(root, flags, 0):
+            for key, _ in rows:
+                # This also ends a walk in circles.
+                if key <= last:
+                    self._fail(root, f"the keys of its tree are out of order at {key!r}")
+                last = key
+            yield rows
+
+    def _walk(self, page: int, flags: int, depth: int) -> Iterator[list[Pair]]:
+        data = self._page(page)
+        _, kind, count, _ = HEAD.unpack_from(data)
+        if kind == LEAF:
+            yield self._rows(page, data, flags)
+        elif kind == BRANCH and depth < _DEPTH_MAX and HEAD_BYTES + count * ENTRY_BYTES <= len(data):
+            for _, _, child in CHILD.iter_unpack(data[HEAD_BYTES : HEAD_BYTES + count * ENTRY_BYTES]):
+                yield from self._walk(child, flags, depth + 1)
+        else:
+            self._fail(page, "it is no part of a tree")
+
+    def _page(self, page: int) -> bytes:
+        size = self._meta.page_size
+        self._visited += 1
+        if not 1 < page < self._meta.end or self._visited > self._meta.end:
+            self._fail(page, "it cannot be part of a tree")
+        data = self.read(page * size, size)
+        own, _, _, more = HEAD.unpack_from(data)
+        if own != page or page + more >= self._meta.end or more * size > _PAGE_BYTES_MAX:
+            self._fail(page, f"it begins like page {own} with {more} more")
+        return data + self.read((page + 1) * size, more * size) if more else data
+
+    def _rows(self, page: int, data: bytes, flags: int) -> list[Pair]:
+        _, _, count, _ = HEAD.unpack_from(data)
+        rows: list[Pair] = []
+        at, size = HEAD_BYTES, len(data)
+        if at + count * ENTRY_BYTES > size:
+            self._fail(page, f"{count} rows do not fit")
+        end = 0
+        for kind, place, key_bytes, value_bytes in ROW.iter_unpack(data[at : at + count * ENTRY_BYTES]):
+            # Rows that share their bytes could fill any memory.
+            begin, free = at + place, end
+            middle = begin + key_bytes
+            end = middle + value_bytes
+            if begin < free or end > size or kind != flags:
+                self._fail(page, f"row {len(rows)} is not well-formed")
+            rows.append((data[begin:middle], data[middle:end]))
+            at += ENTRY_BYTES
+        return rows
+
+    def _fail(self, page: int, why: str) -> NoReturn:
+        place = f"page {page} at byte {page * self._meta.page_size}"
+        raise DamageError(f"{self.name} is damaged in {place}: {why}; take the snapshot again")

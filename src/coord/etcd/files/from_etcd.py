@@ -1,0 +1,178 @@
+"""Reads etcd's data as a snapshot of coord. So whatever takes a snapshot also takes a file of etcd."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from attrs import define, evolve, field
+
+from coord.codec import encode
+from coord.errors import DamageError, DataDirError, DecodeError
+from coord.etcd.encoding.protobuf import read
+from coord.etcd.files.auth import permissions_of
+from coord.etcd.files.bolt_reader import Bolt, Pair
+from coord.etcd.files.counts import Counts
+from coord.etcd.files.key_values import read_row_key, record_of
+from coord.limits import LEASE_TTL_S_MAX, USER_NAME_BYTES_MAX
+from coord.mvcc.auth_rows import StoredAuth, User
+from coord.mvcc.backend import Table
+from coord.mvcc.machine import META_KEY
+from coord.mvcc.restored import Meta, foreign_meta
+from coord.protocol.features import OLDEST, USERS
+from coord.protocol.passwords import is_hash
+from coord.store.contents import Contents
+from coord.store.layout import RECORDS, seal_value, stored_records
+from coord.store.snapshot import Packing, Read, no_rest
+
+FINISHED: Final = b"finishedCompactRev"
+_GRANTED: Final = 1
+"""The index at which all leases count as granted. It is that of the view."""
+
+
+@define
+class EtcdView:
+    """A view of etcd's data, for a restore. The restore replaces members, drops alarms, and lets the revision jump.
+
+    `chance` is a random number.
+    """
+
+    bolt: Bolt
+    chance: int
+    applied: tuple[int, int] = (1, 1)
+    counts: Counts = field(factory=Counts)
+    """What was read so far."""
+    _buckets: dict[bytes, bytes] = field(init=False)
+    _revision: int = 1
+
+    def __attrs_post_init__(self) -> None:
+        self._buckets = self.bolt.buckets()
+        if b"key" not in self._buckets or b"meta" not in self._buckets:
+            raise DataDirError(f"{self.bolt.name} is a file of bbolt, but not of etcd: it has no keys")
+
+    def pairs(self, name: str) -> Iterator[Pair]:
+        """See `View`. Ask for the records first, because the revision is found there."""
+        if name == RECORDS:
+            yield from self._records()
+        elif name == Table.META:
+            yield _sealed(META_KEY, foreign_meta(self._meta()))
+        elif name == Table.LEASES:
+            for lease, ttl_s in self.leases():
+                self.counts.leases += 1
+                yield _sealed(lease.to_bytes(8, "big"), encode([ttl_s, _GRANTED]))
+        elif name == Table.AUTH:
+            yield from (_sealed(key, row) for key, row in self.auth().rows())
+
+    def _records(self) -> Iterator[Pair]:
+        with self._decoding("keys"):
+            for rows in self.bolt.pairs(self._buckets[b"key"]):
+                # An empty row only raises the revision: `etcdutl snapshot restore --bump-revision` makes one.
+                records = [record_of(row, value) for row, value in rows if value]
+                self.counts.changes += len(records)
+                yield from zip(*stored_records(records), strict=True)
+                if rows:
+                    self._revision = read_row_key(rows[-1][0])[0]
+
+    def _meta(self) -> Meta:
+        compacted = [value for key, value in self._rows(b"meta") if key == FINISHED]
+        # The last revision can be compacted away, if it was a delete.
+        with self._decoding("facts"):
+            revision = max([self._revision, *(read_row_key(value)[0] for value in compacted)])
+        return Meta(revision, self.chance >> 1, OLDEST if self.auth().is_empty else USERS.since)
+
+    def leases(self) -> Iterator[tuple[int, int]]:
+        """Yield the id and the TTL in seconds of each lease. Raises `DataDirError` for one that coord cannot have."""
+        with self._decoding("leases"):
+            for _, value in self._rows(b"lease"):
+                lease, ttl_s, _ = read("Lease", value)
+                if lease <= 0 or not 0 < ttl_s <= LEASE_TTL_S_MAX:
+                    raise self._refusal(f"cannot have the lease {lease:x} with a TTL of {ttl_s} s: revoke it in etcd")
+                yield lease, ttl_s
+
+    def auth(self) -> StoredAuth:
+        """Return users and roles. Raises `DataDirError` for a name or a password that coord cannot take."""
+        facts = dict(self._rows(b"auth"))
+        is_on = facts.get(b"authEnabled") == b"\1"
+        revision = int.from_bytes(facts.get(b"authRevision", b"\1")[-8:], "big")
+        auth = StoredAuth(is_on, revision)
+        with self._decoding("users and roles"):
+            for _, value in self._rows(b"authUsers"):
+                name, password, roles, options = read("User", value)
+                # etcd stores a new password for a user without one too, but never lets it in by that.
+                hashed = "" if options and options[0] else password.decode("ascii", "replace")
+                if hashed and not is_hash(hashed):
+                    remedy = "change it in etcd, with --bcrypt-cost=10"
+                    raise self._refusal(f"cannot check the password of user {self._name(name)!r}: {remedy}")
+                auth.users[self._name(name)] = User(revision, hashed, tuple(sorted(roles)))
+            for _, value in self._rows(b"authRoles"):
+                name, permissions = read("Role", value)
+                auth.roles[self._name(name)] = permissions_of(permissions)
+        self.counts.users, self.counts.roles = len(auth.users), len(auth.roles)
+        return auth
+
+    def _name(self, name: bytes) -> str:
+        text = name.decode("utf-8", "surrogateescape")
+        if not 0 < len(name) <= USER_NAME_BYTES_MAX or not text.isprintable():
+            shown, why = text[:USER_NAME_BYTES_MAX], f"a name has at most {USER_NAME_BYTES_MAX} bytes, all printable"
+            raise self._refusal(f"cannot have the user or role {shown!r}, as {why}: delete it in etcd")
+        return text
+
+    def _refusal(self, why: str) -> DataDirError:
+        return DataDirError(f"{self.bolt.name}: coord {why}, and save a new snapshot")
+
+    @contextmanager
+    def _decoding(self, what: str) -> Iterator[None]:
+        try:
+            yield
+        except DecodeError as error:
+            raise DamageError(f"{self.bolt.name} is damaged in its {what}, {error}; take the snapshot again") from error
+
+    def _rows(self, bucket: bytes) -> Iterator[Pair]:
+        if bucket in self._buckets:
+            for rows in self.bolt.pairs(self._buckets[bucket]):
+                yield from rows
+
+
+def _sealed(key: bytes, value: bytes) -> Pair:
+    return key, seal_value(key, value)
+
+
+@define
+class EtcdSnapshot:
+    """Reads a file of etcd like one of `coord snapshot save`: call it with a number of bytes."""
+
+    view: EtcdView
+    _read: Read = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._read = joined(b"".join(buffers) for buffers in Packing(self.view, no_rest).chunks())
+
+    def __call__(self, length: int) -> bytes:
+        """See `Read`."""
+        return self._read(length)
+
+    def with_own_size(self, contents: Contents) -> Contents:
+        """Return the facts with the size and the hash that etcd's own tools print for this file."""
+        bolt = self.view.bolt
+        head = evolve(contents.head, size_bytes=bolt.size_bytes, sha256=bolt.short_hash().to_bytes(4, "big"))
+        return evolve(contents, head=head)
+
+
+def joined(pieces: Iterable[bytes]) -> Read:
+    """Return what reads pieces like a file."""
+    following = iter(pieces)
+    left = b""
+
+    def take(length: int) -> bytes:
+        nonlocal left
+        parts: list[bytes] = [left]
+        missing = length - len(left)
+        while missing > 0 and (piece := next(following, b"")):
+            parts.append(piece)
+            missing -= len(piece)
+        data = b"".join(parts)
+        left = data[length:]
+        return data[:length]
+
+    return take

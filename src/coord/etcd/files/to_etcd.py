@@ -1,0 +1,107 @@
+"""Writes the state of a cluster as a snapshot file of etcd."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+from typing import Final
+
+from attrs import define, evolve, field
+
+from coord.codec import decode_trusted
+from coord.disk import File
+from coord.etcd.encoding.protobuf import write
+from coord.etcd.files.auth import notes_for_etcd, role_rows, user_rows
+from coord.etcd.files.bolt_writer import BoltWriter
+from coord.etcd.files.counts import Counts
+from coord.etcd.files.from_etcd import FINISHED
+from coord.etcd.files.key_values import row_key, rows_of
+from coord.mvcc.auth_rows import StoredAuth
+from coord.mvcc.backend import Table
+from coord.mvcc.restored import read_meta
+from coord.store.contents import Contents, Counter
+from coord.store.engine import View
+from coord.store.layout import CHECKSUM_BYTES, CONTENT, RECORDS, check_values
+from coord.store.snapshot import Read, Rest, batches, no_rest, scan_snapshot
+from coord.store.unfinished import UnfinishedImports
+from coord.types import NEVER_COMPACTED
+
+_BUCKETS: Final = b"alarm auth authRoles authUsers cluster key lease members members_removed meta".split()
+"""etcd ends when one is missing. A restore fills those of the members."""
+_PIECE_BYTES: Final = 1 << 20
+
+
+@define
+class _Rows:
+    """Takes the pairs of a snapshot, and adds etcd's rows."""
+
+    writer: BoltWriter
+    auth: StoredAuth = field(factory=StoredAuth)
+    counts: Counts = field(factory=Counts)
+    compact_revision: int = NEVER_COMPACTED
+    is_within_import: bool = False
+    _imports: UnfinishedImports = field(factory=UnfinishedImports)
+
+    def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
+        """See `Taker`."""
+        rows = [value[CHECKSUM_BYTES:] for value in values]
+        if name == RECORDS:
+            self.counts.changes += len(rows)
+            self.writer.bucket(b"key").extend(rows_of(keys, rows))
+        elif name == Table.LEASES:
+            self.counts.leases += len(rows)
+            for key, row in zip(keys, rows, strict=True):
+                ttl_s, *_ = decode_trusted(row)
+                self.writer.bucket(b"lease").add(key, write("Lease", [int.from_bytes(key, "big"), ttl_s, 0]))
+        elif name == Table.AUTH:
+            self.auth.take(zip(keys, rows, strict=True))
+        elif name == Table.IMPORTS:
+            self.is_within_import |= bool(list(self._imports.kept(zip(keys, values, strict=True))))
+        elif name == Table.META:
+            self.compact_revision = read_meta(rows[0]).compact_revision
+
+    def finish(self, rest: Rest) -> None:
+        """Add what belongs to the whole, and the SHA-256 of all before it."""
+        bucket, auth = self.writer.bucket, self.auth
+        roles = list(role_rows(auth))
+        self.counts.users, self.counts.roles = len(auth.users), len(roles)
+        for name in _BUCKETS:
+            bucket(name)
+        bucket(b"auth").add(b"authEnabled", b"\1" if auth.is_on else b"\0")
+        bucket(b"auth").add(b"authRevision", auth.revision.to_bytes(8, "big"))
+        bucket(b"authUsers").extend(user_rows(auth))
+        bucket(b"authRoles").extend(roles)
+        bucket(b"meta").add(b"consistent_index", bytes(8))
+        if self.compact_revision > 0:
+            compacted = row_key(self.compact_revision, 0)
+            bucket(b"meta").add(FINISHED, compacted)
+            bucket(b"meta").add(b"scheduledCompactRev", compacted)
+
+        file, digest, size = self.writer.file, hashlib.sha256(), self.writer.finish()
+        for offset in range(0, size, _PIECE_BYTES):
+            digest.update(file.read(offset, _PIECE_BYTES))
+            rest()
+        file.write_synced(size, [digest.digest()])
+
+
+def write_view(view: View, file: File, rest: Rest = no_rest) -> None:
+    """Write a store's data into a new file that `etcdctl snapshot restore` takes. See `Translate`."""
+    rows = _Rows(BoltWriter(file))
+    for name in CONTENT:
+        for keys, values in batches(view.pairs(name)):
+            check_values(name, keys, values)
+            rows.put(name, keys, values)
+            rest()
+    rows.finish(rest)
+
+
+def write_etcd(read: Read, name: str, file: File) -> tuple[Contents, Counts]:
+    """Write a snapshot into a new file that `etcdctl snapshot restore` takes. Raises as `scan_snapshot`."""
+    rows = _Rows(BoltWriter(file))
+    counter = Counter(name, rows)
+    contents = counter.result(scan_snapshot(read, name, counter))
+    rows.finish(no_rest)
+    notes = list(notes_for_etcd(rows.auth))
+    if rows.is_within_import:
+        notes.append("An import was written in part, and the file lacks its rest. Export again when it has ended.")
+    return evolve(contents, notes=notes), rows.counts

@@ -1,0 +1,88 @@
+"""The calls of etcd's Auth service that need a password. `calls` has the others."""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from contextlib import suppress
+
+from coord.errors import ApiError, FailedPrecondition, InvalidArgument
+from coord.etcd.encoding.protobuf import Message
+from coord.etcd.services.multi_step import Ask, Program, Steps
+from coord.etcd.status import status_of
+from coord.protocol.ops import Method, Op
+from coord.protocol.passwords import NOBODYS, is_hash
+
+
+class _OfUsers(Program):
+    """A call whose errors have etcd's codes."""
+
+    def refuse(self, error: Exception) -> None:
+        """See `Program`."""
+        if not self.is_gone and isinstance(error, ApiError):
+            self.connection.finish(self.stream, *status_of(error))
+
+
+class Authenticate(_OfUsers):
+    """Gives a token for a password."""
+
+    takes, gives = "AuthenticateRequest", "AuthenticateResponse"
+    needs_login = False
+
+    def steps(self, name: str, password: str) -> Steps[None]:
+        """See `Program`."""
+        revision, token = yield Ask(Method.AUTHENTICATE, [name, password])
+        if not token:
+            self.connection.named = self._asker.login if self._asker.login.name else None
+            raise FailedPrecondition("etcdserver: authentication is not enabled")
+        self.answer(revision, token)
+
+
+class UserAdd(_OfUsers):
+    """Adds a user. etcd's clients send the password itself, and the log gets only its hash."""
+
+    takes, gives = "AuthUserAddRequest", "AuthUserAddResponse"
+
+    def steps(self, name: str, password: str, options: Message | None, hashed: str) -> Steps[None]:
+        """See `Program`."""
+        if not (options and options[0]):
+            hashed = yield from _hash_of(password, hashed)
+        elif password or hashed:
+            raise InvalidArgument("coord: a user with no_password takes no password: leave out one of the two")
+        revision, _ = yield Ask(Op.USER_ADD, [name, hashed])
+        self.answer(revision)
+
+
+class UserChangePassword(_OfUsers):
+    """Changes a password. As in etcd, a user without a password gains none."""
+
+    takes, gives = "AuthUserChangePasswordRequest", "AuthUserChangePasswordResponse"
+
+    def steps(self, name: str, password: str, hashed: str) -> Steps[None]:
+        """See `Program`."""
+        hashed = yield from _hash_of(password, hashed)
+        # After this read, the node knows of each change that was acknowledged before the call.
+        yield Ask(Method.USER_GET, [name])
+        if not self.connection.node.logins.has_password(name):
+            if hashed != NOBODYS:
+                raise FailedPrecondition(f"coord: user {name!r} has no password: give it one with 'coord user passwd'")
+            hashed = ""
+        revision, _ = yield Ask(Op.USER_PASSWORD, [name, hashed])
+        self.answer(revision)
+
+
+def _hash_of(password: str, hashed: str) -> Steps[str]:
+    """Return the hash to store for the fields `password` and `hashedPassword`."""
+    if password and hashed:
+        raise InvalidArgument("coord: both password and hashedPassword are given: leave out one of the two")
+    if hashed:
+        with suppress(ValueError):
+            # Go's decoder skips line breaks, and the command `base64` writes one into 80 characters.
+            text = b64decode(hashed.replace("\n", "").replace("\r", ""), validate=True).decode()
+            if is_hash(text):
+                return text
+        raise InvalidArgument("coord: hashedPassword must be the base64 of a bcrypt hash with a cost of 4 to 16")
+    if not password:
+        # S42: the hash of the empty text would let in anybody who knows the name.
+        return NOBODYS
+    _, made = yield Ask(Method.PASSWORD_HASH, [password])
+    return str(made)

@@ -1,0 +1,372 @@
+"""Handles all requests that are not writes, by the methods of coord.cddl.
+
+A read's `serve` runs once a round confirms that the state here is current. Renewals of leases (S22) wait for a round
+too, and so do watches without a start revision. A watch with one is created at once, as long as there is a leader
+(S30). Requests that depend on the leader's clock, or that change the members, go to the leader (`Calls`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from functools import partial
+from typing import Any, Final
+
+from attrs import define, field
+
+from coord import errors
+from coord.codec import encode
+from coord.errors import ApiError, InvalidArgument, Unimplemented
+from coord.limits import PEER_SEND_BUFFER_HIGH_BYTES, REPLY_BYTES_MAX, REQUEST_TIMEOUT_MS_MAX
+from coord.mvcc.machine import StateMachine
+from coord.mvcc.pace import Pace
+from coord.mvcc.ranges import encode_range
+from coord.node.clients.logins import Logins
+from coord.node.clients.outbox import Outbox
+from coord.node.clients.replies import reply_error, reply_value
+from coord.node.leader_proxy import Caller, Calls
+from coord.node.leases.reaper import LeaseReaper
+from coord.node.leases.unapplied import Unapplied
+from coord.node.members.changes import Changes
+from coord.node.ports import Sink
+from coord.node.reads.long_reads import SMALL_RESULT_BYTES, Steps
+from coord.node.reads.reader import Read, Reader
+from coord.node.reads.sorted_lists import sorted_list
+from coord.node.reads.users import SHOWING, show
+from coord.node.reads.views import SlicedSink
+from coord.node.snapshots.backups import Backups
+from coord.node.watches.broadcaster import Broadcaster
+from coord.node.watches.delivery import Life, Watch
+from coord.node.writes.audit import Audit
+from coord.protocol.ops import CLUSTER_CHANGES, Method
+from coord.protocol.ranges import RangeRequest, parse_range
+from coord.protocol.requests import SHAPES, Right, check_request
+
+_Handler = Callable[[Sink, int, float, list[Any]], None]
+_RANGE: Final = Method.RANGE
+_FREE: Final = frozenset(int(method) for method in Method if SHAPES[method].right is Right.ANYBODY)
+"""Methods of requests that need no user."""
+_CHECKED_BY_THEMSELVES: Final = frozenset((Method.RANGE, Method.TXN, Method.CANCEL))
+"""A cancel has no reply that could say what is wrong with it."""
+
+
+@define
+class Requests:
+    """Gives each request to the actor that serves it. `status` returns the result of `Method.STATUS`.
+
+    `alarms` returns those that are on, as `(member, alarm)`.
+    """
+
+    machine: StateMachine
+    reader: Reader
+    leases: LeaseReaper
+    watches: Broadcaster
+    outbox: Outbox
+    clock: Callable[[], float]
+    request_timeout_s: float
+    max_txn_ops: int
+    status: Callable[[], list[Any]]
+    alarms: Callable[[], list[tuple[int, int]]]
+    calls: Calls
+    changes: Changes
+    backups: Backups
+    logins: Logins
+    audit: Audit
+    unapplied: Unapplied
+    _handlers: dict[int, _Handler] = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._handlers = {
+            Method.RANGE: self._range,
+            Method.TXN: self._txn,
+            Method.LEASE_TIME_TO_LIVE: self._time_to_live,
+            Method.LEASE_LEASES: self._lease_list,
+            Method.LEASE_KEEP_ALIVE: self._keep_alive,
+            Method.WATCH_CREATE: self._watch_create,
+            Method.WATCH_CANCEL: self._watch_cancel,
+            Method.WATCH_PROGRESS: self._watch_progress,
+            Method.CANCEL: self._cancel,
+            Method.STATUS: self._status,
+            Method.MEMBER_LIST: self._member_list,
+            Method.HASH_KV: self._hash_kv,
+            Method.ALARM_LIST: self._alarm_list,
+            Method.SNAPSHOT: self._snapshot,
+            Method.AUTHENTICATE: self.logins.log_in,
+            Method.PASSWORD_HASH: self.logins.hash,
+            Method.CLIENT_LIST: self.logins.list_clients,
+            **{method: partial(self._users, method) for method in SHOWING},
+        }
+        # Ranges are frequent, and are checked when they are parsed. So are transactions, with all that is in them.
+        for code in self._handlers.keys() - _CHECKED_BY_THEMSELVES:
+            self._handlers[code] = partial(_checked, code, self._handlers[code])
+        # Changes of the cluster are checked where they are made, which may be on another member.
+        for method in CLUSTER_CHANGES:
+            self._handlers[method] = partial(self._change, method)
+
+    def take(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
+        """Handle one request. If it is wrong, the reply says so."""
+        handler = self._handlers.get(method)
+        timeout_s = min(timeout_ms, REQUEST_TIMEOUT_MS_MAX) / 1000 if timeout_ms else self.request_timeout_s
+        try:
+            if handler is None:
+                raise Unimplemented(f"unknown method {method}")
+            auth = self.machine.auth
+            if auth.is_on and sink.login is not auth.admitted and method not in _FREE:
+                auth.admit(sink.login)
+            handler(sink, request_id, self.clock() + timeout_s, arguments)
+        except ApiError as error:
+            self.audit.refused(sink.login, method, error)
+            self.outbox.reply(sink, reply_error(request_id, self.machine.revision, error))
+
+    def _range(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        if len(arguments) == 1 and type(arguments[0]) is bytes and arguments[0]:
+            read = Read(sink, request_id, deadline, partial(self._get, arguments[0]))
+            read.method, read.arguments, read.key = _RANGE, arguments, arguments[0]
+            self.reader.linearizable(read)
+            return
+        request = parse_range(arguments)
+        read = Read(
+            sink, request_id, deadline, partial(self._serve_range, sink, request_id, request), request.min_revision
+        )
+        read.method, read.arguments = Method.RANGE, arguments
+        if request.serializable:
+            self.reader.serializable(read)
+        else:
+            self.reader.linearizable(read)
+
+    def _get(self, key: bytes) -> bytes:
+        self.reader.ranges_served += 1
+        record = self.machine.get(key)
+        return encode_range(([], False, 0) if record is None else ([record], False, 1))
+
+    def _serve_range(self, sink: Sink, request_id: int, request: RangeRequest) -> bytes | Steps:
+        if request.is_plain_get:
+            return self._get(request.key)
+        steps = self.reader.range(request)
+        if isinstance(sink, SlicedSink) and sink.takes_view(request_id):
+            return self._from_view(sink, request_id, steps, request)
+        return steps
+
+    def _from_view(self, sink: SlicedSink, request_id: int, steps: Steps, asked: RangeRequest | list[Any]) -> Steps:
+        """Answer a range or a transaction at once if one step is enough and there is room, or else by a view."""
+        try:
+            next(steps)
+        except StopIteration as stop:
+            reply: bytes = stop.value
+            if len(reply) <= SMALL_RESULT_BYTES or not sink.is_slow():
+                return reply
+        steps.close()
+        revision = self.machine.revision
+        if isinstance(asked, RangeRequest):
+            view = self.reader.views.open(revision, [asked])
+        else:
+            succeeded, ranges = yield from self.machine.read_branch(asked)
+            view = self.reader.views.open(revision, ranges, succeeded)
+        sink.reply_from(request_id, view)
+        return None
+
+    def _txn(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        serve, is_serializable = self.machine.read_txn(arguments, self.max_txn_ops)
+        read = Read(sink, request_id, deadline, serve, method=Method.TXN, arguments=arguments)
+        if isinstance(sink, SlicedSink) and sink.takes_view(request_id):
+            read.serve = lambda: self._from_view(sink, request_id, serve(), arguments)
+        if is_serializable:
+            ranges = [inner for branch in arguments[1:] for _, inner in branch]
+            read.min_revision = max(inner[13] if len(inner) > 13 else 0 for inner in ranges)
+            self.reader.serializable(read)
+        else:
+            self.reader.linearizable(read)
+
+    def _time_to_live(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        lease, with_keys = arguments if len(arguments) > 1 else (arguments[0], False)
+
+        def serve() -> Steps:
+            auth = self.machine.auth
+            if not self.leases.is_leading:
+                self._elsewhere(sink, request_id, deadline, Method.LEASE_TIME_TO_LIVE, arguments)
+                return None
+            granted_s = self.machine.lease_ttl(lease)
+            if not granted_s:
+                return encode([lease, -1, 0, []])
+            keys = list(auth.leases.attached(lease)) if with_keys else []
+            head = encode([lease, self.leases.remaining_s(lease), granted_s, None])[:-1]
+            if auth.is_on:
+                yield from auth.check_reading(sink.login.name, lease, keys, Pace())
+            # A larger answer would break the link to the member that asks.
+            bytes_max = PEER_SEND_BUFFER_HIGH_BYTES if isinstance(sink, Caller) else REPLY_BYTES_MAX
+            return head + (yield from sorted_list(keys, bytes_max))
+
+        # The keys are left out of the reader's check, because `serve` judges them in slices.
+        read = Read(sink, request_id, deadline, serve, method=Method.LEASE_TIME_TO_LIVE, arguments=[lease])
+        self._on_leader(read, arguments)
+
+    def _lease_list(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+
+        def serve() -> Steps:
+            auth, order = self.machine.auth, self.leases.order()
+            leases = [lease for lease, *_ in auth.leases.copy()]
+            pace = Pace()
+            for lease in leases if auth.is_on else ():
+                yield from auth.check_reading(sink.login.name, lease, list(auth.leases.attached(lease)), pace)
+            return (yield from sorted_list(leases, REPLY_BYTES_MAX, order))
+
+        self.reader.linearizable(Read(sink, request_id, deadline, serve, method=Method.LEASE_LEASES))
+
+    def _keep_alive(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        ids = arguments[0]
+        if not ids or not all(type(lease) is int for lease in ids):
+            raise InvalidArgument("lease-keep-alive needs a list of lease ids")
+        read = Read(sink, request_id, deadline, lambda: self._renew(read, arguments))
+        read.method, read.arguments = Method.LEASE_KEEP_ALIVE, arguments
+        read.is_due = partial(self._may_renew, ids, sink.login.name)
+        self._on_leader(read, arguments)
+
+    def _may_renew(self, leases: list[int], user: str, index: int) -> bool:
+        if self.leases.is_leading:
+            return self.unapplied.lets_renew(leases, user, index)
+        return self.machine.applied_index >= index
+
+    def _on_leader(self, read: Read, arguments: list[Any]) -> None:
+        """Serve a read on the leader, because only the leader counts the time of leases."""
+        if self.calls.is_here:
+            self.reader.linearizable(read)
+        else:
+            self.calls.forward(read.sink, read.request_id, read.deadline, read.method, arguments)
+
+    def _elsewhere(self, sink: Sink, request_id: int, deadline: float, method: Method, arguments: list[Any]) -> None:
+        # S9: this member led when it took the request, but no longer does. What it knows of its leases is void.
+        self.calls.forward(sink, request_id, deadline, method, arguments)
+
+    def _renew(self, read: Read, arguments: list[Any]) -> bytes | None:
+        if not self.leases.is_leading:
+            self._elsewhere(read.sink, read.request_id, read.deadline, Method.LEASE_KEEP_ALIVE, arguments)
+            return None
+        ids = self.unapplied.not_ending(arguments[0])
+        if expiring := self.leases.is_expiring(ids):
+            # The expiry is in the log. Its result decides the answer, and is known soon.
+            self.reader.park(read, lambda: not self.leases.is_expiring(self.unapplied.not_ending([expiring])))
+        elif missed := self.leases.clear_checkpoints(ids):
+            self.reader.park(read, lambda: not self.leases.is_clearing(missed))
+        else:
+            return encode(self.leases.renew(ids))
+        return None
+
+    def _watch_create(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        watch = _parse_watch(sink, arguments)
+
+        def serve() -> bytes:
+            start = self.watches.create(watch)
+            return encode([watch.id, start])
+
+        read = Read(sink, request_id, deadline, serve, method=Method.WATCH_CREATE, arguments=arguments)
+        if watch.next_revision > 0 and self.reader.is_led:
+            self.reader.serializable(read)
+        else:
+            self.reader.linearizable(read)
+
+    def _watch_cancel(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        existed = self.watches.cancel(sink, arguments[0])
+        self.outbox.reply(sink, reply_value(request_id, self.machine.revision, existed))
+
+    def _watch_progress(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+
+        def answer(revision: int | None) -> None:
+            if revision is None:
+                reply = reply_error(request_id, self.machine.revision, errors.request_timed_out())
+            else:
+                reply = reply_value(request_id, self.machine.revision, revision)
+            self.outbox.reply(sink, reply)
+
+        self.watches.when_current(sink, deadline, answer)
+
+    def _cancel(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        # A cancel has no reply. A write cannot be cancelled, and is answered as usual.
+        if arguments and type(arguments[0]) is int:
+            self.reader.cancel(sink, arguments[0])
+            self.calls.cancel(sink, arguments[0])
+
+    def _change(self, method: Method, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        self.audit.asked(sink.login, method, arguments)
+        if self.calls.is_here:
+            if self.machine.auth.is_on:
+                self.machine.auth.check(sink.login.name, method, arguments)
+            self.changes.take(sink, request_id, deadline, method, arguments)
+        else:
+            self.calls.forward(sink, request_id, deadline, method, arguments)
+
+    def _status(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        self.outbox.reply(sink, reply_value(request_id, self.machine.revision, self.status()))
+
+    def _member_list(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        read = Read(sink, request_id, deadline, self._members, method=Method.MEMBER_LIST)
+        if arguments and arguments[0]:
+            self.reader.linearizable(read)
+        else:
+            self.reader.serializable(read)
+
+    def _members(self) -> bytes:
+        members = sorted(self.machine.members.values(), key=lambda member: member.id)
+        return encode([member.to_wire() for member in members])
+
+    def _hash_kv(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        revision = arguments[0] if arguments else 0
+        read = Read(sink, request_id, deadline, lambda: self._hash(revision), method=Method.HASH_KV)
+        self.reader.linearizable(read)
+
+    def _hash(self, revision: int) -> Generator[None, None, bytes]:
+        at = revision if revision > 0 else self.machine.revision
+        if at > self.machine.revision:
+            raise errors.future_revision()
+        hashed, compact_revision = yield from self.machine.hash_kv(at)
+        return encode([hashed, compact_revision, at])
+
+    def _alarm_list(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        read = Read(sink, request_id, deadline, lambda: encode([list(alarm) for alarm in self.alarms()]))
+        read.method = Method.ALARM_LIST
+        self.reader.linearizable(read)
+
+    def _users(self, method: int, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        read = Read(sink, request_id, deadline, lambda: show(self.machine.auth, method, arguments))
+        read.method, read.arguments = method, arguments
+        self.reader.linearizable(read)
+
+    def _snapshot(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        backup, offset, is_serializable, is_for_etcd = arguments + [0, 0, False, False][len(arguments) :]
+        if self.machine.auth.is_on:
+            self.machine.auth.check(sink.login.name, Method.SNAPSHOT, arguments)
+        if backup:
+            self.backups.take(sink, request_id, backup, offset)
+            return
+        self.audit.asked(sink.login, Method.SNAPSHOT, arguments)
+        begin = partial(self.backups.begin, sink, is_for_etcd=is_for_etcd)
+        read = Read(sink, request_id, deadline, begin, method=Method.SNAPSHOT)
+        if is_serializable:
+            self.reader.serializable(read)
+        else:
+            self.reader.linearizable(read)
+
+
+def _checked(
+    method: int, handler: _Handler, sink: Sink, request_id: int, deadline: float, arguments: list[Any]
+) -> None:
+    check_request(method, arguments)
+    handler(sink, request_id, deadline, arguments)
+
+
+def _parse_watch(sink: Sink, arguments: list[Any]) -> Watch:
+    defaults = [b"", b"", 0, 0, False, False, False, False, False]
+    key, range_end, start, watch_id, *options = arguments + defaults[len(arguments) :]
+    if watch_id < 0:
+        raise InvalidArgument(f"watch-create: watch-id {watch_id} is negative")
+    no_put, no_delete, prev_kv, progress_notify, fragment = options
+    return Watch(
+        Life(sink),
+        key or b"\0",
+        range_end,
+        id=watch_id,
+        next_revision=start,
+        no_put=no_put,
+        no_delete=no_delete,
+        prev_kv=prev_kv,
+        progress_notify=progress_notify,
+        fragment=fragment,
+    )

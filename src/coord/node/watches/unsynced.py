@@ -1,0 +1,227 @@
+"""Late watches start in the past, or have a slow connection. They get their events from history.
+
+They share scans, which are bounded in watches, revisions and records. A watch gets no more than its client reads. A
+revision that is too large for a scan goes to `transfers`, and its watches come back when they have got it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable, Sequence
+from itertools import islice
+
+from attrs import define, field
+
+from coord.limits import (
+    WATCH_CATCH_UP_REVISIONS,
+    WATCH_CATCH_UP_WATCHES,
+    WATCH_REVISION_RECORDS_MAX,
+    WATCH_SLICE_RECORDS,
+)
+from coord.mvcc.machine import StateMachine
+from coord.mvcc.watchers import WatchIndex
+from coord.node.ports import Sink
+from coord.node.watches.delivery import Delivery, Watch, receivers_of
+from coord.node.watches.large_revisions import Transfers
+from coord.node.watches.spans import WHOLE, find_spans
+
+
+@define
+class LateWatches:
+    """Feeds late watches. `on_current` takes one that has caught up.
+
+    `on_ended` takes one that cannot go on, and has to `drop` it. The reason is empty if its history is gone.
+    """
+
+    machine: StateMachine
+    delivery: Delivery
+    clock: Callable[[], float]
+    wake: Callable[[], None]
+    on_current: Callable[[Watch], None]
+    on_ended: Callable[[Watch, str], None]
+    transfers: Transfers = field(init=False)
+    _late: dict[Sink, dict[Watch, None]] = field(factory=dict)
+    _scanned: dict[Sink, dict[Watch, None]] = field(factory=dict)
+    """Those of `_late` that wait for a scan. The others wait for a large revision."""
+    _large: dict[int, list[Watch]] = field(factory=dict)
+    """By large revision: the watches for which it has not been searched yet."""
+    _search: tuple[int, list[Watch], Generator[None, None, None]] | None = None
+
+    def __attrs_post_init__(self) -> None:
+        self.transfers = Transfers(self.delivery, self.clock, self._pass_revision, self.on_ended)
+
+    @property
+    def is_empty(self) -> bool:
+        """True if there are no late watches."""
+        return not self._late
+
+    @property
+    def count(self) -> int:
+        """The number of late watches."""
+        return sum(map(len, self._late.values()))
+
+    def lowest(self, sink: Sink, default: int) -> int:
+        """Return the lowest revision that a late watch of `sink` still wants, `default` if it has none."""
+        return min((watch.next_revision for watch in self._late.get(sink, ())), default=default)
+
+    def add(self, watch: Watch, *, is_scanned: bool = True) -> None:
+        """Feed a watch from its `next_revision` on. Without `is_scanned`, the caller gives it a transfer."""
+        watch.is_late = True
+        self._late.setdefault(watch.sink, {})[watch] = None
+        if is_scanned:
+            self._scanned.setdefault(watch.sink, {})[watch] = None
+        self.wake()
+
+    def drop(self, watch: Watch) -> None:
+        """Stop feeding a watch."""
+        _discard(self._late, watch)
+        _discard(self._scanned, watch)
+        self.transfers.drop(watch)
+        if not self._late:
+            self._large, self._search = {}, None
+
+    def forget(self, sink: Sink) -> None:
+        """Stop feeding the watches of a connection."""
+        self._late.pop(sink, None)
+        self._scanned.pop(sink, None)
+        self.transfers.forget(sink)
+        if not self._late:
+            self._large, self._search = {}, None
+
+    def is_reading_below(self, revision: int) -> bool:
+        """Return True if the removal of history below `revision` should wait for a large revision."""
+        is_searching = self._search is not None and self._search[0] <= revision
+        return is_searching or self.transfers.is_reading_below(revision)
+
+    def scan_again(self) -> None:
+        """Give up the search that is under way, because the state was replaced."""
+        if self._search is not None:
+            self._scan(self._search[1])
+            self._search = None
+
+    def feed(self, given: int) -> bool:
+        """Feed watches up to revision `given`. Return True if more can be fed at once."""
+        delivery = self.delivery
+        # Scans come first. After a transfer's piece the connection is slow, and its other watches would never be fed.
+        goes_on = self._feed_by_scans(given, delivery.work + 4 * WATCH_REVISION_RECORDS_MAX)
+        if self._search is None and self._large:
+            revision = next(iter(self._large))
+            watches = self._large.pop(revision)
+            self._search = revision, watches, self._hand_over(revision, watches)
+        if self._search is not None and next(self._search[2], self) is self:
+            self._search, goes_on = None, True
+        goes_on |= self.transfers.feed(delivery.work + 4 * WATCH_SLICE_RECORDS)
+        return goes_on or self._search is not None or bool(self._large)
+
+    def _feed_by_scans(self, given: int, work_max: int) -> bool:
+        while ready := self._pick():
+            first = min(watch.next_revision for watch in ready)
+            last = min(given, first + WATCH_CATCH_UP_REVISIONS - 1)
+            share = [watch for watch in ready if watch.next_revision <= last + 1]
+            self.delivery.work += len(ready)
+            last, held = self._feed(share, first, last, work_max) if first <= last else (last, set())
+            for watch in share:
+                if watch in held:
+                    continue
+                watch.next_revision = max(watch.next_revision, last + 1)
+                if watch.next_revision > given:
+                    self.drop(watch)
+                    watch.is_late = False
+                    self.on_current(watch)
+            if self.delivery.work >= work_max:
+                return bool(self._scanned)
+        return False
+
+    def _pick(self) -> list[Watch]:
+        """Return the late watches for the next scan: as many as it may have, and only of clients that read.
+
+        Watches whose history is gone end here. The connections that were picked go to the end of the queue.
+        """
+        floor = self.machine.compact_revision
+        picked: list[Watch] = []
+        for sink in list(self._scanned):
+            if sink.is_slow():
+                continue
+            for watch in list(islice(self._scanned[sink], WATCH_CATCH_UP_WATCHES - len(picked))):
+                if watch.next_revision >= floor:
+                    picked.append(watch)
+                    continue
+                self.on_ended(watch, "")
+            if sink in self._scanned:
+                self._scanned[sink] = self._scanned.pop(sink)
+            if len(picked) >= WATCH_CATCH_UP_WATCHES:
+                break
+        return picked
+
+    def _feed(self, share: Sequence[Watch], first: int, last: int, work_max: int) -> tuple[int, set[Watch]]:
+        """Give late watches the events from `first` on. Return the last revision given, and those that stopped before.
+
+        A watch stops for a slow client. Otherwise it would pass the hard bound of its link, and again after each
+        reconnect.
+        """
+        index: WatchIndex[Watch] = WatchIndex()
+        for watch in share:
+            index.add(watch.key, watch.range_end, watch)
+        held: set[Watch] = set()
+        revisions, rest = self.machine.events_from((first, 0), last, WATCH_REVISION_RECORDS_MAX)
+        self.delivery.work += sum([len(changes) for _, changes in revisions])
+        for revision, changes in revisions:
+            is_cut = rest is not None and rest[0] == revision
+            if revision != revisions[0][0] and (is_cut or self.delivery.work >= work_max):
+                return revision - 1, held
+            by_sink = None if is_cut else receivers_of(changes, index.match)
+            if by_sink is None:
+                waiting = [watch for watch in share if watch.next_revision <= revision and watch not in held]
+                self._stop_at(revision, waiting, held)
+                self._large.setdefault(revision, []).extend(waiting)
+                return revision - 1, held
+            for sink, all_wanted in by_sink.items():
+                wanted = {
+                    one: some for one, some in all_wanted.items() if one.next_revision <= revision and one not in held
+                }
+                slow, large = self.delivery.deliver(sink, revision, wanted)
+                held.update(slow)
+                for watch in slow:
+                    watch.next_revision = revision
+                self._stop_at(revision, large, held)
+                for watch in large:
+                    self.transfers.add(watch, revision, WHOLE, has_previous=revision > self.machine.compact_revision)
+        return (last if rest is None else rest[0] - 1), held
+
+    def _stop_at(self, revision: int, watches: Iterable[Watch], held: set[Watch]) -> None:
+        for watch in watches:
+            watch.next_revision = revision
+            _discard(self._scanned, watch)
+            held.add(watch)
+
+    def _hand_over(self, revision: int, watches: list[Watch]) -> Generator[None, None, None]:
+        """Give a transfer to each watch that a large revision concerns. The others pass it."""
+        floor = self.machine.compact_revision
+        if revision < floor:
+            self._scan(watches)
+            return
+        spans = yield from find_spans(self.machine.backend, revision, watches)
+        while watches:
+            watch = watches.pop()
+            if watch in self._late.get(watch.sink, ()):
+                if (span := spans.get((watch.key, watch.range_end))) is None:
+                    self._pass_revision(watch)
+                else:
+                    self.transfers.add(watch, revision, span, has_previous=revision > floor)
+            if not len(watches) % WATCH_SLICE_RECORDS:
+                yield
+
+    def _pass_revision(self, watch: Watch) -> None:
+        watch.next_revision += 1
+        self.add(watch)
+
+    def _scan(self, watches: Iterable[Watch]) -> None:
+        for watch in watches:
+            if watch in self._late.get(watch.sink, ()):
+                self.add(watch)
+
+
+def _discard(table: dict[Sink, dict[Watch, None]], watch: Watch) -> None:
+    watches = table.get(watch.sink, {})
+    watches.pop(watch, None)
+    if not watches:
+        table.pop(watch.sink, None)

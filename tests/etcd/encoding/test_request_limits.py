@@ -1,0 +1,103 @@
+"""A long request of an etcd client is decoded after its login, in steps, and only up to the limits."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from typing import Any
+
+import grpc
+import pytest
+
+from coord.errors import ApiError, DecodeError
+from coord.etcd.encoding import request_limits as decoding
+from coord.etcd.encoding.base import Protobuf
+from coord.etcd.encoding.json import Json
+from coord.etcd.encoding.protobuf import write
+from coord.etcd.encoding.request_limits import FIELDS_AT_ONCE, TXN_LEVELS_MAX
+from coord.limits import SHORT_MESSAGE_BYTES
+from coord.mvcc.auth import user_empty
+from tests.integration.cluster import NodeProcess
+from tests.server.test_intake import refuse
+
+from .conftest import Ask
+from .rig import Rig, posted
+
+NO_NODE: Any = None
+PROTOBUF, JSON = Protobuf(NO_NODE), Json(NO_NODE)
+
+
+@pytest.mark.parametrize("path", ["kv/txn", "watch", "lease/keepalive", "lock/lock", "auth/authenticate"])
+def test_a_stranger_s_long_request_is_refused_unread(path: str) -> None:
+    rig = Rig()
+    rig.node.is_auth_on, rig.node.logins.admit = True, refuse
+    assert user_empty().text in rig.post(path, b"{" + b"?" * SHORT_MESSAGE_BYTES + b"}").answer
+
+
+@pytest.mark.parametrize(
+    ("form", "data", "text"),
+    [
+        (PROTOBUF, b"\x0a\x00" * 100_000, "too many operations"),
+        (PROTOBUF, b"\x12\x04\x22\x02\x0a\x00" * 100_000, "too many operations"),
+        (PROTOBUF, b"\x78\x00" * 100_000, "more than 8000 fields"),
+        (JSON, b'{"compare":[' + b"{}," * 100_000, "too many operations"),
+        (JSON, b'{"other":[' + b"[]," * 100_000, "more than 8000 fields"),
+    ],
+    ids=["compares", "nested", "unknown", "json compares", "json unknown"],
+)
+def test_decoding_ends_at_the_limit(form: Any, data: bytes, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(decoding, "ETCD_FIELDS_MAX", 8_000)
+    monkeypatch.setattr(decoding, "ETCD_MESSAGES_MAX", 4_000)
+    steps: list[None] = []
+    with pytest.raises(ApiError, match=text):
+        steps.extend(form.reading("TxnRequest", data))
+    assert len(steps) <= 8_000 // FIELDS_AT_ONCE
+
+
+@pytest.mark.parametrize("form", [PROTOBUF, JSON], ids=["protobuf", "json"])
+def test_a_long_request_is_decoded_in_steps(form: Any) -> None:
+    puts = [[None, [b"%d" % number, b"v", 0, False, False, False], None, None] for number in range(3_000)]
+
+    def steps() -> Iterator[None]:
+        request = yield from form.reading("TxnRequest", form.write("TxnRequest", [[], puts, []]))
+        assert request == [[], puts, []]
+
+    assert len(list(steps())) >= 4 * len(puts) // FIELDS_AT_ONCE - 1
+
+
+def nested(levels: int) -> list[Any]:
+    operation = [None, [b"deep"], None, None] if levels == 1 else [None, None, None, nested(levels - 1)]
+    return [[], [operation], []]
+
+
+def test_the_deepest_transaction_is_served_and_the_next_refused(ask: Ask) -> None:
+    assert ask("KV/Txn", *nested(TXN_LEVELS_MAX))[1]
+    with pytest.raises(grpc.RpcError, match=f"at most {TXN_LEVELS_MAX} levels"):
+        ask("KV/Txn", *nested(TXN_LEVELS_MAX + 1))
+
+
+def test_a_wrong_value_of_any_depth_or_length_gets_a_short_error() -> None:
+    for value in (b"[" * 1_020 + b"]" * 1_020, b'"' + b"9" * 100_000 + b'"'):
+        with pytest.raises(DecodeError, match=r"^lease is a whole number.{0,70}$"):
+            JSON.read("PutRequest", b'{"lease":' + value + b"}")
+    with pytest.raises(DecodeError, match="more than 1024 numbers"):
+        PROTOBUF.read("WatchRequest", write("WatchRequest", [[b"a", b"", 0, False, [0] * 2_000]]))
+
+
+def test_requests_that_are_sent_without_waiting_are_all_answered(node: NodeProcess) -> None:
+    requests = [posted("kv/put", {"key": "YQ==", "value": "YWJj" * size}) for size in (1, 50_000, 10) * 10]
+    with socket.create_connection(("127.0.0.1", node.client_port), 30) as link:
+        link.sendall(b"".join(requests))
+        answers = b""
+        while answers.count(b"HTTP/1.1 200") < len(requests):
+            data = link.recv(65_536)
+            assert data, answers
+            answers += data
+
+
+def test_requests_behind_a_call_that_goes_on_are_not_piled_up() -> None:
+    rig = Rig().post("watch", {})
+    speaker: Any = rig.connection._speaker
+    assert not speaker.is_full
+    speaker.receive(bytes(2 * SHORT_MESSAGE_BYTES))
+    assert speaker.is_full

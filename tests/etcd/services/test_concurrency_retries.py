@@ -1,0 +1,102 @@
+"""S37: a caller gives up a `Lock` or a `Campaign` and repeats it elsewhere, in every order of all steps."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any
+
+import pytest
+
+from coord.codec import encode
+from coord.etcd.services.concurrency import Campaign, Lock
+from coord.protocol.ops import Method, Op
+from coord.testing.model import Model
+
+from .test_program import KEY, LEASE, OTHER, PatientNode, begin
+
+Step = Callable[[], None]
+
+
+class Call:
+    """A call at a member of its own, which hands each request to the model when the test says so."""
+
+    def __init__(self, model: Model, kind: type, *, gives_up: bool) -> None:
+        self.model, self.node = model, PatientNode()
+        self.call = begin(self.node, kind, b"lock", LEASE)
+        self.gives_up = gives_up
+        self.has_written = self.was_late = False
+        self.awaited = b""
+
+    def steps(self) -> Iterator[Step]:
+        if self.node.asked:
+            yield self._serve
+        elif self.awaited and self.awaited not in self.model.now:
+            yield self._wake
+        if self.gives_up and not self.call.told:
+            yield self._give_up
+
+    def _serve(self) -> None:
+        ((_, _, code, arguments),) = self.node.asked
+        keys = self.model.now
+        owns = KEY in keys and OTHER not in keys
+        answer = self.model.write(int(Op.TXN), None, arguments)
+        assert not owns or KEY in self.model.now, "the key of an owner was deleted"
+        self.has_written = True
+        self.node.answer(code, answer.result, answer.revision)
+        if self.node.asked and self.node.asked[0][2] == Method.WATCH_CREATE:
+            self.awaited = self.node.answer(Method.WATCH_CREATE, [0, 0])[0]
+
+    def _wake(self) -> None:
+        self.awaited = b""
+        self.node.last.notify(encode([2, [0], self.model.revision, ""]))
+        self.node.last.flush()
+
+    def _give_up(self) -> None:
+        self.gives_up, self.awaited, self.was_late = False, b"", not self.has_written
+        self.call.end()
+
+
+def endings(kind: type, *, unlocks: bool, both_give_up: bool) -> Iterator[tuple[Model, Call, Call]]:
+    """Play every order of the steps of two calls with one lease, behind an owner. Yield how each one ends."""
+    orders: list[list[int]] = [[]]
+    while orders:
+        order = orders.pop()
+        model = Model()
+        model.write(int(Op.LEASE_GRANT), None, [60, LEASE])
+        model.write(int(Op.PUT), None, [OTHER, b""])
+        calls = Call(model, kind, gives_up=True), Call(model, kind, gives_up=both_give_up)
+        unlock: Any = partial(model.write, int(Op.DELETE_RANGE), None, [OTHER])
+        done = 0
+        while steps := [*calls[0].steps(), *calls[1].steps(), *([unlock] * (unlocks and OTHER in model.now))]:
+            if done == len(order):
+                orders += [[*order, other] for other in range(1, len(steps))]
+                order.append(0)
+            steps[order[done]]()
+            done += 1
+        yield model, *calls
+
+
+def has_won(call: Call) -> bool:
+    return any(type(told) is bytes for told in call.call.told)
+
+
+@pytest.mark.parametrize("kind", [Lock, Campaign])
+def test_who_was_told_that_it_owns_keeps_its_key(kind: type) -> None:
+    wins = 0
+    for model, first, second in endings(kind, unlocks=True, both_give_up=False):
+        wins += has_won(second)
+        assert KEY in model.now or not (has_won(first) or has_won(second))
+        assert has_won(second) or not first.was_late, "a call that came late has ended the wait of its retry"
+    assert wins > 100
+
+
+@pytest.mark.parametrize("kind", [Lock, Campaign])
+def test_two_calls_that_waited_and_gave_up_leave_no_key(kind: type) -> None:
+    left = [
+        KEY in model.now
+        for model, first, second in endings(kind, unlocks=False, both_give_up=True)
+        if not (first.was_late or second.was_late)
+    ]
+    assert left
+    assert not any(left)

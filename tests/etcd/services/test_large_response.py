@@ -1,0 +1,113 @@
+"""Large answers reach etcd's clients whole, at one revision, however slowly they read (S7)."""
+
+from __future__ import annotations
+
+import json
+import socket
+from collections.abc import Iterator
+from contextlib import closing
+from typing import Any
+
+import grpc
+import pytest
+
+from coord.codec import encode
+from coord.etcd.encoding.base import Form, Protobuf
+from coord.etcd.encoding.chunked import Encoder, of_reply
+from coord.etcd.encoding.json import Json
+from coord.etcd.encoding.protobuf import read, write
+from coord.etcd.services.unary import CALLS
+from coord.limits import MIB, REPLY_BYTES_MAX
+from coord.protocol.ops import Op
+from tests.integration.cluster import NodeProcess
+from tests.server.fake_node import FakeNode
+
+from .conftest import Ask
+from .test_json import Http, b64
+
+PAIRS = [[b"k%d" % number, 2, 3, 1, 0, b"v" * (number % 200)] for number in range(1200)]
+INNER = [False, [[Op.RANGE, 9, [[], False, 0]], [Op.DELETE_RANGE, 9, [0, []]], [Op.TXN, 0, [False, []]]]]
+OPERATIONS = [
+    [Op.RANGE, 8, [PAIRS, True, 5000]],
+    [Op.PUT, 9, None],
+    [Op.PUT, 9, PAIRS[7]],
+    [Op.TXN, 0, INNER],
+    [Op.DELETE_RANGE, 9, [1200, PAIRS]],
+]
+COUNT = REPLY_BYTES_MAX // MIB + 6
+RANGE = [b"big/", b"big0", 0, 0, 0, 0, False, False, False, 0, 0, 0, 0]
+
+
+@pytest.mark.parametrize("form", [Protobuf(FakeNode()), Json(FakeNode())], ids=["gRPC", "JSON"])
+@pytest.mark.parametrize(
+    ("method", "result"),
+    [
+        ("KV/Txn", [True, OPERATIONS]),
+        ("KV/DeleteRange", [1200, PAIRS]),
+        ("Lease/LeaseTimeToLive", [7, -1, 60, [pair[0] for pair in PAIRS]]),
+        ("Lease/LeaseLeases", list(range(1, 1200))),
+    ],
+)
+def test_the_pieces_of_an_answer_are_its_plain_encoding(form: Form, method: str, result: Any) -> None:
+    call = CALLS[f"/etcdserverpb.{method}"]
+    assert call.answer is not None
+    revision, values = of_reply(call.gives, encode([1, 9, result]))
+    encoder = Encoder(form, call.gives, form.header(revision), values)
+    whole = form.write(call.gives, [form.header(9), *call.answer(result)])
+    first = list(encoder.pieces())
+    assert b"".join(filter(None, first)) == whole
+    assert None in first
+    assert encoder.size_bytes == len(whole)
+    # The second run is sent as it is made.
+    assert b"".join([bytes(piece) for piece in encoder.pieces() if piece]) == whole
+
+
+@pytest.fixture(scope="module")
+def pairs(ask: Ask) -> list[Any]:
+    """More than one reply of coord's own protocol can hold."""
+    for number in range(COUNT):
+        ask("KV/Put", b"big/%03d" % number, bytes([number * 37 % 251]) * MIB)
+    return [ask("KV/Range", b"big/%03d" % number)[1][0] for number in range(COUNT)]
+
+
+@pytest.fixture
+def roomy(node: NodeProcess) -> Iterator[grpc.Channel]:
+    with grpc.insecure_channel(node.endpoint, [("grpc.max_receive_message_length", -1)]) as channel:
+        yield channel
+
+
+def test_a_range_above_the_size_of_a_reply_is_whole(pairs: list[Any], roomy: grpc.Channel) -> None:
+    def call(method: str, *fields: Any) -> list[Any]:
+        answer = roomy.unary_unary(f"/etcdserverpb.KV/{method}")(write(f"{method}Request", fields), timeout=60)
+        return read(f"{method}Response", answer)
+
+    is_same = call("Range", *RANGE[:2], COUNT - 1)[1:] == [pairs[:-1], True, COUNT]
+    assert is_same
+    by_value = [*RANGE[:4], 2, 4, *RANGE[6:]]
+    is_absent = [0, 0, b"big/", 0, None, None, None, None, b"big0"]
+    header, succeeded, responses = call("Txn", [is_absent], [], [[by_value], [[b"none"]]])
+    assert not succeeded
+    assert [response[0][0][2] for response in responses] == [header[2]] * 2
+    expected = [[sorted(pairs, key=lambda pair: pair[4], reverse=True), False, COUNT], [[], False, 0]]
+    is_same = [response[0][1:] for response in responses] == expected
+    assert is_same
+
+
+def test_a_slow_client_gets_its_revision_though_that_is_compacted(
+    pairs: list[Any], node: NodeProcess, ask: Ask
+) -> None:
+    host, _, port = node.endpoint.rpartition(":")
+    with closing(Http(host, int(port), timeout=60)) as web:
+        web.connect()
+        web.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
+        web.request("POST", "/v3/kv/range", json.dumps({"key": b64("big/"), "range_end": b64("big0")}))
+        response = web.getresponse()
+        ask("KV/DeleteRange", b"big/", b"big0")
+        ask("KV/Compact", ask("KV/Put", b"later", b"1")[0][2])
+        ask("KV/Put", b"later", b"2")
+        answer = json.loads(response.read())
+    assert [(pair["key"], len(pair["value"])) for pair in answer["kvs"]] == [
+        (b64(pair[0].decode()), (MIB + 2) // 3 * 4) for pair in pairs
+    ]
+    # This is answered when the records are gone.
+    ask("KV/Compact", ask("KV/Put", b"later", b"3")[0][2], True)

@@ -1,0 +1,68 @@
+"""Clients that do not read their large answers hold up others only for a while, and leave nothing behind."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+import trio
+import trio.testing
+
+from coord.etcd.encoding.base import Protobuf
+from coord.etcd.services.large_response import LargeAnswer
+from coord.limits import LARGE_ANSWER_STALL_S
+from coord.node.reads.views import Views
+from coord.protocol.ranges import RangeRequest
+from tests.mvcc.rig import ALL, Rig
+from tests.server.fake_node import FakeNode
+
+_RESOURCE_EXHAUSTED = 8
+
+
+class Connection:
+    """Only the client of stream 3 reads."""
+
+    needs_size = False
+
+    def __init__(self) -> None:
+        self.node = FakeNode()
+        self.form = Protobuf(self.node)
+        self.statuses: dict[int, int] = {}
+
+    def begin_message(self, stream: int, size_bytes: int) -> None: ...
+    def send_part(self, stream: int, part: bytes) -> None: ...
+    def flush(self) -> None: ...
+
+    def end_message(self, stream: int) -> None:
+        self.statuses[stream] = 0
+
+    def finish(self, stream: int, status: int, text: str) -> None:
+        self.statuses[stream] = status
+
+    async def wait_for_room(self, stream: int) -> bool:
+        await trio.sleep(0 if stream == 3 else float("inf"))
+        return True
+
+
+def test_an_unread_answer_is_given_up_only_for_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coord.etcd.services.large_response.LARGE_ANSWERS_MAX", 1)
+    rig = Rig()
+    rig.put(b"k", b"v")
+    views = Views(rig.machine, float)
+    connection: Any = Connection()
+
+    def answer(stream: int) -> LargeAnswer:
+        return LargeAnswer(connection, stream, "RangeResponse", views.open(rig.machine.revision, [RangeRequest(*ALL)]))
+
+    async def main() -> None:
+        answer(1)
+        await trio.sleep(5.5 * LARGE_ANSWER_STALL_S)
+        assert connection.statuses == {}
+        cancelled = answer(2)
+        answer(3)
+        cancelled.end()
+        await trio.sleep(LARGE_ANSWER_STALL_S)
+        assert connection.statuses == {1: _RESOURCE_EXHAUSTED, 3: 0}
+        assert not views.open_views
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))

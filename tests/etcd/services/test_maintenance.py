@@ -1,0 +1,120 @@
+"""`Maintenance.Snapshot`: a file of etcd, sent as fast as its reader takes it."""
+
+from __future__ import annotations
+
+import json
+import urllib.request
+from base64 import b64decode
+from pathlib import Path
+from typing import Any
+
+import grpc
+import trio
+import trio.testing
+
+from coord.errors import PermissionDenied, no_leader
+from coord.etcd.encoding.protobuf import read, write
+from coord.etcd.services.maintenance import Snapshot
+from coord.limits import BACKUP_IDLE_S, BACKUP_PIECE_BYTES, BACKUPS_MAX, KIB
+from coord.protocol.ops import Method
+from tests.etcd.files.files import contents, opened, written
+from tests.integration.cluster import NodeProcess
+
+from .conftest import Ask
+from .test_program import Connection, PatientNode
+
+BLOB_BYTES = 32 * KIB
+PATH = "/etcdserverpb.Maintenance/Snapshot"
+
+
+def save(channel: grpc.Channel) -> Any:
+    return channel.unary_stream(PATH)(write("SnapshotRequest", []), timeout=60)
+
+
+def test_the_file_is_whole_and_says_how_much_is_left(channel: grpc.Channel, ask: Ask, tmp_path: Path) -> None:
+    large = bytes(range(256)) * 2000
+    ask("KV/Put", b"small", b"1")
+    ask("KV/Put", b"large", large)
+    messages = [read("SnapshotResponse", message) for message in save(channel)]
+    left = [remaining for _, remaining, _, _ in messages]
+    blobs = [blob for _, _, blob, _ in messages]
+    assert left == [sum(map(len, blobs[number + 1 : -1])) for number in range(len(blobs))]
+    assert max(map(len, blobs)) == BLOB_BYTES, "as from etcd"
+    assert len(blobs[-1]) == 32
+    bolt = opened(written(tmp_path / "file", b"".join(blobs)))
+    bolt.check()
+    rows = [read("KeyValue", row) for _, row in contents(bolt)[b"key"]]
+    assert [(key, value) for key, _, _, _, value, _ in rows][-2:] == [(b"small", b"1"), (b"large", large)]
+
+
+def test_the_json_gateway_sends_the_same(node: NodeProcess, ask: Ask, tmp_path: Path) -> None:
+    ask("KV/Put", b"small", b"1")
+    request = urllib.request.Request(f"http://{node.endpoint}/v3/maintenance/snapshot", data=b"{}")
+    with urllib.request.urlopen(request, timeout=60) as answer:
+        results = [json.loads(line)["result"] for line in answer]
+    bolt = opened(written(tmp_path / "file", b"".join(b64decode(result["blob"]) for result in results)))
+    bolt.check()
+    assert contents(bolt)[b"key"]
+
+
+def test_one_who_gives_up_leaves_room_for_the_next(channel: grpc.Channel) -> None:
+    for _ in range(2 * BACKUPS_MAX):
+        answers = save(channel)
+        next(answers)
+        answers.cancel()
+    assert len(list(save(channel))) > 1
+
+
+class SlowReader(Connection):
+    """Has sent all that it may until the test says that the client has read."""
+
+    is_full = True
+
+    def is_slow(self, stream: int) -> bool:
+        return self.is_full
+
+    def send(self, stream: int, *messages: bytes) -> None:
+        self.told += messages
+
+
+def test_without_a_leader_it_is_what_this_member_has() -> None:
+    """As in etcd: whoever has lost the majority needs a backup the most."""
+    node = PatientNode()
+    connection = Connection(node)
+    connection.call = Snapshot(connection, 1, {})  # type: ignore[arg-type]
+    connection.call.take(b"")
+    assert node.answer(Method.SNAPSHOT, no_leader()) == [0, 0, False, True]
+    assert node.answer(Method.SNAPSHOT, PermissionDenied("permission denied")) == [0, 0, True, True]
+    assert connection.told == [(7, "permission denied")]
+
+
+def test_a_slow_reader_gets_one_piece_at_a_time() -> None:
+    trio.run(read_slowly, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+async def read_slowly() -> None:
+    node = PatientNode()
+    connection = SlowReader(node)
+    connection.call = Snapshot(connection, 1, {})  # type: ignore[arg-type]
+    connection.call.take(b"")
+    size, kept = BACKUP_PIECE_BYTES + 32, 0
+    assert node.answer(Method.SNAPSHOT, [7, 0, b""]) == [0, 0, False, True]
+    await trio.sleep(1)
+    node.answer(Method.SNAPSHOT, [7, 0, b""])
+    await trio.sleep(1)
+    node.answer(Method.SNAPSHOT, [7, size, bytes(BACKUP_PIECE_BYTES)])
+    assert node.answer(Method.SNAPSHOT, [7, size, bytes(BACKUP_PIECE_BYTES)]) == [7, 0]
+    for _ in range(2 * int(BACKUP_IDLE_S)):
+        await trio.sleep(1)
+        if node.asked:
+            assert node.answer(Method.SNAPSHOT, [7, size, b"again"]) == [7], "the node must not forget it"
+            kept += 1
+    assert kept >= BACKUP_IDLE_S
+    assert len(connection.told) == BACKUP_PIECE_BYTES // BLOB_BYTES
+    connection.is_full = False
+    await trio.sleep(2)
+    if len(node.asked[0][3]) == 1:
+        node.answer(Method.SNAPSHOT, [7, size, b"again"])
+    assert node.answer(Method.SNAPSHOT, [7, size, bytes(32)]) == [7, BACKUP_PIECE_BYTES]
+    assert connection.told[-1] == (0, "")
+    assert node.answer(Method.SNAPSHOT, [7, size, b""]) == [7, size], "the node can forget it"

@@ -1,0 +1,180 @@
+"""Calls that take several steps, on a node that answers only when the test says so."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from coord.codec import encode
+from coord.errors import NotFound
+from coord.etcd.encoding.base import Protobuf
+from coord.etcd.encoding.protobuf import read, write
+from coord.etcd.services.concurrency import Lock, Observe
+from coord.mvcc.auth import STRANGER
+from coord.node.clients.replies import reply_error, reply_value
+from coord.node.ports import Sink
+from coord.observe.metrics import Metrics
+from coord.protocol.ops import Method, Op
+from tests.server.fake_node import FakeNode
+
+LEASE = 0xAB
+KEY = b"lock/ab"
+OTHER = b"lock/1"
+
+
+def pair(key: bytes, revision: int) -> list[Any]:
+    return [key, revision, revision, 1, LEASE, b""]
+
+
+class PatientNode(FakeNode):
+    """Records requests, and answers them later."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.asked: list[tuple[Sink, int, int, list[Any]]] = []
+
+    def writes(self, sink: Sink, client: int, low: int, ids: Any, body: bytes, decoded: list[Any]) -> None:
+        ((request_id, _),), ((_, op, _, arguments),) = ids, decoded
+        self.asked.append((sink, request_id, op, arguments))
+
+    def request(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
+        self.asked.append((sink, request_id, method, arguments))
+
+    def answer(self, expected: int, result: Any, revision: int = 5) -> list[Any]:
+        """Answer the only open request, and return its arguments."""
+        ((sink, request_id, code, arguments),) = self.asked
+        assert code == expected
+        self.asked.clear()
+        wrong = isinstance(result, Exception)
+        sink.reply(reply_error(request_id, 0, result) if wrong else reply_value(request_id, revision, result))
+        assert not self.asked, "it asks again in the middle of the node's turn"
+        sink.flush()
+        self.last = sink
+        return arguments
+
+
+class Connection:
+    """The part of a connection that a call uses."""
+
+    def __init__(self, node: FakeNode) -> None:
+        self.node, self.metrics, self.form = node, Metrics(), Protobuf(node)
+        self.told: list[Any] = []
+        self.call: Any = None
+        self.login = STRANGER
+
+    def asker_of(self, metadata: Mapping[str, str]) -> Any:
+        return self
+
+    def answer(self, stream: int, message: bytes) -> None:
+        self.told.append(read("LockResponse", message)[1])
+        self.call.end()
+
+    def finish(self, stream: int, status: int, text: str) -> None:
+        self.told.append((status, text))
+        self.call.end()
+
+    def send(self, stream: int, *messages: bytes) -> None:
+        self.told += [read("LeaderResponse", message)[1][0] for message in messages]
+
+    def flush(self) -> None:
+        return
+
+    def is_slow(self, stream: int) -> bool:
+        return False
+
+
+@pytest.fixture
+def node() -> PatientNode:
+    return PatientNode()
+
+
+def begin(node: PatientNode, kind: type, *request: Any) -> SimpleNamespace:
+    connection = Connection(node)
+    call = connection.call = kind(connection, 1, {})
+    call.take(write(kind.takes, request))
+    return SimpleNamespace(told=connection.told, end=call.end)
+
+
+def entered(first: bytes) -> list[Any]:
+    found = [[20, 5, [[pair(key, 5)], False, 1]] for key in (KEY, first)]
+    return [True, [[1, 5, None], *found]]
+
+
+def ahead(*keys: bytes) -> list[Any]:
+    return [True, [[20, 5, [[pair(key, 3) for key in keys], False, 1]], [20, 5, [[pair(KEY, 5)], False, 1]]]]
+
+
+def waiting(node: PatientNode) -> SimpleNamespace:
+    call = begin(node, Lock, b"lock", LEASE)
+    node.answer(Op.TXN, entered(OTHER))
+    node.answer(Method.TXN, ahead(OTHER))
+    assert node.answer(Method.WATCH_CREATE, [0, 6])[:3] == [OTHER, b"", 6]
+    assert not call.told
+    return call
+
+
+def assert_leaves(node: PatientNode) -> None:
+    compares, success, _ = node.answer(Op.TXN, [True, []])
+    assert compares == [[2, 0, KEY, 5]], "only what this call wrote"
+    is_first = [1, 1, b"lock/", 4, b"lock0"]
+    assert success == [[Op.TXN, [[is_first], [], [[Op.DELETE_RANGE, [KEY]]]]]], "S37: only a key that waits"
+    assert not node.asked
+
+
+def test_a_caller_who_goes_before_its_key_is_written_leaves_none(node: PatientNode) -> None:
+    call = begin(node, Lock, b"lock", LEASE)
+    call.end()
+    node.answer(Op.TXN, entered(OTHER))
+    node.answer(Method.TXN, ahead(OTHER))
+    assert_leaves(node)
+    assert not call.told
+
+
+def test_a_lost_leader_ends_the_wait_at_once_as_unavailable(node: PatientNode) -> None:
+    call = waiting(node)
+    watcher = node.last
+    watcher.notify(encode([2, [0], 0, "etcdserver: no leader"]))
+    watcher.flush()
+    assert call.told == [(14, "etcdserver: no leader")]
+    assert node.forgotten == [watcher]
+    assert_leaves(node)
+
+
+@pytest.mark.parametrize(
+    "change", [[0, [0], 6, [[1, pair(OTHER, 6), None]]], [2, [0], 9, ""]], ids=["deleted", "compacted"]
+)
+def test_after_a_change_it_looks_again(node: PatientNode, change: list[Any]) -> None:
+    call = waiting(node)
+    watcher = node.last
+    watcher.notify(encode([1, [], 6]))
+    watcher.flush()
+    assert not node.asked, "a word on how far the watch has come is no change"
+    watcher.notify(encode(change))
+    watcher.flush()
+    node.answer(Method.TXN, ahead())
+    assert call.told == [KEY]
+    assert not node.asked
+
+
+def test_an_error_of_the_node_is_the_answer(node: PatientNode) -> None:
+    call = begin(node, Lock, b"lock", LEASE)
+    node.answer(Op.TXN, NotFound("etcdserver: requested lease not found"))
+    assert call.told == [(2, "etcdserver: requested lease not found")]
+
+
+def test_an_observer_misses_no_value_and_ends_with_its_caller(node: PatientNode) -> None:
+    call = begin(node, Observe, b"lock")
+    node.answer(Method.RANGE, [[pair(KEY, 3)], False, 1])
+    for revision in (6, 7):
+        assert node.answer(Method.WATCH_CREATE, [0, revision])[2] == revision
+        watcher = node.last
+        watcher.notify(encode([0, [0], revision, [[0, pair(KEY, revision), None]]]))
+        watcher.flush()
+    assert call.told == [KEY] * 3
+    node.answer(Method.WATCH_CREATE, [0, 8])
+    call.end()
+    assert not node.asked
+    assert len(node.forgotten) == 3
