@@ -16,9 +16,9 @@ from attrs import define, field
 
 from coord.codec import NULL, decode, encode
 from coord.errors import ApiError, OutcomeUnknown, no_leader
-from coord.mvcc.applied import Applied
+from coord.mvcc.apply_result import Applied
 from coord.mvcc.machine import StateMachine
-from coord.mvcc.pace import run
+from coord.mvcc.slicing import run
 from coord.protocol import server_protocol as protocol
 from coord.protocol.bodies import encode_body, writes_of
 from coord.protocol.entries import Frame, Member, WritesHeader, encode_entry, encode_writes

@@ -44,7 +44,7 @@ MUTANTS: Final = (
         "recognize retries by the highest number",
         "S18",
         (
-            "coord.mvcc.clients",
+            "coord.mvcc.exactly_once",
             "        kept = self.answers.get(number)\n        if kept is not None:\n",
             "        kept = self.answers.get(number)\n"
             "        if kept is None and self.answers and number < max(self.answers):\n"
@@ -52,7 +52,7 @@ MUTANTS: Final = (
             "        if kept is not None:\n",
         ),
         (
-            "coord.mvcc.clients",
+            "coord.mvcc.exactly_once",
             "is_open = first >= max(self.low, 1) and",
             "is_open = first > max(self.low - 1, 0, *self.answers) and",
         ),

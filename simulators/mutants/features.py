@@ -110,7 +110,7 @@ MUTANTS: Final = (
     Mutant(
         "change a row without a new cluster version",
         "S15",
-        (Patch("coord.mvcc.clients", "row = [*self.used, self.low,", "row = [self.used[0], 7, self.low,"),),
+        (Patch("coord.mvcc.exactly_once", "row = [*self.used, self.low,", "row = [self.used[0], 7, self.low,"),),
         SEEDS_MAX,
         finds="release 0.2",
         setting="releases",

@@ -195,7 +195,7 @@ MUTANTS: Final = (
         "send a forwarded write again",
         "S14",
         (
-            "coord.node.writes.forwarding",
+            "coord.node.writes.forwarder",
             "            self.waiters.lose_sent(_BROKEN)",
             "            for number in list(self.waiters.sent):\n"
             "                list(map(self.submit, self.waiters.take_sent(number).waiters))",
@@ -227,7 +227,7 @@ MUTANTS: Final = (
         "hash leases in the order of their table",
         "S15",
         (
-            "coord.mvcc.digest",
+            "coord.mvcc.state_hash",
             "        value = (value + sum([_hash(layout.pack(*row)) for row in found])) % _MODULUS\n",
             "        value = _hash(encode([value, *found]))\n",
         ),
@@ -280,7 +280,7 @@ MUTANTS: Final = (
             "        if expiring := 0:\n",
         ),
         (
-            "coord.node.leases.reaper",
+            "coord.node.leases.lessor",
             "        if self._with_checkpoint.isdisjoint(leases):\n",
             "        if self._with_checkpoint.isdisjoint(leases) or self.is_expiring(leases):\n",
         ),
@@ -290,7 +290,7 @@ MUTANTS: Final = (
         "let a new leader count less than a lease's time",
         "S23",
         (
-            "coord.node.leases.reaper",
+            "coord.node.leases.lessor",
             "                self._count(lease, now + ttl_s)\n        self.log(",
             "                self._count(lease, now + ttl_s / 8)\n        self.log(",
         ),
@@ -299,7 +299,7 @@ MUTANTS: Final = (
         "give all leases their full time at a leader change",
         "S23",
         (
-            "coord.node.leases.reaper",
+            "coord.node.leases.lessor",
             "            if remaining_ms := self.machine.lease_remaining_ms(lease):\n",
             "            if remaining_ms := 0:\n",
         ),
@@ -332,12 +332,12 @@ MUTANTS: Final = (
         "look only at checkpoints that are applied",
         "S23",
         (
-            "coord.node.leases.reaper",
+            "coord.node.leases.lessor",
             "            self._with_checkpoint.update(leases)\n",
             "",
         ),
         (
-            "coord.node.leases.reaper",
+            "coord.node.leases.lessor",
             "        for lease, remaining_ms in applied.leases_checkpointed:\n",
             "        for lease, remaining_ms in applied.leases_checkpointed:\n"
             "            self._with_checkpoint.add(lease)\n",

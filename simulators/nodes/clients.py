@@ -17,7 +17,7 @@ import trio
 from attrs import define, field
 
 from coord.errors import AnswerGone, ApiError, Behind, ClientExpired, Code, OutcomeUnknown, Unavailable
-from coord.mvcc.auth import ROOT, Login, is_about_login
+from coord.mvcc.auth.store import ROOT, Login, is_about_login
 from coord.protocol.ops import Method, Op
 from coord.testing.cluster import Member
 from coord.testing.cluster_connection import Connection, ConnectionLost

@@ -8,7 +8,7 @@ import trio
 
 from coord.client.recipes.session import Session
 from coord.errors import ApiError, CoordError, LockTimeout
-from coord.mvcc.auth import ROOT
+from coord.mvcc.auth.store import ROOT
 from coord.protocol.ops import Op
 from coord.testing.cluster import Cluster
 from coord.testing.cluster_connection import ConnectionLost

@@ -8,7 +8,7 @@ from typing import Any
 import trio
 
 from coord.codec import decode_trusted
-from coord.mvcc.auth import AuthState
+from coord.mvcc.auth.store import AuthState
 from coord.mvcc.machine import StateMachine
 from coord.protocol.features import OLDEST
 from coord.protocol.ops import Op

@@ -11,7 +11,7 @@ import trio
 
 from coord.errors import ApiError
 from coord.limits import ANSWER_BYTES_KEPT
-from coord.mvcc.applied import Applied
+from coord.mvcc.apply_result import Applied
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
 from coord.testing.cluster import Cluster
@@ -60,7 +60,7 @@ async def a_member_dies_within_an_entry(cluster: Cluster) -> None:
     writes = [[0, int(Op.PUT), None, [b"z", b"comes before the delete"]], [0, int(Op.DELETE_RANGE), None, _PREFIX]]
     await SimClient(cluster.node(leader)).write_many(writes)
     await cluster.advance(1.0)
-    with patch("coord.mvcc.pace.SLICE_WORK", 10):
+    with patch("coord.mvcc.slicing.SLICE_WORK", 10):
         await _stop_within_an_entry(node)
     with suppress(ApiError):
         _, found = await cluster.connection(name).request(Method.RANGE, [b"k00", b"", 0, 0, 0, 0, True], 1.0)

@@ -17,7 +17,7 @@ from attrs import define, evolve, field, frozen
 
 from coord.disk import RealDisk
 from coord.errors import ApiError, DamageError, NodeError
-from coord.mvcc.restored import JUMP
+from coord.mvcc.restore import JUMP
 from coord.protocol.entries import decode_entry
 from coord.protocol.ops import EntryKind, Method
 from coord.protocol.release import OWN

@@ -21,7 +21,7 @@ from typing import Any
 import trio
 from attrs import define, field
 
-from coord.mvcc.auth import ROOT, Login
+from coord.mvcc.auth.store import ROOT, Login
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
 from coord.testing.history import History, Kind, Outcome

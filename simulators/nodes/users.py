@@ -14,7 +14,7 @@ import bcrypt
 import trio
 
 from coord.errors import ApiError
-from coord.mvcc.auth import ROOT, AuthState
+from coord.mvcc.auth.store import ROOT, AuthState
 from coord.protocol.features import OLDEST, USERS
 from coord.protocol.ops import Method, OldPassword, Op
 from coord.testing.cluster import Cluster

@@ -9,7 +9,7 @@ from itertools import count
 import trio
 from attrs import define, field
 
-from coord.mvcc.auth import ROOT
+from coord.mvcc.auth.store import ROOT
 from coord.testing.cluster import Cluster, Member
 from coord.testing.deterministic import fork
 from coord.testing.sim_network import HTTP2

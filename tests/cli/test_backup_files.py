@@ -10,7 +10,7 @@ import pytest
 from coord.cli.fetching import to_file
 from coord.cli.main import main
 from coord.disk import ReadOnlyDisk
-from coord.mvcc.restored import JUMP
+from coord.mvcc.restore import JUMP
 from coord.store.survivor import open_survivor
 from tests.cli.players import clean_environ, run_here
 from tests.etcd.files.files import real

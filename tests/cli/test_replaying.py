@@ -13,7 +13,7 @@ from coord.cli.flags import parse
 from coord.cli.replaying import REPLAY_FLAGS, moved_on
 from coord.errors import DataDirError, NodeError
 from coord.limits import KIB
-from coord.mvcc.restored import JUMP
+from coord.mvcc.restore import JUMP
 from coord.store.replay import Moment
 from coord.wal.recovery import recover
 from tests.killing import kill_at_every_step

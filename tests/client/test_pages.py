@@ -20,8 +20,8 @@ from coord.client.verbs import RangeOptions, range_arguments
 from coord.codec import encode
 from coord.errors import Compacted, DeadlineExceeded, ResourceExhausted, answer_too_large, compacted, too_many_requests
 from coord.mvcc.machine import StateMachine
-from coord.mvcc.pace import run
 from coord.mvcc.records import decode_record
+from coord.mvcc.slicing import run
 from coord.protocol.entries import NOTHING, Frame, WritesHeader, encode_writes
 from coord.protocol.ops import Op
 from coord.protocol.ranges import parse_range

@@ -6,9 +6,9 @@ from typing import Any
 
 from coord.codec import decode, encode
 from coord.errors import ApiError
-from coord.mvcc.applied import RawEvent
+from coord.mvcc.apply_result import RawEvent
 from coord.mvcc.machine import StateMachine
-from coord.mvcc.pace import run
+from coord.mvcc.slicing import run
 from coord.protocol.entries import Frame, WritesHeader, encode_writes
 from coord.protocol.ops import Op, Settled
 from coord.protocol.ranges import parse_range

@@ -9,7 +9,7 @@ import pytest
 
 import coord
 from coord.errors import Compacted
-from coord.mvcc.restored import JUMP
+from coord.mvcc.restore import JUMP
 from tests.docs.test_walkthrough import BLOCK, SECTION, Shell
 
 SERVE = """

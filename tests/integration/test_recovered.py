@@ -8,7 +8,7 @@ from pathlib import Path
 
 import coord
 from coord.disk import RealDisk
-from coord.mvcc.restored import JUMP
+from coord.mvcc.restore import JUMP
 from coord.store.survivor import open_survivor
 
 from .cluster import NodeProcess

@@ -11,7 +11,7 @@ from attrs import frozen
 
 import coord
 from coord.errors import Compacted, FenceLost
-from coord.mvcc.restored import JUMP
+from coord.mvcc.restore import JUMP
 from coord.protocol.features import NEWEST
 
 from .processes import ProcessCluster, until

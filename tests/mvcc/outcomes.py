@@ -8,21 +8,34 @@ from __future__ import annotations
 import hashlib
 import pickle
 import sys
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Callable, Generator, Sequence
+from typing import TYPE_CHECKING, Any
 
 from coord.mvcc import ranges
-from coord.mvcc.applied import Applied
-from coord.mvcc.digest import digest_steps
 from coord.mvcc.machine import StateMachine
 from simulators.stores.memory_backend import MemoryBackend
 
-from .rig import run
+if TYPE_CHECKING:
+    from coord.mvcc.apply_result import Applied
 
-Apply = Callable[[StateMachine, int, bytes], Applied]
+try:
+    from coord.mvcc.state_hash import digest_steps
+except ImportError:  # 0.2
+    from coord.mvcc.digest import digest_steps
+
+Apply = Callable[[StateMachine, int, bytes], "Applied"]
 RESTART_EVERY = 37
 ROWS_EVERY = 3
 """Rows are written late, so this must not happen after each entry."""
+
+
+def run(steps: Generator[Any, None, Any]) -> Any:
+    """Run steps to their end, and return their result. 0.2 has no such function."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as stop:
+            return stop.value
 
 
 def whole(machine: StateMachine, index: int, data: bytes) -> Applied:

@@ -6,7 +6,7 @@ from collections.abc import Generator
 from typing import Any, TypeVar
 
 from coord.codec import decode, encode
-from coord.mvcc.applied import Applied
+from coord.mvcc.apply_result import Applied
 from coord.mvcc.machine import StateMachine
 from coord.protocol.bodies import encode_body
 from coord.protocol.entries import NOTHING, Frame, Member, WritesHeader, encode_entry, encode_writes

@@ -13,10 +13,10 @@ from coord.errors import DiskError, NodeError
 from coord.limits import CBOR_SCAN_FROM_BYTES
 from coord.mvcc.apply import WriteApplier
 from coord.mvcc.backend import Table
-from coord.mvcc.index import KeyIndex
+from coord.mvcc.key_index import KeyIndex
 from coord.mvcc.leases import LeaseTable
 from coord.mvcc.machine import StateMachine
-from coord.mvcc.writes import Writer
+from coord.mvcc.writer import Writer
 from coord.protocol.entries import (
     NOTHING,
     Frame,

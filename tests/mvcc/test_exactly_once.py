@@ -10,7 +10,7 @@ import pytest
 
 from coord.codec import decode, encode
 from coord.limits import ANSWER_BYTES_KEPT, CLIENT_WINDOW
-from coord.mvcc.clients import ClientRecord, ClientTable, KeptWrite, digest
+from coord.mvcc.exactly_once import ClientRecord, ClientTable, KeptWrite, digest
 from coord.protocol.entries import NOTHING, Frame, WritesHeader, encode_writes
 
 from .rig import COMPACT, DELETE, PUT, REGISTER, TXN, Rig, frame

@@ -12,8 +12,12 @@ import pytest
 from coord.codec import decode, encode
 from coord.errors import Compacted, ResourceExhausted
 from coord.limits import MIB
-from coord.mvcc import auth, auth_rows, leases, pace, ranges, writes
-from coord.mvcc.clients import GONE_TEXT
+from coord.mvcc import leases, ranges
+from coord.mvcc import slicing as pace
+from coord.mvcc import writer as writes
+from coord.mvcc.auth import rows as auth_rows
+from coord.mvcc.auth import store as auth
+from coord.mvcc.exactly_once import GONE_TEXT
 from coord.mvcc.machine import read_entry
 from coord.protocol.entries import encode_entry, encode_import_step, encode_version
 from coord.protocol.features import NEWEST

@@ -18,9 +18,12 @@ import pytest
 
 from coord.codec import decode
 from coord.limits import ANSWER_BYTES_KEPT, ENTRY_ANSWER_BYTES_MAX, REPLY_BYTES_MAX
-from coord.mvcc import auth_rows, leases, pace, ranges, txn, writes
-from coord.mvcc.applied import Applied
-from coord.mvcc.clients import GONE_TEXT
+from coord.mvcc import leases, ranges, txn
+from coord.mvcc import slicing as pace
+from coord.mvcc import writer as writes
+from coord.mvcc.apply_result import Applied
+from coord.mvcc.auth import rows as auth_rows
+from coord.mvcc.exactly_once import GONE_TEXT
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.records import encode_record
 from tests.integration.releases import SECOND, Release, unpack

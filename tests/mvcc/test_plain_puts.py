@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 from coord.codec import decode, encode
 from coord.errors import ApiError, DecodeError
 from coord.limits import ANSWER_BYTES_KEPT
-from coord.mvcc.applied import Applied
-from coord.mvcc.index import KeyIndex
+from coord.mvcc.apply_result import Applied
+from coord.mvcc.key_index import KeyIndex
 from coord.mvcc.leases import LeaseTable
 from coord.protocol.bodies import check_body, encode_body, writes_of
 from coord.protocol.entries import NOTHING, Frame, WritesHeader, encode_writes

@@ -11,7 +11,7 @@ from coord.errors import Compacted, OutOfRange, ResourceExhausted
 from coord.limits import RANGE_SLICE_KEYS
 from coord.mvcc import ranges
 from coord.mvcc.backend import Position
-from coord.mvcc.index import KeyIndex
+from coord.mvcc.key_index import KeyIndex
 from coord.mvcc.ranges import RangeReader, encode_range
 from coord.protocol.ranges import parse_range
 

@@ -5,7 +5,7 @@ from typing import Any
 
 from coord.codec import decode, encode
 from coord.mvcc.machine import StateMachine
-from coord.node.leases.reaper import LeaseReaper
+from coord.node.leases.lessor import LeaseReaper
 from coord.observe.log import RecordingLog
 from coord.protocol.entries import NOTHING, Frame, WritesHeader, decode_entry, encode_writes
 from coord.protocol.ops import EntryKind, Op, Settled

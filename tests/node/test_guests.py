@@ -5,7 +5,7 @@ from __future__ import annotations
 from attrs import define
 
 from coord.limits import GUESTS_KEPT
-from coord.mvcc.auth import Login
+from coord.mvcc.auth.store import Login
 from coord.node.clients.guests import LATELY_S, Guests, Visit
 
 ANN, NOBODY = Login("ann", 3, "10.0.0.7"), Login(address="10.0.0.8")

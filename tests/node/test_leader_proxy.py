@@ -10,7 +10,7 @@ from attrs import define, field
 
 from coord.codec import decode
 from coord.errors import ApiError, OutcomeUnknown, Unavailable, Unimplemented, no_leader, server_stopped
-from coord.mvcc.auth import Login
+from coord.mvcc.auth.store import Login
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_value
 from coord.node.leader_proxy import Calls

@@ -9,7 +9,7 @@ import trio
 
 from coord.errors import ApiError, FailedPrecondition, PermissionDenied, Unauthenticated
 from coord.limits import LOGINS_PENDING_MAX
-from coord.mvcc.auth import Login
+from coord.mvcc.auth.store import Login
 from coord.node.clients.turns import WRONG_PER_S
 from coord.node.node import Node
 from coord.protocol.ops import Method, OldPassword, Op

@@ -20,7 +20,7 @@ from coord.limits import (
     REQUESTS_OPEN_PER_CONNECTION,
     SHORT_MESSAGE_BYTES,
 )
-from coord.mvcc.auth import Login, user_empty
+from coord.mvcc.auth.store import Login, user_empty
 from coord.node.peers.dialler import _frames
 from coord.protocol.messages import Call, PeerMessage
 from coord.protocol.ops import PEER_SUBPROTOCOL, Method

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from coord.mvcc import pace
+from coord.mvcc import slicing as pace
 from coord.node.writes.applier import Applier
 from simulators.mutants.entries import MUTANTS
 from simulators.mutants.hunt import Mutant, run_apart

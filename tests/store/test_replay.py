@@ -11,8 +11,8 @@ import pytest
 from coord.codec import encode
 from coord.disk import RealDisk
 from coord.errors import NodeError
-from coord.mvcc.digest import digest_steps, hash_users
 from coord.mvcc.machine import StateMachine
+from coord.mvcc.state_hash import digest_steps, hash_users
 from coord.protocol.entries import Frame, WritesHeader, encode_entry, encode_version, encode_writes
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import EntryKind, Op, Settled

@@ -14,7 +14,7 @@ from coord.disk import RealDisk
 from coord.errors import DamageError, DataDirError
 from coord.limits import KIB
 from coord.mvcc.machine import StateMachine
-from coord.mvcc.restored import JUMP
+from coord.mvcc.restore import JUMP
 from coord.protocol.cluster_ids import is_successor
 from coord.protocol.entries import Member, encode_version
 from coord.protocol.features import NEWEST, OLDEST, USERS

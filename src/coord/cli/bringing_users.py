@@ -8,8 +8,8 @@ from coord.cli.failure import CommandError
 from coord.client.blocking import BlockingClient
 from coord.etcd.files.auth import named, permit
 from coord.limits import PERMISSIONS_MAX, USERS_MAX
-from coord.mvcc.auth import BACKUP
-from coord.mvcc.auth_rows import Permissions, StoredAuth
+from coord.mvcc.auth.rows import Permissions, StoredAuth
+from coord.mvcc.auth.store import BACKUP
 from coord.protocol.ops import Op
 
 

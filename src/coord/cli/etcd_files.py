@@ -28,7 +28,7 @@ from coord.etcd.files.counts import Counts
 from coord.etcd.files.from_etcd import EtcdSnapshot, EtcdView, joined
 from coord.etcd.files.living import living
 from coord.etcd.files.to_etcd import write_etcd
-from coord.mvcc.auth_rows import StoredAuth
+from coord.mvcc.auth.rows import StoredAuth
 from coord.mvcc.backend import Table
 from coord.store.contents import Contents
 from coord.store.contents import inspect as inspect_snapshot

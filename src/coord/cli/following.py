@@ -26,7 +26,7 @@ from coord.errors import PermissionDenied
 from coord.etcd.files.bolt_reader import open_bolt
 from coord.etcd.files.from_etcd import EtcdView
 from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
-from coord.mvcc.auth_rows import StoredAuth
+from coord.mvcc.auth.rows import StoredAuth
 
 
 def import_running(line: Parsed, settings: Settings) -> None:

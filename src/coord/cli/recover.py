@@ -22,7 +22,7 @@ from coord.cli.restore import WAIT_FOR_HOLDERS
 from coord.config import load, read_file
 from coord.disk import ReadOnlyDisk, RealDisk
 from coord.errors import ConfigError
-from coord.mvcc.restored import JUMP
+from coord.mvcc.restore import JUMP
 from coord.store.recover import check_recoverable, make_lone
 from coord.store.replay import time_text
 from coord.store.survivor import Survivor, open_survivor

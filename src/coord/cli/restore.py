@@ -20,7 +20,7 @@ from coord.cli.replaying import REPLAY_FLAGS, moved_on
 from coord.config import load, read_file
 from coord.disk import RealDisk
 from coord.errors import ConfigError
-from coord.mvcc.restored import JUMP
+from coord.mvcc.restore import JUMP
 from coord.store.restore import Founders
 from coord.store.restore import restore as restore_snapshot
 

@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 from coord.codec import decode_trusted
 from coord.errors import ApiError
 from coord.limits import KIB
-from coord.mvcc.auth import STRANGER, Login
+from coord.mvcc.auth.store import STRANGER, Login
 from coord.node.clients.conversation import Conversation
 from coord.node.ports import NodePort
 from coord.node.reads.views import SlicedSink, View

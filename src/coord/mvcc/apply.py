@@ -18,17 +18,17 @@ from coord import errors
 from coord.codec import NULL, encode
 from coord.errors import ApiError, Code, FenceLost, NodeError
 from coord.limits import ANSWER_BYTES_KEPT, ANSWER_BYTES_MAX, ENTRY_ANSWER_BYTES_MAX
-from coord.mvcc.applied import Answer, Applied
-from coord.mvcc.auth import ITSELF, AuthState
+from coord.mvcc.apply_result import Answer, Applied
+from coord.mvcc.auth.store import ITSELF, AuthState
 from coord.mvcc.backend import Backend, Table
-from coord.mvcc.clients import ClientRecord, ClientTable, answer_gone, error_answer, expired, number_without_client
 from coord.mvcc.cluster import ID_KEY, ClusterState
+from coord.mvcc.exactly_once import ClientRecord, ClientTable, answer_gone, error_answer, expired, number_without_client
 from coord.mvcc.imports import Imports
-from coord.mvcc.pace import WRITE_WORK, Steps, run
 from coord.mvcc.ranges import RangeReader
 from coord.mvcc.results import Result, TooLarge
+from coord.mvcc.slicing import WRITE_WORK, Steps, run
 from coord.mvcc.txn import Transaction, delete_one, delete_range, has_put, is_of_one_key, put
-from coord.mvcc.writes import Writer
+from coord.mvcc.writer import Writer
 from coord.protocol.bodies import check_body, is_run, writes_of
 from coord.protocol.check import check_write
 from coord.protocol.entries import Frame

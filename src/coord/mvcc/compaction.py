@@ -14,7 +14,7 @@ from coord import errors
 from coord.limits import COMPACTION_SLICE_KEYS
 from coord.mvcc.backend import Backend, Position
 from coord.mvcc.history import slices
-from coord.mvcc.index import DELETED, POSITION, KeyIndex
+from coord.mvcc.key_index import DELETED, POSITION, KeyIndex
 from coord.mvcc.records import decode_record
 
 HASH_SLICE_RECORDS = 2_000

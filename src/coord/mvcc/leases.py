@@ -11,7 +11,7 @@ from heapq import merge
 from itertools import islice
 from typing import Final
 
-from coord.mvcc.pace import Pace, Steps
+from coord.mvcc.slicing import Pace, Steps
 
 Mark = tuple[int, int]
 """A moment in the life of a lease: the index of its grant, and how many keys were attached since."""

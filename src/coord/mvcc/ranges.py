@@ -9,7 +9,7 @@ from coord import errors
 from coord.codec import array_head, uint
 from coord.limits import RANGE_SLICE_BYTES, RANGE_SLICE_KEYS, REPLY_BYTES_MAX
 from coord.mvcc.backend import Position
-from coord.mvcc.index import Found, KeyIndex
+from coord.mvcc.key_index import Found, KeyIndex
 from coord.mvcc.records import decode_record, encode_record
 from coord.mvcc.sorting import Runs
 from coord.protocol.ranges import RangeRequest

@@ -18,14 +18,14 @@ from coord.codec import encode
 from coord.errors import ApiError, InvalidArgument, Unimplemented
 from coord.limits import PEER_SEND_BUFFER_HIGH_BYTES, REPLY_BYTES_MAX, REQUEST_TIMEOUT_MS_MAX
 from coord.mvcc.machine import StateMachine
-from coord.mvcc.pace import Pace
 from coord.mvcc.ranges import encode_range
+from coord.mvcc.slicing import Pace
 from coord.node.clients.logins import Logins
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_value
 from coord.node.leader_proxy import Caller, Calls
-from coord.node.leases.reaper import LeaseReaper
-from coord.node.leases.unapplied import Unapplied
+from coord.node.leases.lessor import LeaseReaper
+from coord.node.leases.lookahead import Unapplied
 from coord.node.members.changes import Changes
 from coord.node.ports import Sink
 from coord.node.reads.long_reads import SMALL_RESULT_BYTES, Steps

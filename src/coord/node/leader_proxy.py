@@ -16,7 +16,7 @@ from coord import errors
 from coord.codec import decode, uint
 from coord.errors import ApiError, OutcomeUnknown, Unimplemented
 from coord.limits import READS_PENDING_MAX
-from coord.mvcc.auth import Login
+from coord.mvcc.auth.store import Login
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error
 from coord.node.ports import Refused, Sink

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from coord.errors import ApiError
-    from coord.mvcc.auth import Login
+    from coord.mvcc.auth.store import Login
     from coord.node.peers.hello import Introduction, LocalView, Resident, Triple
     from coord.node.storage.worker import Done, Job
     from coord.protocol.hello import Hello, Purpose, Refusal, Welcome

@@ -238,7 +238,7 @@ class SpaceReport:
 
 @frozen
 class StateReport:
-    """Hashes of the sender's state after entry `index`, in the order of `coord.mvcc.digest.PARTS`.
+    """Hashes of the sender's state after entry `index`, in the order of `coord.mvcc.state_hash.PARTS`.
 
     They are missing if a compaction or a snapshot came in between. The report goes only to the process that asked for
     it by a mark in the log, because older releases do not know this message.

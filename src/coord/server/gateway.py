@@ -25,7 +25,7 @@ from coord.limits import (
     HANDSHAKES_PENDING_MAX,
     MAX_REQUEST_BYTES_DEFAULT,
 )
-from coord.mvcc.auth import Login
+from coord.mvcc.auth.store import Login
 from coord.node.clients.guests import Guests
 from coord.node.ports import NodePort
 from coord.observe.log import Log

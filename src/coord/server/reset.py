@@ -13,7 +13,7 @@ import trio
 
 from coord.errors import ApiError
 from coord.etcd.requester import Asker
-from coord.mvcc.auth import ITSELF, ROOT
+from coord.mvcc.auth.store import ITSELF, ROOT
 from coord.node.ports import NodePort
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics

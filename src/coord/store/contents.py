@@ -9,7 +9,7 @@ from attrs import define, field, frozen
 from coord.codec import decode_trusted
 from coord.errors import DataDirError
 from coord.mvcc.backend import Table
-from coord.mvcc.restored import Meta, read_meta
+from coord.mvcc.restore import Meta, read_meta
 from coord.protocol.features import NEWEST, RELEASES
 from coord.store.key_count import KeyCount
 from coord.store.layout import CHECKSUM_BYTES, RECORDS

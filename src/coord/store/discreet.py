@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from attrs import frozen
 
-from coord.mvcc.auth_rows import with_token_key
+from coord.mvcc.auth.rows import with_token_key
 from coord.mvcc.backend import Table
 from coord.store.engine import Pair, View
 from coord.store.layout import open_value, seal_value

@@ -8,7 +8,7 @@ from functools import cached_property
 from attrs import frozen
 
 from coord.mvcc.backend import Table
-from coord.mvcc.restored import read_meta
+from coord.mvcc.restore import read_meta
 from coord.protocol.features import USERS
 from coord.store.engine import Pair, View
 from coord.store.layout import open_value

@@ -17,10 +17,10 @@ from attrs import define, evolve, field, frozen
 
 from coord.disk import Disk
 from coord.errors import DataDirError
-from coord.mvcc.auth_rows import with_token_key
+from coord.mvcc.auth.rows import with_token_key
 from coord.mvcc.backend import Table
 from coord.mvcc.cluster import roster_rows
-from coord.mvcc.restored import JUMP, restored_lease, restored_meta
+from coord.mvcc.restore import JUMP, restored_lease, restored_meta
 from coord.protocol.entries import Member, Roster
 from coord.raft.types import HardState
 from coord.store.contents import Contents, Counter

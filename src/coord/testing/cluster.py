@@ -28,7 +28,7 @@ from attrs import define, field
 from coord.client.client import Client
 from coord.errors import CoordError, DataDirError, DiskError
 from coord.limits import PEER_PING_GIVE_UP_S, PEER_PING_IDLE_S
-from coord.mvcc.auth import STRANGER
+from coord.mvcc.auth.store import STRANGER
 from coord.node.node import Node
 from coord.raft.types import Entry
 from coord.testing.cluster_connection import Connection

@@ -15,7 +15,7 @@ from attrs import define, field
 
 from coord.codec import decode
 from coord.errors import ApiError, CoordError
-from coord.mvcc.auth import STRANGER, Login
+from coord.mvcc.auth.store import STRANGER, Login
 from coord.node.ports import NodePort
 from coord.protocol.bodies import encode_body
 from coord.protocol.ops import Method, Notification, Op

@@ -16,7 +16,7 @@ from attrs import Factory, define, field
 
 from coord.codec import decode
 from coord.errors import ApiError
-from coord.mvcc.auth import STRANGER, Login
+from coord.mvcc.auth.store import STRANGER, Login
 from coord.mvcc.machine import StateMachine
 from coord.node.members.arrival import Flags, arrive, forget_old_cluster, founders, is_settled, options_of
 from coord.node.node import Node

@@ -9,7 +9,7 @@ from coord.client.recipes.steps import Ask, AwaitChange, Reply
 from coord.client.responses import Header
 from coord.codec import decode, encode
 from coord.errors import ApiError
-from coord.mvcc.pace import run
+from coord.mvcc.slicing import run
 from coord.protocol.bodies import encode_body
 from coord.protocol.entries import Frame, WritesHeader, encode_writes
 from coord.protocol.ops import Method, Op

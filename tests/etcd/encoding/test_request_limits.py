@@ -16,7 +16,7 @@ from coord.etcd.encoding.json import Json
 from coord.etcd.encoding.protobuf import write
 from coord.etcd.encoding.request_limits import FIELDS_AT_ONCE, TXN_LEVELS_MAX
 from coord.limits import SHORT_MESSAGE_BYTES
-from coord.mvcc.auth import user_empty
+from coord.mvcc.auth.store import user_empty
 from tests.integration.cluster import NodeProcess
 from tests.server.test_intake import refuse
 

@@ -21,7 +21,7 @@ from coord.etcd.encoding.protobuf import read, write
 from coord.etcd.files.auth import notes_for_etcd, permissions_of, role_rows
 from coord.etcd.files.from_etcd import EtcdView
 from coord.limits import PERMISSIONS_MAX
-from coord.mvcc.auth_rows import StoredAuth, User
+from coord.mvcc.auth.rows import StoredAuth, User
 from coord.protocol.ops import Op
 from coord.types import PermissionType
 from simulators.etcd_files import try_rights

@@ -18,7 +18,7 @@ from coord.etcd.files.key_values import row_key
 from coord.etcd.files.living import living
 from coord.etcd.files.to_etcd import write_etcd
 from coord.mvcc.records import decode_record
-from coord.mvcc.restored import JUMP
+from coord.mvcc.restore import JUMP
 from coord.protocol.passwords import is_password
 from coord.store.restore import restore
 from tests.clients.etcd import EtcdNode

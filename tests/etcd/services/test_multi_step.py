@@ -13,7 +13,7 @@ from coord.errors import NotFound
 from coord.etcd.encoding.base import Protobuf
 from coord.etcd.encoding.protobuf import read, write
 from coord.etcd.services.concurrency import Lock, Observe
-from coord.mvcc.auth import STRANGER
+from coord.mvcc.auth.store import STRANGER
 from coord.node.clients.replies import reply_error, reply_value
 from coord.node.ports import Sink
 from coord.observe.metrics import Metrics

@@ -15,7 +15,7 @@ from pathlib import Path
 from attrs import define, evolve, field
 
 from coord.errors import DamageError
-from coord.mvcc.restored import JUMP
+from coord.mvcc.restore import JUMP
 from coord.protocol.entries import decode_entry
 from coord.protocol.ops import EntryKind
 from coord.testing.history import History

@@ -88,7 +88,7 @@ def test_a_stranger_renews_nothing_once_it_is_committed_that_users_count() -> No
 
 def test_a_transaction_is_looked_through_only_if_users_may_count_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
     looked_at: list[Any] = []
-    monkeypatch.setattr("coord.node.leases.unapplied.leased", lambda op, arguments: looked_at.append(arguments) or ())
+    monkeypatch.setattr("coord.node.leases.lookahead.leased", lambda op, arguments: looked_at.append(arguments) or ())
 
     async def scenario(_: SimHost, node: Node) -> None:
         root = SimClient(node)
@@ -114,7 +114,7 @@ def test_leases_are_renewed_between_the_slices_of_a_revoke(monkeypatch: pytest.M
         for lease in (LEASE, OTHER):
             await client.write(Op.LEASE_GRANT, [60, lease])
         await client.write_many([[0, int(Op.PUT), None, [b"%d" % key, b"v", OTHER]] for key in range(300)])
-        monkeypatch.setattr("coord.mvcc.pace.SLICE_WORK", 3)
+        monkeypatch.setattr("coord.mvcc.slicing.SLICE_WORK", 3)
         monkeypatch.setattr("coord.node.writes.applier.TURN_BUDGET_S", 0.0)
         node.applier.is_held = True
         async with trio.open_nursery() as nursery:

@@ -9,8 +9,8 @@ import pytest
 from coord.codec import NULL, decode
 from coord.errors import Compacted, ResourceExhausted, Unavailable
 from coord.limits import COMPACTION_HELD_S_MAX, RANGE_SLICE_KEYS, RANGES_COLLECTED_MAX
-from coord.mvcc.auth import STRANGER
-from coord.mvcc.pace import run
+from coord.mvcc.auth.store import STRANGER
+from coord.mvcc.slicing import run
 from coord.node.reads.long_reads import Steps
 from coord.node.reads.reader import Read
 from coord.node.reads.sorted_lists import sorted_list

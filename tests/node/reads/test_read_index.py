@@ -8,7 +8,7 @@ from attrs import define, field
 
 from coord.codec import decode, encode
 from coord.errors import ApiError, no_leader
-from coord.mvcc.auth import STRANGER
+from coord.mvcc.auth.store import STRANGER
 from coord.mvcc.machine import StateMachine
 from coord.node.clients.outbox import Outbox
 from coord.node.reads.reader import NOBODY, Read, Reader

@@ -9,7 +9,7 @@ import trio
 
 from coord.errors import ApiError, ResourceExhausted
 from coord.limits import MAX_TXN_OPS_DEFAULT
-from coord.mvcc.applied import Applied
+from coord.mvcc.apply_result import Applied
 from coord.node.node import Node
 from coord.protocol.ops import Op
 from coord.testing.sim_node import SimClient, SimHost

@@ -9,8 +9,8 @@ import pytest
 import trio
 
 from coord.errors import AnswerGone, OutcomeUnknown
-from coord.mvcc import pace
-from coord.mvcc.applied import Applied
+from coord.mvcc import slicing as pace
+from coord.mvcc.apply_result import Applied
 from coord.mvcc.machine import StateMachine
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op

@@ -13,7 +13,7 @@ from tests.node.test_users import audited
 
 
 def test_only_the_first_frames_of_a_long_queue_stay_decoded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.node.writes.forwarding.DECODED_BYTES_MAX", 2_500)
+    monkeypatch.setattr("coord.node.writes.forwarder.DECODED_BYTES_MAX", 2_500)
 
     async def scenario(host: SimHost, node: Node) -> None:
         client, replies = SimClient(node), []

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 from coord.etcd.encoding.protobuf import write
 from coord.etcd.files.bolt_reader import Pair
-from coord.mvcc.auth import BACKUP
-from coord.mvcc.auth_rows import Permissions, StoredAuth, permission_list
+from coord.mvcc.auth.rows import Permissions, StoredAuth, permission_list
+from coord.mvcc.auth.store import BACKUP
 from coord.protocol.intervals import FROM_KEY, interval
 from coord.types import PermissionType
 

@@ -16,10 +16,10 @@ from coord.etcd.files.bolt_reader import Bolt, Pair
 from coord.etcd.files.counts import Counts
 from coord.etcd.files.key_values import read_row_key, record_of
 from coord.limits import LEASE_TTL_S_MAX, USER_NAME_BYTES_MAX
-from coord.mvcc.auth_rows import StoredAuth, User
+from coord.mvcc.auth.rows import StoredAuth, User
 from coord.mvcc.backend import Table
 from coord.mvcc.machine import META_KEY
-from coord.mvcc.restored import Meta, foreign_meta
+from coord.mvcc.restore import Meta, foreign_meta
 from coord.protocol.features import OLDEST, USERS
 from coord.protocol.passwords import is_hash
 from coord.store.contents import Contents

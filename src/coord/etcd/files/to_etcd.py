@@ -16,9 +16,9 @@ from coord.etcd.files.bolt_writer import BoltWriter
 from coord.etcd.files.counts import Counts
 from coord.etcd.files.from_etcd import FINISHED
 from coord.etcd.files.key_values import row_key, rows_of
-from coord.mvcc.auth_rows import StoredAuth
+from coord.mvcc.auth.rows import StoredAuth
 from coord.mvcc.backend import Table
-from coord.mvcc.restored import read_meta
+from coord.mvcc.restore import read_meta
 from coord.store.contents import Contents, Counter
 from coord.store.engine import View
 from coord.store.layout import CHECKSUM_BYTES, CONTENT, RECORDS, check_values

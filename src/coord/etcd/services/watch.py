@@ -16,7 +16,7 @@ from coord.etcd.services.handler import CallStream
 from coord.etcd.services.unary import key_value
 from coord.etcd.status import UNAVAILABLE, status_of
 from coord.limits import KIB, MIB, REQUESTS_OPEN_PER_CONNECTION, WATCHES_PER_CONNECTION
-from coord.mvcc.auth import user_empty
+from coord.mvcc.auth.store import user_empty
 from coord.node.watches.delivery import Watch
 from coord.node.watches.fragments import Piece
 from coord.node.watches.large_revisions import Steps, WriteRevision, with_last

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from coord.errors import ApiError, InvalidArgument, no_leader, too_many_requests
 from coord.limits import REQUESTS_OPEN_PER_CONNECTION
-from coord.mvcc.auth import STRANGER, Login
+from coord.mvcc.auth.store import STRANGER, Login
 from coord.node.clients.replies import reply_error
 from coord.node.ports import NodePort
 from coord.observe.metrics import Metrics

@@ -12,7 +12,7 @@ from typing import Final
 from attrs import define, field, frozen
 
 from coord.limits import GUESTS_KEPT
-from coord.mvcc.auth import Login
+from coord.mvcc.auth.store import Login
 from coord.node.ports import Guest
 
 LATELY_S: Final = 3600.0

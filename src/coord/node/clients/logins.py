@@ -19,7 +19,7 @@ from coord import errors
 from coord.codec import encode
 from coord.errors import ApiError, FailedPrecondition, InvalidArgument, ResourceExhausted
 from coord.limits import LOGIN_FAILURES_KEPT, LOGIN_PASSWORD_LENGTH_MAX, TOKEN_LIFE_S_DEFAULT, USER_NAME_BYTES_MAX
-from coord.mvcc.auth import Login, invalid_token
+from coord.mvcc.auth.store import Login, invalid_token
 from coord.mvcc.machine import StateMachine
 from coord.node.clients import tokens
 from coord.node.clients.guests import Guests

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from coord.codec import NULL, encode, uint
 from coord.errors import ApiError
-from coord.mvcc.applied import Answer
+from coord.mvcc.apply_result import Answer
 
 _DONE_16: Final = Struct(">BBHBIB")
 _DONE_32: Final = Struct(">BBIBIB")

@@ -11,7 +11,7 @@ from typing import Any
 
 from coord.codec import decode, encode
 from coord.errors import DecodeError
-from coord.mvcc.auth import invalid_token
+from coord.mvcc.auth.store import invalid_token
 
 
 def sign(key: bytes, content: list[Any]) -> str:

@@ -14,7 +14,7 @@ from attrs import define, evolve, field
 
 from coord.errors import ApiError, InvalidArgument, OutcomeUnknown, ResourceExhausted
 from coord.limits import MEMBER_CHANGES_PENDING_MAX
-from coord.mvcc.applied import Applied
+from coord.mvcc.apply_result import Applied
 from coord.mvcc.machine import StateMachine
 from coord.node.members import checks as member_changes
 from coord.node.members.checks import Introduced, View

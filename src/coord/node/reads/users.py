@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from coord.codec import encode
-from coord.mvcc.auth import AuthState
+from coord.mvcc.auth.store import AuthState
 from coord.protocol.ops import Method
 
 SHOWING: Final = (Method.AUTH_STATUS, Method.USER_LIST, Method.USER_GET, Method.ROLE_LIST, Method.ROLE_GET)

@@ -19,7 +19,7 @@ from coord.limits import (
     COMPACTION_TURN_S,
     OVERLAY_BYTES_MAX,
 )
-from coord.mvcc.auth import ITSELF
+from coord.mvcc.auth.store import ITSELF
 from coord.mvcc.backend import Position
 from coord.mvcc.machine import StateMachine
 from coord.node.ports import Log

@@ -14,8 +14,8 @@ from attrs import define, evolve, field, frozen
 
 from coord.codec import encode
 from coord.limits import STATE_CHECK_INTERVAL_S_DEFAULT
-from coord.mvcc.digest import PARTS
 from coord.mvcc.machine import StateMachine
+from coord.mvcc.state_hash import PARTS
 from coord.node.ports import Log
 from coord.node.storage.state_hasher import StateHasher
 from coord.protocol.entries import Mark, encode_entry, encode_mark

@@ -12,8 +12,8 @@ from functools import partial
 from attrs import define, field
 
 from coord.limits import STATE_HASH_SHARE, STATE_HASH_SLICE_RECORDS
-from coord.mvcc.digest import StateCopy, digest_steps, hash_users
 from coord.mvcc.machine import StateMachine
+from coord.mvcc.state_hash import StateCopy, digest_steps, hash_users
 from coord.protocol.entries import Mark
 
 

@@ -29,7 +29,7 @@ from coord.limits import (
     WATCH_TURN_WORK,
     WATCHES_PER_CONNECTION,
 )
-from coord.mvcc.applied import RawEvent
+from coord.mvcc.apply_result import RawEvent
 from coord.mvcc.machine import StateMachine
 from coord.node.clients.outbox import Outbox
 from coord.node.ports import Log, Sink

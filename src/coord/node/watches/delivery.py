@@ -9,7 +9,7 @@ from attrs import define, field
 
 from coord.codec import NULL, array_head, encode, uint
 from coord.limits import WATCH_FRAGMENT_BYTES, WATCH_MATCHES_MAX, WATCH_REVISION_RECORDS_MAX
-from coord.mvcc.applied import RawEvent
+from coord.mvcc.apply_result import RawEvent
 from coord.mvcc.machine import StateMachine
 from coord.node.clients.outbox import Outbox
 from coord.node.ports import Sink

@@ -9,7 +9,7 @@ from coord.codec import head_at
 from coord.limits import WATCH_SLICE_RECORDS
 from coord.mvcc.backend import Backend, Position
 from coord.mvcc.history import read_slice
-from coord.mvcc.watchers import WatchIndex
+from coord.mvcc.watch_index import WatchIndex
 from coord.node.watches.delivery import Watch
 
 Keys = tuple[bytes, bytes]

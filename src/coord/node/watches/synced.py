@@ -12,8 +12,8 @@ from operator import attrgetter
 
 from attrs import define, field
 
-from coord.mvcc.applied import RawEvent
-from coord.mvcc.watchers import WatchIndex
+from coord.mvcc.apply_result import RawEvent
+from coord.mvcc.watch_index import WatchIndex
 from coord.node.ports import Sink
 from coord.node.watches.delivery import Audience, Watch, receivers_of
 

@@ -18,7 +18,7 @@ from coord.limits import (
     WATCH_SLICE_RECORDS,
 )
 from coord.mvcc.machine import StateMachine
-from coord.mvcc.watchers import WatchIndex
+from coord.mvcc.watch_index import WatchIndex
 from coord.node.ports import Sink
 from coord.node.watches.delivery import Delivery, Watch, receivers_of
 from coord.node.watches.large_revisions import Transfers

@@ -16,9 +16,9 @@ from attrs import define, field
 
 from coord.codec import NULL
 from coord.limits import OVERLAY_BYTES_MAX, TURN_BUDGET_S
-from coord.mvcc.applied import Answer, Applied, PutRun
+from coord.mvcc.apply_result import Answer, Applied, PutRun
 from coord.mvcc.machine import StateMachine, read_entry
-from coord.mvcc.pace import Steps
+from coord.mvcc.slicing import Steps
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_answer
 from coord.node.ports import Sink

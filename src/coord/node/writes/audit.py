@@ -10,10 +10,10 @@ from attrs import define
 
 from coord.codec import decode_trusted
 from coord.errors import ApiError, Code, Unavailable
-from coord.mvcc.applied import Answer, Applied, Changes, RawEvent
-from coord.mvcc.auth import Login, is_about_login
-from coord.mvcc.clients import GONE_TEXT
-from coord.mvcc.pace import Pace, Steps
+from coord.mvcc.apply_result import Answer, Applied, Changes, RawEvent
+from coord.mvcc.auth.store import Login, is_about_login
+from coord.mvcc.exactly_once import GONE_TEXT
+from coord.mvcc.slicing import Pace, Steps
 from coord.node.clients.outbox import Outbox
 from coord.node.ports import Log, Sink
 from coord.node.writes.waiters import Waiter

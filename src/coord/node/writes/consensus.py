@@ -28,7 +28,7 @@ from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error
 from coord.node.ports import Log, Sink
 from coord.node.writes.copies import Copied, Copies, divided
-from coord.node.writes.forwarding import Forwarder
+from coord.node.writes.forwarder import Forwarder
 from coord.node.writes.waiters import Waiter, Waiters, Waiting
 from coord.protocol.bodies import is_run, writes_of
 from coord.protocol.check import check_write

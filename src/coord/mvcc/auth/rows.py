@@ -9,7 +9,7 @@ from attrs import define, field, frozen
 
 from coord.codec import array_head, decode_trusted, encode
 from coord.mvcc.backend import Backend, Table
-from coord.mvcc.pace import Pace
+from coord.mvcc.slicing import Pace
 
 Permissions = dict[tuple[bytes, bytes], int]
 """The type of each permission of a role, by `(key, range_end)`."""

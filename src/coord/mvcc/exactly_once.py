@@ -25,7 +25,7 @@ from coord.errors import (
     SequenceReused,
 )
 from coord.limits import ANSWER_BYTES_KEPT, CLIENT_RECORDS_MAX, CLIENT_WINDOW
-from coord.mvcc.applied import Answer, PutRun
+from coord.mvcc.apply_result import Answer, PutRun
 from coord.protocol.bodies import Write
 from coord.protocol.ops import Op
 

@@ -20,10 +20,10 @@ from attrs import define, field
 
 from coord.codec import encode
 from coord.limits import LEASES_CHECKPOINTED_PER_ENTRY, LEASES_EXPIRED_PER_ENTRY, LEASES_PER_TICK
-from coord.mvcc.applied import Applied
+from coord.mvcc.apply_result import Applied
 from coord.mvcc.machine import StateMachine
-from coord.node.leases.looks import Looks
 from coord.node.leases.stalls import Stalls
+from coord.node.leases.timer_wheel import Looks
 from coord.node.ports import Log
 from coord.protocol.entries import encode_entry
 from coord.protocol.ops import EntryKind

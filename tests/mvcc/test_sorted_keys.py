@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.mvcc.keys import BLOCK_KEYS_MAX, OrderedKeys
+from coord.mvcc.sorted_keys import BLOCK_KEYS_MAX, OrderedKeys
 
 
 @given(st.integers(0, 5 * BLOCK_KEYS_MAX), st.integers(1, 4 * BLOCK_KEYS_MAX))

@@ -8,7 +8,7 @@ import trio
 
 from coord.codec import encode
 from coord.mvcc.machine import StateMachine
-from coord.node.leases.reaper import LeaseReaper
+from coord.node.leases.lessor import LeaseReaper
 from coord.node.node import Node
 from coord.observe.log import RecordingLog
 from coord.protocol.entries import decode_entry, encode_entry

@@ -7,14 +7,13 @@ from typing import Any
 import pytest
 
 from coord.errors import PermissionDenied, Unauthenticated
-from coord.mvcc.auth import ITSELF, Login
+from coord.mvcc.auth.store import ITSELF, Login
 from coord.protocol.entries import encode_version
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import Method, OldPassword, Op
 from coord.protocol.passwords import SALT_BYTES, hash_password
 from coord.testing.model import Answer
-
-from .rig import COMPACT, DELETE, GRANT, PUT, RANGE, REVOKE, TXN, Rig, frame
+from tests.mvcc.rig import COMPACT, DELETE, GRANT, PUT, RANGE, REVOKE, TXN, Rig, frame
 
 READ, WRITE, BOTH = 0, 1, 2
 KEY = {0: (2, b"a key for tokens")}

@@ -6,12 +6,12 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from coord.errors import NodeError
-from coord.mvcc.applied import Changes, PutRun
+from coord.mvcc.apply_result import Changes, PutRun
 from coord.mvcc.backend import Backend, Position
-from coord.mvcc.index import KeyIndex, unpack_state
+from coord.mvcc.key_index import KeyIndex, unpack_state
 from coord.mvcc.leases import LeaseTable
-from coord.mvcc.pace import Pace, Steps
 from coord.mvcc.records import encode_record, encode_tombstone
+from coord.mvcc.slicing import Pace, Steps
 from coord.protocol.intervals import interval
 from coord.types import EventType
 

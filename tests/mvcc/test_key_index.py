@@ -9,8 +9,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coord.mvcc.compaction import dead_positions
-from coord.mvcc.index import DELETED, POSITION, KeyIndex, unpack_state
-from coord.mvcc.keys import BLOCK_KEYS_MAX, OrderedKeys
+from coord.mvcc.key_index import DELETED, POSITION, KeyIndex, unpack_state
+from coord.mvcc.sorted_keys import BLOCK_KEYS_MAX, OrderedKeys
 
 names = st.binary(min_size=1, max_size=2)
 steps = st.lists(

@@ -23,8 +23,8 @@ from coord.errors import (
     Unavailable,
 )
 from coord.limits import PERMISSIONS_MAX, USERS_MAX
-from coord.mvcc.auth_rights import Rights
-from coord.mvcc.auth_rows import (
+from coord.mvcc.auth.permissions import Rights
+from coord.mvcc.auth.rows import (
     RowWriter,
     StoredAuth,
     User,
@@ -37,7 +37,7 @@ from coord.mvcc.auth_rows import (
 )
 from coord.mvcc.backend import Backend, Table
 from coord.mvcc.leases import LeaseTable
-from coord.mvcc.pace import Pace, Steps, slice_keys
+from coord.mvcc.slicing import Pace, Steps, slice_keys
 from coord.protocol.intervals import interval
 from coord.protocol.ops import Method, OldPassword, Op
 from coord.protocol.requests import SHAPES, Access, Right, accessed, leased

@@ -11,7 +11,7 @@ from attrs import define, field
 from coord import errors
 from coord.codec import decode
 from coord.node.clients.outbox import Outbox
-from coord.node.writes.forwarding import Forwarder
+from coord.node.writes.forwarder import Forwarder
 from coord.node.writes.waiters import Load, Waiter, Waiters
 from coord.protocol.entries import NOTHING, Frame, decode_entry
 from coord.protocol.messages import PeerMessage, Propose, Proposed
@@ -165,8 +165,8 @@ def test_registration_has_an_entry_of_its_own() -> None:
 
 
 def test_frames_share_an_entry_up_to_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.node.writes.forwarding.ENTRY_FRAMES_MAX", 3)
-    monkeypatch.setattr("coord.node.writes.forwarding.ENTRY_BYTES_SHARED_MAX", 4)
+    monkeypatch.setattr("coord.node.writes.forwarder.ENTRY_FRAMES_MAX", 3)
+    monkeypatch.setattr("coord.node.writes.forwarder.ENTRY_BYTES_SHARED_MAX", 4)
     desk = Desk()
     lead(desk)
     desk.submit(1, 2, 3, 4, 10, 11, 12, 13, 10_000, 5)
@@ -413,7 +413,7 @@ def test_entry_is_waited_for_while_one_of_its_callers_waits() -> None:
 def test_outstanding_bytes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     desk = Desk()
     desk.submit(1)
-    monkeypatch.setattr("coord.node.writes.forwarding.FORWARD_BYTES_MAX", 2 * len(desk.data(1)))
+    monkeypatch.setattr("coord.node.writes.forwarder.FORWARD_BYTES_MAX", 2 * len(desk.data(1)))
     desk.submit_each(2, 3, 4)
     assert desk.take_sent() == [(LEADER, [[1]]), (LEADER, [[2]])]
     desk.proposed(LEADER, [(1, 5, 1)])

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from coord.errors import PermissionDenied
-from coord.mvcc.auth import AuthState
+from coord.mvcc.auth.store import AuthState
 from coord.mvcc.leases import LeaseTable
-from coord.mvcc.pace import run
+from coord.mvcc.slicing import run
 from coord.protocol.ops import Op
 from simulators.stores.memory_backend import MemoryBackend
 

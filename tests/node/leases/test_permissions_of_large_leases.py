@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from coord.errors import PermissionDenied
-from coord.mvcc.pace import slice_keys
+from coord.mvcc.slicing import slice_keys
 from coord.node.node import Node
 from coord.protocol.intervals import Union
 from coord.protocol.ops import Method, Op

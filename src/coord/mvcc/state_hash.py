@@ -16,12 +16,12 @@ from typing import Final
 from attrs import frozen
 
 from coord.codec import encode
-from coord.mvcc.auth import AuthState
-from coord.mvcc.auth_rows import StoredAuth
-from coord.mvcc.clients import ClientTable
+from coord.mvcc.auth.rows import StoredAuth
+from coord.mvcc.auth.store import AuthState
 from coord.mvcc.cluster import ClusterState
+from coord.mvcc.exactly_once import ClientTable
 from coord.mvcc.leases import LeaseTable
-from coord.mvcc.pace import Pace
+from coord.mvcc.slicing import Pace
 
 PARTS: Final = ("cluster", "leases", "clients", "keys", "users")
 """What the hashes of a member cover, in order. That of the keys is `StateMachine.hash_kv`, the last is `hash_users`."""

@@ -17,7 +17,7 @@ from coord.codec import decode_trusted
 from coord.errors import ApiError
 from coord.limits import TURN_BUDGET_S
 from coord.mvcc.machine import StateMachine
-from coord.node.leases.reaper import LeaseReaper
+from coord.node.leases.lessor import LeaseReaper
 from coord.protocol.bodies import check_body, is_run
 from coord.protocol.check import check_write
 from coord.protocol.entries import Frame, decode_entry, read_writes

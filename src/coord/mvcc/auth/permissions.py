@@ -12,7 +12,7 @@ from typing import Any, Final
 from attrs import define, field
 
 from coord.mvcc.leases import NEVER, LeaseTable, Mark
-from coord.mvcc.pace import Pace, Steps
+from coord.mvcc.slicing import Pace, Steps
 from coord.protocol.intervals import FROM_KEY, Interval, Union
 from coord.protocol.ops import Method, Op
 from coord.protocol.requests import Access

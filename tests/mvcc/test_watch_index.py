@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coord.mvcc.interval_tree import IntervalTree, _Node
-from coord.mvcc.watchers import WatchIndex
+from coord.mvcc.watch_index import WatchIndex
 from coord.types import prefix_end
 from simulators.stores.operations import KEYS, intervals
 

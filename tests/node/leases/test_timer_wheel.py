@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
-from coord.node.leases.looks import Looks
+from coord.node.leases.timer_wheel import Looks
 
 
 def test_nothing_is_due_early_and_all_within_a_tick() -> None:

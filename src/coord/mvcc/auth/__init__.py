@@ -1,0 +1,1 @@
+"""Authentication and authorization: users, roles and permissions as replicated state."""
