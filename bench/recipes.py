@@ -27,8 +27,8 @@ from attrs import asdict, define, field
 
 import coord
 from cluster import Cluster, running
-from coord.client.recipes.renewals import RENEWALS
-from coord.client.recipes.tenure import margin_s
+from coord.client.recipes.lease.deadline import margin_s
+from coord.client.recipes.lease.keepalive import RENEWALS
 from coordload import lock_alone, pass_on
 from cycles import Cycles
 from load import cpu_s

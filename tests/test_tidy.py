@@ -197,7 +197,7 @@ def test_the_blocking_client_loads_no_trio() -> None:
     assert not loaded_by("import coord.client.blocking") & {"trio", "lmdb", "structlog", "asyncio"}
     assert not loaded_by("import coord; coord.connect_sync") & {"trio", "lmdb", "structlog", "asyncio"}
     # The same holds for the recipes, and for the commands that use them.
-    recipes = [module.name for module in MODULES if module.name.startswith("client.recipes.blocking_")]
+    recipes = [module.name for module in MODULES if re.fullmatch(r"client\.recipes\.\w+\.sync", module.name)]
     assert len(recipes) >= 10
     commands = ["cli.lock", "cli.elect", "cli.registry"]
     statement = "; ".join(f"import coord.{name}" for name in [*recipes, *commands])

@@ -19,8 +19,8 @@ from attrs import define, field
 
 from coord.client import op
 from coord.client.client import Client, connect
-from coord.client.recipes.queue import Queue
-from coord.client.recipes.session import Session
+from coord.client.recipes.queue.aio import Queue
+from coord.client.recipes.session.aio import Session
 from coord.errors import ConnectionFailed, CoordError, DeadlineExceeded, OutcomeUnknown, PutsFailed, Unavailable
 from coord.testing.deterministic import fork
 from simulators.loops.faults import LOCKS

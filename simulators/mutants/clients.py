@@ -102,7 +102,7 @@ MUTANTS: Final = (
         "count a lease from when its renewal was answered",
         "S20",
         (
-            "coord.client.recipes.renewals",
+            "coord.client.recipes.lease.keepalive",
             "kept.tenure.acknowledged(sent_at, ttl_s)",
             "kept.tenure.acknowledged(self.clock(), ttl_s)",
         ),
@@ -112,7 +112,7 @@ MUTANTS: Final = (
     _mutant(
         "own by what a retried write did once",
         "S20",
-        ("coord.client.recipes.contending", " and reply.was_sent_once", ""),
+        ("coord.client.recipes.lock.steps", " and reply.was_sent_once", ""),
         setting="a_retried_write_is_answered_from_the_record",
         seeds_max=5,
     ),
@@ -121,7 +121,7 @@ MUTANTS: Final = (
         "believe in a lease until somebody says that it has ended",
         "S24",
         (
-            "coord.client.recipes.tenure",
+            "coord.client.recipes.lease.deadline",
             "            if self.clock() >= self.deadline:\n",
             "            if False:\n",
         ),
@@ -139,7 +139,7 @@ MUTANTS: Final = (
         "wait for a contender by its name",
         "S25",
         (
-            "coord.client.recipes.contending",
+            "coord.client.recipes.lock.steps",
             "            yield self._change_to_await(ahead, revision + 1)\n",
             "            yield self._change_to_await(ahead, revision + 1)\n            break\n",
         ),
@@ -149,7 +149,7 @@ MUTANTS: Final = (
         "return before the contender's key is gone",
         "S26",
         (
-            "coord.client.recipes.session",
+            "coord.client.recipes.session.aio",
             "            is_removed = is_removed or await self._remove(contender, when_sent)\n",
             "            self.nursery.start_soon(self._remove, contender, None)\n            is_removed = True\n",
         ),
@@ -160,7 +160,7 @@ MUTANTS: Final = (
         "leave the contender's key to its lease",
         "S26",
         (
-            "coord.client.recipes.session",
+            "coord.client.recipes.session.aio",
             "            is_removed = is_removed or await self._remove(contender, when_sent)\n",
             "            is_removed = True\n",
         ),
@@ -193,7 +193,7 @@ MUTANTS: Final = (
         "register no more once the session is lost",
         "S28",
         (
-            "coord.client.recipes.registration",
+            "coord.client.recipes.registration.aio",
             "        await self._keep_under(self._session)\n",
             "        await self._keep_under(self._session)\n        self._scope.cancel()\n",
         ),

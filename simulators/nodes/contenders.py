@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import trio
 
-from coord.client.recipes.session import Session
+from coord.client.recipes.session.aio import Session
 from coord.errors import ApiError, CoordError, LockTimeout
 from coord.mvcc.auth.store import ROOT
 from coord.protocol.ops import Op

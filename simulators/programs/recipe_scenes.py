@@ -10,8 +10,8 @@ import trio
 import coord
 from coord.client import clock, op
 from coord.client.client import Client
-from coord.client.recipes.ownership import Lock
-from coord.client.recipes.session import Session
+from coord.client.recipes.lock.aio import Lock
+from coord.client.recipes.session.aio import Session
 from coord.errors import CoordError, LockTimeout
 from coord.testing.cluster import Cluster
 from simulators.nodes.scenes import Scene

@@ -17,27 +17,27 @@ if TYPE_CHECKING:
     from coord.client import op
     from coord.client.blocking import BlockingClient, connect_sync
     from coord.client.client import Client, connect
-    from coord.client.recipes.barrier import Barrier, DoubleBarrier
-    from coord.client.recipes.blocking_barrier import BlockingBarrier, BlockingDoubleBarrier
-    from coord.client.recipes.blocking_discovery import BlockingDiscovery
-    from coord.client.recipes.blocking_leadership import BlockingLeadership
-    from coord.client.recipes.blocking_observation import BlockingObservation
-    from coord.client.recipes.blocking_ownership import BlockingLock
-    from coord.client.recipes.blocking_queue import BlockingQueue
-    from coord.client.recipes.blocking_registration import BlockingRegistration
-    from coord.client.recipes.blocking_session import BlockingSession
-    from coord.client.recipes.blocking_settings import BlockingSettings
-    from coord.client.recipes.discovery import Discovery
-    from coord.client.recipes.elected import elected
-    from coord.client.recipes.instances import Instance
-    from coord.client.recipes.leadership import Leadership
-    from coord.client.recipes.observation import Observation
-    from coord.client.recipes.owners import Owner
-    from coord.client.recipes.ownership import Lock
-    from coord.client.recipes.queue import Queue
-    from coord.client.recipes.registration import Registration
-    from coord.client.recipes.session import Session
-    from coord.client.recipes.settings import Settings
+    from coord.client.recipes.barrier.aio import Barrier, DoubleBarrier
+    from coord.client.recipes.barrier.sync import BlockingBarrier, BlockingDoubleBarrier
+    from coord.client.recipes.discovery.aio import Discovery
+    from coord.client.recipes.discovery.instances import Instance
+    from coord.client.recipes.discovery.sync import BlockingDiscovery
+    from coord.client.recipes.election.aio import Leadership
+    from coord.client.recipes.election.elected import elected
+    from coord.client.recipes.election.sync import BlockingLeadership
+    from coord.client.recipes.lock.aio import Lock
+    from coord.client.recipes.lock.sync import BlockingLock
+    from coord.client.recipes.observer.aio import Observation
+    from coord.client.recipes.observer.state import Owner
+    from coord.client.recipes.observer.sync import BlockingObservation
+    from coord.client.recipes.queue.aio import Queue
+    from coord.client.recipes.queue.sync import BlockingQueue
+    from coord.client.recipes.registration.aio import Registration
+    from coord.client.recipes.registration.sync import BlockingRegistration
+    from coord.client.recipes.session.aio import Session
+    from coord.client.recipes.session.sync import BlockingSession
+    from coord.client.recipes.settings.aio import Settings
+    from coord.client.recipes.settings.sync import BlockingSettings
     from coord.client.responses import RangeResponse
     from coord.client.txn import create_revision, lease_of, mod_revision, value, version
     from coord.client.watch import Watch
@@ -50,34 +50,34 @@ sys.meta_path.append(Finder())
 
 _MODULES = {"errors": "coord.errors", "op": "coord.client.op"}
 _HOMES = {
-    "Barrier": "coord.client.recipes.barrier",
-    "BlockingBarrier": "coord.client.recipes.blocking_barrier",
+    "Barrier": "coord.client.recipes.barrier.aio",
+    "BlockingBarrier": "coord.client.recipes.barrier.sync",
     "BlockingClient": "coord.client.blocking",
-    "BlockingDiscovery": "coord.client.recipes.blocking_discovery",
-    "BlockingDoubleBarrier": "coord.client.recipes.blocking_barrier",
-    "BlockingLeadership": "coord.client.recipes.blocking_leadership",
-    "BlockingLock": "coord.client.recipes.blocking_ownership",
-    "BlockingObservation": "coord.client.recipes.blocking_observation",
-    "BlockingQueue": "coord.client.recipes.blocking_queue",
-    "BlockingRegistration": "coord.client.recipes.blocking_registration",
-    "BlockingSession": "coord.client.recipes.blocking_session",
-    "BlockingSettings": "coord.client.recipes.blocking_settings",
+    "BlockingDiscovery": "coord.client.recipes.discovery.sync",
+    "BlockingDoubleBarrier": "coord.client.recipes.barrier.sync",
+    "BlockingLeadership": "coord.client.recipes.election.sync",
+    "BlockingLock": "coord.client.recipes.lock.sync",
+    "BlockingObservation": "coord.client.recipes.observer.sync",
+    "BlockingQueue": "coord.client.recipes.queue.sync",
+    "BlockingRegistration": "coord.client.recipes.registration.sync",
+    "BlockingSession": "coord.client.recipes.session.sync",
+    "BlockingSettings": "coord.client.recipes.settings.sync",
     "Client": "coord.client.client",
-    "Discovery": "coord.client.recipes.discovery",
-    "DoubleBarrier": "coord.client.recipes.barrier",
+    "Discovery": "coord.client.recipes.discovery.aio",
+    "DoubleBarrier": "coord.client.recipes.barrier.aio",
     "Event": "coord.types",
     "EventType": "coord.types",
-    "Instance": "coord.client.recipes.instances",
+    "Instance": "coord.client.recipes.discovery.instances",
     "KeyValue": "coord.types",
-    "Leadership": "coord.client.recipes.leadership",
-    "Lock": "coord.client.recipes.ownership",
-    "Observation": "coord.client.recipes.observation",
-    "Owner": "coord.client.recipes.owners",
-    "Queue": "coord.client.recipes.queue",
+    "Leadership": "coord.client.recipes.election.aio",
+    "Lock": "coord.client.recipes.lock.aio",
+    "Observation": "coord.client.recipes.observer.aio",
+    "Owner": "coord.client.recipes.observer.state",
+    "Queue": "coord.client.recipes.queue.aio",
     "RangeResponse": "coord.client.responses",
-    "Registration": "coord.client.recipes.registration",
-    "Session": "coord.client.recipes.session",
-    "Settings": "coord.client.recipes.settings",
+    "Registration": "coord.client.recipes.registration.aio",
+    "Session": "coord.client.recipes.session.aio",
+    "Settings": "coord.client.recipes.settings.aio",
     "SortOrder": "coord.types",
     "SortTarget": "coord.types",
     "Tls": "coord.transport.certificates",
@@ -85,7 +85,7 @@ _HOMES = {
     "connect": "coord.client.client",
     "connect_sync": "coord.client.blocking",
     "create_revision": "coord.client.txn",
-    "elected": "coord.client.recipes.elected",
+    "elected": "coord.client.recipes.election.elected",
     "lease_of": "coord.client.txn",
     "mod_revision": "coord.client.txn",
     "to_json": "coord.types",

@@ -9,7 +9,31 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any, Final
 
-MOVED: Final[dict[str, str]] = {}
+MOVED: Final[dict[str, str]] = {
+    "client.recipes.blocking_registration": "coord.client.recipes.registration.sync",
+    "client.recipes.registration": "coord.client.recipes.registration.aio",
+    "client.recipes.checking": "coord.client.recipes.registration.checks",
+    "client.recipes.blocking_discovery": "coord.client.recipes.discovery.sync",
+    "client.recipes.discovery": "coord.client.recipes.discovery.aio",
+    "client.recipes.picking": "coord.client.recipes.discovery.state",
+    "client.recipes.instances": "coord.client.recipes.discovery.instances",
+    "client.recipes.blocking_settings": "coord.client.recipes.settings.sync",
+    "client.recipes.settings": "coord.client.recipes.settings.aio",
+    "client.recipes.blocking_barrier": "coord.client.recipes.barrier.sync",
+    "client.recipes.barrier": "coord.client.recipes.barrier.aio",
+    "client.recipes.blocking_queue": "coord.client.recipes.queue.sync",
+    "client.recipes.queue": "coord.client.recipes.queue.aio",
+    "client.recipes.blocking_observation": "coord.client.recipes.observer.sync",
+    "client.recipes.observation": "coord.client.recipes.observer.aio",
+    "client.recipes.owners": "coord.client.recipes.observer.state",
+    "client.recipes.elected": "coord.client.recipes.election.elected",
+    "client.recipes.blocking_leadership": "coord.client.recipes.election.sync",
+    "client.recipes.leadership": "coord.client.recipes.election.aio",
+    "client.recipes.blocking_ownership": "coord.client.recipes.lock.sync",
+    "client.recipes.ownership": "coord.client.recipes.lock.aio",
+    "client.recipes.blocking_session": "coord.client.recipes.session.sync",
+    "client.recipes.session": "coord.client.recipes.session.aio",
+}
 """Each module of 0.1 or 0.2 that had a public name (without `coord.`), and the module that has the name today."""
 
 

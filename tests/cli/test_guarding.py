@@ -16,7 +16,7 @@ from coord.cli.failure import CommandError
 from coord.cli.holding import interruptible
 from coord.cli.lock import _run
 from coord.client.clock import boot_time
-from coord.client.recipes.tenure import Tenure
+from coord.client.recipes.lease.deadline import Tenure
 from coord.types import LeaseId
 
 TTL_S = 6

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from coord.client.recipes.discovery import Discovery
+from coord.client.recipes.discovery.aio import Discovery
 from coord.testing import Cluster
 from simulators.nodes.scenes import play
 from tests.simulation.troubles import TTL_S

@@ -15,9 +15,9 @@ from coord.cli.output.printer import Printer
 from coord.cli.standard_files import end_with_reader
 from coord.client import responses as r
 from coord.client.blocking import BlockingClient
-from coord.client.recipes.blocking_live_range import BlockingLiveRange
-from coord.client.recipes.blocking_running import LOOK_S
-from coord.client.recipes.contending import interval_of, is_contender
+from coord.client.recipes.cache.sync import BlockingLiveRange
+from coord.client.recipes.lock.steps import interval_of, is_contender
+from coord.client.recipes.runner.sync import LOOK_S
 from coord.types import KeyValue
 
 _BAD_NUMBER: Final = "elect takes one election name argument and an optional proposal argument"

@@ -19,8 +19,8 @@ from attrs import frozen
 from coord.cli import guardian
 from coord.cli.failure import CommandError
 from coord.cli.quoting import quote
-from coord.client.recipes.blocking_ownership import BlockingLock
-from coord.client.recipes.tenure import Tenure, margin_s
+from coord.client.recipes.lease.deadline import Tenure, margin_s
+from coord.client.recipes.lock.sync import BlockingLock
 
 _KILL_SHARE: Final = 0.8
 """Of the margin, what is left to the command between SIGTERM and SIGKILL; the rest is for the kill to arrive."""

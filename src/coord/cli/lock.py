@@ -14,8 +14,8 @@ from coord.cli.guarding import Guarded, check_that_it_is_there
 from coord.cli.holding import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.output.printer import Printer
 from coord.client.blocking import BlockingClient
-from coord.client.recipes.blocking_ownership import BlockingLock
-from coord.client.recipes.blocking_session import BlockingSession
+from coord.client.recipes.lock.sync import BlockingLock
+from coord.client.recipes.session.sync import BlockingSession
 from coord.errors import LockLost
 
 _BAD_NUMBER: Final = "lock takes a lock name argument and an optional command to execute"

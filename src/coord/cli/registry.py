@@ -15,8 +15,8 @@ from coord.cli.holding import TTL, Interrupted, interrupted_waiting, interruptib
 from coord.cli.output.printer import RegistrationNews, ServiceNews
 from coord.cli.quoting import quote
 from coord.cli.standard_files import end_with_reader
-from coord.client.recipes.blocking_discovery import BlockingDiscovery
-from coord.client.recipes.blocking_registration import BlockingRegistration
+from coord.client.recipes.discovery.sync import BlockingDiscovery
+from coord.client.recipes.registration.sync import BlockingRegistration
 
 _LOOK_S: Final = 0.2
 _AWAY: Final = "the cluster cannot be heard: this is the last that is known"

@@ -31,13 +31,13 @@ from coord.protocol.ops import Method, Op
 from coord.types import KeyValue, LeaseId, Revision
 
 if TYPE_CHECKING:
-    from coord.client.recipes.blocking_barrier import BlockingBarrier
-    from coord.client.recipes.blocking_discovery import BlockingDiscovery
-    from coord.client.recipes.blocking_observation import BlockingObservation
-    from coord.client.recipes.blocking_queue import BlockingQueue
-    from coord.client.recipes.blocking_session import BlockingSession
-    from coord.client.recipes.blocking_settings import BlockingSettings
-    from coord.client.recipes.fitting import Made
+    from coord.client.recipes.barrier.sync import BlockingBarrier
+    from coord.client.recipes.discovery.sync import BlockingDiscovery
+    from coord.client.recipes.observer.sync import BlockingObservation
+    from coord.client.recipes.queue.sync import BlockingQueue
+    from coord.client.recipes.session.sync import BlockingSession
+    from coord.client.recipes.settings.state import Made
+    from coord.client.recipes.settings.sync import BlockingSettings
     from coord.transport.certificates import Tls
 
 Answer = TypeVar("Answer")
@@ -400,7 +400,7 @@ class BlockingClient(BlockingClusterVerbs):
         Raises `ValueError` if the client was made with `exactly_once=False`.
         """
         # Imported here, so that scripts that only put and get do not load it.
-        from coord.client.recipes.blocking_session import BlockingSession
+        from coord.client.recipes.session.sync import BlockingSession
 
         if not self._calls.is_numbering:
             raise ValueError("a session needs a client with exactly_once=True, or a late write could undo a lock")
@@ -411,7 +411,7 @@ class BlockingClient(BlockingClusterVerbs):
 
         `timeout` is for entering the block.
         """
-        from coord.client.recipes.blocking_observation import BlockingObservation
+        from coord.client.recipes.observer.sync import BlockingObservation
 
         return BlockingObservation(self, name, timeout)
 
@@ -422,7 +422,7 @@ class BlockingClient(BlockingClusterVerbs):
 
         `timeout` is for entering the block; `random` is for tests.
         """
-        from coord.client.recipes.blocking_discovery import BlockingDiscovery
+        from coord.client.recipes.discovery.sync import BlockingDiscovery
 
         return BlockingDiscovery(self, service, random or Random(), timeout)
 
@@ -434,19 +434,19 @@ class BlockingClient(BlockingClusterVerbs):
 
         `timeout` is for entering the block. Raises `ValueError` there if the settings are wrong.
         """
-        from coord.client.recipes.blocking_settings import BlockingSettings
+        from coord.client.recipes.settings.sync import BlockingSettings
 
         return BlockingSettings(self, name, kind, timeout)
 
     def barrier(self, name: Key) -> BlockingBarrier:
         """Return the barrier `name`; it is up while the key of that name exists."""
-        from coord.client.recipes.blocking_barrier import BlockingBarrier
+        from coord.client.recipes.barrier.sync import BlockingBarrier
 
         return BlockingBarrier(self._calls, name)
 
     def queue(self, name: Key) -> BlockingQueue:
         """Return the queue `name`; its items are the keys below `name/`."""
-        from coord.client.recipes.blocking_queue import BlockingQueue
+        from coord.client.recipes.queue.sync import BlockingQueue
 
         return BlockingQueue(self._calls, name)
 

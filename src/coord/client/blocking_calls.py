@@ -30,7 +30,7 @@ from coord.protocol.client_protocol import no_seconds
 from coord.types import Revision
 
 if TYPE_CHECKING:
-    from coord.client.recipes.renewals import Kept
+    from coord.client.recipes.lease.keepalive import Kept
     from coord.transport.certificates import Tls
 
 Answer = TypeVar("Answer")

@@ -24,16 +24,15 @@ from coord.client.keeping import Dial, Keeping, dial_websocket
 from coord.client.many import Pairs, put_many_arguments, revisions
 from coord.client.misuse import EnteredAsync
 from coord.client.pages import Bookmark, Pages, is_too_large, read_async, whole
-from coord.client.recipes.barrier import Barrier
-from coord.client.recipes.discovery import Discovery
-from coord.client.recipes.fitting import Made
-from coord.client.recipes.keeper import Keeper
-from coord.client.recipes.lookout import Lookout
-from coord.client.recipes.observation import Observation
-from coord.client.recipes.queue import Queue
-from coord.client.recipes.renewals import TTL_S_DEFAULT
-from coord.client.recipes.session import Session
-from coord.client.recipes.settings import Settings
+from coord.client.recipes.barrier.aio import Barrier
+from coord.client.recipes.discovery.aio import Discovery
+from coord.client.recipes.lease.keepalive import TTL_S_DEFAULT, Keeper
+from coord.client.recipes.lock.aio import Lookout
+from coord.client.recipes.observer.aio import Observation
+from coord.client.recipes.queue.aio import Queue
+from coord.client.recipes.session.aio import Session
+from coord.client.recipes.settings.aio import Settings
+from coord.client.recipes.settings.state import Made
 from coord.client.txn import Compare, Key, Operation, interval, key_bytes, value_bytes
 from coord.client.verbs import RangeOptions, Verb
 from coord.client.watch import Watch

@@ -30,8 +30,8 @@ from coord.transport.on_threads.scheduler import Scheduler, Task
 from coord.transport.on_threads.scopes import Nursery, Scope
 
 if TYPE_CHECKING:
-    from coord.client.recipes.keeper import Keeper
-    from coord.client.recipes.session import Session
+    from coord.client.recipes.lease.keepalive import Keeper
+    from coord.client.recipes.session.aio import Session
 
 Outcome = TypeVar("Outcome")
 LOOK_S: Final = 1.0
@@ -206,7 +206,7 @@ class Carrier:
     def keeper(self) -> Keeper:
         """What keeps the leases of sessions alive. Only the client's thread uses it."""
         # Imported here, so that scripts that only put and get do not load it.
-        from coord.client.recipes.keeper import Keeper
+        from coord.client.recipes.lease.keepalive import Keeper
 
         if self._keeper is None:
             self._keeper = Keeper(self.driver, self.nursery, self._clock)
@@ -214,8 +214,8 @@ class Carrier:
 
     def session(self, ttl_s: int) -> Session:
         """Return a session for tasks of the client's thread, to be entered."""
-        from coord.client.recipes.lookout import Lookout
-        from coord.client.recipes.session import Session
+        from coord.client.recipes.lock.aio import Lookout
+        from coord.client.recipes.session.aio import Session
 
         lookout = Lookout(self._loop, self.nursery)
         return Session(self.driver, self.nursery, self.keeper, lookout, self._clock, ttl_s)

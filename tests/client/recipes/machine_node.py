@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import Any
 
-from coord.client.recipes.steps import Ask, AwaitChange, Reply
+from coord.client.recipes.runner.steps import Ask, AwaitChange, Reply
 from coord.client.responses import Header
 from coord.codec import decode, encode
 from coord.errors import ApiError

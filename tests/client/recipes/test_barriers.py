@@ -10,10 +10,10 @@ import pytest
 import trio
 
 from coord.client.client import Client
-from coord.client.recipes.barriers import Party, party_of
-from coord.client.recipes.session import Session
-from coord.client.recipes.steps import Ask
-from coord.client.recipes.tenure import Tenure
+from coord.client.recipes.barrier.steps import Party, party_of
+from coord.client.recipes.lease.deadline import Tenure
+from coord.client.recipes.runner.steps import Ask
+from coord.client.recipes.session.aio import Session
 from coord.errors import SessionLost
 from coord.protocol.ops import Op
 from coord.types import LeaseId

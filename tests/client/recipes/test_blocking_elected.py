@@ -8,7 +8,7 @@ import pytest
 
 import coord
 from coord.client.blocking import BlockingClient
-from coord.client.recipes.blocking_leadership import BlockingLeadership
+from coord.client.recipes.election.sync import BlockingLeadership
 from coord.errors import ClientClosed
 
 from .blocking_rig import a_client, ended, in_thread, served, wait_until

@@ -16,7 +16,7 @@ import pytest
 
 import coord
 from coord.client.blocking import BlockingClient
-from coord.client.recipes.blocking_session import BlockingSession
+from coord.client.recipes.session.sync import BlockingSession
 from coord.errors import LockTimeout
 
 from .blocking_rig import a_client, served

@@ -10,9 +10,15 @@ import trio
 import trio.lowlevel
 from attrs import evolve
 
-from coord.client.recipes import checking
-from coord.client.recipes.checking import ask_health
-from coord.client.recipes.checks import HEAD_BYTES_MAX, Health, HttpCheck, TcpCheck, parse_check
+from coord.client.recipes.registration import checks as checking
+from coord.client.recipes.registration.checks import (
+    HEAD_BYTES_MAX,
+    Health,
+    HttpCheck,
+    TcpCheck,
+    ask_health,
+    parse_check,
+)
 from coord.transport.on_trio import TRIO
 
 

@@ -9,15 +9,15 @@ from typing import Any
 import pytest
 
 from coord.client import verbs
-from coord.client.recipes.contending import (
+from coord.client.recipes.lease.deadline import Tenure
+from coord.client.recipes.lock.steps import (
     Contender,
     lock_of,
     read_lock_of,
     semaphore_of,
     write_lock_of,
 )
-from coord.client.recipes.steps import AwaitChange
-from coord.client.recipes.tenure import Tenure
+from coord.client.recipes.runner.steps import AwaitChange
 from coord.codec import encode
 from coord.errors import AnswerGone, LockLost, SessionLost
 from coord.protocol.ops import Op

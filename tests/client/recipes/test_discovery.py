@@ -8,10 +8,10 @@ import pytest
 import trio
 
 import coord
-from coord.client.recipes import live_range
-from coord.client.recipes.discovery import Discovery
-from coord.client.recipes.instances import encode_document, instance_key
-from coord.client.recipes.mirror import Mirror
+from coord.client.recipes.cache import aio as live_range
+from coord.client.recipes.cache.state import Mirror
+from coord.client.recipes.discovery.aio import Discovery
+from coord.client.recipes.discovery.instances import encode_document, instance_key
 from coord.client.responses import Batch, Header, RangeResponse
 from coord.errors import ClientClosed, ConnectionFailed, FailedPrecondition, NoInstance
 from coord.types import Event, EventType, KeyValue, LeaseId, Revision

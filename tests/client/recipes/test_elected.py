@@ -7,7 +7,7 @@ import trio
 
 import coord
 from coord.client.client import Client
-from coord.client.recipes.leadership import Leadership
+from coord.client.recipes.election.aio import Leadership
 from coord.errors import NotFound, OutOfRange, Unavailable
 from coord.protocol.ops import Op
 from tests.client.trio_fakes import Network, settle

@@ -6,9 +6,9 @@ import pytest
 import trio
 
 from coord.client.client import Client
-from coord.client.recipes.leadership import Leadership
-from coord.client.recipes.observation import Observation
-from coord.client.recipes.owners import Owner, owner_among
+from coord.client.recipes.election.aio import Leadership
+from coord.client.recipes.observer.aio import Observation
+from coord.client.recipes.observer.state import Owner, owner_among
 from coord.errors import ClientClosed, FenceLost, LeadershipLost, LockTimeout, SessionLost
 from coord.protocol.ops import Op
 from coord.types import KeyValue, LeaseId, Revision

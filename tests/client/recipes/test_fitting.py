@@ -14,7 +14,7 @@ import pytest
 from attrs import field, frozen, validators
 from pydantic import BaseModel, Field
 
-from coord.client.recipes.fitting import Form, fit
+from coord.client.recipes.settings.state import Form, fit
 
 Port = NewType("Port", int)
 

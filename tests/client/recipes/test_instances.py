@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from coord.client.recipes.instances import (
+from coord.client.recipes.discovery.instances import (
     DOCUMENT_BYTES_MAX,
     Instance,
     decode_instance,
@@ -16,8 +16,7 @@ from coord.client.recipes.instances import (
     instance_key,
     service_prefix,
 )
-from coord.client.recipes.picking import Picker
-from coord.client.recipes.service_view import ServiceView
+from coord.client.recipes.discovery.state import Picker, ServiceView
 from coord.errors import NoInstance
 from coord.types import KeyValue, LeaseId, Revision
 

@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from coord.client.client import Client, connect
-from coord.client.recipes.ownership import Lock
-from coord.client.recipes.session import Session
+from coord.client.recipes.lock.aio import Lock
+from coord.client.recipes.session.aio import Session
 from coord.errors import DeadlineExceeded, FenceLost, LockLost, LockTimeout, OutcomeUnknown, SessionLost
 from tests.client.trio_fakes import Network, run, settle
 

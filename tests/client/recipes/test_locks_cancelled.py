@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from coord.client.client import Client
-from coord.client.recipes.session import Session
+from coord.client.recipes.session.aio import Session
 from coord.errors import LockTimeout
 from tests.client.test_cancelling import cancelled_at
 from tests.client.trio_fakes import Network, settle

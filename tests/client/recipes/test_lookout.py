@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from coord.client.client import Client
-from coord.client.recipes.lookout import Lookout
-from coord.client.recipes.session import Session
+from coord.client.recipes.lock.aio import Lookout
+from coord.client.recipes.session.aio import Session
 from coord.errors import LockLost
 from coord.transport.loop import current_loop
 from tests.client.trio_fakes import Network, run, settle

@@ -9,7 +9,7 @@ import trio
 
 from coord.client.client import Client
 from coord.client.failing import TIMEOUT_DEFAULT_S
-from coord.client.recipes.queue import Queue
+from coord.client.recipes.queue.aio import Queue
 from coord.errors import OutcomeUnknown, no_leader
 from coord.protocol.ops import Op
 from tests.client.trio_fakes import Network, settle

@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from coord.client.client import Client
-from coord.client.recipes.registrar import RETRY_S, Registrar
-from coord.client.recipes.registration import Registration
+from coord.client.recipes.registration.aio import Registration
+from coord.client.recipes.registration.steps import RETRY_S, Registrar
 from coord.errors import ClientClosed, FailedPrecondition, SessionLost, Unavailable
 from coord.protocol.ops import Op
 from tests.client.trio_fakes import Network, settle

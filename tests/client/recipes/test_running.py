@@ -9,8 +9,8 @@ import trio
 
 from coord.client import verbs
 from coord.client.client import Client
-from coord.client.recipes.running import run
-from coord.client.recipes.steps import Steps, TimeIsUp, ask, read_patiently
+from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner.steps import Steps, TimeIsUp, ask, read_patiently
 from tests.client.trio_fakes import Network
 
 from .machine_node import MachineNode

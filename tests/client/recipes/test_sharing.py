@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from coord.client.client import Client
-from coord.client.recipes.session import Session
+from coord.client.recipes.session.aio import Session
 from coord.errors import ClientClosed, LockLost, LockTimeout, OwnershipLost, SessionLost
 from tests.client.trio_fakes import Network, settle
 

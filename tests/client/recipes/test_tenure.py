@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from coord.client.recipes.tenure import Tenure, margin_s
+from coord.client.recipes.lease.deadline import Tenure, margin_s
 from coord.errors import SessionLost
 from coord.types import LeaseId
 

@@ -11,7 +11,7 @@ from coord.client import responses as r
 from coord.types import LeaseId
 
 if TYPE_CHECKING:
-    from coord.client.recipes.instances import Instance
+    from coord.client.recipes.discovery.instances import Instance
 
 
 @frozen

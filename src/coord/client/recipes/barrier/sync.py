@@ -1,0 +1,99 @@
+"""Barriers, for the blocking client."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager
+from types import TracebackType
+from typing import TYPE_CHECKING, Self
+
+from coord.client.blocking_calls import BlockingCalls
+from coord.client.clock import ends_at
+from coord.client.recipes.barrier import steps as barriers
+from coord.client.recipes.barrier.steps import Party
+from coord.client.recipes.runner.steps import TimeIsUp
+from coord.client.recipes.runner.sync import Runner
+from coord.client.txn import Key, integer, key_bytes, value_bytes
+
+if TYPE_CHECKING:
+    from coord.client.recipes.session.sync import BlockingSession
+
+
+class BlockingBarrier:
+    """A barrier that one program holds up while others wait; made by `BlockingClient.barrier`.
+
+        barrier = client.barrier("maintenance")
+        barrier.hold()         # one program
+        barrier.wait()         # all others
+        barrier.release()      # any program
+
+    It is up while the key of its name exists.
+    """
+
+    def __init__(self, calls: BlockingCalls, name: Key) -> None:
+        self._runner = Runner(calls)
+        self._key = key_bytes(name)
+
+    def hold(self, value: bytes = b"", *, lease: int = 0) -> bool:
+        """Put the barrier up. Returns False if it was up already.
+
+        With the `lease` of a session, it comes down when the session ends. Otherwise it stays up until it is released.
+        `value` is for people who look at the key.
+        """
+        return self._runner.run(barriers.hold(self._key, value_bytes(value), integer(lease)))
+
+    def release(self) -> bool:
+        """Take the barrier down, whoever put it up. Returns False if it was down already."""
+        return self._runner.run(barriers.release(self._key))
+
+    def wait(self, timeout: float | None = None) -> None:
+        """Return once the barrier is down; it waits through any outage.
+
+        Raises `TimeoutError` after `timeout` seconds; None waits for ever.
+        """
+        until = ends_at(timeout)
+        try:
+            self._runner.run(barriers.await_release(self._key), until)
+        except TimeIsUp:
+            raise TimeoutError(f"the barrier was not released within {timeout:g} s") from None
+
+
+class BlockingDoubleBarrier(AbstractContextManager["BlockingDoubleBarrier"]):
+    """A barrier that several parties enter and leave together; made by `BlockingSession.double_barrier`.
+
+    It may be entered again for another round, but only by one thread at a time: a session is one party.
+    """
+
+    def __init__(self, session: BlockingSession, party: Party) -> None:
+        self._session = session
+        self._party = party
+
+    def __enter__(self) -> Self:
+        session = self._session
+        session.check()
+        party = self._party.again(session.tenure)
+        try:
+            # Two threads of one session could never be in the barrier together, so the second one is refused.
+            session.claims.take(party, party)
+            self._party = party
+            Runner(session.calls, lambda: session.is_lost).run(party.enter())
+        except BaseException as error:
+            # S26: leave no key behind, even after Ctrl-C.
+            session.claims.leave(party)
+            if isinstance(error, TimeIsUp):
+                session.check()
+            raise
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            self._session.claims.leave(self._party)
+        except BaseException:
+            # S26: finish in the background what Ctrl-C interrupted.
+            self._session.claims.left(self._party, False)
+            raise
+        if kind is None and not self._party.tenure.is_inherited:
+            # A party that failed leaves at once, and does not wait for the others. A forked child is no party (S21): it
+            # and its parent would wait for each other.
+            Runner(self._session.calls).run(self._party.await_others())

@@ -1,0 +1,1 @@
+"""Leader election: a lock whose owner proclaims a value."""

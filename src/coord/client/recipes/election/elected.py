@@ -1,0 +1,84 @@
+"""Runs a function on one process of many: in whichever leads an election. For both clients."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from functools import wraps
+from inspect import iscoroutinefunction
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar
+
+from coord.client.recipes.lease.keepalive import TTL_S_DEFAULT
+from coord.client.telling import LOG
+from coord.client.txn import Key
+from coord.errors import ConnectionFailed, DeadlineExceeded, OwnershipLost, SessionLost, Unavailable
+
+Client = TypeVar("Client")
+Leadership = TypeVar("Leadership")
+Rest = ParamSpec("Rest")
+Result = TypeVar("Result")
+
+RETRY_S: Final = 0.5
+PASSING: Final = (SessionLost, OwnershipLost, Unavailable, DeadlineExceeded, ConnectionFailed)
+"""Losses and outages. They pass, so this process becomes a candidate again."""
+BEGINS_AGAIN: Final = "%s begins again once this process is elected: %s"
+
+
+def elected(
+    name: Key, value: bytes = b"", *, ttl: int = TTL_S_DEFAULT
+) -> Callable[[Callable[Concatenate[Client, Leadership, Rest], Result]], Callable[Concatenate[Client, Rest], Result]]:
+    """Run a function on one process of many.
+
+        @coord.elected("reports/cleaner")
+        async def clean(client: coord.Client, leadership: coord.Leadership) -> None:
+            while True:
+                await client.delete("reports/old/", prefix=True, fence=leadership)
+                await trio.sleep(60)
+
+        await clean(client)     # in every process
+
+    A call waits until this process is elected, and then runs the function with the leadership as second argument. When
+    the function ends, the call returns its result, and the next process runs the function.
+
+    After a loss of the leadership or an outage of the cluster, the function ends, and begins again in the process
+    that is elected then. Other errors of the function come out.
+
+    `value` is what others see through `Client.observe`. `ttl` is that of the session.
+
+    With the blocking client, decorate a plain function. A thread cannot be cancelled, so the function has to end when
+    `leadership.lost` is set.
+    """
+
+    def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
+        wrap = _on_loop if iscoroutinefunction(function) else _in_thread
+        return wrap(function, name, value, ttl)
+
+    return decorate
+
+
+def _on_loop(function: Callable[..., Any], name: Key, value: bytes, ttl: int) -> Callable[..., Any]:
+    @wraps(function)
+    async def run(client: Any, /, *rest: Any, **options: Any) -> Any:
+        while True:
+            try:
+                async with client.session(ttl) as session, session.lead(name, value) as leadership:
+                    return await function(client, leadership, *rest, **options)
+            except* PASSING as errors:
+                LOG.info(BEGINS_AGAIN, run.__qualname__, errors.exceptions[0])
+            await client._driver.loop.sleep(RETRY_S)
+
+    return run
+
+
+def _in_thread(function: Callable[..., Any], name: Key, value: bytes, ttl: int) -> Callable[..., Any]:
+    @wraps(function)
+    def run(client: Any, /, *rest: Any, **options: Any) -> Any:
+        while True:
+            try:
+                with client.session(ttl) as session, session.lead(name, value) as leadership:
+                    return function(client, leadership, *rest, **options)
+            except* PASSING as errors:
+                LOG.info(BEGINS_AGAIN, run.__qualname__, errors.exceptions[0])
+            time.sleep(RETRY_S)
+
+    return run

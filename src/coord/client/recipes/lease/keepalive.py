@@ -1,0 +1,190 @@
+"""Which leases to renew when, and which of them together. Pure: the clock is an argument."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import Final, Protocol
+
+from attrs import define, field
+
+from coord.client import verbs
+from coord.client.clock import Clock
+from coord.client.counters import Counters
+from coord.client.driver import Driver
+from coord.client.recipes.lease.deadline import Tenure
+from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner.steps import ask
+from coord.client.telling import LOG
+from coord.transport.loop import Nursery
+
+TTL_S_DEFAULT: Final = 10
+RENEWALS: Final = 3
+"""How often a lease is renewed per TTL."""
+SHARING: Final = 12
+"""A renewal takes along the leases that are due within this share of their TTL."""
+LEASES_PER_REQUEST: Final = 1_000
+RETRY_S_MIN: Final = 0.05
+LOOK_S: Final = 1.0
+"""The deadlines are checked at least this often (S24). While the machine is suspended, a program's timers may stand
+still, but the clock for leases goes on.
+"""
+
+
+class Kept(Protocol):
+    """A session whose lease is kept alive."""
+
+    @property
+    def tenure(self) -> Tenure:
+        """The lease."""
+
+    def end(self) -> None:
+        """Take note that the lease is lost."""
+
+
+@define(eq=False)
+class Renewals:
+    """The leases of a client's sessions, each with the time of its next renewal."""
+
+    clock: Clock
+    counters: Counters = field(factory=Counters)
+    _due: dict[Kept, float] = field(factory=dict)
+
+    def __bool__(self) -> bool:
+        return bool(self._due)
+
+    def add(self, kept: Kept) -> None:
+        """Start to keep a lease that was just granted."""
+        self._due[kept] = self.clock() + kept.tenure.ttl_s / RENEWALS
+
+    def discard(self, kept: Kept) -> None:
+        """Stop keeping a lease."""
+        self._due.pop(kept, None)
+
+    def take_all(self) -> list[Kept]:
+        """Stop keeping all leases, and return their sessions."""
+        kept, self._due = list(self._due), {}
+        return kept
+
+    def lose_all(self, why: str) -> None:
+        """Mark all leases as lost."""
+        for kept in self._due:
+            kept.tenure.lose(why)
+
+    def lost(self) -> list[Kept]:
+        """Return the sessions that are lost; the caller tells them, and discards them."""
+        lost = [kept for kept in self._due if kept.tenure.is_lost]
+        for kept in lost:
+            self.counters.sessions_lost += 1
+            LOG.warning("session %x is lost: %s", kept.tenure.lease, kept.tenure.why_lost)
+        return lost
+
+    def take_due(self) -> list[list[Kept]]:
+        """Return the leases to renew now, in a list for each request."""
+        now = self.clock()
+        if not any(due <= now for due in self._due.values()):
+            return []
+        sharing = [kept for kept, due in self._due.items() if due <= now + kept.tenure.ttl_s / SHARING]
+        for kept in sharing:
+            if kept.tenure.remaining_s < kept.tenure.ttl_s / 2:
+                self.counters.sessions_in_danger += 1
+                LOG.warning("session %x is in danger: lost in %.1f s", kept.tenure.lease, kept.tenure.remaining_s)
+            # The next renewal is sent on time, even if this one gets stuck.
+            self._due[kept] = now + kept.tenure.ttl_s / RENEWALS
+        return [sharing[start : start + LEASES_PER_REQUEST] for start in range(0, len(sharing), LEASES_PER_REQUEST)]
+
+    def answered(self, some: Collection[Kept], sent_at: float, answer: Iterable[tuple[int, int]]) -> None:
+        """Take the answer to a renewal. Leases that are not in it are due again soon."""
+        granted = dict(answer)
+        for kept in some:
+            if (ttl_s := granted.get(kept.tenure.lease)) is not None:
+                kept.tenure.acknowledged(sent_at, ttl_s)
+        if left := [kept for kept in some if kept.tenure.lease not in granted]:
+            self.failed(left)
+
+    def failed(self, some: Collection[Kept]) -> None:
+        """Note that a request failed: its leases are due again soon."""
+        pause_s = min(kept.tenure.ttl_s for kept in some) / RENEWALS / SHARING
+        again = self.clock() + max(pause_s, RETRY_S_MIN)
+        for kept in some:
+            if kept in self._due:
+                self._due[kept] = min(self._due[kept], again)
+
+    def remaining_s(self) -> float:
+        """Seconds until the first lease would be lost."""
+        return min((kept.tenure.deadline for kept in self._due), default=0.0) - self.clock()
+
+    def pause_s(self) -> float:
+        """Seconds until there is something to do."""
+        first = min((min(due, kept.tenure.deadline) for kept, due in self._due.items()), default=0.0)
+        # At least a millisecond, so that rounding cannot cause a busy loop.
+        return min(max(first - self.clock(), 0.001), LOOK_S)
+
+
+class Keeper:
+    """Renews the leases of all sessions of a client. Renewals that are due at about the same time share a request.
+
+    Its task runs while there are leases to keep. A body that never yields to other tasks learns of a loss only from its
+    own calls.
+    """
+
+    def __init__(self, driver: Driver, nursery: Nursery, clock: Clock) -> None:
+        self._driver = driver
+        self._loop = driver.loop
+        self._nursery = nursery
+        self._clock = clock
+        self._renewals = Renewals(clock, driver.core.counters)
+        self._news = self._loop.event()
+        self._is_running = False
+        driver.core.on_restored = self._lose_all
+
+    def add(self, kept: Kept) -> None:
+        """Start to keep a lease that was just granted."""
+        self._renewals.add(kept)
+        self._news.set()
+        if not self._is_running:
+            self._nursery.start_soon(self._run)
+            self._is_running = True
+
+    def discard(self, kept: Kept) -> None:
+        """Stop keeping a lease."""
+        self._renewals.discard(kept)
+        self._news.set()
+
+    def _lose_all(self) -> None:
+        # S38: a backup has the keys of its moment. A session would renew a lock that it has released since, and take
+        # it again with the old fence.
+        self._renewals.lose_all("the cluster was restored from a backup")
+        self._news.set()
+
+    async def _run(self) -> None:
+        try:
+            while self._renewals:
+                try:
+                    self._news = self._loop.event()
+                    for kept in self._renewals.lost():
+                        kept.end()
+                        self._renewals.discard(kept)
+                    for some in self._renewals.take_due():
+                        self._nursery.start_soon(self._renew, some, self._clock())
+                    with self._loop.within(self._renewals.pause_s()):
+                        await self._news.wait()
+                except Exception:
+                    # Nobody else renews the leases, so no error may end this task, not even a lack of memory.
+                    await self._loop.sleep(RETRY_S_MIN)
+        finally:
+            self._is_running = False
+            # There are leases left only if the client was closed before its sessions.
+            for kept in self._renewals.take_all():
+                kept.tenure.lose("the client was closed")
+                kept.end()
+
+    async def _renew(self, some: Sequence[Kept], sent_at: float) -> None:
+        try:
+            ttl_s = min(kept.tenure.ttl_s for kept in some)
+            verb = verbs.lease_keep_alives([kept.tenure.lease for kept in some], ttl_s)
+            reply = await run(self._driver, ask(verb, timeout=ttl_s))
+            self._renewals.answered(some, sent_at, reply.answer)
+        except Exception:
+            # Without a valid answer, the leases live until their deadlines.
+            self._renewals.failed(some)
+        self._news.set()

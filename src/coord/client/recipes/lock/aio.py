@@ -1,0 +1,340 @@
+"""Locks and leaderships, which a session holds while a block runs."""
+
+from __future__ import annotations
+
+import inspect
+import math
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, suppress
+from contextvars import ContextVar
+from types import TracebackType
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from coord.client.recipes.lock.state import Held, Shareable
+from coord.client.recipes.lock.steps import Contender
+from coord.client.recipes.runner.aio import run
+from coord.errors import ClientClosed, CoordError, LockTimeout, OwnershipLost
+from coord.transport.loop import Loop, Nursery, Scope
+
+if TYPE_CHECKING:
+    from coord.client.recipes.session.aio import Session
+
+GOODBYE_S: Final = 1.0
+"""How long the cleanup at the end of a block may take, even if the block is cancelled."""
+RETRY_S: Final = 0.25
+
+
+class Ownership(Held):
+    """A lock or a leadership that is held.
+
+    If it is lost, or may be lost, its block is cancelled, and raises `LockLost` or `LeadershipLost`.
+    """
+
+    def __init__(self, session: Session, contender: Contender) -> None:
+        super().__init__(contender)
+        self._session = session
+        self._loop = session.driver.loop
+        self._task = self._loop.task()
+        self._scope = BlockScope(self._loop, self._task)
+        self._watching: Scope | None = None
+        self._is_given_up = False
+        self._left = self._loop.event()
+
+    @property
+    def has_failed(self) -> bool:
+        """True if it is lost, and the program did not give it up."""
+        return self.is_lost and not self._is_given_up
+
+    def end(self, why: str) -> None:
+        """Mark it as lost, and cancel its block."""
+        super().end(why)
+        self._scope.scope.cancel()
+
+    def conclude(self) -> None:
+        """Mark it as released, because its block has ended."""
+        super().end("it was released")
+        if self._watching is not None:
+            self._watching.cancel()
+
+    async def watch_over(self) -> None:
+        """Watch its key while it is held, and end it if the key is deleted."""
+        with self._loop.scope() as self._watching:
+            # It may be over before this task first runs, and then nobody cancels the task.
+            while not self.is_lost:
+                try:
+                    await run(self._session.driver, self._contender.watch_over())
+                except ClientClosed:
+                    return
+                except Exception:
+                    # The key could not be read. Until it can, the lease's deadline and the fence protect the owner's
+                    # work.
+                    await self._loop.sleep(RETRY_S)
+                else:
+                    self.end("its key was deleted")
+                    return
+
+
+Owned = TypeVar("Owned", bound=Ownership)
+
+
+class Lock(Ownership):
+    """A lock that is held; made by `lock`, `read_lock`, `write_lock` or `semaphore` of a session.
+
+    Pass it to writes as `fence=lock`. A holder that was paused for longer than its TTL does not know yet that the lock
+    is lost, but the cluster rejects its writes. Other resources can compare the number `fence` with the highest that
+    they have seen.
+    """
+
+
+class Owning(Shareable, AbstractAsyncContextManager[Owned]):
+    """Holds a lock or a leadership while the block runs.
+
+    Entering raises `LockTimeout` after `wait` seconds, and `SessionLost` if the session is lost. Several tasks may
+    enter it, again and again, and wait for each other. Each block has its own contender, fence and scope.
+
+    To save time, the block's scope is entered while the contender's key is on its way, and left while the removal is.
+    """
+
+    __slots__ = ("_held", "_kind", "_session")
+
+    def __init__(
+        self, session: Session, kind: Callable[[Session, Contender], Owned], wish: Contender, wait: float | None
+    ) -> None:
+        super().__init__(wish, wait)
+        self._session = session
+        self._kind = kind
+        self._held: Owned | None = None
+        """What the running block holds."""
+
+    async def __aenter__(self) -> Owned:
+        session, wait = self._session, self._wait
+        session.check()
+        deadline = math.inf if wait is None else session.driver.loop.now() + wait
+        contender = self._wish.again(session.tenure)
+        await session.claim(contender, self, deadline)
+        owned = self._kind(session, contender)
+        tries_once = wait is not None and wait <= 0
+        session.dependents[owned] = None
+        error: BaseException | None = None
+        try:
+            if await _enter(owned, math.inf if tries_once else deadline, tries_once):
+                owned._why_over = ""
+                session.lookout.add(owned)
+                self._held = owned
+                return owned
+        except BaseException as raised:
+            error = owned._scope.leave_by(raised)
+        is_removed = await _leave(owned)
+        if error is not None:
+            raise error
+        session.check()
+        raise LockTimeout(await _explain(session, contender, wait, is_removed))
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool:
+        owned, left = self._held, error
+        if owned is None:
+            return False
+        if owned._scope.is_of_another():
+            # asyncio closes a dropped generator in a task of its own.
+            if not is_in_async_generator():
+                holder = owned._loop.name_of(owned._task)
+                raise RuntimeError(f"{owned.name} is held by {holder}: the task that entered it has to leave it")
+            owned._scope.abandon()
+        self._held = None
+        if error is not None:
+            left = _told(owned, owned._scope.leave_by(error))
+        was_lost = owned.has_failed
+        await _leave(owned)
+        if left is not None and left is not error:
+            raise left
+        if left is None and was_lost:
+            owned.check()
+        return left is None
+
+
+async def _enter(owned: Ownership, deadline: float, tries_once: bool) -> bool:
+    steps, driver = owned._contender.enter(tries_once=tries_once), owned._session.driver
+    if deadline == math.inf:
+        return await run(driver, steps, when_sent=owned._scope.enter)
+    owned._scope.enter()
+    with driver.loop.scope(deadline=deadline):
+        return await run(driver, steps)
+    return False
+
+
+async def _leave(owned: Ownership) -> bool:
+    """Give the lock back, and return whether the cluster has removed the key."""
+    session = owned._session
+    # Code that kept the object must see it as released before anybody else can hold the lock.
+    owned.conclude()
+    session.dependents.pop(owned)
+    try:
+        is_removed = await session.leave(owned._contender, owned._scope.leave)
+    finally:
+        owned._scope.leave()
+        owned._left.set()
+    if owned._scope.misuse is not None:
+        raise owned._scope.misuse
+    return is_removed
+
+
+def _told(owned: Ownership, error: BaseException | None) -> BaseException | None:
+    """Return the exception that the block raises after it ended with `error`."""
+    if not isinstance(error, CoordError | ExceptionGroup):
+        return error
+    if owned._contender.is_refused(error):
+        owned.end("the cluster refused a write with its fence")
+    # After a pause or a partition, a call in the block may fail before the loss is noticed. The program gets the loss,
+    # whichever error came first.
+    if not owned.has_failed or not _is_made_of_ours(error):
+        return error
+    loss = owned.loss()
+    loss.__cause__ = error
+    return loss
+
+
+def _is_made_of_ours(error: Exception) -> bool:
+    """Tell whether an error has only errors of coord in it, and does not report another loss."""
+    if isinstance(error, ExceptionGroup):
+        return error.split(CoordError)[1] is None
+    return isinstance(error, CoordError) and not isinstance(error, OwnershipLost)
+
+
+async def _explain(session: Session, contender: Contender, wait: float | None, is_answering: bool) -> str:
+    text = f"{contender.name} was not acquired within {wait:g} s"
+    owner = None
+    if is_answering:
+        with session.driver.loop.within(GOODBYE_S), suppress(CoordError):
+            owner = await run(session.driver, contender.find_owner())
+    if owner is None:
+        return text
+    shown = owner.key.decode("utf-8", "backslashreplace")
+    return f"{text}: {shown} has it{f', {owner.value[:100]!r}' if owner.value else ''}"
+
+
+_innermost: ContextVar[BlockScope | None] = ContextVar("innermost", default=None)
+"""The innermost such block of this task. A task that was started inside one inherits it, and must check whose it is."""
+
+
+class BlockScope:
+    """Cancels a block when its lock is lost.
+
+    Trio's cancel scopes must be left in reverse order, but locks need not be: a program may take the next lock before
+    it releases the last one. If such a scope ends too early, it stays open without effect until the scopes inside it
+    have ended. Under asyncio it is left at once, because a suspended generator may keep a scope inside it open.
+    """
+
+    __slots__ = ("_has_ended", "_is_open", "_loop", "_outer", "_task", "misuse", "scope")
+
+    def __init__(self, loop: Loop, task: object) -> None:
+        self.scope = loop.scope()
+        self._loop = loop
+        self.misuse: RuntimeError | None = None
+        """The event loop's error if the program did not leave one of its own scopes or nurseries before."""
+        self._task = task
+        self._outer: BlockScope | None = None
+        self._has_ended = self._is_open = False
+
+    def is_of_another(self) -> bool:
+        """Tell whether another task runs the block. A task that ended without leaving it does not count."""
+        task = self._task
+        return task is not self._loop.task() and not self._loop.has_ended(task)
+
+    def abandon(self) -> None:
+        """Leave the scope from another task than the one that entered it."""
+        self._has_ended = True
+        # Trio refuses this. It does not allow a generator to yield inside a scope either.
+        with suppress(RuntimeError):
+            self._exit()
+
+    def enter(self) -> None:
+        """Enter the scope."""
+        self.scope.__enter__()
+        self._is_open = True
+        if self._loop.nests_scopes:
+            self._outer = _innermost.get()
+            _innermost.set(self)
+
+    def leave(self) -> None:
+        """Leave the scope after its block has ended, if it is still entered."""
+        self._has_ended = True
+        if not self._loop.nests_scopes:
+            self._exit()
+        while (inner := _innermost.get()) is not None and inner._has_ended and inner._task is self._task:
+            _innermost.set(inner._outer)
+            try:
+                inner._exit()
+            except RuntimeError as error:
+                self.misuse = error
+
+    def leave_by(self, error: BaseException) -> BaseException | None:
+        """Leave the scope with an error, and return what remains of the error."""
+        if not self._is_open or self._task is not self._loop.task():
+            return error
+        if self._loop.nests_scopes:
+            inner = _innermost.get()
+            while inner is not None and not inner._is_open:
+                inner = inner._outer
+            if inner is not self:
+                return error
+            _innermost.set(self._outer)
+        self._is_open = False
+        try:
+            return None if self.scope.__exit__(type(error), error, error.__traceback__) else error
+        except BaseException as rest:
+            return rest
+
+    def _exit(self) -> None:
+        if self._is_open:
+            self._is_open = False
+            self.scope.__exit__(None, None, None)
+
+
+def is_in_async_generator() -> bool:
+    """Tell whether an async generator is among the callers. Its blocks move with it from task to task."""
+    frame = inspect.currentframe()
+    while frame is not None and not frame.f_code.co_flags & inspect.CO_ASYNC_GENERATOR:
+        frame = frame.f_back
+    return frame is not None
+
+
+class Lookout:
+    """Starts a watching task for each lock that is still held one scheduler turn later.
+
+    Many blocks are over by then, and need no task. To wake this one task costs a lock a tenth of a task of its own.
+    """
+
+    def __init__(self, loop: Loop, nursery: Nursery) -> None:
+        self._loop = loop
+        self._nursery = nursery
+        self._fresh: list[Ownership] = []
+        self._parked: object | None = None
+        self._is_running = False
+
+    def add(self, owned: Ownership) -> None:
+        """Watch over `owned` if it is still held in a moment."""
+        self._fresh.append(owned)
+        if not self._is_running:
+            self._is_running = True
+            self._nursery.start_soon(self._run)
+        elif self._parked is not None:
+            task, self._parked = self._parked, None
+            self._loop.wake(task)
+
+    async def _run(self) -> None:
+        while True:
+            self._start()
+            self._parked = self._loop.task()
+            await self._loop.wait(self._abort)
+
+    def _start(self) -> None:
+        fresh, self._fresh = self._fresh, []
+        for owned in fresh:
+            if not owned.is_lost:
+                self._nursery.start_soon(owned.watch_over)
+
+    def _abort(self, _: object) -> object:
+        self._parked = None
+        return self._loop.gone

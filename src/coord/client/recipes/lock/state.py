@@ -1,0 +1,89 @@
+"""What locks and leaderships of both clients have in common. Pure."""
+
+from __future__ import annotations
+
+from typing import NoReturn
+
+from coord.client.recipes.lock.steps import Contender
+from coord.errors import OwnershipLost
+from coord.protocol.client_protocol import no_seconds
+
+
+class Held:
+    """A lock or a leadership, until it is lost or released."""
+
+    def __init__(self, contender: Contender) -> None:
+        self._contender = contender
+        self._why_over = "it is not owned yet"
+
+    def __repr__(self) -> str:
+        return f"<{self._contender.name}, fence {self.fence}{', over: ' + self._why_over if self._why_over else ''}>"
+
+    @property
+    def name(self) -> str:
+        """Its kind and name, for messages."""
+        return self._contender.name
+
+    @property
+    def key(self) -> bytes:
+        """The owner's key: the name, a slash and the lease's id."""
+        return self._contender.key
+
+    @property
+    def fence(self) -> int:
+        """The fencing token: the create revision of the owner's key. It is higher than that of every earlier owner."""
+        return self._contender.create_revision
+
+    @property
+    def is_lost(self) -> bool:
+        """True once it is lost, or may be lost; also after its block has ended."""
+        tenure = self._contender.tenure
+        if not self._why_over and tenure.is_lost:
+            self._why_over = tenure.why_lost
+        return bool(self._why_over)
+
+    def check(self) -> None:
+        """Raise `LockLost` or `LeadershipLost` if it is lost.
+
+        It never waits, so a call to another resource can follow at once.
+        """
+        if self.is_lost:
+            raise self.loss()
+
+    def loss(self) -> OwnershipLost:
+        """Return the error that reports its loss."""
+        return self._contender.lost(f"{self.name} is lost: {self._why_over}")
+
+    def end(self, why: str) -> None:
+        """Mark it as lost."""
+        self._why_over = self._why_over or why
+
+
+class Shareable:
+    """What a program enters to hold a lock. Each block gets a `Held` of its own.
+
+    Several tasks may enter it, again and again.
+    """
+
+    __slots__ = ("_wait", "_wish")
+
+    def __init__(self, wish: Contender, wait: float | None) -> None:
+        if wait is not None and not isinstance(wait, int | float):
+            raise no_seconds(wait)
+        self._wish = wish
+        """The template for the contender of each block."""
+        self._wait = wait
+
+    def __repr__(self) -> str:
+        return f"<{self._wish.name}, to be entered>"
+
+    def __getattr__(self, attribute: str) -> NoReturn:
+        if attribute in ("acquire", "release"):
+            raise AttributeError(f"no attribute {attribute!r}: hold the {self._wish.name} by a `with` block")
+        # A common fence would let a former holder write under the fence of the next one.
+        if attribute.startswith("_") or not hasattr(Held, attribute):
+            raise AttributeError(f"{type(self).__name__!r} object has no attribute {attribute!r}")
+        raise AttributeError(
+            f"{attribute!r} belongs to each block that holds the {self._wish.name}: "
+            f"write 'with ... as held', and use held.{attribute}, or fence=held"
+        )

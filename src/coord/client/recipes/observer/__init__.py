@@ -1,0 +1,1 @@
+"""Observes who owns an election or a lock."""

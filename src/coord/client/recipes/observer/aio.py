@@ -1,0 +1,77 @@
+"""Observing who owns a lock or an election, for the async client."""
+
+from __future__ import annotations
+
+from contextlib import AbstractAsyncContextManager
+from types import TracebackType
+from typing import TYPE_CHECKING, Self
+
+from coord.client.recipes.cache.aio import LiveRange
+from coord.client.recipes.lock.steps import interval_of
+from coord.client.recipes.observer.state import Owner, owner_among
+from coord.client.txn import Key, key_bytes
+
+if TYPE_CHECKING:
+    from coord.client.client import Client
+
+
+class Observation(AbstractAsyncContextManager["Observation"]):
+    """The owners of an election or a lock, one after the other; made by `Client.observe`.
+
+        async with client.observe("db/primary") as owners:
+            async for owner in owners:      # an Owner: key, value, fence, lease; None while there is nobody
+                ...
+
+    The first item is the present owner, or None. Each new owner and each proclaimed value is another item. A slow
+    consumer gets the newest, and may miss some before it. An owner is never followed by an earlier one: its `fence` is
+    always higher.
+
+    Iteration goes on through fail-over and compaction. While the cluster cannot be reached there are no items, and
+    `is_stale` is True.
+
+    Only one task at a time may enter it and iterate.
+    """
+
+    def __init__(self, client: Client, name: Key, timeout: float | None) -> None:
+        self._loop = client._driver.loop
+        self._prefix = key_bytes(name) + b"/"
+        self._live = LiveRange(client, *interval_of(self._prefix), timeout)
+        self._is_entered = False
+        self._told: Owner | None = None
+        self._has_told = False
+
+    async def __aenter__(self) -> Self:
+        if self._is_entered:
+            raise ValueError("only one task at a time can use an observation: make another one with client.observe()")
+        self._is_entered = True
+        self._told, self._has_told = None, False
+        try:
+            await self._live.__aenter__()
+        except BaseException:
+            self._is_entered = False
+            raise
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self._live.__aexit__(kind, error, trace)
+        self._is_entered = False
+
+    @property
+    def is_stale(self) -> bool:
+        """True while the cluster cannot be reached: there may be another owner."""
+        return not self._live.is_live
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Owner | None:
+        """Return the next owner, or the same one with a new value."""
+        await self._loop.checkpoint()
+        while True:
+            owner = owner_among(self._prefix, self._live.kvs.values())
+            if not self._has_told or owner != self._told:
+                self._told, self._has_told = owner, True
+                return owner
+            await self._live.next()

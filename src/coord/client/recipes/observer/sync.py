@@ -1,0 +1,85 @@
+"""Observing who owns a lock or an election, for the blocking client."""
+
+from __future__ import annotations
+
+import time
+from contextlib import AbstractContextManager
+from types import TracebackType
+from typing import TYPE_CHECKING, Self
+
+from coord.client.clock import ends_at
+from coord.client.recipes.cache.sync import BlockingLiveRange
+from coord.client.recipes.lock.steps import interval_of
+from coord.client.recipes.observer.state import Owner, owner_among
+from coord.client.recipes.runner.sync import LOOK_S
+from coord.client.txn import Key, key_bytes
+
+if TYPE_CHECKING:
+    from coord.client.blocking import BlockingClient
+
+
+class BlockingObservation(AbstractContextManager["BlockingObservation"]):
+    """The owners of an election or a lock, one after the other; made by `BlockingClient.observe`.
+
+        with client.observe("db/primary") as owners:
+            for owner in owners:            # an Owner: key, value, fence, lease; None while there is nobody
+                ...
+
+    The first item is the present owner, or None. Each new owner and each proclaimed value is another item. A slow
+    consumer gets the newest, and may miss some before it. An owner is never followed by an earlier one: its `fence` is
+    always higher.
+
+    Iteration goes on through fail-over and compaction. While the cluster cannot be reached there are no items, and
+    `is_stale` is True.
+
+    Only one thread at a time may enter it and iterate.
+    """
+
+    _is_entered = False
+
+    def __init__(self, client: BlockingClient, name: Key, timeout: float | None) -> None:
+        self._prefix = key_bytes(name) + b"/"
+        self._live = BlockingLiveRange(client, *interval_of(self._prefix), timeout)
+        self._told: Owner | None = None
+        self._has_told = False
+
+    def __enter__(self) -> Self:
+        if self._is_entered:
+            raise ValueError("only one thread at a time can use an observation: make another one with client.observe()")
+        self._told, self._has_told = None, False
+        self._live.__enter__()
+        self._is_entered = True
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._is_entered = False
+        self._live.__exit__(kind, error, trace)
+
+    @property
+    def is_stale(self) -> bool:
+        """True while the cluster cannot be reached: there may be another owner."""
+        return not self._live.is_live
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Owner | None:
+        return self.next()
+
+    def next(self, timeout: float | None = None) -> Owner | None:
+        """Return the next owner, or the same one with a new value.
+
+        Raises `TimeoutError` after `timeout` seconds; None waits for ever.
+        """
+        until = ends_at(timeout)
+        while True:
+            owner = owner_among(self._prefix, self._live.kvs.values())
+            if not self._has_told or owner != self._told:
+                self._told, self._has_told = owner, True
+                return owner
+            left_s = until - time.monotonic()
+            if left_s <= 0:
+                raise TimeoutError(f"no other owner within {timeout:g} s")
+            self._live.next(min(left_s, LOOK_S))

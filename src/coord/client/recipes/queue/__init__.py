@@ -1,0 +1,5 @@
+"""A FIFO queue."""
+
+from coord import moved
+
+__getattr__ = moved.classes_of(__name__)

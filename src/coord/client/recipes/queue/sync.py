@@ -1,0 +1,85 @@
+"""A queue, for the blocking client."""
+
+from __future__ import annotations
+
+import threading
+import time
+from contextlib import suppress
+
+from coord.client import forks
+from coord.client.blocking_calls import BlockingCalls
+from coord.client.clock import ends_at
+from coord.client.recipes.queue import steps as queues
+from coord.client.recipes.runner.steps import TimeIsUp
+from coord.client.recipes.runner.sync import GOODBYE_S, Runner
+from coord.client.txn import Key, key_bytes, value_bytes
+
+
+class BlockingQueue:
+    """A queue whose items are taken once each, in the order of the puts; made by `BlockingClient.queue`.
+
+        jobs = client.queue("jobs")
+        jobs.put(b"resize 7.png")
+        job = jobs.get()
+
+    Any number of programs may put and take. Threads that share this object take turns.
+
+    An item that was taken is gone from the cluster. If the taker crashes, the item is lost unless it is stored
+    elsewhere.
+    """
+
+    def __init__(self, calls: BlockingCalls, name: Key) -> None:
+        self._calls = calls
+        self._prefix = key_bytes(name) + b"/"
+        self.begin_anew()
+        forks.renew_in_child(self)
+
+    def begin_anew(self) -> None:
+        """S21: the thread that has the turn may not exist in the child."""
+        self._turn = threading.RLock()
+
+    def put(self, value: bytes) -> None:
+        """Add an item at the end. Raises `OutcomeUnknown` if it may have been added."""
+        value, random, runner = value_bytes(value), self._calls.rotation.random, Runner(self._calls)
+        while not runner.run(queues.put(self._prefix, random.getrandbits(queues.ID_BITS), value)):
+            pass
+
+    def get(self, timeout: float | None = None) -> bytes:
+        """Wait for the first item, remove it, and return it. It waits through any outage.
+
+        Raises `TimeoutError` if there is no item within `timeout` seconds; None waits for ever. Nothing is taken then.
+
+        Raises `OutcomeUnknown` if it cannot find out whether it took an item: the item may be lost. Ctrl-C during the
+        call can lose an item too.
+        """
+        until = ends_at(timeout)
+        # A signal handler that interrupts a waiting thread has the turn already.
+        turn, has_turn = self._turn, None
+        patience_s = -1 if timeout is None else max(timeout, 0.0)
+        try:
+            has_turn = turn.acquire(timeout=patience_s)
+            if has_turn:
+                return self._take_first(until)
+        except TimeIsUp:
+            raise TimeoutError(f"no item within {timeout:g} s") from None
+        finally:
+            if has_turn:
+                turn.release()
+            elif has_turn is None:
+                # Ctrl-C may come right after the lock was acquired.
+                with suppress(RuntimeError):
+                    turn.release()
+        raise TimeoutError(f"no item within {timeout:g} s: other threads wait for one")
+
+    def _take_first(self, until: float) -> bytes:
+        runner = Runner(self._calls)
+        while True:
+            for item in runner.run(queues.first_items(self._prefix), until):
+                # Leave time for the answer even at the deadline. Without the answer, the item could be taken and lost.
+                left_s = max(until - time.monotonic(), GOODBYE_S)
+                is_taken = runner.run(queues.take(item, min(left_s, self._calls.timeout)))
+                if is_taken:
+                    return item.value
+                if is_taken is None:
+                    # The item is still there, and must be taken before those behind it.
+                    break

@@ -1,0 +1,231 @@
+"""Health checks: what they ask, how to judge the answer, and when to withdraw an instance. Pure."""
+
+from __future__ import annotations
+
+import inspect
+import socket
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeAlias
+from urllib.parse import urlsplit
+
+from attrs import define, field, frozen
+
+from coord.transport.connecting import connect
+from coord.transport.dial import write_all
+from coord.transport.loop import current_loop
+
+HEAD_BYTES_MAX: Final = 8 * 1024
+"""How much of the answer to an HTTP check is read."""
+
+
+@frozen
+class TcpCheck:
+    """Passes if the address accepts a connection."""
+
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        return f"tcp://{_authority(self.host, self.port)}"
+
+
+@frozen
+class HttpCheck:
+    """Passes if the answer to a GET has a status from 200 to 399. Redirects are not followed."""
+
+    host: str
+    port: int
+    target: str
+    """Path and query."""
+
+    def __str__(self) -> str:
+        return f"http://{_authority(self.host, self.port)}{self.target}"
+
+    @property
+    def request(self) -> bytes:
+        """The request to send."""
+        lines = (
+            f"GET {self.target} HTTP/1.1",
+            f"Host: {_authority(self.host, self.port)}",
+            "User-Agent: coord",
+            "Accept: */*",
+            "Connection: close",
+        )
+        return "\r\n".join((*lines, "", "")).encode()
+
+    def judge(self, head: bytes) -> str:
+        """Return why the answer means that the instance is not healthy; empty if it is healthy.
+
+        Only the first line is needed.
+        """
+        parts = head.split(b"\r\n", 1)[0].split(maxsplit=2)
+        if len(parts) < 2 or not parts[0].startswith(b"HTTP/1.") or not parts[1].isdigit():
+            return f"{self}: the answer is not HTTP"
+        status = int(parts[1])
+        return "" if 200 <= status < 400 else f"{self}: status {status}"
+
+
+Check: TypeAlias = TcpCheck | HttpCheck | Callable[[], object]
+"""A function passes unless it returns False or raises."""
+
+
+@frozen
+class Checking:
+    """A health check, how often it is done, and how long it may take."""
+
+    check: Check
+    interval_s: float
+    timeout_s: float
+
+    def __attrs_post_init__(self) -> None:
+        if self.interval_s <= 0 or self.timeout_s <= 0:
+            raise ValueError("check_interval and check_timeout must be more than 0 s")
+
+
+def checking_of(check: str | Callable[[], object], interval_s: float, timeout_s: float | None) -> Checking:
+    """Return the check that `register` asks for. The default timeout is the interval. Raises `ValueError`."""
+    what = parse_check(check) if isinstance(check, str) else check
+    return Checking(what, interval_s, interval_s if timeout_s is None else timeout_s)
+
+
+def shown(check: Check) -> str:
+    """Return the name of a check, for messages."""
+    if isinstance(check, TcpCheck | HttpCheck):
+        return str(check)
+    return getattr(check, "__name__", type(check).__name__)
+
+
+def judge_found(check: Check, found: object) -> str:
+    """Return why the result or the error of a function means that the instance is not healthy; empty if it is."""
+    if isinstance(found, BaseException):
+        try:
+            return f"{shown(check)}: {type(found).__name__}: {found}"
+        except Exception:
+            return f"{shown(check)}: {type(found).__name__}"
+    return f"{shown(check)}: False" if found is False else ""
+
+
+def parse_check(text: str) -> TcpCheck | HttpCheck:
+    """Parse `tcp://host:port` or `http://host:port/path`. Raises `ValueError`."""
+    allowed = "tcp://host:port or http://host:port/path"
+    if not text.isascii() or not text.isprintable() or " " in text:
+        raise ValueError(f"check {text!r}: expected {allowed}, in ASCII and without spaces")
+    try:
+        url = urlsplit(text)
+        host, port = url.hostname or "", url.port
+    except ValueError as error:
+        raise ValueError(f"check {text!r}: {error}") from None
+    if url.scheme == "https":
+        raise ValueError(f"check {text!r}: this release cannot check https; pass a function that does")
+    if url.scheme not in ("tcp", "http") or not host:
+        raise ValueError(f"check {text!r}: expected {allowed}")
+    if url.username is not None or url.fragment:
+        raise ValueError(f"check {text!r}: a check cannot have a user or a fragment")
+    if url.scheme == "http":
+        target = (url.path or "/") + (f"?{url.query}" if url.query else "")
+        return HttpCheck(host, 80 if port is None else port, target)
+    if port is None or url.path not in ("", "/") or url.query:
+        raise ValueError(f"check {text!r}: expected tcp://host:port")
+    return TcpCheck(host, port)
+
+
+def _authority(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+@define(eq=False)
+class Health:
+    """Whether an instance counts as healthy, after the results of its checks.
+
+    The first check decides alone. After that, `fail_after` failures in a row make the instance unhealthy, so that one
+    lost packet does not withdraw a server. `pass_after` passes in a row make it healthy again.
+    """
+
+    fail_after: int
+    pass_after: int
+    is_healthy: bool = field(default=False, init=False)
+    why_not: str = field(default="it has not been checked yet", init=False)
+    """The result of the last check if it failed; empty if it passed."""
+    _is_decided: bool = field(default=False, init=False)
+    _against: int = field(default=0, init=False)
+
+    def __attrs_post_init__(self) -> None:
+        if self.fail_after < 1 or self.pass_after < 1:
+            raise ValueError("fail_after and pass_after must be 1 or more")
+
+    def again(self) -> Health:
+        """Return a new one with the same limits, and without results."""
+        return Health(self.fail_after, self.pass_after)
+
+    def note(self, why_not: str) -> bool:
+        """Take the result of a check, which is empty for a pass. Return whether `is_healthy` has changed."""
+        self.why_not = why_not
+        passed = not why_not
+        if passed is self.is_healthy:
+            self._against, self._is_decided = 0, True
+            return False
+        self._against += 1
+        if self._is_decided and self._against < (self.pass_after if passed else self.fail_after):
+            return False
+        self._against, self._is_decided, self.is_healthy = 0, True, passed
+        return True
+
+
+CheckFunction: TypeAlias = Callable[[], object] | Callable[[], Awaitable[object]]
+"""A check that passes unless it returns False or raises. A plain function runs on the event loop, and must not block.
+"""
+
+
+async def ask_health(check: Check, timeout: float) -> str:
+    """Run a check within `timeout` seconds. Return why the instance is not healthy; empty if it is."""
+    try:
+        with current_loop().within(timeout):
+            if isinstance(check, TcpCheck):
+                (await connect(check.host, check.port)).close()
+                return ""
+            if isinstance(check, HttpCheck):
+                with await connect(check.host, check.port) as sock:
+                    return check.judge(await _first_line(sock, check))
+            return await _call(check)
+        return f"{shown(check)}: no answer within {timeout:g} s"
+    except (BrokenPipeError, ConnectionResetError):
+        return f"{shown(check)}: the connection was closed"
+    except OSError as error:
+        return f"{shown(check)}: {error.strerror or error}"
+
+
+async def _first_line(sock: socket.socket, check: HttpCheck) -> bytes:
+    await write_all(sock, check.request)
+    head = b""
+    while b"\n" not in head and len(head) < HEAD_BYTES_MAX:
+        await current_loop().wait_readable(sock.fileno())
+        try:
+            more = sock.recv(HEAD_BYTES_MAX)
+        except BlockingIOError:
+            continue
+        if not more:
+            break
+        head += more
+    return head
+
+
+async def _call(check: CheckFunction) -> str:
+    try:
+        found = check()
+        if inspect.isawaitable(found):
+            found = await found
+    except (Exception, SystemExit) as error:
+        # An error is the result of the check, and must not end the program.
+        return judge_found(check, error)
+    return judge_found(check, found)
+
+
+async def watch_health(
+    check: Check, health: Health, interval: float, timeout: float, on_change: Callable[[], None]
+) -> None:
+    """Run a check every `interval` seconds, and call `on_change` when `health` changes."""
+    while True:
+        due = current_loop().now() + interval
+        if health.note(await ask_health(check, timeout)):
+            on_change()
+        await current_loop().sleep_until(due)

@@ -1,0 +1,112 @@
+"""The entry of an instance in the registry: what it should be, and the steps to get there. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, ClassVar, Final
+
+from attrs import define, field, frozen
+
+from coord.client import verbs
+from coord.client.recipes.discovery.instances import encode_document, instance_key
+from coord.client.recipes.lease.claims import remove_key
+from coord.client.recipes.runner.steps import Steps, ask
+from coord.client.txn import Key, key_bytes
+
+RETRY_S: Final = 0.5
+CHECK_INTERVAL_S: Final = 2.0
+FAIL_AFTER: Final = 2
+PASS_AFTER: Final = 1
+
+
+@frozen
+class Place:
+    """The key of an instance under the session that it was registered with."""
+
+    key: bytes
+    lease: int
+    name: str
+    remedy: ClassVar[str] = "a session registers one instance of a service, so use a session for each task"
+
+    def leave(self) -> Steps[None]:
+        """Remove the key."""
+        yield from remove_key(self.key, self.lease)
+
+
+def place_of(service: Key, lease: int) -> Place:
+    """Return the place of an instance of `service` under a lease."""
+    shown = key_bytes(service).decode(errors="backslashreplace")
+    return Place(instance_key(service, lease), lease, f"registration of {shown}")
+
+
+@define(eq=False)
+class Registrar:
+    """An instance of a service, under one lease after another. It is withdrawn while it is not healthy.
+
+    This describes a wanted state, not an ownership (S28). `settle` may run at any time, and does what is missing.
+    """
+
+    service: Key
+    address: str
+    metadata: Mapping[str, Any] | None = None
+    is_healthy: bool = True
+    """If False, the instance is withdrawn."""
+    lease: int = 0
+    """The lease of the key; `move_to` sets it."""
+    _document: bytes = b""
+    _standing: bytes | None = field(default=None, init=False)
+    """The value of the key; None if the key is absent."""
+    _is_certain: bool = field(default=True, init=False)
+    """True if `_standing` is right, and no write under way can change it."""
+
+    def __attrs_post_init__(self) -> None:
+        instance_key(self.service, 0)
+        self.describe(self.metadata)
+
+    @property
+    def key(self) -> bytes:
+        """The key of the instance, which changes with its lease."""
+        return instance_key(self.service, self.lease)
+
+    @property
+    def is_registered(self) -> bool:
+        """True if the instance is in the registry as wanted."""
+        return self.is_healthy and self.is_settled
+
+    @property
+    def is_settled(self) -> bool:
+        """True if the instance is in the registry as wanted, or is withdrawn because it is not healthy."""
+        return self._is_certain and self._standing == self._wanted and self.lease > 0
+
+    @property
+    def _wanted(self) -> bytes | None:
+        return self._document if self.is_healthy else None
+
+    def describe(self, metadata: Mapping[str, Any] | None) -> None:
+        """Set other metadata. Raises `TypeError` or `ValueError` if it is wrong."""
+        self._document = encode_document(self.address, metadata)
+        self.metadata = metadata
+
+    def move_to(self, lease: int) -> None:
+        """Change to another lease, or to 0 while there is none. The old key disappears with the old lease."""
+        self.lease = lease
+        self._standing, self._is_certain = None, True
+
+    def settle(self) -> Steps[None]:
+        """Bring the registry to the wanted state, with changes that come meanwhile."""
+        while not self.is_settled:
+            wanted, self._is_certain = self._wanted, False
+            if wanted is None:
+                yield from ask(verbs.delete(self.key, False, None, False))
+            else:
+                yield from ask(verbs.put(self.key, wanted, self.lease, False, False, False))
+            self._standing, self._is_certain = wanted, True
+
+    def confirm(self) -> Steps[None]:
+        """Check whether the key is still there.
+
+        Keys get deleted by mistake, and a restored backup may have only the lease.
+        """
+        reply = yield from ask(verbs.range_(self.key, {}, 0))
+        kvs = reply.answer.kvs
+        self._standing = kvs[0].value if kvs and kvs[0].lease == self.lease else None

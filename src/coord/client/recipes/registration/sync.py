@@ -1,0 +1,252 @@
+"""Registering an instance of a service, for the blocking client."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AbstractContextManager
+from functools import wraps
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Self
+
+from attrs import evolve
+
+from coord.client import background, forks
+from coord.client.clock import ends_at
+from coord.client.driver import Driver
+from coord.client.failing import Failed
+from coord.client.recipes.discovery.instances import Instance
+from coord.client.recipes.registration.aio import Registration
+from coord.client.recipes.registration.checks import Checking, Health
+from coord.client.recipes.registration.steps import Registrar, place_of
+from coord.client.recipes.runner.sync import GOODBYE_S
+from coord.errors import ClientClosed
+from coord.transport.loop import Nursery
+from coord.types import LeaseId
+
+if TYPE_CHECKING:
+    from coord.client.recipes.session.aio import Session
+    from coord.client.recipes.session.sync import BlockingSession
+
+
+class BlockingRegistration(AbstractContextManager["BlockingRegistration"]):
+    """An instance that is registered while the block runs; made by `BlockingSession.register`.
+
+        with session.register("api", "10.0.0.5:80", check="tcp://10.0.0.5:80") as registration:
+            serve()
+
+    No trouble of the cluster or of the session ends the block (S28). After the session is lost, the client registers
+    the instance again under a new lease, as soon as it can reach the cluster.
+
+    It may be entered again after its block.
+    """
+
+    def __init__(
+        self, session: BlockingSession, registrar: Registrar, health: Health, checking: Checking | None
+    ) -> None:
+        self._session = session
+        self._registrar = registrar
+        self._place = place_of(registrar.service, session.lease)
+        self._on_loop = _OnLoop(session)
+        if checking is not None and callable(checking.check):
+            checking = evolve(checking, check=self._on_loop.in_thread(checking.check))
+        self._inner = Registration(self._on_loop, registrar, health, checking)
+        """The registration itself, which the client's thread keeps."""
+        self._is_entered = False
+        self._is_inherited = False
+        forks.renew_in_child(self)
+
+    def begin_anew(self) -> None:
+        """S21: the registration belongs to the parent."""
+        self._is_entered, self._is_inherited = False, True
+        self._registrar.move_to(0)
+
+    def __repr__(self) -> str:
+        state = "registered" if self.is_registered else f"not registered: {self.why_not}"
+        return f"<{self._place.name} at {self._registrar.address}, {state}>"
+
+    def __enter__(self) -> Self:
+        session = self._session
+        background.require_threads()
+        session.check()
+        place = place_of(self._registrar.service, session.lease)
+        try:
+            session.claims.take(place, place)
+            self._place = place
+            session.calls.run(_enter, self._inner)
+            self._is_entered = True
+        except BaseException as error:
+            # If the key was refused, this object may still be registered by another block.
+            if self._place is place:
+                session.calls.post(self._inner.stop)
+            session.claims.leave(place)
+            if isinstance(error, Failed):
+                raise error.error from error.error.__cause__
+            raise
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if not self._is_entered:
+            return
+        calls = self._session.calls
+        try:
+            if not sys.is_finalizing() and not calls.is_closed:
+                # The last write of the client's thread must come before the removal of the key.
+                calls.run(_leave, self._inner)
+            self._session.claims.leave(self._place)
+            self._is_entered = False
+        except BaseException:
+            # S26: finish in the background what Ctrl-C interrupted.
+            calls.post(self._inner.stop)
+            self._session.claims.left(self._place, False)
+            raise
+
+    @property
+    def instance(self) -> Instance:
+        """The instance, as others see it while it is registered."""
+        return self._inner.instance
+
+    @property
+    def is_registered(self) -> bool:
+        """True if the instance is in the registry, as far as is known."""
+        return self._registrar.is_registered
+
+    @property
+    def is_healthy(self) -> bool:
+        """True if its checks pass, or if it has none."""
+        return self._registrar.is_healthy
+
+    @property
+    def why_not(self) -> str:
+        """Why it is not registered: the result of the last check, or the last error. Empty if it is registered."""
+        return "it belongs to the process that this one was forked from" if self._is_inherited else self._inner.why_not
+
+    def update(self, metadata: Mapping[str, Any] | None, *, timeout: float | None = None) -> None:
+        """Replace the metadata. Returns once the registry has it, or the instance is withdrawn.
+
+        Raises `TimeoutError` after `timeout` seconds; None waits for ever. The change is still made as soon as the
+        cluster can be reached.
+        """
+        self._wait(lambda: self._inner.update(metadata), timeout)
+
+    def wait_registered(self, timeout: float | None = None) -> None:
+        """Return once the instance is registered: its checks pass, and the cluster has accepted it.
+
+        Raises `TimeoutError` after `timeout` seconds; None waits for ever.
+        """
+        self._wait(self._inner.wait_registered, timeout)
+
+    def _wait(self, work: Callable[[], Awaitable[None]], timeout: float | None) -> None:
+        ends_at(timeout)  # raises if this is no number
+        if self._is_inherited or not self._is_entered:
+            trouble = f": {self.why_not}" if self._is_inherited else ""
+            raise ClientClosed(f"the {self._place.name} has ended{trouble}")
+        background.require_threads()
+        try:
+            is_done = self._session.calls.run(_within, work, timeout)
+        except Failed as failed:
+            raise failed.error from failed.error.__cause__
+        if not is_done:
+            raise TimeoutError(f"{self._place.name} took longer than {timeout:g} s: {self.why_not}")
+
+
+async def _enter(_: Driver, registration: Registration) -> None:
+    await registration.__aenter__()
+
+
+async def _leave(driver: Driver, registration: Registration) -> None:
+    with driver.loop.within(GOODBYE_S):
+        await registration.__aexit__(None, None, None)
+
+
+async def _within(driver: Driver, work: Callable[[], Awaitable[None]], timeout: float | None) -> bool:
+    if timeout is None:
+        await work()
+        return True
+    with driver.loop.within(timeout):
+        await work()
+        return True
+    return False
+
+
+class _OnLoop:
+    """A session of the blocking client, as its thread sees it: a `Home` for a registration."""
+
+    def __init__(self, session: BlockingSession) -> None:
+        carrier = session.calls.carrier
+        self.driver = carrier.driver
+        self.nursery: Nursery = carrier.nursery
+        self._session = session
+        self._lost = self.driver.loop.event()
+
+    @property
+    def lease(self) -> LeaseId:
+        """The lease of the session."""
+        return self._session.lease
+
+    @property
+    def ttl_s(self) -> int:
+        """The TTL that the cluster granted."""
+        return self._session.ttl_s
+
+    @property
+    def why_lost(self) -> str:
+        """Why the session is lost."""
+        return self._session.why_lost
+
+    @property
+    def was_ended(self) -> bool:
+        """True if the program closed the session."""
+        return self._session.was_ended
+
+    def check(self) -> None:
+        """Raise `SessionLost` if the session is lost."""
+        self._session.check()
+
+    async def claim(self, _: object, __: object) -> None:
+        """Do nothing: the program's thread has claimed the key."""
+
+    async def leave(self, _: object) -> None:
+        """Do nothing: the program's thread removes the key."""
+
+    async def wait_lost(self) -> None:
+        """Return once the session is lost or closed."""
+        self._session.dependents.add(self)
+        try:
+            if not self._session.is_lost:
+                await self._lost.wait()
+        finally:
+            self._session.dependents.discard(self)
+
+    def end(self, _: str) -> None:
+        """Take note that the session is lost."""
+        self._session.calls.post(self._lost.set)
+
+    def again(self) -> Session:
+        """Return a new session, to be entered; it gets a lease of its own."""
+        return self._session.calls.carrier.session(self._session.ttl_s)
+
+    def in_thread(self, check: Callable[[], object]) -> Callable[[], Awaitable[object]]:
+        """Return a check that calls a function in a thread of its own. The function is not interrupted."""
+
+        @wraps(check)
+        async def ask() -> object:
+            found: list[object] = []
+            has_ended = self.driver.loop.event()
+
+            def work() -> None:
+                try:
+                    found.append(check())
+                except BaseException as error:
+                    found.append(error)
+                self._session.calls.post(has_ended.set)
+
+            background.start(work, name=f"coord check {check}")
+            await has_ended.wait()
+            if isinstance(found[0], BaseException):
+                raise found[0]
+            return found[0]
+
+        return ask

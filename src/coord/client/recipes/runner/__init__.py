@@ -1,0 +1,1 @@
+"""Runs the steps of a recipe, on an event loop or for a thread."""

@@ -1,0 +1,83 @@
+"""Runs the steps of recipes on an event loop."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from contextlib import suppress
+
+from coord.client.calls import Subscription
+from coord.client.driver import Driver
+from coord.client.recipes.runner.steps import Ask, AwaitChange, Outcome, Reply, Steps, TimeIsUp
+from coord.client.watching import WatchState
+from coord.errors import ApiError, ConnectionFailed, CoordError
+
+
+async def run(
+    driver: Driver,
+    steps: Steps[Outcome],
+    shielded_s: float = math.inf,
+    when_sent: Callable[[], object] | None = None,
+) -> Outcome:
+    """Run a recipe to its end, and return its outcome. Raises what the recipe raises.
+
+    With `shielded_s`, its calls go on even if the caller is cancelled, for this many seconds in all. Then `TimeIsUp` is
+    raised. This costs less than a cancel scope, and is only for steps that wait for no change. `when_sent` is called
+    after the first call was sent, before the wait for its answer.
+    """
+    deadline = shielded_s if shielded_s == math.inf else driver.loop.now() + shielded_s
+    try:
+        step = next(steps)
+        while True:
+            try:
+                brought = None
+                if isinstance(step, Ask):
+                    brought = await _ask(driver, step, deadline, when_sent)
+                    when_sent = None
+                else:
+                    await _await_change(driver, step)
+            except CoordError as error:
+                if deadline != math.inf and driver.loop.now() >= deadline:
+                    raise TimeIsUp from error
+                step = steps.throw(error)
+            else:
+                step = steps.send(brought)
+    except StopIteration as end:
+        outcome: Outcome = end.value
+        return outcome
+    finally:
+        steps.close()
+
+
+async def _ask(driver: Driver, step: Ask, deadline: float, when_sent: Callable[[], object] | None) -> Reply[object]:
+    verb, timeout = step.verb, step.timeout
+    if is_shielded := deadline != math.inf:
+        timeout = deadline - driver.loop.now()
+        if timeout <= 0:
+            raise TimeIsUp
+    call = await driver.call(
+        verb.is_write,
+        verb.code,
+        verb.arguments,
+        timeout,
+        verb.guard,
+        verb.patience_s,
+        is_shielded=is_shielded,
+        when_sent=when_sent,
+    )
+    return Reply(verb.parse(call.header(), call.reply[2]), was_sent_once=call.sends == 1)
+
+
+async def _await_change(driver: Driver, step: AwaitChange) -> None:
+    state = WatchState(0, step.key, step.range_end, step.since, no_put=step.only_deletes)
+    subscription = Subscription(state)
+    # If the watch cannot be created, or its start is compacted, the recipe goes on with a read. That read waits for the
+    # cluster, and raises any lasting error.
+    with suppress(ApiError, ConnectionFailed):
+        await driver.subscribe(subscription, None)
+        try:
+            # A second creation is news too, because the connection broke in between.
+            if not subscription.batches and subscription.error is None:
+                await driver.wait_news(subscription)
+        finally:
+            driver.unsubscribe(subscription)

@@ -1,0 +1,95 @@
+"""The steps of a recipe: what to ask the cluster, and what to wait for. Pure.
+
+A recipe is a generator. It yields steps, receives their results, and returns its outcome. Each client has its own way
+to run steps, so a recipe is written once, and can be tested without a client.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from contextlib import suppress
+from typing import Any, Final, Generic, TypeVar
+
+from attrs import frozen
+
+from coord.client.recipes.lease.deadline import Tenure
+from coord.client.verbs import Verb
+from coord.errors import ConnectionFailed, CoordError, DeadlineExceeded, Unavailable
+
+Answer = TypeVar("Answer")
+Outcome = TypeVar("Outcome")
+_BEYOND_S: Final = 1.0
+"""A call may give up shortly before its timeout, because a node refuses it then."""
+
+
+class TimeIsUp(Exception):
+    """The steps did not end in time."""
+
+
+@frozen
+class Ask:
+    """Call the cluster. The step results in a `Reply`, or raises what the call raises."""
+
+    verb: Verb[Any]
+    timeout: float | None = None
+    """In seconds; None means the client's."""
+
+
+@frozen
+class AwaitChange:
+    """Wait until a key or an interval changes, from revision `since` on.
+
+    It may also end without a change, for example after a lost connection. So read the present state afterwards.
+    """
+
+    key: bytes
+    since: int
+    range_end: bytes = b""
+    only_deletes: bool = False
+
+
+@frozen
+class Reply(Generic[Answer]):
+    """The answer to an `Ask`."""
+
+    answer: Answer
+    was_sent_once: bool
+    """S20: if False, the answer may be a recorded one, which tells of the past."""
+
+
+Steps = Generator[Ask | AwaitChange, Any, Outcome]
+
+
+def ask(verb: Verb[Answer], timeout: float | None = None) -> Steps[Reply[Answer]]:
+    """Call the cluster, and return an answer of the right type: `reply = yield from ask(verb)`."""
+    reply: Reply[Answer] = yield Ask(verb, timeout)
+    return reply
+
+
+def ask_under(tenure: Tenure, verb: Verb[Answer], *, is_patient: bool = True) -> Steps[Reply[Answer]]:
+    """Call the cluster for a session. With `is_patient`, wait until the session's end, even during an outage.
+
+    Raises `SessionLost` once the session is lost, whatever the result of the call.
+    """
+    # S24: there is no await between this check and the sending. An answer that comes after the session's end is not
+    # used.
+    remaining_s = tenure.remaining_s
+    if remaining_s <= 0:
+        tenure.check()
+    try:
+        # The timeout is longer than the session, so that a wait in vain ends with `SessionLost`.
+        reply = yield from ask(verb, remaining_s + _BEYOND_S if is_patient else None)
+    except CoordError:
+        tenure.check()
+        raise
+    tenure.check()
+    return reply
+
+
+def read_patiently(verb: Verb[Answer], check: Callable[[], None] = lambda: None) -> Steps[Answer]:
+    """Read, and try again until the cluster can be reached. `check` is called before each try, and may raise."""
+    while True:
+        check()
+        with suppress(Unavailable, DeadlineExceeded, ConnectionFailed):
+            reply = yield from ask(verb)
+            return reply.answer

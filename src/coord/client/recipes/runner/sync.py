@@ -1,0 +1,54 @@
+"""Runs the steps of recipes for a thread."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable
+from typing import Final
+
+from attrs import frozen
+
+from coord.client.blocking_calls import BlockingCalls
+from coord.client.driver import Driver
+from coord.client.failing import Failed
+from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner.steps import Outcome, Steps, TimeIsUp
+
+GOODBYE_S: Final = 1.0
+"""How long the cleanup at the end of a block may take."""
+LOOK_S: Final = 1.0
+"""A thread cannot be cancelled. So while it waits, it looks this often whether it should go on."""
+
+
+@frozen
+class Runner:
+    """Runs steps with the calls of a client. It stops once `is_over` returns True."""
+
+    calls: BlockingCalls
+    is_over: Callable[[], bool] = lambda: False
+
+    def run(self, steps: Steps[Outcome], until: float = math.inf) -> Outcome:
+        """Run a recipe to its end, and return its outcome.
+
+        Raises what the recipe raises. Raises `TimeIsUp` at `until` on the monotonic clock, or at most `LOOK_S` after
+        `is_over`.
+        """
+        self._go_on()
+        if time.monotonic() >= until:
+            raise TimeIsUp
+        try:
+            outcome: Outcome = self.calls.run(_run, steps, until, look=self._go_on)
+            return outcome
+        except Failed as failed:
+            raise failed.error from failed.error.__cause__
+
+    def _go_on(self) -> None:
+        if self.is_over():
+            raise TimeIsUp
+
+
+async def _run(driver: Driver, steps: Steps[Outcome], until: float) -> Outcome:
+    with driver.loop.scope(deadline=until):
+        return await run(driver, steps)
+    raise TimeIsUp

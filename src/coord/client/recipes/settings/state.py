@@ -1,0 +1,188 @@
+"""Makes objects of a program's own classes from what was read as JSON. Pure.
+
+attrs classes and dataclasses do not check the types that they declare, so this does. Models of pydantic check
+themselves.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping, Sequence, Set
+from contextlib import suppress
+from dataclasses import is_dataclass
+from inspect import Parameter, formatannotation, signature
+from types import UnionType
+from typing import Any, Final, Generic, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
+
+from attrs import has
+
+from coord.client.telling import LOG
+from coord.client.txn import Key, key_bytes
+from coord.types import KeyValue
+
+Made = TypeVar("Made")
+_OF_PYDANTIC: Final = "model_validate"
+"""Only models of pydantic have this method. To import pydantic would make it a dependency."""
+_CONCRETE: Final[dict[Any, type]] = {Sequence: tuple, Mapping: dict, Set: frozenset}
+
+
+class Form(Generic[Made]):
+    """The arguments that a class takes, each with its type in `hints`."""
+
+    def __init__(self, kind: type[Made]) -> None:
+        self._kind = kind
+        self._checks_itself = hasattr(kind, _OF_PYDANTIC)
+        self._parameters = {
+            name: one
+            for name, one in signature(kind).parameters.items()
+            if one.kind not in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
+        }
+        if not self._parameters:
+            raise TypeError(f"{kind.__name__} takes no arguments: make it a dataclass, or a class of attrs or pydantic")
+        # The constructors that attrs makes do not know the names of the class's module.
+        known = {} if self._checks_itself else get_type_hints(kind.__init__, vars(sys.modules[kind.__module__]))
+        self.hints = {name: known.get(name, one.annotation) for name, one in self._parameters.items()}
+
+    def fill(self, found: Mapping[str, Any]) -> Made:
+        """Return an object of the class. Raises `ValueError`, which names the argument.
+
+        Further names in `found` do not matter: they may be for another release of the program.
+        """
+        given = {name: found[name] for name in self._parameters if name in found}
+        if not self._checks_itself:
+            for name, one in self._parameters.items():
+                if name not in given and one.default is one.empty:
+                    raise ValueError(f"{name} is missing")
+            given = {name: self._fitted(name, value) for name, value in given.items()}
+        try:
+            return self._kind(**given)
+        except Exception as error:
+            raise ValueError(_reason(error)) from error
+
+    def _fitted(self, name: str, value: Any) -> Any:
+        try:
+            return fit(value, self.hints[name])
+        except ValueError as error:
+            raise ValueError(f"{name}: {error}") from None
+
+
+def fit(found: Any, kind: Any) -> Any:
+    """Return what was read from JSON as an object of the declared type. Raises `ValueError`."""
+    kind = getattr(kind, "__supertype__", kind)  # of a `NewType`
+    origin, inner = get_origin(kind) or kind, get_args(kind)
+    if origin in (Any, Parameter.empty) or (type(found) is origin and not inner):
+        return found
+    if origin is Literal and any(found == one and type(found) is type(one) for one in inner):
+        return found
+    if origin in (Union, UnionType):
+        if type(found) in inner:
+            return found
+        for one in inner:
+            with suppress(ValueError):
+                return fit(found, one)
+    elif isinstance(origin, type):
+        with suppress(TypeError, ArithmeticError, AttributeError):
+            return _as_class(found, _CONCRETE.get(origin, origin), inner)
+    raise ValueError(f"{found!r:.100} is no {formatannotation(kind, getattr(kind, '__module__', None))}")
+
+
+def _as_class(found: Any, kind: type, inner: tuple[Any, ...]) -> Any:
+    """Return `found` as an object of a class. Raises `ValueError`, or another error if it does not fit at all."""
+    if isinstance(found, list) and kind in (list, tuple, set, frozenset):
+        is_even = kind is not tuple or ... in inner or not inner
+        kinds = (inner or (Any,))[:1] * len(found) if is_even else inner
+        if len(kinds) != len(found):
+            raise TypeError
+        return kind(map(fit, found, kinds))
+    if isinstance(found, dict) and kind is dict:
+        key_kind, value_kind = inner or (Any, Any)
+        return {fit(key, key_kind): fit(value, value_kind) for key, value in found.items()}
+    if kind is float and type(found) is int:
+        return float(found)
+    if kind.__module__ == "builtins":
+        # Do not call it: `bool("no")` is True.
+        raise TypeError
+    if has(kind) or is_dataclass(kind) or hasattr(kind, _OF_PYDANTIC):
+        if not isinstance(found, dict):
+            raise TypeError
+        return Form(kind).fill(found)
+    return getattr(kind, "fromisoformat", kind)(found)
+
+
+def _reason(error: Exception) -> str:
+    """Return in one line why a class refuses its arguments."""
+    if callable(errors := getattr(error, "errors", None)):  # pydantic's
+        first = errors()[0]
+        return ": ".join((*map(str, first["loc"]), first["msg"]))
+    # attrs adds the field and the value to the text.
+    return str(error.args[0]) if error.args else type(error).__name__
+
+
+class SettingsView(Generic[Made]):
+    """The newest valid settings below `name/`."""
+
+    _current: Made
+
+    def __init__(self, name: Key, kind: type[Made], how_to_enter: str) -> None:
+        self._prefix = key_bytes(name).rstrip(b"/") + b"/"
+        self._form = Form(kind)
+        self._how_to_enter = how_to_enter
+        """How to enter the view, if nobody has: it knows no settings then. Empty afterwards."""
+        self._complaint = ""
+        """Why the keys make no valid settings, as it was told; empty if they do."""
+
+    @property
+    def current(self) -> Made:
+        """The newest valid settings. This never waits."""
+        if self._how_to_enter:
+            raise RuntimeError(f"the settings are not known until they are entered: write `{self._how_to_enter}`")
+        self._follow_here()
+        return self._current
+
+    def _follow_here(self) -> None:
+        """Make sure that the settings follow the cluster."""
+
+    def _require_new(self) -> None:
+        if not self._how_to_enter:
+            raise ValueError("settings are entered only once: make others with client.settings()")
+
+    def _begin(self, kvs: Mapping[bytes, KeyValue]) -> None:
+        """Take the first settings. Raises `ValueError`: there are no others to go on with."""
+        try:
+            self._current = self._read(kvs)
+        except ValueError as error:
+            raise ValueError(f"there are no valid settings below {self._shown}: {error}") from error.__cause__
+        self._how_to_enter = ""
+
+    def _show(self, kvs: Mapping[bytes, KeyValue]) -> bool:
+        """Take the settings if they are valid, and return whether they have changed."""
+        try:
+            found, complaint = self._read(kvs), ""
+        except ValueError as error:
+            found, complaint = self._current, str(error)
+            if complaint != self._complaint:
+                LOG.warning("the settings below %s stay as they were: %s", self._shown, complaint)
+        self._complaint = complaint
+        is_changed = bool(found != self._current)
+        if is_changed:
+            self._current = found
+        return is_changed
+
+    @property
+    def _shown(self) -> str:
+        return self._prefix.decode(errors="backslashreplace")
+
+    def _read(self, kvs: Mapping[bytes, KeyValue]) -> Made:
+        pairs = {name: kvs.get(self._prefix + name.encode()) for name in self._form.hints}
+        return self._form.fill({name: _value(pair, self._form.hints[name]) for name, pair in pairs.items() if pair})
+
+
+def _value(pair: KeyValue, hint: Any) -> Any:
+    """Return a value as JSON, or as text: `coord put api/colour green` needs no quotes."""
+    try:
+        found = pair.json()
+    except ValueError:
+        return pair.value.decode(errors="backslashreplace")
+    # A colour may be called 7.
+    is_text = hint is str or (hint == (str | None) and found is not None)
+    return pair.value.decode() if is_text and not isinstance(found, str) else found
