@@ -13,15 +13,15 @@ from typing import Any, Final, NamedTuple
 
 from attrs import evolve, frozen
 
-from coord.node.peers.hello import LocalView, Resident, judge, life_of, rejudge
+from coord.node.identity.hello_check import LocalView, Resident, judge, life_of, rejudge
 from coord.protocol.entries import Member as Row
 from coord.protocol.hello import Hello, Refusal, RefusalCode
 from coord.protocol.knowledge import Knowledge, Place
-from coord.raft.caution import Caution
 from coord.raft.log import RaftLog
 from coord.raft.options import RaftOptions
 from coord.raft.state import State
 from coord.raft.types import Configuration, HardState
+from coord.raft.vote_guard import Caution
 
 IDS: Final = (1, 2, 3)
 NOWHERE: Final[Place] = (0, 0)

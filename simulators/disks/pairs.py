@@ -9,8 +9,8 @@ from __future__ import annotations
 from functools import cache
 from typing import Final
 
-from coord.node.peers.hello import ABOUT_A_LIFE
-from coord.node.peers.service import GONE_BACK
+from coord.node.identity.hello_check import ABOUT_A_LIFE
+from coord.node.peers.handler import GONE_BACK
 from coord.protocol.hello import RefusalCode
 from simulators.disks.member import Entry, Fault, Member, caution, changed, hear, verdict, view, with_acknowledged
 

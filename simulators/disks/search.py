@@ -3,7 +3,7 @@
     python -m simulators.disks.search                                all searches
     python -m simulators.disks.search one-disk --fault index-alone   one search, with a fault of release 0.2
 
-docs/internals/old_disks.md explains the protocol, and what is checked.
+docs/internals/disk_rollback.md explains the protocol, and what is checked.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ MUTANTS: Final = (
     _mutant(
         "accept a changed incarnation",
         "S1",
-        ("coord.node.peers.hello", "    if life[0] != expected and", "    if False and"),
+        ("coord.node.identity.hello_check", "    if life[0] != expected and", "    if False and"),
         setting="a_wiped_member_votes",
         seeds_max=5,
     ),
@@ -31,7 +31,7 @@ MUTANTS: Final = (
         "believe whoever says hello in a member's name",
         "S1",
         (
-            "coord.node.peers.hello",
+            "coord.node.identity.hello_check",
             "    if resident is not None and resident.life != life and (is_away",
             "    if False and (is_away",
         ),
@@ -138,7 +138,7 @@ MUTANTS: Final = (
     _mutant(
         "answer a read without a round",
         "S8",
-        ("coord.raft.reads", "if configuration.has_quorum(answering):", "if True:"),
+        ("coord.raft.read_index", "if configuration.has_quorum(answering):", "if True:"),
         setting="stale leaders",
     ),
     _mutant(

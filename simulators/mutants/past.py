@@ -21,7 +21,7 @@ MUTANTS: Final = (
                 "        self.identity = evolve(self.identity, incarnation=incarnation, life=Life.JOINED)\n",
             ),
             # Otherwise, what the others know to be committed would prevent the damage.
-            Patch("coord.raft.caution", "        if last < self.committed:\n", "        if False:\n"),
+            Patch("coord.raft.vote_guard", "        if last < self.committed:\n", "        if False:\n"),
         ),
         SEEDS_MAX,
         setting="a_member_forgets_and_its_leader_dies",
@@ -31,12 +31,12 @@ MUTANTS: Final = (
         "S1",
         (
             Patch(
-                "coord.node.members.returning",
+                "coord.node.identity.rejoin",
                 "return frozenset(gone | {self.member_id} if self.is_away else gone)",
                 "return frozenset(gone)",
             ),
             Patch(
-                "coord.node.peers.hello",
+                "coord.node.identity.hello_check",
                 "    if knowledge is not None and knowledge.is_away and",
                 "    if False and",
             ),
@@ -47,7 +47,7 @@ MUTANTS: Final = (
     Mutant(
         "ignore what others know to be committed",
         "S1",
-        (Patch("coord.raft.caution", "        if last < self.committed:\n", "        if False:\n"),),
+        (Patch("coord.raft.vote_guard", "        if last < self.committed:\n", "        if False:\n"),),
         SEEDS_MAX,
         setting="a_leader_forgets_and_its_follower_dies",
     ),
@@ -56,7 +56,9 @@ MUTANTS: Final = (
         "S1",
         (
             Patch(
-                "coord.raft.caution", "        if state.ticks >= self.until or state.leader_id:\n", "        if True:\n"
+                "coord.raft.vote_guard",
+                "        if state.ticks >= self.until or state.leader_id:\n",
+                "        if True:\n",
             ),
         ),
         SEEDS_MAX,
@@ -65,7 +67,7 @@ MUTANTS: Final = (
     Mutant(
         "vote in a term that had a leader",
         "S1",
-        (Patch("coord.raft.caution", "return max(term, knowledge.last[0], campaigned)", "return 0"),),
+        (Patch("coord.raft.vote_guard", "return max(term, knowledge.last[0], campaigned)", "return 0"),),
         SEEDS_MAX,
         setting="a_leader_forgets_its_term",
     ),
@@ -79,7 +81,7 @@ MUTANTS: Final = (
     Mutant(
         "know a member that came back twice by its first return",
         "S1",
-        (Patch("coord.node.peers.hello", " and not _was_published_since(knowledge, local):\n", ":\n"),),
+        (Patch("coord.node.identity.hello_check", " and not _was_published_since(knowledge, local):\n", ":\n"),),
         SEEDS_MAX,
         setting="one_leads_that_came_back_while_another_was_away",
     ),
@@ -87,9 +89,9 @@ MUTANTS: Final = (
         "know a position in the log by its index",
         "S31",
         (
-            Patch("coord.node.peers.hello", " or (knowledge is not None and knowledge.last[0] < term)", ""),
-            Patch("coord.node.peers.service", "node.consensus.soon(node.raft.restarted, member)", "pass"),
-            Patch("coord.raft.following", "        if state.log.last_term == state.term:\n", "        if True:\n"),
+            Patch("coord.node.identity.hello_check", " or (knowledge is not None and knowledge.last[0] < term)", ""),
+            Patch("coord.node.peers.handler", "node.consensus.soon(node.raft.restarted, member)", "pass"),
+            Patch("coord.raft.follower", "        if state.log.last_term == state.term:\n", "        if True:\n"),
         ),
         SEEDS_MAX,
         setting="a_copy_ends_with_entries_that_were_never_committed",
@@ -97,7 +99,13 @@ MUTANTS: Final = (
     Mutant(
         "convict on a late hello",
         "S32",
-        (Patch("coord.node.peers.hello", "is_fresh = is_answered and hello.knowledge is not None", "is_fresh = True"),),
+        (
+            Patch(
+                "coord.node.identity.hello_check",
+                "is_fresh = is_answered and hello.knowledge is not None",
+                "is_fresh = True",
+            ),
+        ),
         SEEDS_MAX,
         setting="a_hello_is_overtaken_and_its_sender_does_not_answer",
     ),
@@ -106,7 +114,7 @@ MUTANTS: Final = (
         "S33",
         (
             Patch(
-                "coord.raft.caution",
+                "coord.raft.vote_guard",
                 "        if not self.is_asking:\n",
                 "        if not self.is_asking or not isinstance(message, VoteRequest):\n",
             ),
@@ -119,7 +127,7 @@ MUTANTS: Final = (
         "S33",
         (
             Patch(
-                "coord.node.members.returning",
+                "coord.node.identity.rejoin",
                 "        self.raft.out_of_reach(member)\n",
                 "        self.raft.told(member, Knowledge())\n        self.raft.out_of_reach(member)\n",
             ),
@@ -130,14 +138,14 @@ MUTANTS: Final = (
     Mutant(
         "lead at once as the only voter",
         "S34",
-        (Patch("coord.node.members.returning", "await_others(round(LISTEN_S / options.tick_s))", "await_others()"),),
+        (Patch("coord.node.identity.rejoin", "await_others(round(LISTEN_S / options.tick_s))", "await_others()"),),
         SEEDS_MAX,
         setting="a_copy_is_from_when_the_member_was_alone",
     ),
     Mutant(
         "never count a convicted member",
         "S35",
-        (Patch("coord.node.members.returning", "            self._count_all(True)\n", "            pass\n"),),
+        (Patch("coord.node.identity.rejoin", "            self._count_all(True)\n", "            pass\n"),),
         SEEDS_MAX,
         setting="two_members_are_convicted_by_different_judges",
     ),
@@ -146,7 +154,7 @@ MUTANTS: Final = (
         "S35",
         (
             Patch(
-                "coord.node.members.returning",
+                "coord.node.identity.rejoin",
                 "        if self.do_all_count and self.is_away:\n",
                 "        if False:\n",
             ),

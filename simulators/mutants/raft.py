@@ -12,8 +12,8 @@ from simulators.mutants.hunt import Hunted, Mutant, Patch
 
 _CORE: Final = "coord.raft.core"
 _ELECTION: Final = "coord.raft.election"
-_FOLLOWING: Final = "coord.raft.following"
-_READS: Final = "coord.raft.reads"
+_FOLLOWING: Final = "coord.raft.follower"
+_READS: Final = "coord.raft.read_index"
 _REPLICATION: Final = "coord.raft.replication"
 _ROLES: Final = "coord.raft.roles"
 _TYPES: Final = "coord.raft.types"

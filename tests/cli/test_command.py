@@ -32,7 +32,7 @@ from coord.errors import (
     lease_not_found,
     no_space,
 )
-from coord.node.members.checks import transfer_failed, unhealthy
+from coord.node.members.conf_change import transfer_failed, unhealthy
 
 from . import players
 from .players import clean_environ, run_here

@@ -11,7 +11,7 @@ from attrs import define, field
 from trio.testing import MockClock
 
 from coord.limits import PEER_PING_GIVE_UP_S, PEER_PING_IDLE_S
-from coord.node.peers.hello import Introduction, LocalView, Triple
+from coord.node.identity.hello_check import Introduction, LocalView, Triple
 from coord.node.peers.links import Peers
 from coord.observe.log import RecordingLog
 from coord.protocol.entries import Member

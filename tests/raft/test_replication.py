@@ -576,7 +576,7 @@ def test_a_member_that_forgot_what_is_committed_is_found_out() -> None:
 
 def test_a_follower_takes_no_more_than_its_store_keeps_up_with(monkeypatch: pytest.MonkeyPatch) -> None:
     """Law 4: applying entries makes room, and entries that were not accepted are sent again."""
-    monkeypatch.setattr("coord.raft.following.LOG_BYTES_UNAPPLIED_MAX", 8)
+    monkeypatch.setattr("coord.raft.follower.LOG_BYTES_UNAPPLIED_MAX", 8)
     rig = follow(1)
     rig.step(Append(2, 1, 1, 1, 1, 2, [(2, 1, b"8 bytes.")]))
     rig.sync()

@@ -21,7 +21,7 @@ from coord.limits import (
     SHORT_MESSAGE_BYTES,
 )
 from coord.mvcc.auth.store import Login, user_empty
-from coord.node.peers.dialler import _frames
+from coord.node.peers.dialer import _frames
 from coord.protocol.messages import Call, PeerMessage
 from coord.protocol.ops import PEER_SUBPROTOCOL, Method
 from coord.protocol.peer_protocol import check_call, decode_frame, encode_frame

@@ -14,7 +14,7 @@ from coord.disk import ReadOnlyDisk, RealDisk
 from coord.errors import DataDirError
 from coord.mvcc.backend import Table
 from coord.mvcc.restore import JUMP
-from coord.node.members.arrival import forget_old_cluster
+from coord.node.members.bootstrap import forget_old_cluster
 from coord.protocol.cluster_ids import is_successor
 from coord.store.recover import make_lone
 from coord.store.survivor import open_survivor

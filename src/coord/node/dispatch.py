@@ -26,7 +26,7 @@ from coord.node.clients.replies import reply_error, reply_value
 from coord.node.leader_proxy import Caller, Calls
 from coord.node.leases.lessor import LeaseReaper
 from coord.node.leases.lookahead import Unapplied
-from coord.node.members.changes import Changes
+from coord.node.members.change_requests import Changes
 from coord.node.ports import Sink
 from coord.node.reads.long_reads import SMALL_RESULT_BYTES, Steps
 from coord.node.reads.reader import Read, Reader

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from coord.errors import ApiError
     from coord.mvcc.auth.store import Login
-    from coord.node.peers.hello import Introduction, LocalView, Resident, Triple
+    from coord.node.identity.hello_check import Introduction, LocalView, Resident, Triple
     from coord.node.storage.worker import Done, Job
     from coord.protocol.hello import Hello, Purpose, Refusal, Welcome
     from coord.protocol.id_run import Ids

@@ -18,10 +18,10 @@ from coord.codec import decode
 from coord.errors import ApiError
 from coord.mvcc.auth.store import STRANGER, Login
 from coord.mvcc.machine import StateMachine
-from coord.node.members.arrival import Flags, arrive, forget_old_cluster, founders, is_settled, options_of
+from coord.node.identity.clone_check import check_home
+from coord.node.members.bootstrap import Flags, arrive, forget_old_cluster, founders, is_settled, options_of
 from coord.node.node import Node
 from coord.node.options import Seams
-from coord.node.peers.residence import check_home
 from coord.node.ports import Network
 from coord.observe.log import RecordingLog
 from coord.observe.metrics import Metrics

@@ -11,7 +11,7 @@ from attrs import define, evolve, field
 from coord.errors import ApiError, OutcomeUnknown
 from coord.limits import LEARNERS_MAX, MEMBER_CHANGES_PENDING_MAX
 from coord.mvcc.machine import StateMachine
-from coord.node.members.checks import NotLeader
+from coord.node.members.conf_change import NotLeader
 from coord.node.members.membership import Membership, configuration_of, initial_members, is_member
 from coord.observe.events import check_event
 from coord.protocol.entries import Member, Roster, encode_cluster, encode_entry, encode_members, initial_member_id

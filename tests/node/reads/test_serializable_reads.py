@@ -10,7 +10,7 @@ import trio
 from attrs import frozen
 
 from coord.node.node import Node
-from coord.node.peers.service import PeerSide
+from coord.node.peers.handler import PeerSide
 from coord.protocol.messages import HeartbeatReply, ReadRequest, SpaceReport
 from coord.protocol.ops import Method
 from coord.protocol.peer_protocol import PeerMessage

@@ -16,8 +16,8 @@ from coord.errors import ApiError, InvalidArgument, OutcomeUnknown, ResourceExha
 from coord.limits import MEMBER_CHANGES_PENDING_MAX
 from coord.mvcc.apply_result import Applied
 from coord.mvcc.machine import StateMachine
-from coord.node.members import checks as member_changes
-from coord.node.members.checks import Introduced, View
+from coord.node.members import conf_change as member_changes
+from coord.node.members.conf_change import Introduced, View
 from coord.node.ports import Log, RaftPort
 from coord.protocol.entries import Member, Roster, encode_members, initial_member_id
 from coord.protocol.ops import Method

@@ -13,8 +13,8 @@ from attrs import define, field
 
 from coord.errors import ApiError, DiskFullError, FailedPrecondition, Unavailable
 from coord.mvcc.machine import StateMachine
-from coord.node.members.changes import Done
-from coord.node.members.checks import NotLeader
+from coord.node.members.change_requests import Done
+from coord.node.members.conf_change import NotLeader
 from coord.node.ports import Log, VersionKeeper
 from coord.node.storage.state_check import Comparison
 from coord.protocol.entries import encode_version

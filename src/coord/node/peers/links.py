@@ -16,9 +16,8 @@ from attrs import define, evolve, field
 
 from coord.errors import DecodeError, DiskFullError, NodeError, ProtocolViolation
 from coord.limits import PEER_DIAL_TIMEOUT_S, PEER_HELLO_BYTES_MAX
-from coord.node.peers.certificates import judge_names
-from coord.node.peers.dialler import Dialler, HelloRefused
-from coord.node.peers.hello import (
+from coord.node.identity.clone_check import who_answers
+from coord.node.identity.hello_check import (
     ABOUT_A_LIFE,
     Resident,
     Triple,
@@ -31,7 +30,8 @@ from coord.node.peers.hello import (
     rejudge,
     renewed,
 )
-from coord.node.peers.residence import who_answers
+from coord.node.peers.certificates import judge_names
+from coord.node.peers.dialer import Dialler, HelloRefused
 from coord.node.ports import Log, Network, PeerHandler, SnapshotTaker
 from coord.protocol.entries import Mark
 from coord.protocol.hello import (

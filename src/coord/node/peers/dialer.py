@@ -21,7 +21,7 @@ from coord.limits import (
     PEER_REDIAL_S_MIN,
     PEER_SEND_BUFFER_HIGH_BYTES,
 )
-from coord.node.peers.hello import ABOUT_A_LIFE
+from coord.node.identity.hello_check import ABOUT_A_LIFE
 from coord.node.ports import Switchboard
 from coord.protocol.hello import Purpose, Refusal, RefusalCode
 from coord.protocol.messages import Append, Call, PeerMessage, Propose

@@ -14,7 +14,7 @@ import trio
 
 from coord.errors import DataDirError, DecodeError
 from coord.limits import PEER_DIAL_TIMEOUT_S
-from coord.node.peers.hello import LocalView, Resident, copied
+from coord.node.identity.hello_check import LocalView, Resident, copied
 from coord.node.ports import ResidentFinder
 from coord.protocol.entries import Member
 from coord.protocol.hello import Hello, Welcome, decode_answer, encode_hello

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import trio
 from attrs import evolve
 
-from coord.node.peers.residence import ASK_TIMEOUT_S, ask
+from coord.node.identity.clone_check import ASK_TIMEOUT_S, ask
 from coord.protocol.cluster_ids import is_successor
 from coord.protocol.entries import Member
 from coord.protocol.hello import Purpose, Welcome

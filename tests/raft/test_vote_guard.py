@@ -15,7 +15,7 @@ from coord.protocol.messages import (
     VoteReply,
     VoteRequest,
 )
-from coord.raft.caution import Caution
+from coord.raft.vote_guard import Caution
 from coord.types import Role
 from tests.raft.rig import OPTIONS, Rig, voters
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import define, field
 
-from coord.node.members.standing import Standing
+from coord.node.members.readiness import Standing
 from coord.observe.log import RecordingLog
 
 

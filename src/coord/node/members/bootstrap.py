@@ -18,9 +18,9 @@ from attrs import frozen
 from coord.codec import decode_trusted
 from coord.errors import DataDirError
 from coord.mvcc.machine import StateMachine
+from coord.node.identity.hello_check import Introduction, LocalView, bootstrap_id
 from coord.node.members.membership import initial_members
 from coord.node.options import Options
-from coord.node.peers.hello import Introduction, LocalView, bootstrap_id
 from coord.node.peers.links import Peers
 from coord.node.ports import Directory, Log, Network
 from coord.protocol.entries import Member, decode_entry, initial_member_id

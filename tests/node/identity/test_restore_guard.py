@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from coord.node.peers.neighbours import why_waiting
+from coord.node.identity.restore_guard import why_waiting
 from coord.protocol.cluster_ids import restored_id
 from coord.protocol.entries import Member
 from coord.protocol.hello import Welcome

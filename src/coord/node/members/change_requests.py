@@ -13,7 +13,7 @@ from attrs import define, field
 from coord.errors import ApiError, OutcomeUnknown
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_value
-from coord.node.members.checks import NotLeader
+from coord.node.members.conf_change import NotLeader
 from coord.node.ports import Sink
 
 Done = Callable[[Any], None]

@@ -7,7 +7,16 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from coord.node.peers.hello import LocalView, Resident, bootstrap_id, check_welcome, judge, life_of, rejudge, renewed
+from coord.node.identity.hello_check import (
+    LocalView,
+    Resident,
+    bootstrap_id,
+    check_welcome,
+    judge,
+    life_of,
+    rejudge,
+    renewed,
+)
 from coord.protocol.entries import Member
 from coord.protocol.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
 from coord.protocol.knowledge import Knowledge

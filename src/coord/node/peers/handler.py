@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from attrs import define
 
-from coord.node.peers.hello import ABOUT_A_LIFE, Introduction, LocalView
-from coord.node.peers.residence import unheard
+from coord.node.identity.clone_check import unheard
+from coord.node.identity.hello_check import ABOUT_A_LIFE, Introduction, LocalView
 from coord.protocol.entries import Member
 from coord.protocol.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
 from coord.protocol.knowledge import Knowledge

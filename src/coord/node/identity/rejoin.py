@@ -9,7 +9,7 @@ member. So a majority without it holds everything that was committed before, and
 it could still help. From then on it is a voter like the others.
 
 If every voter answers and yet nobody leads, the others need such a member. Then all count again (S35). That is safe,
-because each has heard all the others: see `raft.caution`. docs/internals/old_disks.md has the whole protocol.
+because each has heard all the others: see `raft.caution`. docs/internals/disk_rollback.md has the whole protocol.
 """
 
 from __future__ import annotations

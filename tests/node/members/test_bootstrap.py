@@ -9,8 +9,8 @@ import pytest
 import trio
 
 from coord.errors import DataDirError
-from coord.node.members.arrival import arrive
-from coord.node.members.publication import Publication
+from coord.node.identity.publication import Publication
+from coord.node.members.bootstrap import arrive
 from coord.protocol.hello import Refusal, Welcome
 from coord.protocol.ops import Method
 from coord.store.identity import Life
