@@ -16,7 +16,7 @@ PROCESSES := tests/integration tests/docs/test_walkthrough.py tests/docs/test_me
 TELLING := tests/test_libraries.py tests/transport tests/protocol tests/observe tests/cli/test_flags.py \
 	tests/cli/test_command.py tests/cli/test_cert.py tests/client/test_blocking.py tests/server/test_real_node.py \
 	tests/simulation/test_deterministic.py tests/store/test_backend.py tests/store/test_damage.py \
-	tests/store/test_snapshot.py
+	tests/store/snapshot/test_snapshot.py
 # Tests start some hundreds of processes: what is compiled once is kept, whatever the environment says.
 unexport PYTHONDONTWRITEBYTECODE
 

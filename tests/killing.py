@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from functools import wraps
 from typing import Any
 
-from coord.store.lmdb_engine import LmdbStage
+from coord.store.lmdb.engine import LmdbStage
 
 CHANGES = (
     "open",

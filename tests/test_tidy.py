@@ -30,11 +30,11 @@ FLOORS = (
     {"raft"},
     {"protocol", "observe"},
     {"transport"},
-    {"types", "errors", "limits", "codec", "config", "disk", "moved"},
+    {"_version", "types", "errors", "limits", "codec", "config", "disk", "moved"},
 )
 """A package imports only from rows below its own; the lowest row may import from itself."""
 
-OF_CLIENTS = {"protocol", "transport", "types", "errors", "limits", "codec", "moved"}
+OF_CLIENTS = {"protocol", "transport", "_version", "types", "errors", "limits", "codec", "moved"}
 """The only packages that the client may load, because it runs in other people's programs."""
 RUNNING_NODES = {
     "cli.serve",

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from coord.observe.event_spec import LIMITED_PER_S, EventSpec
 from coord.observe.events import CATALOGUE
-from coord.observe.kinds import LIMITED_PER_S, EventSpec
 
 from .markdown import prose, table
 

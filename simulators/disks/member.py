@@ -15,8 +15,8 @@ from attrs import evolve, frozen
 
 from coord.node.identity.hello_check import LocalView, Resident, judge, life_of, rejudge
 from coord.protocol.entries import Member as Row
-from coord.protocol.hello import Hello, Refusal, RefusalCode
-from coord.protocol.knowledge import Knowledge, Place
+from coord.protocol.peer.hello import Hello, Refusal, RefusalCode
+from coord.protocol.peer.knowledge import Knowledge, Place
 from coord.raft.log import RaftLog
 from coord.raft.options import RaftOptions
 from coord.raft.state import State

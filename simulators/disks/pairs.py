@@ -11,7 +11,7 @@ from typing import Final
 
 from coord.node.identity.hello_check import ABOUT_A_LIFE
 from coord.node.peers.handler import GONE_BACK
-from coord.protocol.hello import RefusalCode
+from coord.protocol.peer.hello import RefusalCode
 from simulators.disks.member import Entry, Fault, Member, caution, changed, hear, verdict, view, with_acknowledged
 
 _INCARNATIONS_MAX: Final = 4

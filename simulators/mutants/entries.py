@@ -15,7 +15,7 @@ MUTANTS: Final = (
     _mutant(
         "flush half an entry",
         "a_member_dies_within_an_entry",
-        "coord.node.storage.keeper",
+        "coord.node.storage.flusher",
         "        if self.machine.is_applying:\n",
         "        if False:\n",
     ),

@@ -67,11 +67,15 @@ MUTANTS: Final = (
         "S27",
         (
             Patch(
-                "coord.store.replay",
+                "coord.store.offline.replay",
                 "        if moment != Moment():\n            # The new cluster",
                 "        if False:\n            # The new cluster",
             ),
-            Patch("coord.store.unfinished", "self._is_kept = any(key[ID_KEY.size :])", "self._is_kept = True"),
+            Patch(
+                "coord.store.offline.unfinished_imports",
+                "self._is_kept = any(key[ID_KEY.size :])",
+                "self._is_kept = True",
+            ),
         ),
         SEEDS_MAX,
         finds="than the model",

@@ -79,7 +79,7 @@ MUTANTS: Final = (
         "flush above the own durable log",
         "S3",
         (
-            "coord.node.storage.keeper",
+            "coord.node.storage.flusher",
             "durable_index = self.raft_log.persisted_index",
             "durable_index = self._sealed_index",
         ),
@@ -90,7 +90,7 @@ MUTANTS: Final = (
         "release the log before the sync",
         "S4",
         (
-            "coord.node.storage.keeper",
+            "coord.node.storage.flusher",
             "        _call(self._covered)\n        self._release_log()",
             "        _call(self._covered)\n        self.release_wal(self.store.applied_index)\n"
             "        self._release_log()",
@@ -147,16 +147,16 @@ MUTANTS: Final = (
         (
             "coord.node.snapshots.sender",
             "        job = self.store.snapshot_job(self.directory)\n",
-            "        import coord.store.snapshot\n        machine = self.node.node.machine\n"
-            "        coord.store.snapshot.LABEL = machine.applied_index, machine.applied_term\n"
+            "        import coord.store.snapshot.file\n        machine = self.node.node.machine\n"
+            "        coord.store.snapshot.file.LABEL = machine.applied_index, machine.applied_term\n"
             "        job = self.store.snapshot_job(self.directory)\n",
         ),
         (
-            "coord.store.snapshot",
+            "coord.store.snapshot.file",
             "        index, term = view.applied\n",
             "        index, term = max(view.applied, LABEL)\n",
         ),
-        ("coord.store.snapshot", "@define\nclass Packing:", "LABEL = 0, 0\n\n\n@define\nclass Packing:"),
+        ("coord.store.snapshot.file", "@define\nclass Packing:", "LABEL = 0, 0\n\n\n@define\nclass Packing:"),
         setting="installs",
     ),
     _mutant(
@@ -237,7 +237,7 @@ MUTANTS: Final = (
         "compare states across a compaction",
         "S15",
         (
-            "coord.node.storage.state_hasher",
+            "coord.node.storage.hash_check",
             "        if self.machine.compact_revision != self._compact_revision:\n",
             "        if False:\n",
         ),

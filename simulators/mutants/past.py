@@ -14,7 +14,7 @@ MUTANTS: Final = (
         "S1",
         (
             Patch(
-                "coord.store.identity",
+                "coord.store.data_directory",
                 "        self.remember_past(self.past.leave_behind(self.identity.incarnation))\n"
                 "        self._change(evolve(self.identity, incarnation=incarnation, life=Life.JOINED))\n",
                 "        self.past = self.past.leave_behind(self.identity.incarnation)\n"

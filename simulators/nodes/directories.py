@@ -13,10 +13,10 @@ from typing import Final
 from unittest.mock import patch
 
 from coord.disk import RealDisk
+from coord.store.data_directory import LOCK_NAME, LOG_NAME, STORE_NAME, read_data_directory
 from coord.store.engine import Engine
-from coord.store.identity import LOCK_NAME, LOG_NAME, STORE_NAME, read_data_directory
-from coord.store.lmdb_engine import open_engine
-from coord.store.snapshot import hand_over
+from coord.store.lmdb.engine import open_engine
+from coord.store.snapshot.file import hand_over
 from coord.testing.sim_disk import SimDisk
 from coord.testing.sim_node import SimHost, SimSettings
 from coord.wal.recovery import read_log, recover

@@ -21,11 +21,11 @@ from coord.mvcc.restore import JUMP
 from coord.protocol.entries import decode_entry
 from coord.protocol.ops import EntryKind, Method
 from coord.protocol.release import OWN
-from coord.store import replay as archives
-from coord.store.contents import inspect
-from coord.store.recover import make_lone
-from coord.store.restore import Founders, restore
-from coord.store.survivor import open_survivor
+from coord.store.offline import replay as archives
+from coord.store.offline.reader import open_survivor
+from coord.store.offline.recover import make_lone
+from coord.store.offline.restore import Founders, restore
+from coord.store.snapshot.contents import inspect
 from coord.testing.cluster import Cluster, State
 from coord.testing.cluster_connection import ConnectionLost
 from coord.testing.history_ledger import Ledger, Replay, ReplayModel, replay

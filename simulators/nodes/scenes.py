@@ -13,10 +13,10 @@ import trio
 from coord.codec import encode
 from coord.errors import ApiError, DataDirError
 from coord.protocol.entries import encode_entry
-from coord.protocol.hello import Purpose, Welcome, decode_answer, encode_hello
-from coord.protocol.messages import AppendReply
 from coord.protocol.ops import PEER_SUBPROTOCOL, EntryKind, Method, Op
-from coord.protocol.peer_protocol import encode_frame
+from coord.protocol.peer.frames import encode_frame
+from coord.protocol.peer.hello import Purpose, Welcome, decode_answer, encode_hello
+from coord.protocol.peer.messages import AppendReply
 from coord.testing.cluster import Cluster, State, open_cluster
 from coord.testing.cluster_connection import ConnectionLost
 from coord.testing.deterministic import run_seeded

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from attrs import define, field
 
-from coord.protocol.messages import RaftMessage, SnapshotReceived
+from coord.protocol.peer.messages import RaftMessage, SnapshotReceived
 from coord.raft.types import Configuration
 from coord.types import Role
 from simulators.raft.disk import Image, MemberDisk

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from attrs import define, field, frozen
 
-from coord.protocol.messages import RaftMessage
+from coord.protocol.peer.messages import RaftMessage
 from coord.raft.types import Configuration, Entry, HardState
 
 

@@ -12,7 +12,7 @@ from typing import Protocol
 
 from attrs import define, evolve, field
 
-from coord.protocol.messages import RaftMessage, SnapshotReceived
+from coord.protocol.peer.messages import RaftMessage, SnapshotReceived
 from coord.raft.core import Raft, Ready
 from coord.raft.log import RaftLog
 from coord.raft.options import RaftOptions

@@ -15,7 +15,7 @@ from zlib import crc32
 
 from attrs import define, field
 
-from coord.protocol.messages import AppendReply, RaftMessage, VoteReply, VoteRequest
+from coord.protocol.peer.messages import AppendReply, RaftMessage, VoteReply, VoteRequest
 from coord.raft.core import Raft
 from coord.raft.types import Configuration, Entry
 from coord.types import Role

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from attrs import define, evolve, field, frozen
 
 from coord.raft.types import Entry, HardState
-from coord.wal.record import SnapshotMark
+from coord.wal.batch import SnapshotMark
 from coord.wal.recovery import Recovery
 
 

@@ -10,6 +10,7 @@ import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from coord._version import __version__ as __version__
 from coord.moved import Finder
 
 if TYPE_CHECKING:
@@ -44,7 +45,6 @@ if TYPE_CHECKING:
     from coord.transport.certificates import Tls
     from coord.types import Event, EventType, KeyValue, SortOrder, SortTarget, to_json
 
-__version__ = "0.3.0"
 
 sys.meta_path.append(Finder())
 

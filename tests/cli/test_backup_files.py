@@ -11,12 +11,12 @@ from coord.cli.fetching import to_file
 from coord.cli.main import main
 from coord.disk import ReadOnlyDisk
 from coord.mvcc.restore import JUMP
-from coord.store.survivor import open_survivor
+from coord.store.offline.reader import open_survivor
 from tests.cli.players import clean_environ, run_here
 from tests.etcd.files.files import real
 from tests.killing import kill_at_every_step
-from tests.store.survivors import make_directory
-from tests.store.test_restore import make_snapshot
+from tests.store.offline.directories import make_directory
+from tests.store.offline.test_restore import make_snapshot
 
 
 @pytest.mark.parametrize(

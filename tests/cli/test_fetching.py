@@ -18,7 +18,7 @@ from coord.cli.global_flags import Settings
 from coord.client.responses import Header, SnapshotResponse
 from coord.errors import DamageError
 from tests.killing import kill_at_every_step
-from tests.store.test_restore import make_snapshot
+from tests.store.offline.test_restore import make_snapshot
 
 
 @pytest.fixture(scope="module")

@@ -20,13 +20,13 @@ from coord.codec import decode, encode
 from coord.disk import RealDisk
 from coord.etcd.files.to_etcd import write_etcd
 from coord.limits import GIB, MIB
-from coord.store.contents import inspect
-from coord.store.snapshot import MAGIC
+from coord.store.snapshot.contents import inspect
+from coord.store.snapshot.file import MAGIC
 from tests.etcd.files.files import real
 from tests.mvcc.rig import Rig
-from tests.store.survivors import make_directory
-from tests.store.test_replay import backup
-from tests.store.test_restore import make_snapshot
+from tests.store.offline.directories import make_directory
+from tests.store.offline.test_replay import backup
+from tests.store.offline.test_restore import make_snapshot
 
 from .players import clean_environ, run_here
 

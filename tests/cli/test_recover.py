@@ -15,11 +15,11 @@ from crc32c import crc32c
 from coord.cli.main import main
 from coord.codec import encode
 from coord.disk import RealDisk
-from coord.store.identity import LOG_NAME, open_data_directory
-from coord.store.past import Past
+from coord.store.data_directory import LOG_NAME, open_data_directory
+from coord.store.peer_history import Past
 from coord.wal.segment import segment_name
-from tests.store.survivors import OWN, TOKEN, make_directory, random64
-from tests.store.test_recover import contents
+from tests.store.offline.directories import OWN, TOKEN, make_directory, random64
+from tests.store.offline.test_recover import contents
 
 Change = Callable[[Path], object]
 LOG = f"{LOG_NAME}/{segment_name(1)}"

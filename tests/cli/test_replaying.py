@@ -14,11 +14,11 @@ from coord.cli.replaying import REPLAY_FLAGS, moved_on
 from coord.errors import DataDirError, NodeError
 from coord.limits import KIB
 from coord.mvcc.restore import JUMP
-from coord.store.replay import Moment
+from coord.store.offline.replay import Moment
 from coord.wal.recovery import recover
 from tests.killing import kill_at_every_step
-from tests.store.test_replay import END, History, archive, backup, fill
-from tests.store.test_restore import opened, restored
+from tests.store.offline.test_replay import END, History, archive, backup, fill
+from tests.store.offline.test_restore import opened, restored
 
 
 @pytest.fixture(scope="module")
@@ -74,7 +74,7 @@ def test_a_wrong_line_is_told_before_the_work_begins(made: tuple[Path, Path, His
 def test_a_killed_replay_leaves_nothing(
     made: tuple[Path, Path, History], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("coord.store.restore.recover", partial(recover, segment_bytes=64 * KIB))
+    monkeypatch.setattr("coord.store.offline.restore.recover", partial(recover, segment_bytes=64 * KIB))
     file, files, _ = made
     path, work = tmp_path / "data", tmp_path / ".data.replay"
     flags = ("--at=12", f"--archive={files}")

@@ -23,8 +23,8 @@ from attrs import define, field
 
 import coord
 from coord.errors import CoordError
+from coord.observe.event_spec import Kind
 from coord.observe.events import CATALOGUE
-from coord.observe.kinds import Kind
 
 START_TIMEOUT_S = 180.0
 STOP_TIMEOUT_S = 60.0

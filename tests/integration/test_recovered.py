@@ -9,7 +9,7 @@ from pathlib import Path
 import coord
 from coord.disk import RealDisk
 from coord.mvcc.restore import JUMP
-from coord.store.survivor import open_survivor
+from coord.store.offline.reader import open_survivor
 
 from .cluster import NodeProcess
 from .conftest import MakeCluster

@@ -11,7 +11,7 @@ import coord
 from coord.disk import RealDisk
 from coord.errors import CoordError
 from coord.mvcc.records import decode_record, encode_record
-from coord.store.lmdb_engine import open_engine
+from coord.store.lmdb.engine import open_engine
 from coord.store.overlay import Segment
 
 from .cluster import STOP_TIMEOUT_S, NodeProcess

@@ -28,8 +28,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 import coord
 from coord.cli.certificates.making import make_authority
 from coord.errors import ConnectionFailed, CoordError
-from coord.protocol.hello import Hello, Purpose, Refusal, Welcome, decode_answer, encode_hello
 from coord.protocol.ops import PEER_SUBPROTOCOL
+from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome, decode_answer, encode_hello
 from coord.protocol.release import OWN
 from coord.server.certificate_watch import WITHDRAWN
 from coord.transport.expiry import read_certificate

@@ -15,10 +15,10 @@ from coord.node.identity.hello_check import Introduction, LocalView, Triple
 from coord.node.peers.links import Peers
 from coord.observe.log import RecordingLog
 from coord.protocol.entries import Member
-from coord.protocol.hello import Hello, Purpose, Refusal, Welcome, encode_hello
-from coord.protocol.knowledge import Knowledge
-from coord.protocol.messages import Heartbeat, PeerMessage
 from coord.protocol.ops import PEER_SUBPROTOCOL
+from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome, encode_hello
+from coord.protocol.peer.knowledge import Knowledge
+from coord.protocol.peer.messages import Heartbeat, PeerMessage
 from coord.testing.sim_network import SimNetwork
 from coord.transport.link import Link, Patience
 

@@ -21,8 +21,8 @@ from coord.errors import ApiError
 from coord.mvcc.backend import Table
 from coord.mvcc.machine import StateMachine
 from coord.node.node import Node
-from coord.protocol.messages import RaftMessage
 from coord.protocol.ops import Op
+from coord.protocol.peer.messages import RaftMessage
 from coord.protocol.ranges import parse_range
 from coord.raft.types import Entry, HardState
 from coord.testing.sim_node import SimClient, SimHost, SimSettings

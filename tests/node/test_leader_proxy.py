@@ -15,8 +15,8 @@ from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_value
 from coord.node.leader_proxy import Calls
 from coord.node.ports import Sink
-from coord.protocol.messages import Call, CallReply, PeerMessage
 from coord.protocol.ops import Method
+from coord.protocol.peer.messages import Call, CallReply, PeerMessage
 
 KEEP_ALIVE = int(Method.LEASE_KEEP_ALIVE)
 REMOVE = int(Method.MEMBER_REMOVE)

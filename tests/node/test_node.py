@@ -207,7 +207,7 @@ def test_log_is_released_under_load_that_never_pauses() -> None:
 
 def test_log_is_released_by_its_size_too(monkeypatch: pytest.MonkeyPatch) -> None:
     """A few entries of a megabyte each can fill a disk just like many small ones."""
-    monkeypatch.setattr("coord.node.storage.keeper.WAL_BYTES_BEFORE_SYNC", 64 * 1024)
+    monkeypatch.setattr("coord.node.storage.flusher.WAL_BYTES_BEFORE_SYNC", 64 * 1024)
 
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)

@@ -17,8 +17,8 @@ from coord.node.writes.waiters import Load
 from coord.protocol.bodies import encode_body
 from coord.protocol.entries import encode_entry
 from coord.protocol.id_run import IdRun
-from coord.protocol.messages import AppendReply
 from coord.protocol.ops import AlarmAction, EntryKind, Method, Notification, Op
+from coord.protocol.peer.messages import AppendReply
 from coord.testing.sim_node import SimClient, SimHost
 from coord.testing.sim_worker import SimWorker
 from coord.types import AlarmType, Role

@@ -6,8 +6,8 @@ import os
 
 import pytest
 
+from coord.observe.event_spec import KEY_BYTES_SHOWN, LIMITED_PER_S, RENDER, Kind, Level, clip, show_key
 from coord.observe.events import CATALOGUE, MalformedEventError, check_event
-from coord.observe.kinds import KEY_BYTES_SHOWN, LIMITED_PER_S, RENDER, Kind, Level, clip, show_key
 from coord.observe.log import Log, LogContext, RecordingLog, open_log
 from coord.observe.output import DescriptorOutput, MemoryOutput
 

@@ -17,13 +17,13 @@ from pathlib import Path
 from coord.protocol.entries import encode_version
 from coord.protocol.features import FEATURES, NEWEST
 from coord.raft.types import HardState
-from coord.store.identity import open_data_directory
+from coord.store.data_directory import open_data_directory
 from coord.store.layout import pack_applied, pack_format, stored_records
-from coord.store.past import Past
+from coord.store.peer_history import Past
 from coord.testing.sim_disk import SimDisk
-from coord.wal.record import SnapshotMark, frame_batch
+from coord.wal.archive.file import Origin, Stretch, encode_head, encode_stretch
+from coord.wal.batch import SnapshotMark, frame_batch
 from coord.wal.segment import Header
-from coord.wal.stretch import Origin, Stretch, encode_head, encode_stretch
 from simulators.stores.media import SimMedium
 from tests.mvcc.rig import GRANT, PUT, TXN, Rig
 

@@ -38,7 +38,7 @@ from pathlib import Path
 
 from attrs import define, evolve, field
 
-from coord.protocol.messages import RaftMessage, SnapshotReceived
+from coord.protocol.peer.messages import RaftMessage, SnapshotReceived
 from coord.raft.options import RaftOptions
 from coord.raft.types import Configuration
 from simulators.raft.disk import Image, MemberDisk

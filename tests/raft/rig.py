@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from attrs import define, field
 
-from coord.protocol.messages import AppendReply, HeartbeatReply, RaftMessage, VoteReply
+from coord.protocol.peer.messages import AppendReply, HeartbeatReply, RaftMessage, VoteReply
 from coord.raft.core import Note, Raft, Ready
 from coord.raft.log import RaftLog
 from coord.raft.options import RaftOptions

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from coord.protocol.messages import Append
+from coord.protocol.peer.messages import Append
 from coord.raft.options import RaftOptions
 from tests.raft.rig import OPTIONS, Rig
 

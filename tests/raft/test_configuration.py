@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coord.protocol.messages import Append, AppendReply, CampaignNow, Heartbeat, VoteRequest
+from coord.protocol.peer.messages import Append, AppendReply, CampaignNow, Heartbeat, VoteRequest
 from coord.raft.types import HardState
 from coord.types import Role
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coord.protocol.messages import Append, AppendReply, Heartbeat, VoteReply, VoteRequest
+from coord.protocol.peer.messages import Append, AppendReply, Heartbeat, VoteReply, VoteRequest
 from coord.raft.types import HardState
 from coord.types import Role
 

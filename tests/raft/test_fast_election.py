@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coord.protocol.messages import Heartbeat, VoteReply, VoteRequest
+from coord.protocol.peer.messages import Heartbeat, VoteReply, VoteRequest
 from coord.raft.options import RaftOptions
 from coord.types import Role
 

@@ -7,7 +7,7 @@ from collections.abc import Collection
 import pytest
 from attrs import evolve
 
-from coord.protocol.messages import Append, CampaignNow, HeartbeatReply
+from coord.protocol.peer.messages import Append, CampaignNow, HeartbeatReply
 from coord.raft.options import RaftOptions
 from coord.raft.types import Configuration
 from tests.raft.rig import OPTIONS, Rig, voters

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coord.protocol.messages import Heartbeat, ReadReply, ReadRequest
+from coord.protocol.peer.messages import Heartbeat, ReadReply, ReadRequest
 from coord.raft.options import RaftOptions
 from coord.raft.types import Configuration
 from coord.types import Role

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from coord.protocol.messages import Append, AppendReply, Heartbeat, HeartbeatReply, ReadReply, ReadRequest
+from coord.protocol.peer.messages import Append, AppendReply, Heartbeat, HeartbeatReply, ReadReply, ReadRequest
 from coord.raft.types import HardState
 
 from .rig import NOOP, OPTIONS, Rig, voters

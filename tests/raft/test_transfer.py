@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coord.protocol.messages import Append, AppendReply, CampaignNow, Heartbeat, VoteReply, VoteRequest
+from coord.protocol.peer.messages import Append, AppendReply, CampaignNow, Heartbeat, VoteReply, VoteRequest
 from coord.raft.types import HardState
 from coord.types import Role
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from coord.protocol.knowledge import Knowledge
-from coord.protocol.messages import (
+from coord.protocol.peer.knowledge import Knowledge
+from coord.protocol.peer.messages import (
     VOTE_GRANTED,
     Append,
     AppendReply,

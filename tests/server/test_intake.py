@@ -22,9 +22,9 @@ from coord.limits import (
 )
 from coord.mvcc.auth.store import Login, user_empty
 from coord.node.peers.dialer import _frames
-from coord.protocol.messages import Call, PeerMessage
 from coord.protocol.ops import PEER_SUBPROTOCOL, Method
-from coord.protocol.peer_protocol import check_call, decode_frame, encode_frame
+from coord.protocol.peer.frames import check_call, decode_frame, encode_frame
+from coord.protocol.peer.messages import Call, PeerMessage
 from coord.protocol.server_protocol import Refused, decode_message
 from coord.server.connection import Connection
 from coord.transport.intake import LARGE_MESSAGE_BYTES, Steps, take_in_turns

@@ -17,8 +17,8 @@ from coord.config import Url
 from coord.errors import ConfigError
 from coord.limits import PEER_FRAME_BYTES_MAX
 from coord.observe.log import RecordingLog
-from coord.protocol.messages import Append
 from coord.protocol.ops import PEER_SUBPROTOCOL, SUBPROTOCOL
+from coord.protocol.peer.messages import Append
 from coord.server.peer_gateway import PeerGateway, SocketNetwork
 from coord.testing.sim_network import SimNetwork
 from coord.transport.link import LinkFailed

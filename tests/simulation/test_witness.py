@@ -8,9 +8,9 @@ from collections.abc import Callable
 import pytest
 from attrs import define, field
 
-from coord.protocol.messages import AppendReply, PeerMessage, VoteReply
 from coord.protocol.ops import PEER_SUBPROTOCOL
-from coord.protocol.peer_protocol import encode_frame
+from coord.protocol.peer.frames import encode_frame
+from coord.protocol.peer.messages import AppendReply, PeerMessage, VoteReply
 from coord.raft.types import Configuration, HardState
 from coord.testing.cluster import Cluster
 from coord.testing.sim_disk import SimDisk

@@ -15,7 +15,7 @@ from coord.errors import ConfigError, DamageError, DataDirError, DiskError
 from coord.limits import GIB, MIB
 from coord.mvcc.backend import Table
 from coord.store.layout import DATABASES, FORMAT_KEY, OWN, check_values, seal_value
-from coord.store.lmdb_env import MAP_BYTES, map_bytes_allowed
+from coord.store.lmdb.env import MAP_BYTES, map_bytes_allowed
 from coord.store.store import Store
 
 Open = Callable[..., Store]

@@ -13,7 +13,7 @@ import pytest
 from coord.disk import RealDisk, RealFile
 from coord.errors import DiskError, DiskFullError
 from coord.limits import MIB
-from coord.store import lmdb_env
+from coord.store.lmdb import env as lmdb_env
 from coord.store.overlay import RECORD_OVERHEAD_BYTES, ValueCache
 from coord.store.store import FlushJob, Store
 from coord.testing.sim_backend import SimBackend

@@ -10,8 +10,8 @@ from attrs import define, field
 
 from coord.raft.types import Entry, HardState
 from coord.testing.sim_disk import SimDisk
+from coord.wal.batch import SnapshotMark, batch_bytes
 from coord.wal.log import Wal
-from coord.wal.record import SnapshotMark, batch_bytes
 from coord.wal.recovery import Recovery, recover
 from simulators.stores.log_model import LogModel
 

@@ -8,7 +8,7 @@ import pytest
 
 from coord.raft.types import HardState
 from coord.testing.sim_disk import SimDisk
-from coord.wal.record import SnapshotMark
+from coord.wal.batch import SnapshotMark
 from coord.wal.segment import Header
 
 from .rig import DIRECTORY, MEMBER, SEGMENT_BYTES, Rig, random_step

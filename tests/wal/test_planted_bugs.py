@@ -11,7 +11,7 @@ from coord.errors import DamageError, DiskError
 from coord.raft.types import HardState
 from coord.testing.sim_disk import SimDisk, SimFile, SyncFailure
 from coord.wal import log, recovery
-from coord.wal.record import frame_batch
+from coord.wal.batch import frame_batch
 from coord.wal.segment import Header
 from coord.wal.shape import LogShape
 

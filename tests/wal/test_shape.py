@@ -7,7 +7,7 @@ from attrs import define
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.wal.record import SnapshotMark
+from coord.wal.batch import SnapshotMark
 from coord.wal.shape import LogShape
 
 

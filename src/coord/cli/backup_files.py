@@ -17,7 +17,7 @@ from coord.errors import NodeError
 from coord.etcd.files.bolt_pages import is_like_meta
 from coord.etcd.files.bolt_reader import size_of
 from coord.limits import MIB
-from coord.store.snapshot import Read
+from coord.store.snapshot.file import Read
 
 PIPE: Final = "-"
 

@@ -30,10 +30,10 @@ from coord.etcd.files.living import living
 from coord.etcd.files.to_etcd import write_etcd
 from coord.mvcc.auth.rows import StoredAuth
 from coord.mvcc.backend import Table
-from coord.store.contents import Contents
-from coord.store.contents import inspect as inspect_snapshot
-from coord.store.lmdb_engine import open_engine
-from coord.store.snapshot import Read
+from coord.store.lmdb.engine import open_engine
+from coord.store.snapshot.contents import Contents
+from coord.store.snapshot.contents import inspect as inspect_snapshot
+from coord.store.snapshot.file import Read
 
 
 def export_etcd(path: Path, settings: Settings) -> None:

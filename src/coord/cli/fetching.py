@@ -19,7 +19,7 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.rows import human_bytes
 from coord.errors import CoordError
 from coord.limits import KIB, MIB
-from coord.store.contents import Contents, inspect
+from coord.store.snapshot.contents import Contents, inspect
 
 STALL_S: Final = 30.0
 """A piece may take this long. The whole backup has no time limit."""

@@ -23,9 +23,9 @@ from coord.config import load, read_file
 from coord.disk import ReadOnlyDisk, RealDisk
 from coord.errors import ConfigError
 from coord.mvcc.restore import JUMP
-from coord.store.recover import check_recoverable, make_lone
-from coord.store.replay import time_text
-from coord.store.survivor import Survivor, open_survivor
+from coord.store.offline.reader import Survivor, open_survivor
+from coord.store.offline.recover import check_recoverable, make_lone
+from coord.store.offline.replay import time_text
 
 _COLUMNS = ("directory", "member", "last term", "last entry", "revision", "keys", "last write")
 

@@ -15,9 +15,9 @@ from coord.cli.failure import bad_arguments
 from coord.cli.flags import Flag, Parsed
 from coord.disk import RealDisk
 from coord.errors import NodeError
-from coord.store.replay import Moment, replay, time_text
-from coord.store.restore import check_free
-from coord.store.snapshot import Read
+from coord.store.offline.replay import Moment, replay, time_text
+from coord.store.offline.restore import check_free
+from coord.store.snapshot.file import Read
 
 
 def _moment_value(text: str) -> Moment | None:

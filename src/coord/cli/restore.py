@@ -21,8 +21,8 @@ from coord.config import load, read_file
 from coord.disk import RealDisk
 from coord.errors import ConfigError
 from coord.mvcc.restore import JUMP
-from coord.store.restore import Founders
-from coord.store.restore import restore as restore_snapshot
+from coord.store.offline.restore import Founders
+from coord.store.offline.restore import restore as restore_snapshot
 
 _OPTIONS = (
     "config-file",

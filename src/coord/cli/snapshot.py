@@ -20,7 +20,7 @@ from coord.cli.output.printer import Report
 from coord.cli.output.rows import human_bytes
 from coord.cli.restore import restore
 from coord.cli.snapshot_diff import diff
-from coord.store.contents import Contents
+from coord.store.snapshot.contents import Contents
 
 _NICE: Final = 5
 """To check a backup takes a processor for a while. Nodes on the same host come first."""

@@ -15,9 +15,9 @@ from coord.cli.global_flags import Settings, show
 from coord.cli.kv import pages_of
 from coord.cli.output.printer import Report
 from coord.codec import decode_trusted
-from coord.store.contents import Counter
 from coord.store.layout import CHECKSUM_BYTES, RECORDS
-from coord.store.snapshot import scan_snapshot
+from coord.store.snapshot.contents import Counter
+from coord.store.snapshot.file import scan_snapshot
 
 _DIFFERENT: Final = 1
 _TROUBLE: Final = 2

@@ -20,9 +20,9 @@ from coord.mvcc.auth.store import Login
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error
 from coord.node.ports import Refused, Sink
-from coord.protocol.messages import Call, CallReply, PeerMessage
 from coord.protocol.ops import CLUSTER_CHANGES, Method
-from coord.protocol.peer_protocol import check_call
+from coord.protocol.peer.frames import check_call
+from coord.protocol.peer.messages import Call, CallReply, PeerMessage
 
 REPEATABLE: Final = frozenset((Method.LEASE_KEEP_ALIVE, Method.LEASE_TIME_TO_LIVE))
 """Methods whose requests may be sent twice."""

@@ -25,7 +25,7 @@ from coord.node.ports import Log, Network, PeerMemory, Worker
 from coord.protocol.entries import Member
 from coord.protocol.release import OWN, Release
 from coord.raft.types import Configuration
-from coord.store.snapshot_jobs import Translate
+from coord.store.snapshot.jobs import Translate
 
 TICKS_PER_HEARTBEAT = 5
 """Raft's ticks are short, because the prompt campaigns of voters are two of them apart (S10)."""

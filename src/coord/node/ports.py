@@ -16,12 +16,12 @@ if TYPE_CHECKING:
     from coord.mvcc.auth.store import Login
     from coord.node.identity.hello_check import Introduction, LocalView, Resident, Triple
     from coord.node.storage.worker import Done, Job
-    from coord.protocol.hello import Hello, Purpose, Refusal, Welcome
     from coord.protocol.id_run import Ids
-    from coord.protocol.knowledge import Knowledge
-    from coord.protocol.messages import PeerMessage, SnapshotReceived
-    from coord.store.identity import Identity, Life
-    from coord.store.past import Past
+    from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome
+    from coord.protocol.peer.knowledge import Knowledge
+    from coord.protocol.peer.messages import PeerMessage, SnapshotReceived
+    from coord.store.data_directory import Identity, Life
+    from coord.store.peer_history import Past
     from coord.transport.link import Link
     from coord.types import Role
 

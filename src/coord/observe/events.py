@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from coord.observe.kinds import Collector, EventSpec, Kind
+from coord.observe.event_spec import Collector, EventSpec, Kind
 from coord.observe.peer_events import PEER_EVENTS
 from coord.observe.raft_events import RAFT_EVENTS
 from coord.observe.security_events import SECURITY_EVENTS

@@ -17,8 +17,8 @@ import orjson
 import structlog
 from attrs import frozen
 
+from coord.observe.event_spec import LIMITED_PER_S, RENDER, EventSpec, Level, clip, show_id
 from coord.observe.events import CATALOGUE, check_event
-from coord.observe.kinds import LIMITED_PER_S, RENDER, EventSpec, Level, clip, show_id
 from coord.observe.output import DescriptorOutput, MemoryOutput, Output
 
 _METHODS: Final = {Level.DEBUG: "debug", Level.INFO: "info", Level.WARN: "warning", Level.ERROR: "error"}

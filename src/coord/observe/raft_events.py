@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from coord.observe.kinds import Collector, Kind
+from coord.observe.event_spec import Collector, Kind
 
 INT, FLOAT, BOOL, TEXT, TEXTS, ID, IDS, KEY = Kind
 

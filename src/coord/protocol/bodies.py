@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from coord.codec import NULL, array_head, bytes_head, encode, uint
 from coord.errors import InvalidArgument, Unimplemented
+from coord.protocol.fields import name_of
 from coord.protocol.ops import Op
-from coord.protocol.shapes import name_of
 
 Write = Sequence[Any]
 """`[number, op, guard, arguments]`. Before encoding, the arguments may be encoded already, as bytes."""

@@ -13,12 +13,12 @@ from typing import Any, Final
 from coord import errors
 from coord.errors import ApiError, InvalidArgument, Unimplemented
 from coord.limits import IMPORT_PART_WRITES_MAX, LEASE_TTL_S_MAX, TXN_DEPTH_MAX, USER_NAME_BYTES_MAX
+from coord.protocol.fields import BYTES, INT, UINT, Field, check_fields, name_of
 from coord.protocol.intervals import check_intervals
 from coord.protocol.ops import AUTH_CHANGES, IMPORTED, AlarmAction, OldPassword, Op
 from coord.protocol.passwords import is_hash
 from coord.protocol.ranges import check_sort
 from coord.protocol.requests import SHAPES, check_request
-from coord.protocol.shapes import BYTES, INT, UINT, Field, check_fields, name_of
 from coord.types import LEASE_ID_MAX, AlarmType, CompareTarget, PermissionType
 
 _GUARD: Final = (Field("key", BYTES), Field("create_revision", UINT))

@@ -10,9 +10,9 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from coord import __version__
+from coord._version import __version__
 from coord.protocol.features import NEWEST, RELEASES
-from coord.protocol.shapes import TEXT, UINT, Field, read_fields
+from coord.protocol.fields import TEXT, UINT, Field, read_fields
 
 _FIELDS: Final = (Field("name", TEXT), Field("newest cluster version", UINT), Field("seconds", UINT))
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from attrs import define
 
 from coord.limits import LOG_BYTES_UNAPPLIED_MAX
-from coord.protocol.messages import Append, AppendReply, Heartbeat, HeartbeatReply, SnapshotReceived
+from coord.protocol.peer.messages import Append, AppendReply, Heartbeat, HeartbeatReply, SnapshotReceived
 from coord.raft.state import State
 from coord.raft.types import Entry
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from attrs import define, field, frozen
 
-from coord.protocol.messages import ReadReply, ReadRequest
+from coord.protocol.peer.messages import ReadReply, ReadRequest
 from coord.raft.quorum import completed
 from coord.raft.replication import Replication
 from coord.raft.state import State

@@ -7,7 +7,7 @@ from typing import Any
 
 from attrs import define
 
-from coord.protocol.messages import RaftMessage
+from coord.protocol.peer.messages import RaftMessage
 from coord.raft.types import Entry, HardState
 
 Note = tuple[str, dict[str, Any]]

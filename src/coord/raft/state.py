@@ -7,7 +7,7 @@ from typing import Any
 
 from attrs import define, field
 
-from coord.protocol.messages import RaftMessage
+from coord.protocol.peer.messages import RaftMessage
 from coord.raft.log import RaftLog
 from coord.raft.options import RaftOptions
 from coord.raft.ready import Note

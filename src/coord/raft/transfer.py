@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import define, field
 
-from coord.protocol.messages import CampaignNow
+from coord.protocol.peer.messages import CampaignNow
 from coord.raft.replication import Replication
 from coord.raft.state import State
 

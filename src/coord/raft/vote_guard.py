@@ -13,8 +13,8 @@ from typing import Final
 
 from attrs import define, field
 
-from coord.protocol.knowledge import Knowledge, Place
-from coord.protocol.messages import RaftMessage, VoteRequest
+from coord.protocol.peer.knowledge import Knowledge, Place
+from coord.protocol.peer.messages import RaftMessage, VoteRequest
 from coord.raft.state import State
 
 _FEW_VOTERS: Final = 2

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from coord import __version__
 from coord.node.node import Node
-from coord.node.snapshots.schedule import BackupSchedule
+from coord.node.snapshots.backup_schedule import BackupSchedule
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics
 from coord.protocol.ops import Op

@@ -15,9 +15,9 @@ from typing import Protocol
 from attrs import frozen
 
 from coord.mvcc.backend import Backend, Table
-from coord.store.backup_files import BackupJob, Series
-from coord.store.backup_stream import BackupStream
-from coord.store.snapshot_jobs import Translate
+from coord.store.snapshot.backup_files import BackupJob, Series
+from coord.store.snapshot.backup_stream import BackupStream
+from coord.store.snapshot.jobs import Translate
 
 REVISION_MAX = 2**63 - 1
 

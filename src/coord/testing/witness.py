@@ -17,13 +17,13 @@ from typing import Final, Protocol
 from attrs import define, field
 
 from coord.errors import DecodeError
-from coord.protocol.messages import AppendReply, VoteReply
 from coord.protocol.ops import PEER_SUBPROTOCOL
-from coord.protocol.peer_protocol import decode_frame
+from coord.protocol.peer.frames import decode_frame
+from coord.protocol.peer.messages import AppendReply, VoteReply
 from coord.raft.types import Configuration, HardState
 from coord.testing.sim_disk import SimDisk
 from coord.transport.link import Link
-from coord.wal.record import Batch
+from coord.wal.batch import Batch
 from coord.wal.segment import read_segment, segment_number
 
 _WAL: Final = Path("/data/wal")

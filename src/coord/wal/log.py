@@ -18,8 +18,8 @@ from attrs import define, evolve, field, frozen
 
 from coord.limits import WAL_BATCH_BYTES_MAX, WAL_BLOCK_BYTES
 from coord.raft.types import Entry, HardState
+from coord.wal.batch import SnapshotMark, batch_bytes, frame_batch
 from coord.wal.files import SegmentFiles
-from coord.wal.record import SnapshotMark, batch_bytes, frame_batch
 from coord.wal.segment import Header
 from coord.wal.shape import LogShape
 

@@ -17,9 +17,9 @@ from coord.disk import Disk, File
 from coord.errors import DamageError, DataDirError
 from coord.limits import WAL_BLOCK_BYTES, WAL_SEGMENT_BYTES
 from coord.raft.types import Entry, HardState
+from coord.wal.batch import Batch, SnapshotMark
 from coord.wal.files import SegmentFiles, clear_tail
 from coord.wal.log import SegmentInfo, Wal
-from coord.wal.record import Batch, SnapshotMark
 from coord.wal.segment import (
     REMEDY,
     Contents,
@@ -126,6 +126,30 @@ def recover(
         batch_crc=crc,
     )
     return wal, recovery
+
+
+def is_unused(disk: Disk, directory: Path) -> bool:
+    """Return True if no vote, term or entry was ever synced to the log in `directory`. The directory may be missing."""
+    if not disk.exists(directory):
+        return True
+    segments = [name for name in disk.list(directory) if segment_number(name) is not None]
+    if len(segments) != 1 or segment_number(segments[0]) != 1:
+        return not segments
+    file = disk.open(directory / segments[0])
+    try:
+        # Batches come after the header, and the second is written only when the first is synced.
+        return not any(file.read(WAL_BLOCK_BYTES, WAL_BLOCK_BYTES))
+    finally:
+        file.close()
+
+
+def clear(disk: Disk, directory: Path) -> None:
+    """Remove an unused log, because its header names the member that it was made for."""
+    if not disk.exists(directory):
+        return
+    for name in disk.list(directory):
+        disk.remove(directory / name)
+    disk.sync_directory(directory)
 
 
 def _numbers(names: Sequence[str]) -> list[int]:

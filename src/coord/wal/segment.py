@@ -18,7 +18,7 @@ from crc32c import crc32c
 from coord.errors import DamageError, DataDirError
 from coord.limits import WAL_BLOCK_BYTES
 from coord.raft.types import HardState
-from coord.wal.record import Batch, MalformedBatch, names_segment, read_batch
+from coord.wal.batch import Batch, MalformedBatch, names_segment, read_batch
 
 FORMAT_VERSION: Final = 1
 TEMPORARY_SUFFIX: Final = ".tmp"

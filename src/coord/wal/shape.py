@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from attrs import define, field
 
 from coord.raft.types import Entry
-from coord.wal.record import SnapshotMark
+from coord.wal.batch import SnapshotMark
 
 
 @define

@@ -20,13 +20,13 @@ from coord.etcd.files.to_etcd import write_etcd
 from coord.mvcc.records import decode_record
 from coord.mvcc.restore import JUMP
 from coord.protocol.passwords import is_password
-from coord.store.restore import restore
+from coord.store.offline.restore import restore
 from tests.clients.etcd import EtcdNode
 from tests.clients.run_etcd_files import founded, place, started
 from tests.etcd.files.files import RELEASES, contents, made, opened, real, written
 from tests.integration.mirrors import Side, text
-from tests.store.test_restore import FOUNDERS, random64
-from tests.store.test_restore import opened as opened_directory
+from tests.store.offline.test_restore import FOUNDERS, random64
+from tests.store.offline.test_restore import opened as opened_directory
 
 MOVED = (b"key", b"lease", b"auth", b"authUsers", b"authRoles")
 KEY = b"\0\0\0\0\0\0\0\2_\0\0\0\0\0\0\0\0"

@@ -20,7 +20,7 @@ from coord.protocol.entries import decode_entry
 from coord.protocol.ops import EntryKind
 from coord.testing.history import History
 from coord.testing.history_ledger import Judged, Ledger, Replay, ReplayModel, replay
-from coord.wal.stretch import ArchiveFile
+from coord.wal.archive.file import ArchiveFile
 from simulators.checks.histories import check_history
 from simulators.checks.leases import check_leases
 from simulators.checks.linearizability import Verdict, check_linearizable

@@ -21,7 +21,7 @@ from attrs import define, field
 
 import coord
 from coord.protocol.features import NEWEST
-from coord.store.contents import inspect
+from coord.store.snapshot.contents import inspect
 from tests.integration.processes import until
 from tests.integration.releases import SECOND, TODAY, unpack
 from tests.integration.secured import SecuredCluster

@@ -18,8 +18,8 @@ from coord.node.identity.hello_check import (
     renewed,
 )
 from coord.protocol.entries import Member
-from coord.protocol.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
-from coord.protocol.knowledge import Knowledge
+from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
+from coord.protocol.peer.knowledge import Knowledge
 from coord.protocol.release import FIRST
 
 CLUSTER, FLAGS = 0xC0FFEE, 0xF1A65

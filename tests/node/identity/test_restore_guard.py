@@ -8,7 +8,7 @@ from attrs import evolve
 from coord.node.identity.restore_guard import why_waiting
 from coord.protocol.cluster_ids import restored_id
 from coord.protocol.entries import Member
-from coord.protocol.hello import Welcome
+from coord.protocol.peer.hello import Welcome
 
 OLD = 0x1234_5678_9ABC
 OWN = restored_id(OLD, 1000)

@@ -11,9 +11,9 @@ import trio
 from coord.errors import DataDirError
 from coord.node.identity.publication import Publication
 from coord.node.members.bootstrap import arrive
-from coord.protocol.hello import Refusal, Welcome
 from coord.protocol.ops import Method
-from coord.store.identity import Life
+from coord.protocol.peer.hello import Refusal, Welcome
+from coord.store.data_directory import Life
 from coord.testing.sim_node import SimHost, peer_url
 from coord.transport.memory import MemoryLink
 from coord.types import Role

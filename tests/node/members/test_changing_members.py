@@ -12,8 +12,8 @@ from attrs import evolve
 
 from coord.errors import ApiError, DataDirError, OutcomeUnknown
 from coord.node.node import PARTING_S, Node
-from coord.protocol.messages import PeerMessage
 from coord.protocol.ops import Method
+from coord.protocol.peer.messages import PeerMessage
 from coord.testing.sim_node import SimClient, peer_url
 from tests.node.cluster_rig import NAMES, Trial, play_three, until
 

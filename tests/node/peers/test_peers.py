@@ -11,10 +11,10 @@ from coord.errors import DiskError
 from coord.limits import PEER_FRAME_BYTES, PEER_SEND_BUFFER_HIGH_BYTES
 from coord.node.peers.dialer import BREAK_CHECK_S
 from coord.node.ports import Network
-from coord.protocol.hello import Purpose, Refusal, RefusalCode, Welcome, decode_answer, encode_hello
-from coord.protocol.messages import Append, Heartbeat
 from coord.protocol.ops import PEER_SUBPROTOCOL
-from coord.protocol.peer_protocol import decode_frame, encode_frame
+from coord.protocol.peer.frames import decode_frame, encode_frame
+from coord.protocol.peer.hello import Purpose, Refusal, RefusalCode, Welcome, decode_answer, encode_hello
+from coord.protocol.peer.messages import Append, Heartbeat
 from coord.transport.link import CLOSE_INVALID_DATA, Link, LinkClosed, LinkEnd, LinkFailed
 from coord.transport.memory import WINDOW_BYTES, MemoryLink, MemoryWire
 from tests.node.peer_rig import CLUSTER, Place, Rig, beat, dial_as, member_row, of_kind, play, url_of

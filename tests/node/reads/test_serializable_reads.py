@@ -11,9 +11,9 @@ from attrs import frozen
 
 from coord.node.node import Node
 from coord.node.peers.handler import PeerSide
-from coord.protocol.messages import HeartbeatReply, ReadRequest, SpaceReport
 from coord.protocol.ops import Method
-from coord.protocol.peer_protocol import PeerMessage
+from coord.protocol.peer.frames import PeerMessage
+from coord.protocol.peer.messages import HeartbeatReply, ReadRequest, SpaceReport
 from coord.testing.sim_node import SimClient
 from tests.node.cluster_rig import Trial, play_three
 

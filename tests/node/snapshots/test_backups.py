@@ -16,8 +16,8 @@ from coord.limits import BACKUP_IDLE_S, BACKUP_PIECE_BYTES, BACKUPS_MAX
 from coord.node.clients.outbox import Outbox
 from coord.node.snapshots.backups import WAIT_S, Backups
 from coord.store.engine import View
-from coord.store.lmdb_engine import LmdbEngine
-from coord.store.snapshot import no_rest, scan_snapshot
+from coord.store.lmdb.engine import LmdbEngine
+from coord.store.snapshot.file import no_rest, scan_snapshot
 from coord.store.store import Store, open_store
 
 

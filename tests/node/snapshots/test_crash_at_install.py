@@ -16,8 +16,8 @@ import trio
 from attrs import define, field
 
 from coord.node.node import Node
-from coord.protocol.messages import AppendReply, RaftMessage, VoteReply
 from coord.protocol.ops import Op
+from coord.protocol.peer.messages import AppendReply, RaftMessage, VoteReply
 from coord.raft.types import Entry, HardState
 from coord.testing.sim_node import SimHost
 from tests.long_runs import long_run

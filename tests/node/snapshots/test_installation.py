@@ -10,7 +10,7 @@ import pytest
 
 from coord.limits import TURN_BUDGET_S
 from coord.node.snapshots.installation import Installation
-from coord.protocol.messages import SnapshotReceived
+from coord.protocol.peer.messages import SnapshotReceived
 from coord.raft.types import Configuration
 
 SLICES = 20

@@ -17,9 +17,9 @@ from coord.limits import KIB, MIB, PEER_PING_GIVE_UP_S
 from coord.mvcc.backend import Table
 from coord.node.snapshots import sender as snapshots_module
 from coord.node.snapshots.sender import RETRY_S, Snapshotter
-from coord.protocol.hello import Purpose
-from coord.protocol.messages import SnapshotReceived
-from coord.protocol.snapshot_protocol import (
+from coord.protocol.peer.hello import Purpose
+from coord.protocol.peer.messages import SnapshotReceived
+from coord.protocol.peer.snapshot import (
     SnapshotChunk,
     SnapshotHead,
     SnapshotResult,

@@ -16,9 +16,9 @@ from coord.node.node import Node
 from coord.node.storage.worker import Done, Job
 from coord.raft.types import Entry
 from coord.testing.sim_node import SimClient, SimHost, SimSettings
-from coord.wal.archive import list_files, open_file
-from coord.wal.archive_reader import ArchiveReader
-from coord.wal.stretch import Stretch, are_linked, link
+from coord.wal.archive.file import Stretch, are_linked, link
+from coord.wal.archive.reader import ArchiveReader
+from coord.wal.archive.writer import list_files, open_file
 from tests.node.cluster_rig import Trial, play_three
 from tests.node.conftest import play
 

@@ -9,18 +9,18 @@ from attrs import define, field
 
 from coord.codec import encode
 from coord.mvcc.machine import StateMachine
-from coord.node.storage.keeper import StoreKeeper
+from coord.node.storage.flusher import StoreKeeper
 from coord.node.storage.log_writer import LogWriter
 from coord.observe.log import RecordingLog
 from coord.protocol.entries import NOTHING, Frame, WritesHeader, encode_writes
-from coord.protocol.messages import AppendReply, RaftMessage
 from coord.protocol.ops import Op
+from coord.protocol.peer.messages import AppendReply, RaftMessage
 from coord.raft.log import RaftLog
 from coord.raft.types import Entry, HardState
 from coord.store.store import Store
 from coord.testing.sim_backend import SimBackend
 from coord.testing.sim_disk import SimDisk
-from coord.wal.record import SnapshotMark
+from coord.wal.batch import SnapshotMark
 from coord.wal.recovery import Recovery, recover
 from tests.node.held_worker import HeldWorker
 
@@ -285,7 +285,7 @@ def test_log_keeps_what_is_about_to_be_sent() -> None:
 
 
 def test_log_of_large_entries_keeps_the_last_ones(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.node.storage.keeper.LOG_BYTES_IN_MEMORY_MAX", 1_000)
+    monkeypatch.setattr("coord.node.storage.flusher.LOG_BYTES_IN_MEMORY_MAX", 1_000)
     desk = StoreDesk(catch_up_entries=64)
     desk.apply(100, durable=100)
     desk.flush()
@@ -297,7 +297,7 @@ def test_log_of_large_entries_keeps_the_last_ones(monkeypatch: pytest.MonkeyPatc
 
 def test_log_may_grow_while_a_member_is_brought_up_to_date(monkeypatch: pytest.MonkeyPatch) -> None:
     """The member needs the entries written during its snapshot. Without them it would need another snapshot."""
-    monkeypatch.setattr("coord.node.storage.keeper.LOG_BYTES_IN_MEMORY_MAX", 100)
+    monkeypatch.setattr("coord.node.storage.flusher.LOG_BYTES_IN_MEMORY_MAX", 100)
     desk = StoreDesk(catch_up_entries=20)
     desk.needed = 30
     desk.apply(100, durable=100)
@@ -315,8 +315,8 @@ def test_log_of_large_entries_may_grow_while_a_member_is_brought_up_to_date(
     desk.needed = needed
     desk.apply(100, durable=100)
     log = desk.raft_log
-    monkeypatch.setattr("coord.node.storage.keeper.LOG_BYTES_IN_MEMORY_MAX", log.bytes_above(90))
-    monkeypatch.setattr("coord.node.storage.keeper.LOG_BYTES_CATCHING_UP_MAX", log.bytes_above(12))
+    monkeypatch.setattr("coord.node.storage.flusher.LOG_BYTES_IN_MEMORY_MAX", log.bytes_above(90))
+    monkeypatch.setattr("coord.node.storage.flusher.LOG_BYTES_CATCHING_UP_MAX", log.bytes_above(12))
     desk.flush()
     desk.work()
     assert log.base_index == kept

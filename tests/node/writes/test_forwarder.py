@@ -14,8 +14,8 @@ from coord.node.clients.outbox import Outbox
 from coord.node.writes.forwarder import Forwarder
 from coord.node.writes.waiters import Load, Waiter, Waiters
 from coord.protocol.entries import NOTHING, Frame, decode_entry
-from coord.protocol.messages import PeerMessage, Propose, Proposed
 from coord.protocol.ops import Op
+from coord.protocol.peer.messages import PeerMessage, Propose, Proposed
 from coord.types import Role
 
 OWN, LEADER, OTHER = 1, 2, 3

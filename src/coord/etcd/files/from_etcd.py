@@ -22,9 +22,9 @@ from coord.mvcc.machine import META_KEY
 from coord.mvcc.restore import Meta, foreign_meta
 from coord.protocol.features import OLDEST, USERS
 from coord.protocol.passwords import is_hash
-from coord.store.contents import Contents
 from coord.store.layout import RECORDS, seal_value, stored_records
-from coord.store.snapshot import Packing, Read, no_rest
+from coord.store.snapshot.contents import Contents
+from coord.store.snapshot.file import Packing, Read, no_rest
 
 FINISHED: Final = b"finishedCompactRev"
 _GRANTED: Final = 1

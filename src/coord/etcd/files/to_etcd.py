@@ -19,11 +19,11 @@ from coord.etcd.files.key_values import row_key, rows_of
 from coord.mvcc.auth.rows import StoredAuth
 from coord.mvcc.backend import Table
 from coord.mvcc.restore import read_meta
-from coord.store.contents import Contents, Counter
 from coord.store.engine import View
 from coord.store.layout import CHECKSUM_BYTES, CONTENT, RECORDS, check_values
-from coord.store.snapshot import Read, Rest, batches, no_rest, scan_snapshot
-from coord.store.unfinished import UnfinishedImports
+from coord.store.offline.unfinished_imports import UnfinishedImports
+from coord.store.snapshot.contents import Contents, Counter
+from coord.store.snapshot.file import Read, Rest, batches, no_rest, scan_snapshot
 from coord.types import NEVER_COMPACTED
 
 _BUCKETS: Final = b"alarm auth authRoles authUsers cluster key lease members members_removed meta".split()

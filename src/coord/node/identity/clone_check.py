@@ -17,7 +17,7 @@ from coord.limits import PEER_DIAL_TIMEOUT_S
 from coord.node.identity.hello_check import LocalView, Resident, copied
 from coord.node.ports import ResidentFinder
 from coord.protocol.entries import Member
-from coord.protocol.hello import Hello, Welcome, decode_answer, encode_hello
+from coord.protocol.peer.hello import Hello, Welcome, decode_answer, encode_hello
 from coord.transport.link import Link, LinkClosed, LinkFailed
 
 ASK_TIMEOUT_S: Final = PEER_DIAL_TIMEOUT_S / 2

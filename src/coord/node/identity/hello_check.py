@@ -13,8 +13,8 @@ from attrs import evolve, field, frozen
 
 from coord.protocol.entries import Member
 from coord.protocol.features import RELEASES
-from coord.protocol.hello import Claimant, Hello, Purpose, Refusal, RefusalCode, Welcome
-from coord.protocol.knowledge import Knowledge, Place
+from coord.protocol.peer.hello import Claimant, Hello, Purpose, Refusal, RefusalCode, Welcome
+from coord.protocol.peer.knowledge import Knowledge, Place
 from coord.protocol.release import FIRST, Release
 
 Triple = tuple[int, int, int]

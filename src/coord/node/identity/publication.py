@@ -13,7 +13,7 @@ import trio
 from attrs import define
 
 from coord.node.ports import Prober
-from coord.protocol.hello import Welcome
+from coord.protocol.peer.hello import Welcome
 from coord.raft.core import Raft
 
 

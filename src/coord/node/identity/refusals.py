@@ -11,7 +11,7 @@ from collections.abc import Callable
 from attrs import define, field
 
 from coord.errors import DataDirError
-from coord.protocol.hello import Refusal, RefusalCode
+from coord.protocol.peer.hello import Refusal, RefusalCode
 from coord.raft.types import Configuration
 
 _ABOUT_ITS_DATA = {

@@ -25,9 +25,9 @@ from coord.mvcc.machine import StateMachine
 from coord.node.options import Options
 from coord.node.ports import Log, PastKeeper
 from coord.protocol.entries import Member
-from coord.protocol.knowledge import Knowledge, Place
+from coord.protocol.peer.knowledge import Knowledge, Place
 from coord.raft.core import Raft
-from coord.store.past import Past
+from coord.store.peer_history import Past
 
 LISTEN_S: Final = 1.5 * PEER_REDIAL_S_MAX
 """How long one of few voters waits after a restart for members that it does not know (S34)."""

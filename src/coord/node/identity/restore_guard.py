@@ -16,7 +16,7 @@ from attrs import evolve
 from coord.node.identity.clone_check import ASK_TIMEOUT_S, ask
 from coord.protocol.cluster_ids import is_successor
 from coord.protocol.entries import Member
-from coord.protocol.hello import Purpose, Welcome
+from coord.protocol.peer.hello import Purpose, Welcome
 
 if TYPE_CHECKING:
     from coord.node.node import Node

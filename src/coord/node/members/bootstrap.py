@@ -24,12 +24,12 @@ from coord.node.options import Options
 from coord.node.peers.links import Peers
 from coord.node.ports import Directory, Log, Network
 from coord.protocol.entries import Member, decode_entry, initial_member_id
-from coord.protocol.hello import Hello, Purpose, Refusal, Welcome
-from coord.protocol.knowledge import Knowledge
-from coord.protocol.messages import PeerMessage
 from coord.protocol.ops import EntryKind
+from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome
+from coord.protocol.peer.knowledge import Knowledge
+from coord.protocol.peer.messages import PeerMessage
 from coord.protocol.release import OWN, Release
-from coord.store.identity import DataDirectory, Identity, Life
+from coord.store.data_directory import DataDirectory, Identity, Life
 from coord.wal.recovery import Recovery
 
 RETRY_S = 1.0

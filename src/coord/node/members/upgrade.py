@@ -16,7 +16,7 @@ from coord.mvcc.machine import StateMachine
 from coord.node.members.change_requests import Done
 from coord.node.members.conf_change import NotLeader
 from coord.node.ports import Log, VersionKeeper
-from coord.node.storage.state_check import Comparison
+from coord.node.storage.hash_check import Comparison
 from coord.protocol.entries import encode_version
 from coord.protocol.features import AUTH_RESET, IMPORTS, RELEASES, USERS, Feature
 from coord.protocol.ops import Method

@@ -7,7 +7,7 @@ from ipaddress import ip_address
 from urllib.parse import urlsplit
 
 from coord.protocol.entries import Member
-from coord.protocol.hello import Hello, Refusal, RefusalCode
+from coord.protocol.peer.hello import Hello, Refusal, RefusalCode
 
 
 def judge_names(names: Collection[str] | None, hello: Hello, members: Mapping[int, Member]) -> Refusal | None:

@@ -23,9 +23,9 @@ from coord.limits import (
 )
 from coord.node.identity.hello_check import ABOUT_A_LIFE
 from coord.node.ports import Switchboard
-from coord.protocol.hello import Purpose, Refusal, RefusalCode
-from coord.protocol.messages import Append, Call, PeerMessage, Propose
-from coord.protocol.peer_protocol import encode_frame
+from coord.protocol.peer.frames import encode_frame
+from coord.protocol.peer.hello import Purpose, Refusal, RefusalCode
+from coord.protocol.peer.messages import Append, Call, PeerMessage, Propose
 from coord.transport.link import CLOSE_GOING_AWAY, CLOSE_PROTOCOL_ERROR, Link, LinkClosed, LinkEnd, LinkFailed
 
 BREAK_CHECK_S: Final = 0.3

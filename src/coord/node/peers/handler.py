@@ -10,9 +10,9 @@ from attrs import define
 from coord.node.identity.clone_check import unheard
 from coord.node.identity.hello_check import ABOUT_A_LIFE, Introduction, LocalView
 from coord.protocol.entries import Member
-from coord.protocol.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
-from coord.protocol.knowledge import Knowledge
-from coord.protocol.messages import (
+from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
+from coord.protocol.peer.knowledge import Knowledge
+from coord.protocol.peer.messages import (
     BackupClaim,
     Call,
     CallReply,

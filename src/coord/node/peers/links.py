@@ -34,7 +34,8 @@ from coord.node.peers.certificates import judge_names
 from coord.node.peers.dialer import Dialler, HelloRefused
 from coord.node.ports import Log, Network, PeerHandler, SnapshotTaker
 from coord.protocol.entries import Mark
-from coord.protocol.hello import (
+from coord.protocol.peer.frames import decode_frame
+from coord.protocol.peer.hello import (
     Claimant,
     Hello,
     Purpose,
@@ -46,8 +47,7 @@ from coord.protocol.hello import (
     encode_answer,
     encode_hello,
 )
-from coord.protocol.messages import PeerMessage
-from coord.protocol.peer_protocol import decode_frame
+from coord.protocol.peer.messages import PeerMessage
 from coord.transport.link import (
     CLOSE_GOING_AWAY,
     CLOSE_INTERNAL,

@@ -25,12 +25,12 @@ from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_value
 from coord.node.ports import Log, Sink, Worker
 from coord.node.storage.worker import ignore
-from coord.store.backup_stream import BackupStream
-from coord.store.copying import free_in_pieces
 from coord.store.engine import View
+from coord.store.large_files import free_in_pieces
 from coord.store.port import StorePort
-from coord.store.snapshot import Rest
-from coord.store.snapshot_jobs import Translate, clean_snapshots
+from coord.store.snapshot.backup_stream import BackupStream
+from coord.store.snapshot.file import Rest
+from coord.store.snapshot.jobs import Translate, clean_snapshots
 
 WAIT_S: Final = 1.0
 """After this time, a client that waits for a piece is told to ask again. The worker may be busy for minutes."""

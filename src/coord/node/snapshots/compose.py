@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from coord.node.snapshots.backup_schedule import BackupSchedule
 from coord.node.snapshots.backups import Backups
 from coord.node.snapshots.installation import Installation
-from coord.node.snapshots.schedule import BackupSchedule
 from coord.node.snapshots.sender import Snapshotter
 
 if TYPE_CHECKING:

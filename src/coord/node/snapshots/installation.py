@@ -15,14 +15,14 @@ from attrs import define
 from coord.limits import TURN_BUDGET_S
 from coord.mvcc.machine import StateMachine
 from coord.node.ports import Log
-from coord.node.storage.keeper import StoreKeeper
+from coord.node.storage.flusher import StoreKeeper
 from coord.node.storage.log_writer import LogWriter
 from coord.node.writes.applier import Applier
-from coord.protocol.messages import SnapshotReceived
+from coord.protocol.peer.messages import SnapshotReceived
 from coord.raft.core import Raft
 from coord.raft.types import Configuration
 from coord.store.port import StorePort
-from coord.wal.record import SnapshotMark
+from coord.wal.batch import SnapshotMark
 
 
 @define

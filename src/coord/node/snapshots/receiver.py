@@ -26,8 +26,8 @@ from coord.errors import (
 from coord.limits import PEER_DIAL_TIMEOUT_S, SPACE_RESERVE_BYTES
 from coord.node.ports import Log, ReceivingNode, Worker
 from coord.node.storage.worker import ignore, work
-from coord.protocol.messages import SnapshotReceived
-from coord.protocol.snapshot_protocol import (
+from coord.protocol.peer.messages import SnapshotReceived
+from coord.protocol.peer.snapshot import (
     SnapshotChunk,
     SnapshotHead,
     SnapshotResult,
@@ -35,7 +35,7 @@ from coord.protocol.snapshot_protocol import (
     encode_snapshot_frame,
 )
 from coord.store.port import StorePort
-from coord.store.snapshot import PART_SUFFIX
+from coord.store.snapshot.file import PART_SUFFIX
 from coord.transport.link import CLOSE_INVALID_DATA, CLOSE_POLICY, Link, LinkClosed
 
 

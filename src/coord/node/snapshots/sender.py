@@ -16,7 +16,7 @@ from coord.limits import SNAPSHOT_BYTES_PER_S, SNAPSHOT_CHUNK_BYTES
 from coord.node.ports import Log, SnapshotLinks, SnapshotNode, Worker
 from coord.node.snapshots.receiver import NotTakenError, SnapshotReceiver
 from coord.node.storage.worker import ignore, work
-from coord.protocol.snapshot_protocol import (
+from coord.protocol.peer.snapshot import (
     SnapshotChunk,
     SnapshotHead,
     SnapshotResult,
@@ -24,7 +24,7 @@ from coord.protocol.snapshot_protocol import (
     encode_snapshot_frame,
 )
 from coord.store.port import StorePort
-from coord.store.snapshot_jobs import clean_snapshots
+from coord.store.snapshot.jobs import clean_snapshots
 from coord.transport.link import Link, LinkClosed, LinkFailed
 
 RETRY_S: Final = 1.0

@@ -17,8 +17,8 @@ from coord.limits import ARCHIVE_INTERVAL_S, ARCHIVE_PENDING_BYTES_MAX, ARCHIVE_
 from coord.mvcc.machine import StateMachine
 from coord.node.ports import Log, Worker
 from coord.raft.types import Entry
-from coord.wal.archive import ArchiveWriter, find_end
-from coord.wal.stretch import Link, Origin, Stretch, link
+from coord.wal.archive.file import Link, Origin, Stretch, link
+from coord.wal.archive.writer import ArchiveWriter, find_end
 
 _RETRY_S: Final = 5.0
 _ENTRY_OVERHEAD_BYTES: Final = 128

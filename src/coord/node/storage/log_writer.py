@@ -13,10 +13,10 @@ from attrs import Factory, define, field
 
 from coord.errors import DiskFullError
 from coord.node.ports import Log, Worker
-from coord.protocol.messages import RaftMessage
+from coord.protocol.peer.messages import RaftMessage
 from coord.raft.types import Entry, HardState
+from coord.wal.batch import SnapshotMark
 from coord.wal.log import ReleaseJob, Wal, WriteJob
-from coord.wal.record import SnapshotMark
 
 _SLOW_S = 0.1
 _RETRY_FULL_S = 0.5

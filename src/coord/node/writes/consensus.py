@@ -35,8 +35,8 @@ from coord.protocol.check import check_write
 from coord.protocol.entries import NOTHING, Frame, Settling
 from coord.protocol.features import IMPORTS, USERS, Feature
 from coord.protocol.id_run import IdRun, Ids
-from coord.protocol.messages import PeerMessage, Propose, Proposed, RaftMessage
 from coord.protocol.ops import AUTH_CHANGES, IMPORTING, Op, Settled
+from coord.protocol.peer.messages import PeerMessage, Propose, Proposed, RaftMessage
 from coord.raft.core import Raft, Ready
 from coord.raft.types import Entry, HardState
 from coord.types import Role

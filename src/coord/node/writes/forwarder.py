@@ -33,7 +33,7 @@ from coord.limits import (
 from coord.node.ports import Sink
 from coord.node.writes.waiters import Proposal, Waiter, Waiters
 from coord.protocol.entries import WritesHeader, encode_writes
-from coord.protocol.messages import PeerMessage, Propose, Proposed
+from coord.protocol.peer.messages import PeerMessage, Propose, Proposed
 from coord.raft.core import Raft
 from coord.types import Role
 

@@ -1,0 +1,1 @@
+"""The protocol between members. `peer.cddl` is its schema."""

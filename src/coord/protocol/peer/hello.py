@@ -1,0 +1,310 @@
+"""The first two messages of a link between members (S2). Each side says who it is.
+
+The first items are the kind and the protocol version. Later releases may add items at the end, so that members of two
+releases understand each other.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum, StrEnum
+from typing import Any, Final
+
+from attrs import frozen
+
+from coord.codec import decode, encode
+from coord.errors import DecodeError
+from coord.protocol.entries import Member
+from coord.protocol.fields import BOOL, LIST, TEXT, UINT, Field, name_of, read_fields
+from coord.protocol.ops import PEER_PROTOCOL_VERSION, PeerFrame
+from coord.protocol.peer.knowledge import Knowledge, read_knowledge
+from coord.protocol.release import FIRST, Release, read_release
+
+_MEMBERS_MAX: Final = 1_000
+
+
+class Purpose(IntEnum):
+    """The purpose of a link: messages, one snapshot, or only to learn who answers."""
+
+    MESSAGES = 0
+    SNAPSHOT = 1
+    PROBE = 2
+
+
+class RefusalCode(StrEnum):
+    """Why a hello is refused. The text with it says what to do."""
+
+    OTHER_CLUSTER = "other-cluster"
+    OTHER_FLAGS = "other-flags"
+    FLAGS_DIFFER = "flags-differ"
+    OTHER_NAME = "other-name"
+    SAME_NAME = "same-name"
+    REMOVED = "removed"
+    OTHER_INCARNATION = "other-incarnation"
+    OLD_BOOT = "old-boot"
+    COPIED = "copied"
+    LOST_ENTRIES = "lost-entries"
+    RETURNING = "returning"
+    OLD_RELEASE = "old-release"
+    UNKNOWN_MEMBER = "unknown-member"
+    NOT_ADDED = "not-added"
+    ALREADY_JOINED = "already-joined"
+    NOT_READY = "not-ready"
+
+    @property
+    def is_final(self) -> bool:
+        """True if waiting does not help, and somebody must do what the text says."""
+        return self not in _PASSING
+
+
+_PASSING: Final = {
+    RefusalCode.NOT_READY,
+    RefusalCode.RETURNING,
+    RefusalCode.FLAGS_DIFFER,
+    RefusalCode.UNKNOWN_MEMBER,
+    RefusalCode.NOT_ADDED,
+}
+
+
+@frozen
+class Claimant:
+    """A process that claims to be the member that is asked, with its data directory and address."""
+
+    incarnation: int
+    boot: int
+    nonce: int
+    address: str
+
+
+@frozen
+class Hello:
+    """What a dialler says of itself.
+
+    `bootstrap_id` proves equal flags, and is 0 for a member that joined an existing cluster. `cluster_id` is 0 without
+    a cluster, `member` is 0 before the member is told its id, and `to` is 0 if the receiver is unknown. `incarnation`,
+    `boot` and `nonce` identify one start of one data directory (S1). `last_index` is the end of its log.
+
+    `listen_urls` are the addresses where it listens for members. They can differ from its peer URLs. `claimants` asks
+    the receiver whether it is one of these processes.
+    """
+
+    bootstrap_id: int
+    cluster_id: int
+    member: int
+    peer_urls: tuple[str, ...]
+    incarnation: int
+    boot: int
+    nonce: int
+    to: int
+    name: str
+    client_urls: tuple[str, ...]
+    last_index: int
+    purpose: Purpose = Purpose.MESSAGES
+    version: int = PEER_PROTOCOL_VERSION
+    listen_urls: tuple[str, ...] = ()
+    claimants: tuple[Claimant, ...] = ()
+    knowledge: Knowledge | None = None
+    release: Release = FIRST
+
+
+@frozen
+class Welcome:
+    """The answer to a hello. `your_member` is the id by which the receiver knows the dialler.
+
+    `members` are those that the receiver has applied, or none if `cluster_id` is 0. `leader` is 0 if it knows none.
+    """
+
+    cluster_id: int
+    member: int
+    your_member: int
+    members: tuple[Member, ...]
+    incarnation: int
+    boot: int
+    nonce: int
+    leader: int
+    version: int = PEER_PROTOCOL_VERSION
+    knowledge: Knowledge | None = None
+    release: Release = FIRST
+
+
+@frozen
+class Refusal:
+    """The other answer to a hello. `text` tells the operator of the refused member what to do.
+
+    A member that is refused for its past gets `knowledge` all the same, because it needs that most (S33).
+    """
+
+    code: RefusalCode
+    text: str
+    knowledge: Knowledge | None = None
+
+
+_HELLO: Final = (
+    Field("kind", UINT),
+    Field("version", UINT),
+    Field("bootstrap id", UINT),
+    Field("cluster id", UINT),
+    Field("member", UINT),
+    Field("peer URLs", LIST),
+    Field("incarnation", UINT),
+    Field("boot", UINT),
+    Field("nonce", UINT),
+    Field("receiver", UINT),
+    Field("name", TEXT),
+    Field("client URLs", LIST),
+    Field("last index", UINT),
+    Field("purpose", UINT),
+)
+_HELLO_LATER: Final = (Field("listen URLs", LIST), Field("claimants", LIST))
+_CLAIMANT: Final = (Field("incarnation", UINT), Field("boot", UINT), Field("nonce", UINT), Field("address", TEXT))
+_WELCOME: Final = (
+    Field("kind", UINT),
+    Field("version", UINT),
+    Field("cluster id", UINT),
+    Field("member", UINT),
+    Field("your member", UINT),
+    Field("members", LIST),
+    Field("incarnation", UINT),
+    Field("boot", UINT),
+    Field("nonce", UINT),
+    Field("leader", UINT),
+)
+_REFUSAL: Final = (Field("kind", UINT), Field("version", UINT), Field("code", TEXT), Field("text", TEXT))
+_MEMBER: Final = (
+    Field("id", UINT),
+    Field("name", TEXT),
+    Field("peer URLs", LIST),
+    Field("client URLs", LIST),
+    Field("learner", BOOL),
+    Field("incarnation", UINT),
+    Field("becomes-voter", BOOL),
+)
+
+
+def encode_hello(hello: Hello) -> bytes:
+    """Return the first message of a link."""
+    return encode(
+        [
+            int(PeerFrame.HELLO),
+            hello.version,
+            hello.bootstrap_id,
+            hello.cluster_id,
+            hello.member,
+            list(hello.peer_urls),
+            hello.incarnation,
+            hello.boot,
+            hello.nonce,
+            hello.to,
+            hello.name,
+            list(hello.client_urls),
+            hello.last_index,
+            int(hello.purpose),
+            list(hello.listen_urls),
+            [[one.incarnation, one.boot, one.nonce, one.address] for one in hello.claimants],
+            *_told(hello.knowledge, hello.release),
+        ]
+    )
+
+
+def decode_hello(data: bytes) -> Hello:
+    """Decode a hello. Raises `DecodeError`, which says what is wrong."""
+    sent = decode(data)
+    items = read_fields("the hello", sent, _HELLO)
+    if items[0] != PeerFrame.HELLO or not items[1]:
+        raise DecodeError(f"a link begins with a hello, not with kind {items[0]} of version {items[1]}")
+    try:
+        purpose = Purpose(items[13])
+    except ValueError:
+        raise DecodeError(f"this release knows no link for purpose {items[13]}") from None
+    later = sent[len(_HELLO) :]
+    listen_urls, claimants = read_fields("the hello", later, _HELLO_LATER) if later else ([], [])
+    return Hello(
+        version=items[1],
+        bootstrap_id=items[2],
+        cluster_id=items[3],
+        member=items[4],
+        peer_urls=_texts("the hello", items[5]),
+        incarnation=items[6],
+        boot=items[7],
+        nonce=items[8],
+        to=items[9],
+        name=items[10],
+        client_urls=_texts("the hello", items[11]),
+        last_index=items[12],
+        purpose=purpose,
+        listen_urls=_texts("the hello", listen_urls),
+        claimants=tuple(Claimant(*read_fields("a claimant", one, _CLAIMANT)) for one in claimants),
+        knowledge=read_knowledge("the hello", sent, len(_HELLO) + len(_HELLO_LATER)),
+        release=read_release("the hello", sent, len(_HELLO) + len(_HELLO_LATER) + 1),
+    )
+
+
+def encode_answer(answer: Welcome | Refusal) -> bytes:
+    """Return the answer to a hello."""
+    if isinstance(answer, Refusal):
+        told = [] if answer.knowledge is None else [answer.knowledge.to_wire()]
+        return encode([int(PeerFrame.REFUSAL), PEER_PROTOCOL_VERSION, str(answer.code), answer.text, *told])
+    return encode(
+        [
+            int(PeerFrame.WELCOME),
+            answer.version,
+            answer.cluster_id,
+            answer.member,
+            answer.your_member,
+            [member.to_wire() for member in answer.members],
+            answer.incarnation,
+            answer.boot,
+            answer.nonce,
+            answer.leader,
+            *_told(answer.knowledge, answer.release),
+        ]
+    )
+
+
+def decode_answer(data: bytes) -> Welcome | Refusal:
+    """Decode the answer to a hello. Raises `DecodeError`, which says what is wrong."""
+    items = decode(data)
+    if type(items) is list and items and items[0] == PeerFrame.REFUSAL:
+        _, _, code, text = read_fields("the refusal", items, _REFUSAL)
+        knowledge = read_knowledge("the refusal", items, len(_REFUSAL))
+        try:
+            return Refusal(RefusalCode(code), text, knowledge)
+        except ValueError:
+            # A newer release can have other reasons. Treat them as temporary.
+            return Refusal(RefusalCode.NOT_READY, text)
+    sent = items
+    items = read_fields("the welcome", sent, _WELCOME)
+    if items[0] != PeerFrame.WELCOME or not items[1]:
+        raise DecodeError(f"a hello is answered by a welcome, not by kind {items[0]} of version {items[1]}")
+    _, version, cluster_id, member, your_member, members, incarnation, boot, nonce, leader = items
+    if len(members) > _MEMBERS_MAX:
+        raise DecodeError(f"the welcome has {len(members)} members")
+    return Welcome(
+        cluster_id,
+        member,
+        your_member,
+        tuple(_member(item) for item in members),
+        incarnation,
+        boot,
+        nonce,
+        leader,
+        version,
+        read_knowledge("the welcome", sent, len(_WELCOME)),
+        read_release("the welcome", sent, len(_WELCOME) + 1),
+    )
+
+
+def _told(knowledge: Knowledge | None, release: Release) -> list[Any]:
+    """Return the items that the first release neither sends nor reads."""
+    return [None if knowledge is None else knowledge.to_wire(), release.to_wire()]
+
+
+def _member(item: Any) -> Member:
+    member_id, name, peer_urls, client_urls, *rest = read_fields("a member", item, _MEMBER)
+    return Member(member_id, name, _texts("a member", peer_urls), _texts("a member", client_urls), *rest)
+
+
+def _texts(what: str, items: list[Any]) -> tuple[str, ...]:
+    for item in items:
+        if type(item) is not str:
+            raise DecodeError(f"a URL of {what} must be text, not {name_of(item)}")
+    return tuple(items)

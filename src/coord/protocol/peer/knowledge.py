@@ -1,0 +1,85 @@
+"""What members tell each other at a hello, in case a disk has gone back in time (S1).
+
+It is an item at the end of a hello and of its answer. The first release neither sends nor reads it.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from attrs import frozen
+
+from coord.errors import DecodeError
+from coord.protocol.fields import BOOL, LIST, UINT, Field, name_of, read_fields
+
+Place = tuple[int, int]
+"""`(term, index)` of an entry. Of two logs, the one whose last entry is greater is newer (thesis §3.6.1)."""
+
+_FIELDS: Final = (
+    Field("committed term", UINT),
+    Field("committed index", UINT),
+    Field("last term", UINT),
+    Field("last index", UINT),
+    Field("is away", BOOL),
+    Field("former incarnations", LIST),
+    Field("acknowledged", LIST),
+)
+_LATER: Final = (Field("term", UINT), Field("is voter", BOOL), Field("held term", UINT), Field("held index", UINT))
+_ROW: Final = (Field("member", UINT), Field("incarnation", UINT), Field("index", UINT))
+_ROW_WITH_TERM: Final = (*_ROW, Field("term", UINT))
+_ROWS_MAX: Final = 1_000
+
+
+@frozen
+class Knowledge:
+    """What the sender knows.
+
+    `committed` is the last entry that it knows to be committed, and `last` the last one in its log. `former` are its
+    incarnations before its own disk went back in time. While `is_away`, the cluster has not published its new one yet.
+    `acknowledged` holds `(member, incarnation, place)`: the last committed entry that each member is known to have
+    acknowledged. Its term is 0 if only the index is known.
+
+    Release 0.2 does not send the rest. `term` is the sender's current term, and `is_voter` holds even while it is away.
+    `held` is the last committed entry of its own log: `committed` may be one that it was only told of.
+    """
+
+    committed: Place = (0, 0)
+    last: Place = (0, 0)
+    is_away: bool = False
+    former: tuple[int, ...] = ()
+    acknowledged: tuple[tuple[int, int, Place], ...] = ()
+    term: int = 0
+    is_voter: bool = False
+    held: Place = (0, 0)
+
+    def to_wire(self) -> list[Any]:
+        """Return peer.cddl's `knowledge`."""
+        rows = [[member, incarnation, index, term] for member, incarnation, (term, index) in self.acknowledged]
+        later = [self.term, self.is_voter, *self.held]
+        return [*self.committed, *self.last, self.is_away, list(self.former), rows, *later]
+
+
+def read_knowledge(what: str, items: list[Any], place: int) -> Knowledge | None:
+    """Return the knowledge at `place` of a message, or None if the sender's release has none. Raises `DecodeError`."""
+    if len(items) <= place or items[place] is None:
+        return None
+    name = f"the knowledge of {what}"
+    *places, is_away, former, rows = read_fields(name, items[place], _FIELDS)
+    if len(former) > _ROWS_MAX or len(rows) > _ROWS_MAX:
+        raise DecodeError(f"{name} has more than {_ROWS_MAX} rows")
+    for incarnation in former:
+        if type(incarnation) is not int or incarnation < 1:
+            raise DecodeError(f"a former incarnation of {what} must be a positive integer, not {name_of(incarnation)}")
+    committed, last = (places[0], places[1]), (places[2], places[3])
+    term, is_voter, held = 0, False, committed if committed <= last else (0, 0)
+    if later := items[place][len(_FIELDS) :]:
+        term, is_voter, held_term, held_index = read_fields(name, later, _LATER)
+        held = held_term, held_index
+    acknowledged = tuple(_read_row(f"a row of {name}", row) for row in rows)
+    return Knowledge(committed, last, is_away, tuple(former), acknowledged, term, is_voter, held)
+
+
+def _read_row(what: str, row: Any) -> tuple[int, int, Place]:
+    member, incarnation, index = read_fields(what, row, _ROW)
+    term = read_fields(what, row, _ROW_WITH_TERM)[-1] if len(row) > len(_ROW) else 0
+    return member, incarnation, (term, index)

@@ -1,0 +1,89 @@
+"""The transfer of a snapshot to another member: a head, chunks in order, and one result (peer.cddl).
+
+It has its own connection (S6), which begins with a hello. The snapshot file has its own checksums, so this adds none.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from attrs import frozen
+
+from coord.codec import array_head, bytes_head, decode, encode, uint
+from coord.errors import DecodeError
+from coord.protocol.fields import BYTES, TEXT, UINT, Field, name_of, read_fields
+from coord.protocol.ops import PeerFrame
+
+
+@frozen
+class SnapshotHead:
+    """Announces `size_bytes` of a snapshot at `index` and `log_term`, from the leader of `term`."""
+
+    sender: int
+    to: int
+    term: int
+    index: int
+    log_term: int
+    size_bytes: int
+
+
+@frozen
+class SnapshotChunk:
+    """The bytes of the file from `offset` on. Chunks come in order and without gaps."""
+
+    offset: int
+    data: bytes
+
+
+@frozen
+class SnapshotResult:
+    """The receiver's answer. `refusal` is empty if it has installed the snapshot, and otherwise the reason."""
+
+    refusal: str = ""
+
+
+SnapshotFrame = SnapshotHead | SnapshotChunk | SnapshotResult
+
+_KIND: Final = Field("kind", UINT)
+_FRAMES: Final[dict[PeerFrame, tuple[type[Any], tuple[Field, ...]]]] = {
+    PeerFrame.SNAPSHOT_HEAD: (
+        SnapshotHead,
+        (
+            _KIND,
+            Field("sender", UINT),
+            Field("to", UINT),
+            Field("term", UINT),
+            Field("index", UINT),
+            Field("log_term", UINT),
+            Field("size_bytes", UINT),
+        ),
+    ),
+    PeerFrame.SNAPSHOT_CHUNK: (SnapshotChunk, (_KIND, Field("offset", UINT), Field("data", BYTES))),
+    PeerFrame.SNAPSHOT_RESULT: (SnapshotResult, (_KIND, Field("refusal", TEXT))),
+}
+_CHUNK_HEAD: Final = array_head(3) + uint(PeerFrame.SNAPSHOT_CHUNK)
+
+
+def encode_snapshot_frame(frame: SnapshotFrame) -> bytes:
+    """Return the message with `frame`."""
+    if type(frame) is SnapshotChunk:
+        # The same bytes as from `encode`, but with one copy of the data, because this runs on the event loop.
+        return b"".join((_CHUNK_HEAD, uint(frame.offset), bytes_head(len(frame.data)), frame.data))
+    for kind, (make, fields) in _FRAMES.items():
+        if type(frame) is make:
+            return encode([int(kind), *[getattr(frame, field.name) for field in fields[1:]]])
+    raise TypeError(f"{frame!r} is no frame of a snapshot")
+
+
+def decode_snapshot_frame(data: bytes) -> SnapshotFrame:
+    """Decode a frame. Raises `DecodeError`, which says what is wrong."""
+    items = decode(data)
+    kind = items[0] if type(items) is list and items else items
+    if type(kind) is not int or kind not in _BY_KIND:
+        raise DecodeError(f"a snapshot has no frame of kind {name_of(kind)}")
+    make, fields = _BY_KIND[kind]
+    frame: SnapshotFrame = make(*read_fields(f"a frame of kind {kind}", items, fields)[1:])
+    return frame
+
+
+_BY_KIND: Final = {int(kind): what for kind, what in _FRAMES.items()}

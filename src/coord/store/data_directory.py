@@ -1,0 +1,340 @@
+"""Identifies a data directory, so that a wiped, restored or copied one is recognized (S1).
+
+A directory has a random *incarnation*, made once. It also has a *boot* counter with a random nonce. Each start renews
+them, and syncs them before any link opens. The other members remember all three in their own `peers` files.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Mapping
+from enum import IntEnum
+from pathlib import Path
+from typing import Any, Final
+
+from attrs import define, evolve, field, frozen
+from crc32c import crc32c
+
+from coord.codec import decode, encode
+from coord.disk import Disk, Lock, remove_if_there
+from coord.errors import DamageError, DataDirError, DecodeError
+from coord.protocol.features import NAMED_RELEASE, NEWEST, RELEASES, why_unreadable
+from coord.store.peer_history import PAST_FORMAT, Past
+from coord.wal.recovery import clear, is_unused
+
+IDENTITY_FORMAT: Final = 3
+_IDENTITY_FORMAT_OF_FIRST_RELEASE: Final = 2
+"""The format is written while the cluster version still allows the first release."""
+PEERS_FORMAT: Final = 1
+_FILE_BYTES_MAX: Final = 16 << 20
+"""A larger file is damaged, and could fill the memory."""
+_CHECKSUM_BYTES: Final = 4
+IDENTITY_NAME: Final = "identity"
+_PEERS: Final = "peers"
+_PAST: Final = "past"
+_PART: Final = ".part"
+LOCK_NAME: Final = "lock"
+OF_FILE_SYSTEM: Final = "lost+found"
+"""Exists in the root of some file systems. One may be mounted here for this member alone."""
+LOG_NAME: Final = "wal"
+STORE_NAME: Final = "store"
+RESTORED_PART: Final = "restore.part"
+"""Holds what a restore has made, until it is whole."""
+_OF_ETCD: Final = Path("member", "snap", "db")
+"""Where etcd keeps its data in a data directory."""
+
+ANEW: Final = (
+    "remove this member from the cluster and add it anew with an empty data directory (a single node: restore a backup)"
+)
+
+
+class Life(IntEnum):
+    """How the member came into its cluster. It is decided once, and durable before the first vote or append (S1)."""
+
+    UNDECIDED = 0
+    BOOTSTRAPPED = 1
+    """The flags founded the cluster, with the members that they name."""
+    JOINED = 2
+    """The cluster existed already. The member counts in no quorum until its incarnation is published."""
+
+
+@frozen
+class Identity:
+    """The content of the identity file.
+
+    `incarnation` and `nonce` are random numbers from 1 to 2⁶⁴−1, and `boot` counts starts from 1. `member` is 0 for a
+    new member that was not told its id yet. `is_told` is True if the cluster told the id, and not the flags.
+    """
+
+    member: int
+    token_sha256: bytes
+    """The hash of the cluster token. It shows whether the directory belongs to another cluster."""
+    incarnation: int
+    boot: int
+    nonce: int
+    life: Life = Life.UNDECIDED
+    is_told: bool = False
+    needs: int = 1
+    """The cluster version that a release must know to start with this directory."""
+
+
+@define
+class DataDirectory:
+    """A data directory that this process has locked, and the paths in it.
+
+    `peers` holds the last `(incarnation, boot, nonce)` of each member whose hello was answered. `past` shows which
+    members have gone back in time.
+    """
+
+    path: Path
+    identity: Identity
+    is_new: bool
+    """True if the directory was new or empty at this start."""
+    _lock: Lock
+    _disk: Disk
+    _peers: dict[int, tuple[int, int, int]] = field(factory=dict)
+    past: Past = field(factory=Past)
+
+    @property
+    def peers(self) -> Mapping[int, tuple[int, int, int]]:
+        """The incarnation, boot and nonce of each other member."""
+        return self._peers
+
+    def decide(self, life: Life) -> None:
+        """Save how this member came into its cluster. Raises `ValueError` if it was decided otherwise before."""
+        if self.identity.life is life:
+            return
+        if self.identity.life is not Life.UNDECIDED:
+            raise ValueError(f"member {self.identity.member:x} is {self.identity.life.name}, not {life.name}")
+        self._change(evolve(self.identity, life=life))
+
+    def adopt(self, member: int) -> None:
+        """Save the id that the cluster told this member. Raises `ValueError` if it has another one."""
+        if self.identity.member == member:
+            return
+        if self.identity.member:
+            raise ValueError(f"this is member {self.identity.member:x}, not {member:x}")
+        self._change(evolve(self.identity, member=member, is_told=True))
+
+    def remember_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
+        """Save a member's identity. This comes before the answer to its hello (S1). Raises `DiskFullError`."""
+        triple = (incarnation, boot, nonce)
+        if self._peers.get(member) == triple:
+            return
+        peers = {**self._peers, member: triple}
+        _write(self._disk, self.path / _PEERS, [PEERS_FORMAT, [[known, *peers[known]] for known in sorted(peers)]])
+        # Not earlier, so that a write that failed on a full disk is tried again.
+        self._peers = peers
+
+    def remember_past(self, past: Past) -> None:
+        """Save what is known of the members' pasts. Raises `DiskFullError`."""
+        if past != self.past:
+            _write(self._disk, self.path / _PAST, [PAST_FORMAT, *past.to_items()])
+            self.past = past
+
+    def begin_anew(self, incarnation: int) -> None:
+        """Save that this disk went back in time. The member joins again, with a new incarnation and its old data (S1).
+
+        Raises `DiskFullError`.
+        """
+        # This order matters: a start that finds its own incarnation among the former ones chooses a new one.
+        self.remember_past(self.past.leave_behind(self.identity.incarnation))
+        self._change(evolve(self.identity, incarnation=incarnation, life=Life.JOINED))
+
+    def forget_others(self) -> None:
+        """Forget what was known of other members and the past, because this is the first member of a new cluster."""
+        for name in (_PEERS, _PAST):
+            remove_if_there(self._disk, self.path / name)
+        self._disk.sync_directory(self.path)
+        self._peers, self.past = {}, Past()
+
+    def need(self, cluster_version: int) -> None:
+        """Save that only releases that know this cluster version may start here. Raises `DiskFullError`."""
+        if self.identity.needs != cluster_version:
+            self._change(evolve(self.identity, needs=cluster_version))
+
+    def _change(self, identity: Identity) -> None:
+        _write_identity(self._disk, self.path, identity)
+        self.identity = identity
+
+    @property
+    def wal(self) -> Path:
+        """The segments of the log."""
+        return self.path / LOG_NAME
+
+    @property
+    def store(self) -> Path:
+        """The store."""
+        return self.path / STORE_NAME
+
+    @property
+    def snapshots(self) -> Path:
+        """The snapshot files."""
+        return self.path / "snapshots"
+
+    def close(self) -> None:
+        """Unlock the directory."""
+        self._lock.release()
+
+
+def open_data_directory(
+    disk: Disk,
+    path: Path,
+    *,
+    member: int,
+    token: str,
+    random64: Callable[[], int],
+    log: Path | None = None,
+    knows: int = NEWEST,
+) -> DataDirectory:
+    """Lock a data directory, and begin a new boot of it. Create it if needed. All is durable on return.
+
+    `member` is the id from the flags, or 0: then the cluster tells it, see `adopt`. `random64` returns random numbers
+    from 1 to 2⁶⁴−1. `log` is the member's log. While it is empty, the member can still start with other flags. `knows`
+    is the newest cluster version that this release reads.
+
+    Raises `DataDirError` if another process uses the directory, if it belongs to another member or cluster, or if it
+    needs another release. Raises `DamageError` if it holds data but no identity.
+    """
+    if not disk.exists(path):
+        disk.make_directory(path)
+        disk.sync_directory(path.parent)
+    lock = disk.lock(path / LOCK_NAME)
+    try:
+        token_sha256 = hashlib.sha256(token.encode()).digest()
+        found = _read_identity(disk, path, knows)
+        if found is None:
+            identity = Identity(member, token_sha256, incarnation=random64(), boot=1, nonce=random64())
+        else:
+            if log is not None and is_unused(disk, log) and (found.life is not Life.JOINED or not member):
+                # S1: a member that has promised nothing may come into the cluster in another way. The exception is a
+                # member that joined, if its flags do not say any more that a cluster exists. It must not found a new
+                # one.
+                clear(disk, log)
+                found = evolve(found, member=0, token_sha256=token_sha256, life=Life.UNDECIDED, is_told=False)
+            _check_owner(path, found, token_sha256)
+            identity = evolve(found, member=found.member or member, boot=found.boot + 1, nonce=random64())
+        peers, past = _read_peers(disk, path), _read_past(disk, path)
+        if identity.incarnation in past.former:
+            identity = evolve(identity, incarnation=random64(), life=Life.JOINED)
+        # S1: the boot counter is durable before anybody hears of it.
+        _write_identity(disk, path, identity)
+    except BaseException:
+        lock.release()
+        raise
+    return DataDirectory(path, identity, found is None, lock, disk, peers, past)
+
+
+def read_data_directory(disk: Disk, path: Path) -> tuple[Identity, Past]:
+    """Return what a data directory says of itself and its past, and change nothing. Raises as `open_data_directory`."""
+    identity = _read_identity(disk, path, NEWEST) if disk.exists(path / IDENTITY_NAME) else None
+    if identity is None:
+        why = f"it has no {IDENTITY_NAME} file" if disk.exists(path) else "it is missing"
+        if disk.exists(path / _OF_ETCD):
+            why = f"it is etcd's. 'coord snapshot restore --skip-hash-check {path / _OF_ETCD}' takes its data"
+        raise DataDirError(f"{path} is no data directory of coord: {why}")
+    return identity, _read_past(disk, path)
+
+
+def _read_identity(disk: Disk, path: Path, knows: int) -> Identity | None:
+    if not disk.exists(path / IDENTITY_NAME):
+        strangers = [name for name in disk.list(path) if name not in (LOCK_NAME, IDENTITY_NAME + _PART, OF_FILE_SYSTEM)]
+        if RESTORED_PART in strangers:
+            raise DataDirError(f"a restore to {path} still runs, or was interrupted: wait for it, or run it again")
+        if strangers:
+            raise DamageError(
+                f"{path} holds {', '.join(strangers[:3])} but no {IDENTITY_NAME} file: it is not a whole data "
+                "directory; choose an empty one, and if this member had data, remove it from the cluster "
+                "and add it anew"
+            )
+        return None
+    found, *items = _read(disk, path / IDENTITY_NAME)
+    try:
+        needs = 1
+        if found >= IDENTITY_FORMAT:
+            # These two fields come first in all later formats too.
+            needs, release, *items = items
+            if why := why_unreadable(needs, release, newest=knows):
+                raise DataDirError(f"{path} is not for this release: {why}")
+        elif found == 1:
+            # Format 1 is from a time when each cluster was one node, made from its flags.
+            items += (Life.BOOTSTRAPPED, False)
+        member, token_sha256, incarnation, boot, nonce, life, is_told, *_ = items
+        return Identity(member, token_sha256, incarnation, boot, nonce, Life(life), is_told, needs)
+    except (TypeError, ValueError) as error:
+        raise _damage(path / IDENTITY_NAME) from error
+
+
+def _read_peers(disk: Disk, path: Path) -> dict[int, tuple[int, int, int]]:
+    if not disk.exists(path / _PEERS):
+        return {}
+    _, rows = _read_known(disk, path / _PEERS, PEERS_FORMAT)
+    return {member: (incarnation, boot, nonce) for member, incarnation, boot, nonce in rows}
+
+
+def _read_past(disk: Disk, path: Path) -> Past:
+    if not disk.exists(path / _PAST):
+        return Past()
+    _, *items = _read_known(disk, path / _PAST, PAST_FORMAT)
+    try:
+        return Past.from_items(items)
+    except (TypeError, ValueError) as error:
+        raise _damage(path / _PAST) from error
+
+
+def _read_known(disk: Disk, path: Path, newest: int) -> list[Any]:
+    items = _read(disk, path)
+    if items[0] > newest:
+        raise DataDirError(f"{path} has format {items[0]}, but this release only knows {newest}: upgrade")
+    return items
+
+
+def _read(disk: Disk, path: Path) -> list[Any]:
+    """Return the items of a file. The first one is its format."""
+    file = disk.open(path)
+    try:
+        data = file.read(0, min(file.size(), _FILE_BYTES_MAX))
+    finally:
+        file.close()
+    payload = data[_CHECKSUM_BYTES:]
+    if len(data) < _CHECKSUM_BYTES or crc32c(payload) != int.from_bytes(data[:_CHECKSUM_BYTES], "big"):
+        raise _damage(path)
+    try:
+        found: list[Any] = decode(payload)
+    except DecodeError as error:
+        raise _damage(path) from error
+    return found
+
+
+def _damage(path: Path) -> DamageError:
+    return DamageError(f"{path} is damaged: {ANEW}")
+
+
+def _check_owner(path: Path, found: Identity, token_sha256: bytes) -> None:
+    if found.token_sha256 != token_sha256:
+        raise DataDirError(
+            f"{path} belongs to a cluster with another token: set --initial-cluster-token as it was, or "
+            "choose another --data-dir"
+        )
+
+
+def _write_identity(disk: Disk, path: Path, identity: Identity) -> None:
+    head: list[Any] = [_IDENTITY_FORMAT_OF_FIRST_RELEASE]
+    if NAMED_RELEASE.is_on(identity.needs):
+        head = [IDENTITY_FORMAT, identity.needs, RELEASES[identity.needs]]
+    items = [identity.member, identity.token_sha256, identity.incarnation, identity.boot, identity.nonce]
+    _write(disk, path / IDENTITY_NAME, [*head, *items, int(identity.life), identity.is_told])
+
+
+def _write(disk: Disk, path: Path, items: list[Any]) -> None:
+    """Replace a whole file. After a crash, either the old or the new one is there."""
+    payload = encode(items)
+    part = path.with_name(path.name + _PART)
+    remove_if_there(disk, part)
+    file = disk.create(part)
+    try:
+        file.write_synced(0, [crc32c(payload).to_bytes(_CHECKSUM_BYTES, "big") + payload])
+    finally:
+        file.close()
+    disk.rename(part, path)
+    disk.sync_directory(path.parent)

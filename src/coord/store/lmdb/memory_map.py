@@ -1,0 +1,65 @@
+"""Limits how much of the store's file counts as this process's memory.
+
+LMDB reads its file through a memory map. Each page that was read counts as memory of the process until the kernel needs
+it. A start reads all pages, so a node would seem to need as much extra memory as its store is large. Releasing the
+pages loses nothing: they stay in the kernel's cache, and the next read maps them again.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import mmap
+import resource
+import sys
+from pathlib import Path
+from typing import Final
+
+from attrs import field, frozen
+
+from coord.limits import STORE_MAPPED_BYTES_MAX
+from coord.store.lmdb.engine import DATA_FILE
+
+_MAPS: Final = Path("/proc/self/maps")
+_SIZES: Final = Path("/proc/self/statm")
+
+
+@frozen
+class StoreMap:
+    """The map of the store in `directory`. It does nothing on systems without `/proc`, such as macOS."""
+
+    directory: Path
+    _process: ctypes.CDLL = field(factory=lambda: ctypes.CDLL(None))
+
+    def trim(self) -> bool:
+        """Release the map's pages if too many are in memory. Return True if they were released.
+
+        Call this on the thread that opens, switches and closes the store, because the map must not change meanwhile. It
+        takes 20 µs, and a millisecond for each 100 MiB that it releases.
+        """
+        if not sys.platform.startswith("linux"):
+            return False
+        try:
+            found = self._find() if mapped_bytes() > STORE_MAPPED_BYTES_MAX else None
+        except OSError:
+            # There is no free file descriptor. Try again another time.
+            return False
+        if found is None:
+            return False
+        first, size = found
+        return bool(self._process.madvise(ctypes.c_void_p(first), ctypes.c_size_t(size), mmap.MADV_DONTNEED) == 0)
+
+    def _find(self) -> tuple[int, int] | None:
+        """Return the address and the size of the map."""
+        path = str(self.directory / DATA_FILE)
+        for line in _MAPS.read_text().splitlines():
+            bounds, permissions, _, _, _, *name = line.split(maxsplit=5)
+            # For a private map, this would throw away data that was written.
+            if name == [path] and permissions == "r--s":
+                first, end = (int(bound, 16) for bound in bounds.split("-"))
+                return first, end - first
+        return None
+
+
+def mapped_bytes() -> int:
+    """Return how much resident memory of this process belongs to files: the map, and some MiB of code."""
+    return int(_SIZES.read_text().split()[2]) * resource.getpagesize()

@@ -1,0 +1,210 @@
+"""Reads the data directory of a member that does not run, without changing anything.
+
+The log can hold entries that the store does not have yet. They are applied in memory. The last of them may not be
+committed: nobody can tell that any more when a majority is lost, so all count.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+import lmdb
+from attrs import define, frozen
+
+from coord.disk import Disk
+from coord.errors import DamageError, DataDirError
+from coord.limits import MIB
+from coord.mvcc.backend import Table
+from coord.mvcc.machine import StateMachine
+from coord.protocol.entries import Member, decode_entry, read_writes
+from coord.protocol.ops import EntryKind
+from coord.raft.types import Entry
+from coord.store.data_directory import ANEW, LOCK_NAME, LOG_NAME, STORE_NAME, Identity, read_data_directory
+from coord.store.engine import Pair
+from coord.store.layout import DATABASES, OWN, RECORDS, REMEDY, seal_value, stored_records
+from coord.store.lmdb.engine import DATA_FILE, STAGED_FILE, LmdbEngine, switch_files
+from coord.store.lmdb.env import map_bytes_allowed, translated
+from coord.store.peer_history import Past
+from coord.store.port import REVISION_MAX
+from coord.store.reserve import Reserve
+from coord.store.store import Store
+from coord.wal.recovery import Recovery, read_log
+from coord.wal.segment import REMEDY as LOG_REMEDY
+
+_OF_MAJORITIES: Final = (f": {ANEW}", f"; {REMEDY}", f". {LOG_REMEDY}")
+"""How errors end that say what to do while the others have a majority."""
+_REMEDY: Final = ": take the directory of another member, or restore a backup"
+
+
+@define
+class ReadOnlyEngine(LmdbEngine):
+    """A store that is only read, from the file `name`. It may lack databases that are newer than its last start."""
+
+    name: str = DATA_FILE
+
+    def open(self) -> None:
+        """See `LmdbEngine`. Raises `DamageError` if the file is missing."""
+        path = self.directory / self.name
+        if not self.disk.exists(path) or not path.stat().st_size:
+            raise DamageError(f"{path} is missing or empty; {REMEDY}")
+        size = path.stat().st_size + MIB
+        with translated("open"):
+            self._env = lmdb.open(str(path), size, subdir=False, readonly=True, lock=False, max_dbs=len(DATABASES))
+            try:
+                self._check_size(path)
+                for name in DATABASES:
+                    try:
+                        self._databases[name] = self._env.open_db(name.encode(), create=False)
+                    except lmdb.NotFoundError:
+                        continue
+                if not {OWN, RECORDS} <= self._databases.keys():
+                    raise DataDirError(f"{self.directory} holds nothing yet")
+                self._records = self._databases[RECORDS]
+                self._check_format()
+            except BaseException:
+                self._env.close()
+                raise
+
+    def rows(self, table: Table) -> dict[bytes, bytes]:
+        """See `Engine`."""
+        return LmdbEngine.rows(self, table) if table.value in self._databases else {}
+
+    def settle(self) -> None:
+        """Do what a start would do if a crash prevented the switch to an installed snapshot (S6)."""
+        if self.name == STAGED_FILE:
+            self.install()
+
+    def install(self) -> None:
+        """Put the staged store in the place of this one, which can still be read."""
+        switch_files(self.disk, self.directory)
+        self.name = DATA_FILE
+
+
+@frozen(eq=False)
+class Survivor:
+    """What a data directory holds. It is a `View` of the store with all entries of the log applied."""
+
+    path: Path
+    identity: Identity
+    past: Past
+    log: Recovery
+    engine: ReadOnlyEngine
+    store: Store
+    machine: StateMachine
+
+    @property
+    def applied(self) -> tuple[int, int]:
+        """See `View`."""
+        entries = self.log.entries
+        return entries[-1][:2] if entries else self.engine.applied()
+
+    @property
+    def place(self) -> tuple[int, int]:
+        """Term and index of the last entry. Of two members of a cluster, the one with the higher place knows more."""
+        index, term = self.applied
+        return term, index
+
+    @property
+    def member(self) -> Member | None:
+        """The member whose directory this is, or None if the cluster has removed it."""
+        return self.machine.members.get(self.identity.member)
+
+    @property
+    def uncertain(self) -> int:
+        """How many of the last entries are not known to be committed."""
+        return self.applied[0] - max(self.log.hard_state.commit, self.engine.applied()[0])
+
+    @property
+    def is_alone(self) -> bool:
+        """True if this member needs no other one, so that there is nothing to recover."""
+        machine = self.machine
+        voters = {member.id for member in machine.members.values() if not member.is_learner} - machine.removed
+        return voters | machine.outgoing == {self.identity.member}
+
+    @property
+    def last_write_ms(self) -> int:
+        """The Unix time of the last write in the log, or 0 if it is not known."""
+        return next(filter(None, map(_time_ms, reversed(self.log.entries))), 0)
+
+    @property
+    def keys(self) -> int:
+        """How many keys exist."""
+        return self.machine.index.count(b"", None, self.machine.revision) or 0
+
+    def pairs(self, name: str) -> Iterator[Pair]:
+        """See `View`."""
+        if name != RECORDS:
+            for key, row in self.store.rows(Table(name)):
+                yield key, seal_value(key, row)
+            return
+        for revision, sub, record in self.store.scan(0, REVISION_MAX):
+            keys, values = stored_records([(revision << 32 | sub, record)])
+            yield keys[0], values[0]
+
+
+@contextmanager
+def open_survivor(disk: Disk, path: Path) -> Iterator[Survivor]:
+    """Lock and read a data directory. This blocks.
+
+    Raises `DataDirError` if a node uses the directory, if it holds no cluster, or if it needs another release. Raises
+    `DamageError` if it is damaged.
+    """
+    try:
+        with _opened(disk, path) as survivor:
+            yield survivor
+    except DamageError as error:
+        text = str(error)
+        for remedy in _OF_MAJORITIES:
+            text = text.replace(remedy, _REMEDY)
+        raise DamageError(text if str(path) in text else f"{path}: {text}") from error
+
+
+@contextmanager
+def _opened(disk: Disk, path: Path) -> Iterator[Survivor]:
+    lock = disk.lock(path / LOCK_NAME, "coord recover") if disk.exists(path / LOCK_NAME) else None
+    try:
+        identity, past = read_data_directory(disk, path)
+        log = read_log(disk, path / LOG_NAME, identity.member)
+        engine = _open_engine(disk, path / STORE_NAME, log.marker)
+        try:
+            store = Store(engine, disk, engine.directory, Reserve(disk, engine.directory, 0))
+            machine = StateMachine(store)
+            for _ in machine.load():
+                pass
+            log.check_store(store.applied_index)
+            for entry in log.entries[store.applied_index - log.start_index :]:
+                machine.apply(*entry, is_awaited=False)
+            machine.flush_rows()
+            if not machine.cluster_id:
+                raise DataDirError(f"{path} holds nothing yet: its member never came into a cluster")
+            yield Survivor(path, identity, past, log, engine, store, machine)
+        finally:
+            engine.close()
+    finally:
+        if lock is not None:
+            lock.release()
+
+
+def _open_engine(disk: Disk, directory: Path, marker: tuple[int, int] | None) -> ReadOnlyEngine:
+    engine = ReadOnlyEngine(directory, disk, map_bytes_allowed(), 0)
+    engine.open()
+    if marker is None or marker[0] <= engine.applied()[0]:
+        return engine
+    engine.close()
+    staged = ReadOnlyEngine(directory, disk, map_bytes_allowed(), 0, name=STAGED_FILE)
+    staged.open()
+    if staged.applied() != marker:
+        staged.close()
+        raise DamageError(
+            f"the log says that a snapshot at index {marker[0]} was installed, but {directory} does not hold it; "
+            f"{REMEDY}"
+        )
+    return staged
+
+
+def _time_ms(entry: Entry) -> int:
+    kind, header, body = decode_entry(entry[2])
+    return read_writes(header, body)[0].time_ms if kind == EntryKind.WRITES else 0

@@ -1,0 +1,82 @@
+"""Makes a cluster of one out of the data directory of a member that lost the others for good.
+
+It works like the installation of a snapshot (S6): a new store is built beside the old one, and one record of the log
+puts it in force. A crash before that record leaves the old cluster. After a later one, the next start switches the
+stores.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from attrs import evolve
+
+from coord.disk import Disk
+from coord.errors import DataDirError
+from coord.protocol.entries import Roster
+from coord.raft.types import HardState
+from coord.store.data_directory import LOG_NAME
+from coord.store.offline.reader import Survivor
+from coord.store.offline.restore import Renewal, give_to_owner
+from coord.store.snapshot.file import hand_over
+from coord.wal.batch import SnapshotMark
+from coord.wal.recovery import recover as recover_log
+
+
+def check_recoverable(survivor: Survivor) -> None:
+    """Raise `DataDirError` if there is nothing to recover, or if the cluster had removed this member."""
+    if survivor.is_alone:
+        raise DataDirError(
+            f"{survivor.path} needs no other member, because it was recovered or restored already, or always was "
+            "alone: start its node"
+        )
+    if survivor.member is None:
+        raise DataDirError(f"{survivor.path} is of a member that its cluster has removed: take that of another member")
+
+
+def make_lone(disk: Disk, survivor: Survivor, random64: Callable[[], int]) -> list[str]:
+    """Make the survivor the only voter of a new cluster. All is durable on return. This blocks.
+
+    The other members stay in the list, and join with empty data directories. `random64` returns random numbers from 1
+    to 2⁶⁴−1. Raises as `check_recoverable`, and `DiskError`. Then the directory still belongs to the old cluster.
+    Returns what to tell the operator.
+    """
+    check_recoverable(survivor)
+    survivor.engine.settle()
+    index, term = survivor.applied
+    stage = survivor.engine.stage()
+    try:
+        renewal = Renewal.begin(stage, random64)
+        hand_over(survivor, renewal)
+        index = renewal.finish(_roster(survivor), index, term)
+    finally:
+        stage.close()
+    wal, log = recover_log(
+        disk, survivor.path / LOG_NAME, survivor.identity.member, salt=lambda: random64() & 0xFFFFFFFF
+    )
+    try:
+        if (spare := wal.prepare_job()) is not None:
+            spare.run()
+        # The next step may put the spare file to use. From then on, the node must be able to read everything.
+        give_to_owner(survivor.path)
+        state = HardState(log.hard_state.term, log.hard_state.vote, index)
+        wal.plan((), state, SnapshotMark(index, term, b"")).run()
+    finally:
+        wal.close()
+    survivor.engine.install()
+    return renewal.imports.notes
+
+
+def _roster(survivor: Survivor) -> Roster:
+    """Return the members. S1: no incarnation is known, so that the others can come with empty data directories."""
+    members = [evolve(member, incarnation=0) for member in survivor.machine.members.values()]
+    return Roster(
+        tuple(
+            evolve(member, is_learner=False, becomes_voter=False)
+            if member.id == survivor.identity.member
+            else evolve(
+                member, client_urls=(), is_learner=True, becomes_voter=member.becomes_voter or not member.is_learner
+            )
+            for member in members
+        )
+    )

@@ -1,0 +1,219 @@
+"""Makes the data directory of a new cluster from a snapshot file, offline.
+
+Everything is made in a part of the directory, and moved up when it is on the disk. The identity comes last, and without
+it, no node starts. So after a crash, there is either a whole directory, or a rest that the next restore removes. This
+works for a mount point too, and the directory around it need not be writable.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final
+
+from attrs import define, evolve, field, frozen
+
+from coord.disk import Disk
+from coord.errors import DataDirError
+from coord.mvcc.auth.rows import with_token_key
+from coord.mvcc.backend import Table
+from coord.mvcc.cluster import roster_rows
+from coord.mvcc.restore import JUMP, restored_lease, restored_meta
+from coord.protocol.entries import Member, Roster
+from coord.raft.types import HardState
+from coord.store.data_directory import (
+    IDENTITY_NAME,
+    LOCK_NAME,
+    LOG_NAME,
+    OF_FILE_SYSTEM,
+    RESTORED_PART,
+    STORE_NAME,
+    DataDirectory,
+    Life,
+    open_data_directory,
+)
+from coord.store.engine import Stage
+from coord.store.layout import CHECKSUM_BYTES, seal_value
+from coord.store.lmdb.engine import open_engine
+from coord.store.offline.unfinished_imports import UnfinishedImports
+from coord.store.snapshot.contents import Contents, Counter
+from coord.store.snapshot.file import Read, scan_snapshot
+from coord.wal.batch import SnapshotMark
+from coord.wal.recovery import recover
+
+_LEFT_OUT = frozenset((Table.CLIENTS, Table.ALARMS, Table.MEMBERS))
+"""S17: clients register anew. Alarms and members are those of the old cluster."""
+
+
+_MADE: Final = frozenset((RESTORED_PART, LOCK_NAME, LOG_NAME, STORE_NAME))
+"""What an unfinished restore can leave."""
+
+
+@frozen
+class Founders:
+    """The new cluster: the member whose directory is made, and those that join it with empty ones.
+
+    `jump` is what its revision is ahead of the backup's.
+    """
+
+    token: str
+    own: Member
+    others: Sequence[Member] = ()
+    jump: int = JUMP
+
+    def roster(self, incarnation: int) -> Roster:
+        """Return the members. Only `own` votes at first. The others get a vote when they have caught up (S1)."""
+        others = [evolve(member, is_learner=True, becomes_voter=True) for member in self.others]
+        return Roster((evolve(self.own, incarnation=incarnation), *others))
+
+
+@define
+class Renewal:
+    """Passes pairs to a new store, as those of a new cluster. Tables that it does not know stay.
+
+    `chance` is a random number, from which the id of the new cluster follows. `token_key` signs its logins.
+    """
+
+    stage: Stage
+    chance: int
+    token_key: bytes
+    jump: int = JUMP
+    imports: UnfinishedImports = field(factory=UnfinishedImports)
+
+    @classmethod
+    def begin(cls, stage: Stage, random64: Callable[[], int], jump: int = JUMP) -> Renewal:
+        """Return one that has drawn its random numbers."""
+        return cls(stage, random64(), b"".join(random64().to_bytes(8, "big") for _ in range(4)), jump)
+
+    def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
+        """See `Taker`."""
+        if name in _LEFT_OUT:
+            return
+        if name == Table.META:
+            values = [restored_meta(value[CHECKSUM_BYTES:], self.chance, self.jump) for value in values]
+        elif name == Table.LEASES:
+            values = [restored_lease(value[CHECKSUM_BYTES:]) for value in values]
+        elif name == Table.AUTH:
+            rows = zip(keys, values, strict=True)
+            values = [with_token_key(key, value[CHECKSUM_BYTES:], self.token_key) for key, value in rows]
+        else:
+            if name == Table.IMPORTS:
+                kept = dict(self.imports.kept(zip(keys, values, strict=True)))
+                keys, values = list(kept), list(kept.values())
+            self.stage.put(name, keys, values)
+            return
+        self._put_rows(name, list(zip(keys, values, strict=True)))
+
+    def finish(self, roster: Roster, index: int, term: int) -> int:
+        """Add the members, and end the store. Return its index, which follows from the one in the old cluster."""
+        self._put_rows(Table.MEMBERS, roster_rows(roster))
+        self.stage.finish(index + JUMP, term)
+        return index + JUMP
+
+    def _put_rows(self, name: str, rows: Sequence[tuple[bytes, bytes]]) -> None:
+        self.stage.put(name, [key for key, _ in rows], [seal_value(key, value) for key, value in rows])
+
+
+def restore(disk: Disk, read: Read, name: str, path: Path, founders: Founders, random64: Callable[[], int]) -> Contents:
+    """Make the data directory `path` from a snapshot. This blocks.
+
+    `random64` returns random numbers from 1 to 2⁶⁴−1. Raises `DataDirError` if `path` is not free, and errors as
+    `scan_snapshot`. Then nothing has changed.
+    """
+    path = path.resolve()
+    check_free(disk, path)
+    is_new = not disk.exists(path)
+    if is_new:
+        disk.make_directory(path)
+        disk.sync_directory(path.parent)
+    part = path / RESTORED_PART
+    _clear(disk, path)
+    try:
+        directory = open_data_directory(disk, part, member=founders.own.id, token=founders.token, random64=random64)
+        try:
+            contents = _fill(disk, read, name, directory, founders, random64)
+            give_to_owner(path)
+            _move_up(disk, part, path)
+        finally:
+            directory.close()
+    except BaseException:
+        if not disk.exists(path / IDENTITY_NAME):
+            _clear(disk, path)
+            if is_new:
+                path.rmdir()
+        raise
+    return contents
+
+
+def check_free(disk: Disk, path: Path) -> None:
+    """Raise `DataDirError` if a restore cannot make the directory `path`."""
+    if not disk.exists(path):
+        return
+    names = set(disk.list(path)) - {OF_FILE_SYSTEM} if path.is_dir() else {path.name}
+    if names and not (RESTORED_PART in names and names <= _MADE):
+        raise DataDirError(
+            f"{path} is not empty, and a restore makes a new data directory: choose another --data-dir. To replace one "
+            "member of a running cluster, use 'coord member remove' and 'coord member add' instead"
+        )
+
+
+def _clear(disk: Disk, path: Path) -> None:
+    """Remove what a restore has left that did not come to its end. Raises `DataDirError` if it still runs."""
+    for place in (path / RESTORED_PART, path):
+        if disk.exists(place / LOCK_NAME):
+            disk.lock(place / LOCK_NAME).release()
+    # The part goes last, because it marks the others as a rest.
+    for name in sorted(_MADE, key=RESTORED_PART.__eq__):
+        if (path / name).is_dir():
+            shutil.rmtree(path / name)
+        elif disk.exists(path / name):
+            disk.remove(path / name)
+
+
+def _move_up(disk: Disk, part: Path, path: Path) -> None:
+    for name in disk.list(part):
+        if name != IDENTITY_NAME:
+            disk.rename(part / name, path / name)
+    disk.sync_directory(path)
+    disk.rename(part / IDENTITY_NAME, path / IDENTITY_NAME)
+    disk.sync_directory(path)
+    part.rmdir()
+
+
+def _fill(
+    disk: Disk, read: Read, name: str, directory: DataDirectory, founders: Founders, random64: Callable[[], int]
+) -> Contents:
+    engine = open_engine(disk, directory.store)
+    try:
+        stage = engine.stage()
+        try:
+            renewal = Renewal.begin(stage, random64, founders.jump)
+            counter = Counter(name, renewal)
+            head = scan_snapshot(read, name, counter)
+            contents = evolve(counter.result(head), notes=renewal.imports.notes)
+            index = renewal.finish(founders.roster(directory.identity.incarnation), head.index, head.term)
+        finally:
+            stage.close()
+        engine.switch()
+    finally:
+        engine.close()
+    # S6: the log begins with the snapshot, as after one from another member.
+    wal, _ = recover(disk, directory.wal, founders.own.id, salt=lambda: random64() & 0xFFFFFFFF)
+    try:
+        wal.plan((), HardState(head.term, 0, index), SnapshotMark(index, head.term, b"")).run()
+    finally:
+        wal.close()
+    directory.decide(Life.BOOTSTRAPPED)
+    directory.need(contents.meta.cluster_version)
+    return contents
+
+
+def give_to_owner(path: Path) -> None:
+    """Give all files in a directory to its owner. Root often works for another user."""
+    owner = path.stat()
+    if os.geteuid() == 0:
+        for each in path.rglob("*"):
+            if OF_FILE_SYSTEM not in each.parts:
+                os.chown(each, owner.st_uid, owner.st_gid, follow_symlinks=False)

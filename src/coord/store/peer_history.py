@@ -1,0 +1,79 @@
+"""What a data directory knows of its own past and that of the other members (S1).
+
+A member cannot see that its disk was replaced by an older copy. The other members can, because they remember what it
+acknowledged. They save that here, and send it with each hello. A member that is told that it went back in time saves
+that here too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from attrs import evolve, field, frozen
+
+from coord.protocol.peer.knowledge import Place
+
+PAST_FORMAT: Final = 1
+_FORMER_MAX: Final = 100
+
+
+@frozen
+class Past:
+    """The content of the file.
+
+    `former` are the incarnations that this directory had before it went back in time. `committed` is the `(term,
+    index)` of the highest committed entry that others named and that was missing in this member's log. `acknowledged`
+    holds, for each other member, its incarnation and the last committed entry that it acknowledged. `gone_back` holds,
+    for each other member, the incarnations whose disks went back in time.
+    """
+
+    former: tuple[int, ...] = ()
+    committed: Place = (0, 0)
+    acknowledged: Mapping[int, tuple[int, Place]] = field(factory=dict)
+    gone_back: Mapping[int, tuple[int, ...]] = field(factory=dict)
+
+    def leave_behind(self, incarnation: int) -> Past:
+        """Return the past with `incarnation` as a former one, for a directory that gets a new one."""
+        return evolve(self, former=_with(self.former, incarnation))
+
+    def with_acknowledged(self, member: int, incarnation: int, place: Place) -> Past:
+        """Return the past with what a member acknowledged, or this object if nothing is new."""
+        known, (term, index) = self.acknowledged.get(member, (0, (0, 0)))
+        if known == incarnation:
+            # Terms never fall along a log. Release 0.2 tells the index alone, with term 0.
+            place = max(term, place[0]), max(index, place[1])
+            if place == (term, index):
+                return self
+        return evolve(self, acknowledged={**self.acknowledged, member: (incarnation, place)})
+
+    def with_gone_back(self, member: int, incarnation: int) -> Past:
+        """Return the past with a member that went back in time, or this object if that is known."""
+        known = self.gone_back.get(member, ())
+        if incarnation in known:
+            return self
+        return evolve(self, gone_back={**self.gone_back, member: _with(known, incarnation)})
+
+    def to_items(self) -> list[Any]:
+        """Return the items of the file."""
+        return [
+            list(self.former),
+            list(self.committed),
+            [[member, known, index, term] for member, (known, (term, index)) in sorted(self.acknowledged.items())],
+            [[member, list(self.gone_back[member])] for member in sorted(self.gone_back)],
+        ]
+
+    @classmethod
+    def from_items(cls, items: list[Any]) -> Past:
+        """Read the result of `to_items`. Later releases may add items."""
+        former, (term, index), acknowledged, gone_back, *_ = items
+        return cls(
+            tuple(former),
+            (term, index),
+            {member: (known, (later[0] if later else 0, at)) for member, known, at, *later in acknowledged},
+            {member: tuple(incarnations) for member, incarnations, *_ in gone_back},
+        )
+
+
+def _with(incarnations: tuple[int, ...], incarnation: int) -> tuple[int, ...]:
+    return (*incarnations, incarnation)[-_FORMER_MAX:]

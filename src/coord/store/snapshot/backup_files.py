@@ -1,0 +1,150 @@
+"""Backups that a member makes by schedule: files in a directory that the operator names, and may use for more."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+from attrs import define, field, frozen
+
+from coord.disk import Disk, remove_if_there
+from coord.errors import DamageError, DiskError, NodeError
+from coord.mvcc.backend import Table
+from coord.mvcc.restore import Meta, read_meta
+from coord.store.engine import Engine
+from coord.store.layout import CHECKSUM_BYTES
+from coord.store.snapshot.file import PART_SUFFIX, SUFFIX, Rest, read_snapshot, write_snapshot
+
+_TIME: Final = "%Y%m%dT%H%M%SZ"
+_PLAIN_NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
+
+
+@frozen(order=True)
+class Backup:
+    """A finished backup. They are ordered by revision, because a clock can be wrong. `made_at` is in Unix time."""
+
+    revision: int
+    made_at: int
+    name: str
+
+
+@frozen
+class Series:
+    """All backups that a member has made of a cluster.
+
+    Their names tell them from other files, which are never touched. After a restore, the cluster has a new id. So the
+    backups from before it are kept too.
+    """
+
+    directory: Path
+    member: int
+    member_name: str
+    cluster_id: int
+
+    @property
+    def _owner(self) -> str:
+        name = self.member_name if _PLAIN_NAME.fullmatch(self.member_name) else f"{self.member:x}"
+        return f"coord-{self.cluster_id:016x}-{name}"
+
+    @property
+    def part(self) -> Path:
+        """The file that is being written."""
+        return self.directory / f".{self._owner}{PART_SUFFIX}"
+
+    def backup(self, revision: int, made_at: int) -> Backup:
+        """Return a backup with the name that it gets."""
+        time = datetime.fromtimestamp(made_at, UTC).strftime(_TIME)
+        return Backup(revision, made_at, f"{self._owner}-{time}-{revision}{SUFFIX}")
+
+    def among(self, names: Sequence[str]) -> list[Backup]:
+        """Return the backups among the names of a directory, the oldest first."""
+        pattern = re.compile(rf"{re.escape(self._owner)}-(\d{{8}}T\d{{6}}Z)-(\d+){re.escape(SUFFIX)}")
+        found = []
+        for name in names:
+            if match := pattern.fullmatch(name):
+                try:
+                    made_at = datetime.strptime(match[1], _TIME).replace(tzinfo=UTC)
+                except ValueError:
+                    continue  # no date, so no file of ours
+                found.append(Backup(int(match[2]), int(made_at.timestamp()), name))
+        return sorted(found)
+
+
+@define
+class _MetaReader:
+    """Takes the pairs of a snapshot, and keeps what the state machine says of itself."""
+
+    meta: Meta | None = None
+
+    def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
+        """See `Taker`."""
+        if name == Table.META:
+            self.meta = read_meta(values[0][CHECKSUM_BYTES:])
+
+
+@define
+class BackupJob:
+    """Writes a backup, reads it back, and gives it its name. Then it removes the oldest ones above `keep`.
+
+    `step` is called between two pieces.
+    """
+
+    engine: Engine
+    disk: Disk
+    series: Series
+    made_at: int
+    keep: int
+    rest: Rest
+    step: Callable[[], None]
+    backup: Backup | None = None
+    size_bytes: int = 0
+    kept_too_many: NodeError | None = field(default=None)
+    """Why old backups could not be removed."""
+
+    def run(self) -> None:
+        """Do it all. On an error, no new file has a name, and no old one is gone. Raises `NodeError`."""
+        disk, series = self.disk, self.series
+        check_directory(disk, series.directory)
+        remove_if_there(disk, series.part)
+        with self.engine.view() as view:
+            head = write_snapshot(disk, series.part, view, self._pause, is_backup=True)
+        reader = _MetaReader()
+        try:
+            if read_snapshot(disk, series.part, reader, self._pause) != head or reader.meta is None:
+                raise DamageError(f"{series.part} cannot be read back as it was written: check its disk")
+        except BaseException:
+            disk.remove(series.part)
+            raise
+        backup = series.backup(reader.meta.revision, self.made_at)
+        disk.rename(series.part, series.directory / backup.name)
+        disk.sync_directory(series.directory)
+        self.backup, self.size_bytes = backup, head.size_bytes
+        try:
+            self._remove_old(backup)
+        except DiskError as error:
+            self.kept_too_many = error
+
+    def _pause(self) -> None:
+        self.step()
+        self.rest()
+
+    def _remove_old(self, newest: Backup) -> None:
+        others = [one for one in self.series.among(self.disk.list(self.series.directory)) if one != newest]
+        for backup in others[: max(0, len(others) + 1 - self.keep)]:
+            self.disk.remove(self.series.directory / backup.name)
+
+
+def check_directory(disk: Disk, directory: Path) -> None:
+    """Raise `DiskError` if the directory is missing. To create it could fill the disk below a missing mount."""
+    if not disk.exists(directory):
+        raise DiskError(f"{directory} does not exist: mount or create it, and let this node's user write there")
+
+
+def find_last(disk: Disk, series: Series) -> Backup | None:
+    """Return the member's newest backup, or None. Raises `DiskError`."""
+    check_directory(disk, series.directory)
+    found = series.among(disk.list(series.directory))
+    return found[-1] if found else None

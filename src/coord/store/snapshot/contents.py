@@ -1,0 +1,114 @@
+"""What a snapshot file holds, for people: revision, keys and size."""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Sequence
+from typing import Final
+
+from attrs import define, field, frozen
+
+from coord.codec import decode_trusted
+from coord.errors import DataDirError
+from coord.mvcc.backend import Table
+from coord.mvcc.restore import Meta, read_meta
+from coord.protocol.features import NEWEST, RELEASES
+from coord.store.layout import CHECKSUM_BYTES, RECORDS
+from coord.store.snapshot.file import Read, SnapshotHead, Taker, TooNewError, scan_snapshot
+
+
+@frozen
+class Contents:
+    """The facts about a snapshot. `keys` counts those that exist at its revision."""
+
+    head: SnapshotHead
+    meta: Meta
+    keys: int
+    notes: Sequence[str] = ()
+    """What a restore or an export has to tell the operator."""
+
+    @property
+    def hash(self) -> int:
+        """A short hash, to tell files apart."""
+        return int.from_bytes(self.head.sha256[:4], "big")
+
+
+_PARTS: Final = 256
+_TIDY_FROM: Final = 1_024
+
+
+@define
+class KeyCount:
+    """Learns of puts and deletes in their order. It needs some ten bytes for each key, and a set would need ninety.
+
+    Only hashes of 62 bits are kept, because the keys could be large.
+    """
+
+    _parts: list[array[int]] = field(factory=lambda: [array("Q") for _ in range(_PARTS)])
+    """Hashes with a last bit that tells whether the key exists. Later ones count."""
+    _tidy_at: list[int] = field(factory=lambda: [_TIDY_FROM] * _PARTS)
+
+    def note(self, key: bytes, *, exists: bool) -> None:
+        """Learn that a key was put or deleted."""
+        number = hash(key) & (1 << 62) - 1
+        at = number % _PARTS
+        part = self._parts[at]
+        part.append(number << 1 | exists)
+        if len(part) >= self._tidy_at[at]:
+            part = self._parts[at] = array("Q", (living << 1 | 1 for living in _living(part)))
+            self._tidy_at[at] = len(part) + len(part) // 4 + _TIDY_FROM
+
+    def total(self) -> int:
+        """Return how many keys exist."""
+        return sum(len(_living(part)) for part in self._parts)
+
+
+def _living(part: array[int]) -> set[int]:
+    found: set[int] = set()
+    for number in part:
+        if number & 1:
+            found.add(number >> 1)
+        else:
+            found.discard(number >> 1)
+    return found
+
+
+@define
+class Counter:
+    """Takes the pairs of a snapshot, notes the facts, and passes the pairs on."""
+
+    name: str
+    taker: Taker | None = None
+    meta: Meta | None = None
+    _keys: KeyCount = field(factory=KeyCount)
+
+    def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
+        """See `Taker`. Raises `DataDirError` if only a later release can read the data."""
+        if name == RECORDS:
+            self._count(values)
+        elif name == Table.META:
+            self.meta = read_meta(values[0][CHECKSUM_BYTES:])
+            if self.meta.cluster_version > NEWEST:
+                raise TooNewError(
+                    f"{self.name} is of a cluster with version {self.meta.cluster_version}, but coord "
+                    f"{RELEASES[NEWEST]} only knows {NEWEST}"
+                )
+        if self.taker is not None:
+            self.taker.put(name, keys, values)
+
+    def _count(self, values: Sequence[bytes]) -> None:
+        for value in values:
+            key, _, _, version, _, _ = decode_trusted(value[CHECKSUM_BYTES:])
+            self._keys.note(key, exists=version > 0)
+
+    def result(self, head: SnapshotHead) -> Contents:
+        """Return the facts about a snapshot that was read to its end."""
+        if self.meta is None:
+            raise DataDirError(f"{self.name} is the snapshot of a node without a cluster: it holds nothing")
+        return Contents(head, self.meta, self._keys.total())
+
+
+def inspect(read: Read, name: str) -> Contents:
+    """Check a whole snapshot, and return what it holds. Raises as `scan_snapshot`."""
+    counter = Counter(name)
+    return counter.result(scan_snapshot(read, name, counter))

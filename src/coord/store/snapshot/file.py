@@ -1,0 +1,303 @@
+"""The format of snapshot files. A snapshot is the store at one moment (S6).
+
+A file is a magic and chunks. Each chunk is `length u32, CRC32C u32, payload`, and is checked when it is read. The
+payload is CBOR:
+
+- first the head: `["head", format, index, term]`, and in a backup the release that wrote it
+- then the data: `[database, key lengths, keys, value lengths, values]`, with values as in the store, with checksums
+- last the tail: `["tail", pairs, SHA-256 of all before this chunk]`
+
+A file without a tail is incomplete.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Iterator, Sequence
+from io import BytesIO
+from pathlib import Path
+from struct import Struct
+from struct import error as StructError  # noqa: N812
+from struct import pack as struct_pack
+from struct import unpack as struct_unpack
+from typing import Any, Final, Protocol
+
+from attrs import define, field, frozen
+from crc32c import crc32c
+
+from coord.codec import NotCbor, array_head, bytes_head, decode, encode
+from coord.disk import Disk
+from coord.errors import DamageError, DataDirError, DecodeError
+from coord.limits import BACKUP_CHUNK_BYTES, MIB, SNAPSHOT_CHUNK_BYTES
+from coord.protocol.features import NEWEST, RELEASES
+from coord.store.engine import Pair, View
+from coord.store.layout import CONTENT, check_values
+from coord.store.snapshot.redaction import Discreet
+
+SNAPSHOT_FORMAT: Final = 1
+MAGIC: Final = b"coord-snapshot\r\n"
+PART_SUFFIX: Final = ".part"
+SUFFIX: Final = ".snapshot"
+_FRAME: Final = Struct(">II")
+_CHUNK_BYTES_MAX: Final = SNAPSHOT_CHUNK_BYTES + 16 * MIB
+"""The last pair of a chunk can exceed its size, and can be a record of the largest request."""
+
+Rest = Callable[[], object]
+"""Called between two chunks. It may sleep."""
+
+Read = Callable[[int], bytes]
+"""Returns the next bytes of a file or a pipe: as many as asked for, or fewer at the end."""
+
+
+class TooNewError(DataDirError):
+    """Only a later release can read a file. `scan_snapshot` adds which one."""
+
+
+class Taker(Protocol):
+    """Takes what a snapshot holds, such as a `Stage`."""
+
+    def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
+        """Take pairs of the database `name` as they are stored, in key order."""
+
+
+@frozen
+class SnapshotHead:
+    """The facts about a snapshot file."""
+
+    index: int
+    term: int
+    pairs: int
+    size_bytes: int
+    sha256: bytes
+
+
+def file_name(index: int, term: int) -> str:
+    """Return the name of a finished snapshot. The names of one member sort by index."""
+    return f"snapshot-{index:020d}-{term:020d}{SUFFIX}"
+
+
+def no_rest() -> None:
+    """Do not rest between chunks."""
+
+
+@define
+class Packing:
+    """Makes the bytes of a snapshot file from a view, chunk by chunk. `head` comes with the last one.
+
+    A backup has smaller chunks, names its release, and lacks the key that signs logins.
+    """
+
+    view: View
+    rest: Rest
+    is_backup: bool = False
+    head: SnapshotHead | None = None
+    pairs: int = 0
+    size_bytes: int = 0
+    """Of the chunks so far."""
+    _digest: Any = field(factory=hashlib.sha256)
+
+    def chunks(self) -> Iterator[tuple[bytes, ...]]:
+        """Yield the buffers of each chunk."""
+        view = Discreet(self.view) if self.is_backup else self.view
+        index, term = view.applied
+        release = [RELEASES[NEWEST]] if self.is_backup else []
+        yield self._counted(MAGIC)
+        yield self._chunk(encode(["head", SNAPSHOT_FORMAT, index, term, *release]))
+        for name in CONTENT:
+            for keys, values in batches(view.pairs(name), BACKUP_CHUNK_BYTES if self.is_backup else None):
+                # Without this check, damage could spread to other members.
+                check_values(name, keys, values)
+                self.pairs += len(keys)
+                yield self._chunk(_pack_pairs(name, keys, values))
+                self.rest()
+        sha256 = self._digest.digest()
+        tail = self._chunk(encode(["tail", self.pairs, sha256]))
+        self.head = SnapshotHead(index, term, self.pairs, self.size_bytes, sha256)
+        yield tail
+
+    def _chunk(self, payload: bytes) -> tuple[bytes, ...]:
+        return self._counted(_FRAME.pack(len(payload), crc32c(payload)), payload)
+
+    def _counted(self, *buffers: bytes) -> tuple[bytes, ...]:
+        for data in buffers:
+            self.size_bytes += len(data)
+            self._digest.update(data)
+        return buffers
+
+
+def write_snapshot(
+    disk: Disk, path: Path, view: View, rest: Rest = no_rest, *, is_backup: bool = False
+) -> SnapshotHead:
+    """Write a view into a new file and sync it. An unfinished file is removed."""
+    file = disk.create(path)
+    try:
+        packing, offset = Packing(view, rest, is_backup), 0
+        for buffers in packing.chunks():
+            # Each chunk is synced. The log would have to wait for one large sync at the end.
+            file.write_synced(offset, buffers)
+            offset += sum(map(len, buffers))
+        file.sync()
+    except BaseException:
+        file.close()
+        disk.remove(path)
+        raise
+    file.close()
+    assert packing.head is not None
+    return packing.head
+
+
+def hand_over(view: View, taker: Taker) -> None:
+    """Give all pairs of a view to `taker`, without a file."""
+    for name in CONTENT:
+        for keys, values in batches(view.pairs(name)):
+            taker.put(name, keys, values)
+
+
+def batches(pairs: Iterator[Pair], chunk_bytes: int | None = None) -> Iterator[tuple[list[bytes], list[bytes]]]:
+    """Group keys and values into chunks, by default of `SNAPSHOT_CHUNK_BYTES`. The last pair may exceed that size."""
+    chunk_bytes = chunk_bytes or SNAPSHOT_CHUNK_BYTES
+    while True:
+        keys: list[bytes] = []
+        values: list[bytes] = []
+        size = 0
+        # This loop does no more than it must, because the work for each pair is most of the cost of a snapshot.
+        for key, value in pairs:
+            keys.append(key)
+            values.append(value)
+            size += len(key) + len(value)
+            if size >= chunk_bytes:
+                break
+        if not keys:
+            return
+        yield keys, values
+
+
+def _pack_pairs(name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> bytes:
+    # The same bytes as from `encode`, but with one copy. `encode` would take as long as reading the pairs.
+    return b"".join([array_head(5), encode(name), *_packed(keys), *_packed(values)])
+
+
+def _packed(items: Sequence[bytes]) -> Sequence[bytes]:
+    """Return the parts of two byte strings: all lengths, and all items."""
+    lengths = struct_pack(f">{len(items)}I", *map(len, items))
+    return [bytes_head(len(lengths)), lengths, bytes_head(sum(map(len, items))), *items]
+
+
+def _unpack_lengths(lengths: bytes, data: bytes) -> tuple[int, ...]:
+    sizes: tuple[int, ...] = struct_unpack(f">{len(lengths) // 4}I", lengths)
+    if sum(sizes) != len(data):
+        raise ValueError("lengths do not add up")
+    return sizes
+
+
+def _unpack(sizes: Sequence[int], data: bytes) -> list[bytes]:
+    return list(map(BytesIO(data).read, sizes))
+
+
+def read_snapshot(disk: Disk, path: Path, taker: Taker | None = None, rest: Rest = no_rest) -> SnapshotHead:
+    """Check a whole snapshot file, and give its pairs to `taker`. Raises as `scan_snapshot`."""
+    file = disk.open(path)
+    offset = 0
+
+    def read(length: int) -> bytes:
+        nonlocal offset
+        data = file.read(offset, length)
+        offset += len(data)
+        return data
+
+    try:
+        return scan_snapshot(read, str(path), taker, rest)
+    finally:
+        file.close()
+
+
+def scan_snapshot(read: Read, name: str, taker: Taker | None = None, rest: Rest = no_rest) -> SnapshotHead:
+    """Check a whole snapshot from its first byte on, and give its pairs to `taker`. `name` is for errors.
+
+    Raises `DamageError` if it is cut off, damaged or no snapshot, and `DataDirError` if a newer release wrote it.
+    """
+    try:
+        return _scan(read, name, taker, rest)
+    except (DecodeError, ValueError, TypeError, IndexError, AttributeError, StructError, NotCbor) as error:
+        raise DamageError(f"{name} is not a complete snapshot: {error}; fetch or take it again") from error
+
+
+def _scan(read: Read, name: str, taker: Taker | None, rest: Rest) -> SnapshotHead:
+    digest = hashlib.sha256()
+    chunks = _chunks(read, digest)
+    _, head, size = next(chunks, (b"", b"", 0))
+    version, rest_of_head = _read_head(head)
+    try:
+        if version > SNAPSHOT_FORMAT:
+            raise TooNewError(f"{name} has snapshot format {version}, but this release only knows {SNAPSHOT_FORMAT}")
+        index, term = rest_of_head[:2]
+        pairs, size, sha256 = _scan_chunks(chunks, size, name, taker, rest)
+    except TooNewError as error:
+        # The release is the last item in all later formats too.
+        release = rest_of_head[-1] if rest_of_head else None
+        remedy = f"use coord {release} or later" if type(release) is str else "upgrade"
+        raise DataDirError(f"{error}: {remedy}") from None
+    if read(1):
+        raise ValueError(f"it goes on after its tail at offset {size}")
+    return SnapshotHead(index, term, pairs, size, sha256)
+
+
+def _scan_chunks(
+    chunks: Iterator[tuple[bytes, bytes, int]], size: int, name: str, taker: Taker | None, rest: Rest
+) -> tuple[int, int, bytes]:
+    """Check what follows the head, which ends at `size`. Return the count of pairs, the size and the SHA-256."""
+    count = 0
+    for sha256, payload, end in chunks:
+        part, *items = decode(payload)
+        if part == "tail":
+            if items != [count, sha256]:
+                raise ValueError("its tail does not match its content")
+            return count, end, sha256
+        if part not in CONTENT:
+            # The checksum is right, so this is no damage.
+            raise TooNewError(f"{name} is of a later release, and this one does not know its part {part!r}")
+        key_lengths, keys, value_lengths, values = items
+        key_sizes, value_sizes = _unpack_lengths(key_lengths, keys), _unpack_lengths(value_lengths, values)
+        if len(key_sizes) != len(value_sizes):
+            raise ValueError("there are not as many values as keys")
+        count += len(key_sizes)
+        if taker is not None:
+            taker.put(part, _unpack(key_sizes, keys), _unpack(value_sizes, values))
+        size = end
+        rest()
+    raise ValueError(f"it ends at offset {size}, and its tail is missing")
+
+
+def _read_head(payload: bytes) -> tuple[int, list[Any]]:
+    """Return the format, and the items after it."""
+    if not payload:
+        raise ValueError("its head is missing")
+    kind, version, *rest = decode(payload)
+    if kind != "head" or type(version) is not int:
+        raise ValueError("its head is missing")
+    return version, rest
+
+
+def _chunks(read: Read, digest: Any) -> Iterator[tuple[bytes, bytes, int]]:
+    """Yield `(SHA-256 of all before the chunk, payload, offset of its end)`."""
+    magic = read(len(MAGIC))
+    if magic != MAGIC:
+        raise ValueError("it does not begin like a snapshot" if magic else "it is empty")
+    digest.update(magic)
+    offset = len(MAGIC)
+    while frame := read(_FRAME.size):
+        if len(frame) < _FRAME.size:
+            raise ValueError(f"it ends within a chunk at offset {offset}")
+        length, checksum = _FRAME.unpack(frame)
+        if length > _CHUNK_BYTES_MAX:
+            raise ValueError(f"its chunk at offset {offset} is too long")
+        payload = read(length)
+        if len(payload) < length:
+            raise ValueError(f"it ends within a chunk at offset {offset}")
+        if crc32c(payload) != checksum:
+            raise ValueError(f"its chunk at offset {offset} is damaged")
+        before = digest.digest()
+        digest.update(frame)
+        digest.update(payload)
+        offset += _FRAME.size + length
+        yield before, payload, offset

@@ -1,0 +1,59 @@
+"""What a backup leaves out: whoever finds one must not be able to log in to the cluster that it is from."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import cached_property
+
+from attrs import frozen
+
+from coord.mvcc.auth.rows import with_token_key
+from coord.mvcc.backend import Table
+from coord.mvcc.restore import read_meta
+from coord.protocol.features import USERS
+from coord.store.engine import Pair, View
+from coord.store.layout import open_value, seal_value
+
+
+@frozen
+class Discreet:
+    """A `View` without the key that signs logins. A restored cluster makes a new one."""
+
+    view: View
+
+    @property
+    def applied(self) -> tuple[int, int]:
+        """See `View`."""
+        return self.view.applied
+
+    def pairs(self, name: str) -> Iterator[Pair]:
+        """See `View`."""
+        return _without_token_key(self.view.pairs(name)) if name == Table.AUTH else self.view.pairs(name)
+
+
+def _without_token_key(pairs: Iterator[Pair]) -> Iterator[Pair]:
+    for key, value in pairs:
+        # `open_value` checks it, because a new checksum must not hide damage.
+        yield key, seal_value(key, with_token_key(key, open_value(Table.AUTH, key, value), b""))
+
+
+@frozen
+class ForItsVersion:
+    """A `View` without the row that deleted users leave, at a cluster version without users. Release 0.1 refuses it."""
+
+    view: View
+
+    @property
+    def applied(self) -> tuple[int, int]:
+        """See `View`."""
+        return self.view.applied
+
+    def pairs(self, name: str) -> Iterator[Pair]:
+        """See `View`."""
+        pairs = self.view.pairs(name)
+        return (pair for pair in pairs if self._has_users) if name == Table.AUTH else pairs
+
+    @cached_property
+    def _has_users(self) -> bool:
+        rows = (read_meta(open_value(Table.META, *pair)) for pair in self.view.pairs(Table.META))
+        return all(USERS.is_on(meta.cluster_version) for meta in rows)

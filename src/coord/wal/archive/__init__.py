@@ -1,0 +1,1 @@
+"""The log archive: copies of applied entries, for point-in-time restore."""

@@ -1,0 +1,121 @@
+"""Reads the entries after a backup from an archive. What one member's files lack, those of another can have."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from operator import attrgetter
+from pathlib import Path
+
+from attrs import define, evolve, field
+
+from coord.disk import RealDisk
+from coord.errors import DamageError, DataDirError
+from coord.wal.archive.file import ArchiveFile, Link, Stretch, are_linked, link
+from coord.wal.archive.writer import FileName, list_files
+
+
+@define
+class ArchiveReader:
+    """The files of one cluster in a directory. They are only read."""
+
+    directory: Path
+    cluster_id: int
+    damage: str = ""
+    """What is wrong with the last file that was found damaged."""
+    _files: Sequence[FileName] = field(init=False)
+    _is_own: dict[str, bool] = field(factory=dict)
+
+    @_files.default
+    def _list(self) -> Sequence[FileName]:
+        return list_files(RealDisk(), self.directory)
+
+    @property
+    def is_empty(self) -> bool:
+        """True if there is nothing of this cluster."""
+        return not any(map(self._belongs, self._files))
+
+    def after(self, index: int, term: int) -> Iterator[Stretch]:
+        """Yield what follows an entry, without gaps, as far as any member has it."""
+        before, has_more = (term, 0), True
+        while has_more:
+            has_more = False
+            for name in self._near(index + 1):
+                for stretch in self._read(name):
+                    if stretch.last_index <= index:
+                        continue
+                    rest = _rest(stretch, index, before)
+                    if rest is None:
+                        break
+                    index, before, has_more = rest.last_index, link(rest.entries[-1]), True
+                    self.damage = ""
+                    yield rest
+                if has_more:
+                    break
+
+    def before(self, index: int) -> Iterator[Stretch]:
+        """Yield stretches that a member has shortly before an entry, up to the one with the entry."""
+        for name in self._near(index)[:1]:
+            for stretch in self._read(name):
+                if stretch.first_index > index:
+                    return
+                yield stretch
+
+    def goes_on_at(self, index: int) -> int:
+        """Return the first entry after a missing one, or 0 if there is none."""
+        found = [
+            next((name.first_index for name in self._files if name.first_index > index and self._belongs(name)), 0)
+        ]
+        for name in self._near(index):
+            stretches = self._read(name)
+            found.append(next((stretch.first_index for stretch in stretches if stretch.first_index > index), 0))
+        return min(filter(None, found), default=0)
+
+    def _near(self, index: int) -> list[FileName]:
+        """Return the files that can have this entry: two of each member at most, the best ones first."""
+        files = [name for name in self._files if name.first_index <= index]
+        found: dict[str, FileName] = {}
+        # After a data directory was put back to an older copy, indexes come again, and the newest file counts. But a
+        # clock can go back too.
+        for order in (attrgetter("name"), attrgetter("first_index")):
+            members: set[int] = set()
+            for name in sorted(files, key=order, reverse=True):
+                if name.member not in members and self._belongs(name):
+                    members.add(name.member)
+                    found[name.name] = name
+        return list(found.values())
+
+    def _belongs(self, name: FileName) -> bool:
+        if name.name not in self._is_own:
+            with self._open(name) as archive:
+                self._is_own[name.name] = self._is_of_cluster(archive)
+        return self._is_own[name.name]
+
+    def _read(self, name: FileName) -> Iterator[Stretch]:
+        with self._open(name) as archive:
+            if self._is_of_cluster(archive):
+                try:
+                    yield from archive.stretches()
+                except DamageError as error:
+                    self.damage = str(error)
+
+    @contextmanager
+    def _open(self, name: FileName) -> Iterator[ArchiveFile]:
+        path = self.directory / name.name
+        with path.open("rb") as file:
+            yield ArchiveFile(file.read, str(path))
+
+    def _is_of_cluster(self, archive: ArchiveFile) -> bool:
+        try:
+            return archive.origin().cluster_id == self.cluster_id
+        except (DamageError, DataDirError) as error:
+            self.damage = str(error)
+            return False
+
+
+def _rest(stretch: Stretch, index: int, before: Link) -> Stretch | None:
+    """Return the entries of a stretch that follow an entry, or None if they do not."""
+    known = index + 1 - stretch.first_index
+    if known < 0 or not are_linked(before, link(stretch.entries[known - 1]) if known else stretch.before):
+        return None
+    return evolve(stretch, before=before, entries=stretch.entries[known:])

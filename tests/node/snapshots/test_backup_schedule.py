@@ -1,0 +1,216 @@
+"""Members make backups by themselves: one after the other, and with a warning when there is none."""
+
+from __future__ import annotations
+
+import errno
+import os
+import random
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+from attrs import define, field
+
+from coord.disk import disk_error
+from coord.node.node import Node
+from coord.store.snapshot.contents import Contents, inspect
+from coord.testing.sim_disk import SimDisk
+from coord.testing.sim_worker import SimWorker
+from tests.node.cluster_rig import NAMES, Trial, play_three
+
+DIRECTORY = Path("/backups")
+INTERVAL_S = 200.0
+BACKUP_S = 5.0
+"""How long a backup takes here on average, if it is slow."""
+
+
+@define(eq=False)
+class Diary:
+    """Notes who makes a backup when. It stands for the log of a schedule."""
+
+    making: set[str] = field(factory=set)
+    most: int = 0
+    made: list[str] = field(factory=list)
+
+    def follow(self, name: str, node: Node) -> None:
+        log = node.schedule.log
+
+        def note(event: str, /, **fields: Any) -> None:
+            log(event, **fields)
+            if event == "backup.file.started":
+                self.making.add(name)
+                self.most = max(self.most, len(self.making))
+            elif event in ("backup.file.finished", "backup.file.failed"):
+                self.making.discard(name)
+                self.made += [name] if event == "backup.file.finished" else []
+
+        node.schedule.log = note
+
+
+async def until(is_so: Callable[[], bool], within_s: float) -> None:
+    with trio.fail_after(within_s):
+        while True:
+            if is_so():
+                return
+            await trio.sleep(0.5)
+
+
+def with_directory(_: str, node: Node) -> None:
+    node.seams.disk.make_directory(DIRECTORY)
+
+
+def play(story: Callable[[Trial], Awaitable[None]], **settings: Any) -> Trial:
+    # Slow heartbeats, because an hour of them takes long.
+    options = {"heartbeat_s": 1.0, "election_s": 10.0, "state_check_interval_s": 0.0, "founds_newest": True}
+    options |= {"backup_directory": DIRECTORY, "backup_interval_s": INTERVAL_S, "backups_kept": 2}
+    return play_three(story, limit_s=1e6, **{"options": options, "on_node": with_directory, **settings})
+
+
+def slow_down(trial: Trial, diary: Diary, *names: str) -> None:
+    """Let backups take long."""
+    for name in names:
+        worker = SimWorker(random.Random(name), BACKUP_S)
+        trial.nursery.start_soon(worker.run)
+        trial.nodes[name].schedule.worker = worker
+        diary.follow(name, trial.nodes[name])
+
+
+def contents(trial: Trial, name: str, file: str) -> Contents:
+    """Check a backup, and return what it holds."""
+    opened, offset = trial.hosts[name].disk.open(DIRECTORY / file), 0
+
+    def read(length: int) -> bytes:
+        nonlocal offset
+        offset += length
+        return opened.read(offset - length, length)
+
+    return inspect(read, file)
+
+
+def test_members_make_backups_one_after_the_other_though_the_leader_dies() -> None:
+    diary = Diary()
+
+    async def story(trial: Trial) -> None:
+        slow_down(trial, diary, *NAMES)
+        await until(lambda: len(diary.made) == 3, INTERVAL_S)
+        assert sorted(diary.made) == list(NAMES)
+        leader = await trial.leader()
+        await until(lambda: bool(diary.making), 2 * INTERVAL_S)
+        await trial.kill(leader)
+        diary.making.discard(leader)
+        before = len(diary.made)
+        await until(lambda: set(diary.made[before:]) == set(NAMES) - {leader}, 2 * INTERVAL_S)
+        await trial.start(leader)
+        slow_down(trial, diary, leader)
+        before = len(diary.made)
+        await until(lambda: set(diary.made[before:]) == set(NAMES), 3 * INTERVAL_S)
+
+    play(story)
+    assert diary.most == 1
+
+
+def test_a_member_keeps_its_last_backups_and_all_other_files() -> None:
+    others = ["coord-0000000000000001-n1-20260101T000000Z-5.snapshot", "notes.txt", "snapshot-1.snapshot", "x.part"]
+
+    async def story(trial: Trial) -> None:
+        disk, node = trial.hosts["n1"].disk, trial.nodes["n1"]
+        for name in others:
+            disk.create(DIRECTORY / name).close()
+        for number in range(4):
+            await trial.client("n1").put(b"key/%d" % number, b"value")
+            made = len(trial.hosts["n1"].log.of("backup.file.finished"))
+            await until(lambda: len(trial.hosts["n1"].log.of("backup.file.finished")) > made, 2 * INTERVAL_S)  # noqa: B023
+        files = trial.hosts["n1"].log.of("backup.file.finished")
+        assert set(disk.list(DIRECTORY)) == {*others, *(fields["file"] for fields in files[-2:])}
+        found = contents(trial, "n1", files[-1]["file"])
+        assert (found.keys, found.meta.revision) == (4, files[-1]["revision"])
+        assert found.meta.revision == node.revision
+        assert 0 <= node.status()["backupAgeSeconds"] < INTERVAL_S
+        assert not node.warnings
+
+    play(story)
+
+
+def test_a_restarted_member_counts_from_its_last_backup() -> None:
+    async def story(trial: Trial) -> None:
+        log = trial.hosts["n2"].log
+        await until(lambda: bool(log.of("backup.file.finished")), 60)
+        await trial.kill("n2", power=False)
+        await trio.sleep(INTERVAL_S / 2)
+        await trial.start("n2")
+        await until(lambda: trial.nodes["n2"].schedule.age_s >= INTERVAL_S / 2, 10)
+        await trio.sleep(INTERVAL_S / 3)
+        assert len(log.of("backup.file.finished")) == 1
+        await until(lambda: len(log.of("backup.file.finished")) == 2, INTERVAL_S / 3)
+
+    play(story)
+
+
+def forbid(disk: SimDisk, patch: pytest.MonkeyPatch) -> None:
+    def create(path: Path) -> None:
+        error = PermissionError(errno.EACCES, "Permission denied")
+        raise disk_error("create", path, error) from error
+
+    patch.setattr(disk, "create", create)
+
+
+def fill(disk: SimDisk, patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(disk, "capacity_bytes", 0)
+
+
+@pytest.mark.parametrize(
+    ("harm", "remedy"),
+    [(forbid, f"runs as user {os.geteuid()}: let it write there"), (fill, "keep fewer backups")],
+)
+def test_a_backup_that_fails_is_told_and_made_later(
+    harm: Callable[[SimDisk, pytest.MonkeyPatch], None], remedy: str
+) -> None:
+    """The data of these nodes is on another disk than the backups."""
+
+    async def story(trial: Trial) -> None:
+        schedule, log = trial.nodes["n1"].schedule, trial.hosts["n1"].log
+        await until(lambda: bool(log.of("backup.file.finished")), 60)
+        disk = schedule.disk = schedule.store.disk = SimDisk()  # type: ignore[attr-defined]
+        disk.make_directory(DIRECTORY)
+        with pytest.MonkeyPatch.context() as patch:
+            harm(disk, patch)
+            await until(lambda: schedule.is_missed, INTERVAL_S + 60)
+            assert remedy in log.of("backup.file.failed")[-1]["error"]
+            assert remedy in trial.nodes["n1"].status()["errors"][0]
+            await trial.client("n1").put(b"clients", b"go on")
+            assert disk.list(DIRECTORY) == []
+        await until(lambda: not schedule.is_missed, INTERVAL_S + 60)
+        assert trial.nodes["n1"].status()["errors"] == []
+        assert len(disk.list(DIRECTORY)) == 1
+
+    play(story)
+
+
+def test_a_missing_directory_is_not_made_because_its_disk_may_be_missing() -> None:
+    async def story(trial: Trial) -> None:
+        node = trial.nodes["n3"]
+        await until(lambda: node.schedule.is_missed, 60)
+        assert node.status()["errors"] == [
+            f"there is no backup: {DIRECTORY} does not exist: mount or create it, and let this node's user write there"
+        ]
+        assert node.status()["backupAgeSeconds"] == -1
+        node.seams.disk.make_directory(DIRECTORY)
+        await until(lambda: not node.schedule.is_missed and node.schedule.age_s >= 0, 2 * INTERVAL_S)
+
+    play(story, on_node=lambda name, node: None)
+
+
+def test_a_disk_that_does_not_answer_is_told_and_holds_up_nobody_else() -> None:
+    async def story(trial: Trial) -> None:
+        hanging = trial.nodes["n1"]
+        await until(lambda: all(node.schedule.age_s >= 0 for node in trial.nodes.values()), 60)
+        hanging.schedule.worker = SimWorker(random.Random(1))  # nobody runs its jobs
+        await trio.sleep(1.9 * INTERVAL_S)
+        assert hanging.schedule.is_missed
+        assert "a disk that does not answer" in hanging.status()["errors"][0]
+        assert trial.hosts["n1"].log.of("backup.schedule.late")
+        assert not any(trial.nodes[name].schedule.is_missed for name in ("n2", "n3"))
+
+    play(story)

@@ -1,0 +1,186 @@
+"""The NOSPACE alarm follows the actual space on each member, even if somebody else changes the alarm."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+
+import pytest
+import trio
+
+from coord.errors import ApiError
+from coord.node.node import Node
+from coord.node.storage.quota import SILENT_S, SpaceWatch
+from coord.protocol.ops import AlarmAction, Method, Op
+from coord.testing.sim_node import SimClient, SimHost
+from coord.types import AlarmType
+from tests.node.cluster_rig import Trial, play_three, until
+from tests.node.conftest import play
+
+
+def test_an_alarm_that_is_disarmed_at_once_is_raised_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(host: SimHost, node: Node) -> None:
+        client = SimClient(node)
+        node.space.quota_bytes = 1
+        raised = trio.Event()
+        changed = node.space.alarms_changed
+
+        def tell() -> None:
+            changed()
+            raised.set()
+
+        monkeypatch.setattr(SpaceWatch, "alarms_changed", lambda space: tell())
+        await raised.wait()
+        node.log_writer.worker.delay_s_max = 0.0  # type: ignore[attr-defined]
+        await client.write(Op.ALARM, [int(AlarmAction.DEACTIVATE), node.member_id, int(AlarmType.NOSPACE)])
+        assert not node.space.is_raised()
+        await trio.sleep(3)
+        assert node.space.is_raised()
+        assert await client.request(Method.ALARM_LIST, []) == [[node.member_id, int(AlarmType.NOSPACE)]]
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+def test_an_alarm_that_is_raised_by_hand_can_be_looked_at_and_ends_by_itself(is_named: bool) -> None:
+    async def scenario(host: SimHost, node: Node) -> None:
+        client = SimClient(node)
+        alarm = [node.member_id if is_named else 0, int(AlarmType.NOSPACE)]
+        await client.write(Op.ALARM, [int(AlarmAction.ACTIVATE), *alarm])
+        await trio.sleep(4)
+        assert await client.request(Method.ALARM_LIST, []) == [alarm]
+        await trio.sleep(4)
+        assert await client.request(Method.ALARM_LIST, []) == []
+
+    play(scenario)
+
+
+def test_refusals_while_the_alarm_is_on_cost_no_entries() -> None:
+    async def scenario(host: SimHost, node: Node) -> None:
+        client = SimClient(node)
+        node.space.quota_bytes = 1
+        await trio.sleep(2)
+        last = node.raft.log.last_index
+        for _ in range(50):
+            try:
+                await client.put(b"a", b"1")
+            except ApiError:
+                await trio.sleep(0.1)
+        assert node.raft.log.last_index == last
+
+    play(scenario)
+
+
+def alarms(trial: Trial, name: str) -> list[int]:
+    """Return the ids of the members that have a NOSPACE alarm, as one member sees it."""
+    return sorted(member for member, kind in trial.nodes[name].machine.alarms if kind == AlarmType.NOSPACE)
+
+
+async def told_alarms(trial: Trial, name: str) -> object:
+    return await trial.client(name).request(Method.ALARM_LIST, [])
+
+
+@pytest.mark.parametrize("is_leader", [False, True])
+def test_one_member_with_a_full_disk_is_named_and_stops_nobody(is_leader: bool) -> None:
+    """S16: the others have room and are a quorum. The full member gets the missing entries when it has room again."""
+
+    async def story(trial: Trial) -> None:
+        leader = await trial.leader()
+        name = leader if is_leader else trial.followers()[0]
+        full, disk = trial.nodes[name], trial.hosts[name].disk
+        await trial.client(leader).put(b"a", b"1")
+        disk.capacity_bytes = 0
+        named = [[full.member_id, int(AlarmType.NOSPACE)]]
+        for other in trial.nodes:
+            await until(lambda other=other: trial.nodes[other].space.alarms() == [tuple(named[0])])
+        await until(lambda: trial.nodes[name].raft.leader_id not in (0, full.member_id))
+        others = [other for other in trial.nodes if other != name]
+        for number in range(40):
+            await trial.client(others[number % 2]).put(b"b%d" % number, bytes(10_000))
+        for other in others:
+            assert await told_alarms(trial, other) == named
+            assert f"memberID:{full.member_id:x} alarm:NOSPACE " in trial.nodes[other].status()["errors"]
+        assert not any(alarms(trial, other) for other in trial.nodes), "it restricts the others"
+        disk.capacity_bytes = None
+        await until(lambda: not any(node.space.alarms() for node in trial.nodes.values()), 2 * SILENT_S)
+        await trial.client(name).put(b"a", b"3")
+        await trial.agree()
+
+    play_three(story)
+
+
+def test_disks_that_leave_no_quorum_restrict_all_until_there_is_one_again() -> None:
+    async def story(trial: Trial) -> None:
+        leader = await trial.leader()
+        full = trial.followers()
+        ids = sorted(trial.nodes[name].member_id for name in full)
+        for name in full:
+            trial.hosts[name].disk.capacity_bytes = 0
+        expected = [(member, int(AlarmType.NOSPACE)) for member in ids]
+        # Each member has to hear from the others that their disks are full.
+        await until(lambda: all(node.space.alarms() == expected for node in trial.nodes.values()))
+        for name in (leader, *full):
+            with pytest.raises(ApiError, match="database space exceeded"):
+                await trial.client(name).put(b"a", b"2")
+        await trio.sleep(3 * SILENT_S)
+        assert trial.nodes[leader].space.alarms() == expected
+        trial.hosts[full[0]].disk.capacity_bytes = None
+        still = [(trial.nodes[full[1]].member_id, int(AlarmType.NOSPACE))]
+        await until(lambda: trial.nodes[leader].space.alarms() == still)
+        await until(lambda: not trial.nodes[leader].space.is_raised())
+        await trial.client(leader).put(b"a", b"3")
+        trial.hosts[full[1]].disk.capacity_bytes = None
+        await trial.agree()
+
+    play_three(story)
+
+
+def test_each_member_is_judged_by_its_own_quota_and_reports_no_more_than_needed() -> None:
+    async def story(trial: Trial) -> None:
+        leader = await trial.leader()
+        name = trial.followers()[0]
+        node = trial.nodes[name]
+        sent: list[float] = []
+        send = node.space.send
+
+        def count(reports: object) -> None:
+            sent.append(trio.current_time())
+            send(reports)  # type: ignore[arg-type]
+
+        node.space.send = count
+        await trio.sleep(1)
+        node.space.quota_bytes = 1
+        await until(lambda: alarms(trial, leader) == [node.member_id], 2.5)
+        sent.clear()
+        await trio.sleep(100)
+        assert 15 <= len(sent) <= 25
+        for number in range(40):
+            node.space.quota_bytes = number % 2
+            await trio.sleep(0.5)
+        assert min(later - sooner for sooner, later in pairwise(sent)) > 0.9
+        node.space.quota_bytes = 0
+        await until(lambda: not alarms(trial, leader), 2.5)
+
+    play_three(story)
+
+
+def test_the_alarm_of_a_member_that_is_gone_does_not_stay() -> None:
+    """A new leader must not clear the alarm before it has heard from the member, which may still be full."""
+
+    async def story(trial: Trial) -> None:
+        first = await trial.leader()
+        name = trial.followers()[0]
+        trial.nodes[name].space.quota_bytes = 1
+        full = trial.nodes[name].member_id
+        await until(lambda: alarms(trial, first) == [full])
+        await trial.kill(first)
+        second = await trial.leader()
+        await trio.sleep(2 * SILENT_S)
+        assert all(alarms(trial, other) == [full] for other in trial.nodes)
+        assert not trial.hosts[second].log.of("alarm.state.cleared")
+        await trial.start(first)
+        await trial.kill(name)
+        third = await trial.leader()
+        await until(lambda: not alarms(trial, third), 3 * SILENT_S)
+        await trial.client(third).put(b"a", b"1")
+
+    play_three(story)

@@ -1,0 +1,139 @@
+"""What is left of a lost majority becomes a cluster of one, wholly or not at all."""
+
+from __future__ import annotations
+
+import shutil
+from functools import partial
+from pathlib import Path
+
+import lmdb
+import pytest
+from attrs import evolve
+
+from coord.disk import ReadOnlyDisk, RealDisk
+from coord.errors import DataDirError
+from coord.mvcc.backend import Table
+from coord.mvcc.restore import JUMP
+from coord.node.members.bootstrap import forget_old_cluster
+from coord.protocol.cluster_ids import is_successor
+from coord.store.offline.reader import open_survivor
+from coord.store.offline.recover import make_lone
+from coord.wal.recovery import recover
+from tests.killing import kill_at_every_step
+from tests.mvcc.rig import Rig
+
+from .survivors import OTHERS, OWN, SEGMENT_BYTES, install_unswitched, keys_of, make_directory, random64, started
+
+
+def recovered(path: Path) -> None:
+    with open_survivor(RealDisk(), path) as survivor:
+        make_lone(RealDisk(), survivor, random64)
+
+
+def contents(path: Path) -> dict[str, bytes]:
+    return {str(each.relative_to(path)): each.read_bytes() for each in path.rglob("*") if each.is_file()}
+
+
+def check_recovered(path: Path, rig: Rig) -> None:
+    before = rig.machine
+    with started(path) as found:
+        machine = found.machine
+        assert is_successor(before.cluster_id, machine.cluster_id)
+        assert keys_of(machine) == keys_of(before)
+        assert machine.revision == machine.compact_revision == before.revision + JUMP, "S27"
+        assert found.log.last_index == before.applied_index + JUMP, "S17: no client's id comes again"
+        assert (before.client_count, machine.client_count) == (1, 0)
+        assert (list(machine.leases()), machine.lease_keys(5)) == ([(5, 60)], [b"leased"])
+        rows = [(member.id, member.is_learner, member.becomes_voter) for member in machine.members.values()]
+        assert rows == [(OWN.id, False, False), *((member.id, True, True) for member in OTHERS)]
+        forget_old_cluster(found.directory, machine, found.log)
+        assert not found.directory.peers, "S1: the old members' ids come back with empty directories"
+
+
+def test_all_that_the_log_holds_is_kept(tmp_path: Path) -> None:
+    rig = make_directory(tmp_path / "data")
+    with started(tmp_path / "data") as found:
+        forget_old_cluster(found.directory, found.machine, found.log)
+        assert found.directory.peers, "the others are forgotten only after a recovery"
+    recovered(tmp_path / "data")
+    for _ in range(2):
+        check_recovered(tmp_path / "data", rig)
+
+
+def test_looking_changes_nothing_and_tells_how_new_the_data_are(tmp_path: Path) -> None:
+    rig = make_directory(tmp_path / "data")
+    before = contents(tmp_path / "data")
+    with open_survivor(ReadOnlyDisk(), tmp_path / "data") as survivor:
+        assert survivor.place == (2, rig.machine.applied_index)
+        assert (survivor.keys, survivor.machine.revision, survivor.uncertain) == (6, rig.machine.revision, 2)
+    assert contents(tmp_path / "data") == before
+
+
+def test_a_snapshot_that_was_being_installed_counts(tmp_path: Path) -> None:
+    rig = make_directory(tmp_path / "data")
+    index = rig.machine.applied_index
+    install_unswitched(tmp_path / "data")
+    before = contents(tmp_path / "data")
+    with open_survivor(ReadOnlyDisk(), tmp_path / "data") as survivor:
+        assert (survivor.place, keys_of(survivor.machine)) == ((2, index + 10), keys_of(rig.machine))
+    assert contents(tmp_path / "data") == before
+    rig.machine.applied_index += 10
+    recovered(tmp_path / "data")
+    check_recovered(tmp_path / "data", rig)
+
+
+def test_a_store_of_the_first_release_is_read(tmp_path: Path) -> None:
+    rig = make_directory(tmp_path / "data")
+    with lmdb.open(str(tmp_path / "data" / "store"), max_dbs=20) as env, env.begin(write=True) as txn:
+        txn.drop(env.open_db(Table.AUTH.encode(), txn), delete=True)
+    recovered(tmp_path / "data")
+    check_recovered(tmp_path / "data", rig)
+
+
+def test_a_removed_member_is_not_the_one_to_take(tmp_path: Path) -> None:
+    make_directory(tmp_path / "data", members=OTHERS)
+    with pytest.raises(DataDirError, match="a member that its cluster has removed: take that of another member"):
+        recovered(tmp_path / "data")
+
+
+def test_a_learner_may_be_what_is_left(tmp_path: Path) -> None:
+    rig = make_directory(tmp_path / "data", members=(evolve(OWN, is_learner=True), *OTHERS))
+    recovered(tmp_path / "data")
+    check_recovered(tmp_path / "data", rig)
+
+
+def test_nothing_is_recovered_twice(tmp_path: Path) -> None:
+    make_directory(tmp_path / "data")
+    recovered(tmp_path / "data")
+    before = contents(tmp_path / "data")
+    with pytest.raises(DataDirError, match="needs no other member"):
+        recovered(tmp_path / "data")
+    assert {**contents(tmp_path / "data"), "lock": b""} == {**before, "lock": b""}
+
+
+def test_a_recovery_that_is_killed_leaves_the_old_cluster_or_the_new_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("coord.store.offline.recover.recover_log", partial(recover, segment_bytes=SEGMENT_BYTES))
+    rig = make_directory(tmp_path / "made")
+    path = tmp_path / "data"
+    shutil.copytree(tmp_path / "made", path)
+    outcomes = []
+    for _ in kill_at_every_step(partial(recovered, path)):
+        with open_survivor(ReadOnlyDisk(), path) as survivor:
+            is_new = survivor.is_alone
+            assert keys_of(survivor.machine) == keys_of(rig.machine)
+        with started(path) as found:
+            outcomes.append(found.machine.cluster_id != rig.machine.cluster_id)
+            assert outcomes[-1] is is_new
+            assert keys_of(found.machine) == keys_of(rig.machine)
+        if outcomes[-1]:
+            check_recovered(path, rig)
+        else:
+            recovered(path)
+            check_recovered(path, rig)
+        shutil.rmtree(path)
+        shutil.copytree(tmp_path / "made", path)
+    check_recovered(path, rig)
+    assert outcomes == sorted(outcomes), "one step decides"
+    assert set(outcomes) == {False, True}

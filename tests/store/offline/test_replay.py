@@ -1,0 +1,312 @@
+"""A backup and an archive give back the state of any later moment, equal in hash to what it was."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from coord.codec import encode
+from coord.disk import RealDisk
+from coord.errors import NodeError
+from coord.mvcc.machine import StateMachine
+from coord.mvcc.state_hash import digest_steps, hash_users
+from coord.protocol.entries import Frame, WritesHeader, encode_entry, encode_version, encode_writes
+from coord.protocol.features import NEWEST
+from coord.protocol.ops import EntryKind, Op, Settled
+from coord.raft.types import Entry
+from coord.store.offline.replay import Moment, Reached, replay
+from coord.store.store import Store, open_store
+from coord.testing.model import Answer
+from coord.wal.archive.file import Origin, Stretch, link
+from coord.wal.archive.writer import ArchiveWriter
+from tests.mvcc.rig import COMPACT, DELETE, GRANT, PUT, TXN, Rig, frame, opened, run
+
+CLUSTER, START_MS = 99, 1_800_000_000_000
+END = 21
+"""The last entry."""
+TOKEN_KEY = b"signs logins"
+
+
+class History(Rig):
+    """A member that notes when each entry was proposed, and the hashes of its state after it."""
+
+    def __init__(self) -> None:
+        self.now_ms = START_MS
+        self.times: dict[int, int] = {}
+        self.revisions: dict[int, int] = {}
+        self.hashes: dict[int, object] = {}
+        self.past: dict[int, tuple[int, int]] = {}
+        """The hash of the keys at each revision, as it was after the entry that made it."""
+        super().__init__()
+
+    def apply(self, data: bytes) -> Any:
+        before = self.machine.revision
+        applied = super().apply(data)
+        index = self.machine.applied_index
+        for revision in range(before + 1, self.machine.revision + 1):
+            self.past[revision] = self.hash(revision)
+        self.times[index], self.revisions[index] = self.now_ms, self.machine.revision
+        self.hashes[index] = hashes(self.machine)
+        self.now_ms += 1_000
+        return applied
+
+    def frames(self, *frames: Frame, max_txn_ops: int = 128) -> list[Answer]:
+        entry = encode_writes(WritesHeader(7, 1, max_txn_ops, self.now_ms), frames)
+        return [opened(answer) for answer in self.apply(entry).answers]
+
+    def of_leases(self, kind: EntryKind, what: list[Any], *, term: int | None = None) -> None:
+        """Apply an expiry or a checkpoint."""
+        body = encode([self.term if term is None else term, self.machine.applied_index, what])
+        self.apply(encode_entry(kind, [self.now_ms], body))
+
+
+def hashes(machine: StateMachine) -> object:
+    """Return hashes of everything that is replicated."""
+    state = machine.copy_state()
+    return run(machine.hash_kv(machine.revision)), run(digest_steps(state)), run(hash_users(state))
+
+
+def fill(history: History) -> None:
+    """Do everything that members do, with several writes in most entries."""
+    client = history.register()
+    history.apply(encode_version(NEWEST))
+    history.put(b"a", b"1")
+    history.entry(*([number, PUT, None, [b"a", b"%d" % number]] for number in range(1, 5)), client=client, low=1)
+    history.write(GRANT, 60, 5)
+    history.write(GRANT, 60, 6)
+    history.frames(
+        frame([5, PUT, None, [b"b", b"2", 5]], [6, TXN, None, [[], [[PUT, [b"c", b"3", 6]], [PUT, [b"d", b"4"]]], []]],
+              client=client, low=3),
+        frame([0, DELETE, None, [b"a"]], [0, PUT, None, [b"", b"refused"]], [0, PUT, None, [b"a", b"again"]]),
+    )  # fmt: skip
+    history.entry([6, PUT, None, [b"another", b"write"]], [7, PUT, None, [b"e", b"5"]], client=client, low=6)
+    history.of_leases(EntryKind.CHECKPOINT, [[5, 30_000]])
+    # Another member leads.
+    history.term += 1
+    history.apply(encode_entry(EntryKind.NOOP, None, b""))
+    history.of_leases(EntryKind.EXPIRY, [5, 6], term=1)
+    history.write(Op.USER_ADD, "root", "")
+    history.write(Op.USER_GRANT, "root", "root")
+    history.of_leases(EntryKind.EXPIRY, [5, 6])
+    history.write(COMPACT, history.machine.revision - 2)
+    history.write(Op.ROLE_ADD, "app")
+    history.entry([0, int(Op.AUTH_ENABLE), None, []], settled={0: (int(Settled.TOKEN_KEY), TOKEN_KEY)}, user="root")
+    history.entry(*([0, PUT, None, [b"f", b"%d" % number]] for number in range(3)), user="root")
+    history.entry([0, PUT, None, [b"f", b"denied"]], user="nobody")
+    history.entry([0, DELETE, None, [b"\0", b"\0"]], user="root")
+
+
+@pytest.fixture(scope="module")
+def history() -> History:
+    history = History()
+    fill(history)
+    return history
+
+
+def sealed(store: Store, machine: StateMachine) -> None:
+    machine.flush_rows()
+    store.seal(machine.applied_index, machine.applied_term)
+    job = store.flush_job(machine.applied_index)
+    assert job is not None
+    job.run()
+    store.flushed(job)
+
+
+def backup(entries: Sequence[Entry], path: Path) -> Path:
+    """Return a backup of the state after these entries."""
+    store = open_store(RealDisk(), path / "store", reserve_bytes=0)
+    machine = StateMachine(store)
+    for entry in entries:
+        machine.apply(*entry)
+    sealed(store, machine)
+    job = store.snapshot_job(path / "backups", is_backup=True)
+    job.run()
+    store.close()
+    return job.path
+
+
+def archive(history: History, path: Path, *parts: tuple[int, int], member: int = 7) -> Path:
+    """Write the entries from … to of each part, in stretches of up to four and one file for each part."""
+    writer = ArchiveWriter(RealDisk(), path)
+    for first, last in parts:
+        for begin in range(first, last + 1, 4):
+            entries = history.entries[begin - 1 : min(begin + 3, last)]
+            index = entries[-1][0]
+            before = link(history.entries[begin - 2]) if begin > 1 else (0, 0)
+            written_ms = history.times[index] + 900
+            stretch = Stretch(written_ms, history.revisions[index], before, entries)
+            writer.write(Origin(CLUSTER, member), stretch)
+        writer.close()
+    return path
+
+
+def moved(file: Path, files: Path, moment: Moment, work: Path) -> Reached:
+    work.mkdir(exist_ok=True)
+    with file.open("rb") as opened_file:
+        return replay(RealDisk(), opened_file.read, "the backup", files, moment, work)
+
+
+def state_of(file: Path, work: Path) -> StateMachine:
+    """Return the state in a snapshot, as a member that gets it has it."""
+    index, term = map(int, file.stem.removeprefix("snapshot-").split("-"))
+    store = open_store(RealDisk(), work / "installed", reserve_bytes=0)
+    job = store.install_job(file, index, term)
+    assert job is not None
+    job.run()
+    store.switch()
+    machine = StateMachine(store)
+    run(machine.load())
+    return machine
+
+
+@pytest.fixture(scope="module")
+def made(history: History, tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
+    """A backup after the first four entries, and an archive of all."""
+    path = tmp_path_factory.mktemp("made")
+    return backup(history.entries[:4], path), archive(history, path / "archive", (1, 9), (10, len(history.entries)))
+
+
+def state_after(reached: Reached, work: Path) -> object:
+    machine = state_of(reached.file, work)
+    if machine.auth.is_on:
+        assert machine.auth.token_key == b"", "a backup leaves out the key that signs logins"
+        machine.auth.token_key = TOKEN_KEY
+    return hashes(machine)
+
+
+@pytest.mark.parametrize("index", range(4, END + 1))
+def test_a_time_gives_the_state_after_the_last_entry_before_it(
+    index: int, history: History, made: tuple[Path, Path], tmp_path: Path
+) -> None:
+    assert len(history.entries) == END
+    reached = moved(*made, Moment(time_ms=history.times[index] + 500), tmp_path)
+    assert reached.revision == history.revisions[index]
+    assert state_after(reached, tmp_path) == history.hashes[index]
+
+
+def test_a_moment_before_the_first_entry_after_the_backup_is_the_backup(history: History, tmp_path: Path) -> None:
+    files = archive(history, tmp_path / "archive", (1, 1), (2, END))
+    file = backup(history.entries[:1], tmp_path)
+    reached = moved(file, files, Moment(time_ms=history.times[1] + 950), tmp_path / "1")
+    assert (reached.revision, reached.time_ms) == (1, 0)
+
+
+def test_a_time_within_entries_of_an_older_release_is_kept_by_the_second(tmp_path: Path) -> None:
+    history = History()
+    for number in range(12):
+        entry = encode_writes(WritesHeader(7, 1, 128), [frame([0, PUT, None, [b"a", b"%d" % number]])])
+        history.apply(entry)
+    files = archive(history, tmp_path / "archive", (1, 13))
+    file = backup(history.entries[:2], tmp_path)
+    # The stretch after the one of entries 5 to 8 was archived later than this moment.
+    reached = moved(file, files, Moment(time_ms=history.times[8]), tmp_path / "1")
+    assert state_after(reached, tmp_path / "1") == history.hashes[8]
+
+
+def test_without_a_moment_it_is_all_of_the_archive(history: History, made: tuple[Path, Path], tmp_path: Path) -> None:
+    reached = moved(*made, Moment(), tmp_path)
+    assert (reached.revision, reached.time_ms, reached.damage) == (history.revisions[END], history.times[END], "")
+    assert state_after(reached, tmp_path) == history.hashes[END]
+
+
+def test_a_replay_that_often_makes_room_in_memory_gives_the_same(
+    history: History, made: tuple[Path, Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("coord.store.offline.replay.FLUSH_BYTES", 1)
+    assert state_after(moved(*made, Moment(), tmp_path), tmp_path) == history.hashes[END]
+
+
+def test_a_revision_within_an_entry_is_a_state_too(history: History, made: tuple[Path, Path], tmp_path: Path) -> None:
+    first, last = history.revisions[4], history.revisions[END]
+    assert last - first > 10
+    assert set(range(first, last + 1)) - set(history.revisions.values()), "revisions within entries"
+    leases = set()
+    for revision in range(first, last + 1):
+        work = tmp_path / str(revision)
+        reached = moved(*made, Moment(revision=revision), work)
+        machine = state_of(reached.file, work)
+        assert machine.revision == reached.revision == revision
+        assert run(machine.hash_kv(revision)) == history.past[revision]
+        leases.add(tuple(lease for lease, _ in machine.leases()))
+    assert leases == {(), (5, 6), (6,)}, "leases that end in one entry end one after the other"
+
+
+def refusal(file: Path, files: Path, moment: Moment, work: Path) -> str:
+    with pytest.raises(NodeError) as caught:
+        moved(file, files, moment, work)
+    return str(caught.value).replace(str(files), "DIR")
+
+
+def test_another_member_fills_a_gap(history: History, made: tuple[Path, Path], tmp_path: Path) -> None:
+    files = archive(history, tmp_path / "archive", (1, 7), (13, END))
+    told = "the archive in DIR lacks the entries 8 to 12 of the log. Possible is --at {}, the state of {}; or add"
+    time = "2027-01-15 08:00:06Z"
+    for moment in (Moment(), Moment(revision=history.revisions[20]), Moment(time_ms=history.times[20])):
+        assert refusal(made[0], files, moment, tmp_path / "1").startswith(told.format(history.revisions[7], time))
+        (tmp_path / "1" / "store").rename(tmp_path / str(moment))
+    archive(history, files, (6, 16), member=8)
+    reached = moved(made[0], files, Moment(), tmp_path / "2")
+    assert state_after(reached, tmp_path / "2") == history.hashes[END]
+
+
+def test_damage_is_named_if_no_other_member_has_the_entries(
+    history: History, made: tuple[Path, Path], tmp_path: Path
+) -> None:
+    files = archive(history, tmp_path / "archive", (1, 9), (10, END))
+    file = min(files.iterdir())
+    data = bytearray(file.read_bytes())
+    data[-30] ^= 1
+    file.write_bytes(data)
+    told = refusal(made[0], files, Moment(), tmp_path / "1")
+    assert "lacks the entries 9 to 9 of the log" in told
+    assert f"({file.name} is of no use from offset " in told.replace("DIR/", "")
+    archive(history, files, (9, 9), member=8)
+    assert moved(made[0], files, Moment(), tmp_path / "2").damage == ""
+    # At the end of the archive, nobody knows how much is missing.
+    last = max(files.iterdir())
+    last.write_bytes(last.read_bytes()[:-1])
+    reached = moved(made[0], files, Moment(), tmp_path / "3")
+    assert reached.revision < history.revisions[END]
+    assert reached.damage.endswith("what is there is cut off")
+
+
+def test_each_moment_that_is_impossible_is_refused_with_one_that_is_possible(
+    history: History, made: tuple[Path, Path], tmp_path: Path
+) -> None:
+    end = f"Possible is --at {history.revisions[END]}, the state of 2027-01-15 08:00:20Z; or add later files"
+    assert refusal(*made, Moment(revision=999), tmp_path / "1") == f"the archive in DIR ends before revision 999. {end}"
+    later = Moment(time_ms=history.times[END] + 60_000)
+    assert refusal(*made, later, tmp_path / "2") == f"the archive in DIR ends before 2027-01-15 08:01:20Z. {end}"
+    assert refusal(*made, Moment(revision=1), tmp_path / "3") == (
+        f"the backup has revision {history.revisions[4]} already: for revision 1, take an older backup"
+    )
+    for number, files in enumerate((made[1], archive(history, tmp_path / "archive", (5, END)))):
+        told = refusal(made[0], files, Moment(time_ms=history.times[3] + 500), tmp_path / f"4{number}")
+        assert told == "the backup is from after 2027-01-15 08:00:02Z: take an older backup"
+
+
+@pytest.mark.parametrize("terms", [0, 1])
+def test_entries_of_another_log_do_not_follow(
+    terms: int, history: History, made: tuple[Path, Path], tmp_path: Path
+) -> None:
+    """An old copy of a data directory was put back, and the cluster went on differently from there."""
+    other = History()
+    other.register()
+    other.term += terms
+    for _ in range(20):
+        other.put(b"other")
+    files = archive(other, tmp_path / "archive", (9, 22))
+    archive(history, files, (1, 8))
+    told = refusal(made[0], files, Moment(), tmp_path / "1")
+    assert "lacks the entries 9 to" in told
+
+
+def test_files_of_another_cluster_do_not_count(history: History, made: tuple[Path, Path], tmp_path: Path) -> None:
+    files = tmp_path / "archive"
+    stretch = Stretch(history.times[END], 1, (1, 0), history.entries[4:])
+    ArchiveWriter(RealDisk(), files).write(Origin(CLUSTER + 1, 7), stretch)
+    told = refusal(made[0], files, Moment(revision=20), tmp_path / "1")
+    assert told.startswith("the archive in DIR has no files of the cluster that the backup is from")

@@ -1,0 +1,32 @@
+"""Keys are counted exactly, and in much less memory than their names need."""
+
+from __future__ import annotations
+
+import random
+import tracemalloc
+
+from coord.store.snapshot.contents import KeyCount
+
+
+def test_the_last_write_of_a_key_counts() -> None:
+    chance, count, living = random.Random(1), KeyCount(), set()
+    for _ in range(400_000):
+        key = b"%d" % chance.randrange(20_000)
+        exists = chance.random() < 0.6
+        count.note(key, exists=exists)
+        (living.add if exists else living.discard)(key)
+    assert count.total() == len(living)
+
+
+def test_memory_stays_small_however_often_keys_are_written() -> None:
+    keys = 100_000
+    tracemalloc.start()
+    try:
+        count = KeyCount()
+        for _ in range(3):
+            for number in range(keys):
+                count.note(b"a key with a long name/%d" % number, exists=True)
+        assert count.total() == keys
+        assert tracemalloc.get_traced_memory()[1] < 30 * keys, "a set of numbers takes three times that"
+    finally:
+        tracemalloc.stop()

@@ -1,0 +1,80 @@
+"""A store is copied in small synced pieces, and the copy ends at once when nobody needs it any more."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+import pytest
+
+from coord.disk import RealDisk, RealFile
+from coord.errors import DiskError, DiskFullError
+from coord.limits import MIB
+from coord.store.large_files import copy_in_pieces, free_in_pieces
+
+DATA = os.urandom(MIB) * 3 + b"the end"
+
+
+def write_all(target: int) -> None:
+    left = memoryview(DATA)
+    while left:
+        left = left[os.write(target, left) :]
+
+
+def endless(target: int) -> None:
+    while True:
+        os.write(target, bytes(MIB))
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> RealFile:
+    return RealDisk().create(tmp_path / "copy")
+
+
+def test_each_piece_is_synced_before_the_next(file: RealFile, monkeypatch: pytest.MonkeyPatch) -> None:
+    sizes = []
+
+    def write_synced(offset: int, buffers: Sequence[bytes]) -> None:
+        sizes.append(sum(map(len, buffers)))
+        file.write(offset, buffers)
+
+    monkeypatch.setattr(file, "write_synced", write_synced)
+    copy_in_pieces(write_all, file, lambda: True)
+    assert file.path.read_bytes() == DATA
+    assert sizes == [MIB, MIB, MIB, len(b"the end")]
+
+
+@pytest.mark.parametrize("copy", [endless, write_all])
+def test_a_copy_that_nobody_wants_ends(file: RealFile, copy: Callable[[int], None]) -> None:
+    before = threading.active_count()
+    with pytest.raises(DiskFullError, match="take it again"):
+        copy_in_pieces(copy, file, iter([True, False]).__next__)
+    assert threading.active_count() == before
+
+
+def test_what_goes_wrong_on_either_side_is_raised(file: RealFile, monkeypatch: pytest.MonkeyPatch) -> None:
+    def broken(target: int) -> None:
+        os.write(target, b"some")
+        raise ValueError("the store is damaged")
+
+    with pytest.raises(ValueError, match="damaged"):
+        copy_in_pieces(broken, file, lambda: True)
+
+    def full(offset: int, buffers: Sequence[bytes]) -> None:
+        raise DiskFullError("full")
+
+    monkeypatch.setattr(file, "write_synced", full)
+    with pytest.raises(DiskFullError, match="full"):
+        copy_in_pieces(endless, file, lambda: True)
+
+
+def test_a_large_file_is_freed_piece_by_piece(file: RealFile, monkeypatch: pytest.MonkeyPatch) -> None:
+    sizes = []
+    file.truncate(100 * MIB)
+    monkeypatch.setattr(file, "sync", lambda: sizes.append(file.size() // MIB))
+    free_in_pieces(file)
+    assert sizes == [92, 84, 76, 68, 60, 52, 44, 36, 28, 20, 12, 4]
+    with pytest.raises(DiskError):
+        file.size()

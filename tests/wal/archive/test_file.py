@@ -1,0 +1,99 @@
+"""Archive files: what was written is read back, and anything else is named by its place."""
+
+from __future__ import annotations
+
+from io import BytesIO
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from coord.codec import encode
+from coord.errors import DamageError, DataDirError
+from coord.wal.archive.file import MAGIC, ArchiveFile, Origin, Stretch, _chunk, encode_head, encode_stretch
+
+ORIGIN = Origin(2**64 - 1, 7)
+FIRST = Stretch(1_700_000_000_000, 5, (2, 0), [(7, 3, b"one"), (8, 3, b""), (9, 4, b"three" * 100)])
+SECOND = Stretch(1_700_000_001_000, 6, (4, 2**32 - 1), [(12, 4, b"four")])
+HEAD = encode_head(ORIGIN)
+WHOLE = HEAD + encode_stretch(FIRST) + encode_stretch(SECOND)
+
+
+def read(data: bytes) -> tuple[Origin, list[Stretch], str]:
+    """Return the origin, the good stretches, and what is wrong behind them."""
+    file = ArchiveFile(BytesIO(data).read, "a.archive")
+    origin, found = file.origin(), []
+    try:
+        for stretch in file.stretches():
+            found.append(stretch)
+    except DamageError as error:
+        return origin, found, str(error)
+    assert file.offset == len(data)
+    return origin, found, ""
+
+
+@given(st.lists(st.tuples(st.integers(1, 2**60), st.binary(max_size=300)), min_size=1), st.integers(1, 2**60))
+def test_a_stretch_is_read_as_it_was_written(entries: list[tuple[int, bytes]], first: int) -> None:
+    stretch = Stretch(1, 2, (3, 4), [(index, term, data) for index, (term, data) in enumerate(entries, first)])
+    assert read(HEAD + encode_stretch(stretch)) == (ORIGIN, [stretch], "")
+
+
+def test_each_cut_leaves_the_stretches_before_it_and_is_named_by_its_place() -> None:
+    assert read(WHOLE) == (ORIGIN, [FIRST, SECOND], "")
+    ends = [len(HEAD), len(HEAD + encode_stretch(FIRST)), len(WHOLE)]
+    for size in range(len(HEAD), len(WHOLE)):
+        _, found, error = read(WHOLE[:size])
+        good = sum(end <= size for end in ends) - 1
+        assert found == [FIRST, SECOND][:good]
+        assert error == ("" if size in ends else cut_at(ends[good]))
+
+
+def cut_at(offset: int) -> str:
+    return f"a.archive is of no use from offset {offset} on: what is there is cut off"
+
+
+def test_each_changed_byte_is_found() -> None:
+    for place in range(len(WHOLE)):
+        changed = bytearray(WHOLE)
+        changed[place] ^= 0x10
+        if place < len(HEAD):
+            with pytest.raises(DamageError, match=r"a\.archive (does not begin|is of no use from offset 15)"):
+                read(bytes(changed))
+            continue
+        _, found, error = read(bytes(changed))
+        is_second = place >= len(HEAD + encode_stretch(FIRST))
+        assert found == ([FIRST] if is_second else [])
+        assert f"from offset {len(HEAD + encode_stretch(FIRST)) if is_second else len(HEAD)} on" in error
+
+
+def test_earlier_entries_behind_later_ones_are_damage() -> None:
+    _, found, error = read(HEAD + encode_stretch(SECOND) + encode_stretch(FIRST))
+    assert found == [SECOND]
+    assert error.endswith("malformed: earlier entries follow later ones")
+
+
+@pytest.mark.parametrize(
+    "payload",
+    [
+        encode([1, 2, 3, [4, 5], [[1, 2**60]], bytes([0, 0, 0, 1]), b"x"]),
+        encode([1, 2, 3, [4, 5], [[1, 1]], bytes([0, 0, 0, 9]), b"x"]),
+        encode([1, 2, 3, [4, 5], [], b"", b""]),
+        encode([1, 2, 3]),
+        encode(7),
+        b"\xff",
+    ],
+)
+def test_a_wrong_stretch_with_a_right_checksum_is_damage(payload: bytes) -> None:
+    assert f"from offset {len(HEAD)} on: what is there is malformed" in read(HEAD + _chunk(payload))[2]
+
+
+def test_other_files_and_later_formats_are_told_apart() -> None:
+    for data, why in ((b"", "is empty"), (b"coord-snapshot\r\n" * 9, "does not begin like an archive file")):
+        with pytest.raises(DamageError, match=f"a.archive {why}"):
+            read(data)
+    with pytest.raises(DataDirError, match=r"a.archive has archive format 2, but this release only knows 1: upgrade"):
+        read(MAGIC + _chunk(encode(["head", 2, 1, 1, "new"])))
+    with pytest.raises(DamageError, match=r"offset 15 on: what is there is no head"):
+        read(MAGIC + _chunk(encode(["tail", 1, 1, 1])))
+    with pytest.raises(DamageError, match=r"offset 15 on: what is there is no head"):
+        read(MAGIC)

@@ -1,0 +1,56 @@
+"""The files of an archive: when a new one begins, and how they are named."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from coord.disk import RealDisk
+from coord.limits import ARCHIVE_FILE_S
+from coord.wal.archive.file import Origin, Stretch
+from coord.wal.archive.writer import ArchiveWriter, find_end, list_files
+
+DISK, NOW_MS = RealDisk(), 1_800_000_000_123
+ORIGIN, OTHER = Origin(99, 7), Origin(99, 2**64 - 1)
+
+
+def stretch(index: int, *, after_s: float = 0.0, size_bytes: int = 10) -> Stretch:
+    """Return a stretch of one entry."""
+    return Stretch(NOW_MS + int(after_s * 1000), 5, (1, 0), [(index, 1, bytes(size_bytes))])
+
+
+def first_indexes(path: Path) -> list[int]:
+    return [file.first_index for file in list_files(DISK, path)]
+
+
+def test_a_file_is_for_an_hour_or_a_number_of_bytes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coord.wal.archive.writer.ARCHIVE_FILE_BYTES", 1_000)
+    writer, path = ArchiveWriter(DISK, tmp_path / "archive"), tmp_path / "archive"
+    writer.write(ORIGIN, stretch(1))
+    writer.write(ORIGIN, stretch(2, after_s=ARCHIVE_FILE_S - 1))
+    assert first_indexes(path) == [1]
+    writer.write(ORIGIN, stretch(3, after_s=ARCHIVE_FILE_S))
+    writer.write(ORIGIN, stretch(4, after_s=ARCHIVE_FILE_S, size_bytes=1_000))
+    assert first_indexes(path) == [1, 3]
+    writer.write(ORIGIN, stretch(5, after_s=ARCHIVE_FILE_S))
+    assert first_indexes(path) == [1, 3, 5]
+    # The clock went back.
+    writer.write(ORIGIN, stretch(6))
+    assert first_indexes(path) == [1, 3, 5, 6]
+
+
+def test_members_and_clusters_share_a_directory(tmp_path: Path) -> None:
+    later = Origin(100, 7)
+    for origin, index in ((ORIGIN, 5), (OTHER, 8), (later, 12)):
+        writer = ArchiveWriter(DISK, tmp_path)
+        writer.write(origin, stretch(index))
+        writer.close()
+    (tmp_path / "notes.txt").write_text("mine")
+    assert [file.name for file in list_files(DISK, tmp_path)] == [
+        "20270115T080000.123Z-00000000000000000005-0000000000000007.archive",
+        "20270115T080000.123Z-00000000000000000008-ffffffffffffffff.archive",
+        "20270115T080000.123Z-00000000000000000012-0000000000000007.archive",
+    ]
+    ends = [find_end(DISK, tmp_path, origin) for origin in (ORIGIN, OTHER, later, Origin(1, 7))]
+    assert ends == [(5, 1), (8, 1), (12, 1), (0, 0)]
