@@ -18,7 +18,7 @@ USER, PASSWORD = "BENCH_USER", "BENCH_PASSWORD"
 @contextmanager
 def with_tls(directory: Path) -> Iterator[None]:
     """Use TLS for all that is started or asked during the block. The first call makes certificates in `directory`."""
-    from coord.cli.certificates.files import local_files  # it needs a package that other benches do without
+    from coord.tools.certs.files import local_files  # it needs a package that other benches do without
 
     files = local_files(directory)
     os.environ |= {CA: str(files.authority), CERTIFICATE: str(files.certificate), KEY: str(files.key)}

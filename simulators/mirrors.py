@@ -10,12 +10,12 @@ from typing import Any, cast
 
 from attrs import define, field
 
-from coord.cli.mirroring import engine
-from coord.cli.mirroring.cluster import Cluster, Json, Stream, Trouble, text
-from coord.cli.mirroring.plan import MARKS, Mark, Room, Route
 from coord.client.endpoints import parse_endpoints
 from coord.errors import Compacted
 from coord.limits import MIB
+from coord.tools.mirror import engine
+from coord.tools.mirror.changes import MARKS, Mark, Room, Route
+from coord.tools.mirror.cluster import Cluster, Json, Stream, Trouble, text
 
 
 class Stopped(Exception):

@@ -6,8 +6,8 @@ import io
 import random
 import sys
 
-from coord.cli.failure import CommandError
-from coord.cli.txn import read_transaction
+from coord.cli.commands.txn import read_transaction
+from coord.tools.errors import CommandError
 
 _PARTS = (
     ('value("k") = "a b"', 'mod(`k`) > "1"'),

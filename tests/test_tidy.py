@@ -22,6 +22,7 @@ SOURCE = ROOT / "src" / "coord"
 
 FLOORS = (
     {"cli", "testing"},
+    {"tools"},
     {"server"},
     {"etcd"},
     {"node", "client"},
@@ -37,19 +38,19 @@ FLOORS = (
 OF_CLIENTS = {"protocol", "transport", "_version", "types", "errors", "limits", "codec", "moved"}
 """The only packages that the client may load, because it runs in other people's programs."""
 RUNNING_NODES = {
-    "cli.serve",
-    "cli.dev_screen",
-    "cli.upgrade_options",
-    "cli.snapshot",
-    "cli.snapshot_diff",
-    "cli.fetching",
-    "cli.backup_files",
-    "cli.recover",
-    "cli.replaying",
-    "cli.restore",
-    "cli.etcd_files",
-    "cli.bringing_users",
-    "cli.following",
+    "cli.commands.serve",
+    "cli.output.dev_screen",
+    "cli.commands.upgrade.options",
+    "cli.commands.snapshot.command",
+    "cli.commands.snapshot.diff",
+    "cli.commands.snapshot.download",
+    "cli.commands.snapshot.files",
+    "cli.commands.recover",
+    "cli.commands.snapshot.replay",
+    "cli.commands.snapshot.restore",
+    "tools.importer.etcd_snapshot",
+    "tools.importer.users",
+    "tools.importer.running_etcd",
 }
 """Commands that run nodes or work on their files, and so may load more than a client."""
 
@@ -63,13 +64,13 @@ HOMES = {
     "bcrypt": {"protocol"},
     "cbor2": {"codec"},
     "click": {"cli"},
-    "cryptography": {"cli"},
+    "cryptography": {"tools"},
     "h11": {"transport", "etcd"},
     "lmdb": {"store"},
     "orjson": {"observe", "etcd"},
     "pytest": {"testing"},
     "structlog": {"observe"},
-    "trio": {"transport", "etcd", "node", "server", "client", "cli", "testing"},
+    "trio": {"transport", "etcd", "node", "server", "client", "cli", "tools", "testing"},
     "trio_websocket": {"transport"},
     "websockets": {"transport"},
     "wsproto": {"transport"},
@@ -169,7 +170,8 @@ def test_the_client_and_its_commands_import_nothing_of_the_server() -> None:
         allowed = {
             "": OF_CLIENTS | {"client"},
             "client": OF_CLIENTS | {"client"},
-            "cli": OF_CLIENTS | {"client", "cli"},
+            "cli": OF_CLIENTS | {"client", "cli", "tools"},
+            "tools": OF_CLIENTS | {"client", "tools"},
         }.get(module.package)
         if allowed is None or module.name in RUNNING_NODES:
             continue
@@ -199,7 +201,7 @@ def test_the_blocking_client_loads_no_trio() -> None:
     # The same holds for the recipes, and for the commands that use them.
     recipes = [module.name for module in MODULES if re.fullmatch(r"client\.recipes\.\w+\.sync", module.name)]
     assert len(recipes) >= 10
-    commands = ["cli.lock", "cli.elect", "cli.registry"]
+    commands = ["cli.commands.lock", "cli.commands.elect", "cli.commands.register"]
     statement = "; ".join(f"import coord.{name}" for name in [*recipes, *commands])
     assert not loaded_by(statement) & {"trio", "lmdb", "structlog", "asyncio"}
 
@@ -223,8 +225,8 @@ def test_only_the_plugin_knows_pytest() -> None:
 def test_certificates_are_made_in_one_place_and_no_help_waits_for_it() -> None:
     """cryptography is an extra, and slow to load: nodes, clients and other commands do without it."""
     users = {module.name for module in MODULES for _, name in imports(module) if name.startswith("cryptography")}
-    assert {name.rpartition(".")[0] for name in users - {"cli.certificates"}} == {"cli.certificates"}
-    assert "cryptography" not in loaded_by("import coord.cli.cert")
+    assert {name.rpartition(".")[0] for name in users - {"tools.certs"}} == {"tools.certs"}
+    assert "cryptography" not in loaded_by("import coord.cli.commands.cert")
 
 
 def test_the_plugin_costs_a_run_of_pytest_nothing_until_a_test_asks_for_a_cluster() -> None:
@@ -365,7 +367,7 @@ def test_every_event_is_logged_with_the_fields_of_the_catalogue() -> None:
 
 
 def test_every_event_of_the_catalogue_is_logged_somewhere() -> None:
-    logged = {text for module in outside(*CATALOGUES, "cli.dev_words") for _, text in strings(module)}
+    logged = {text for module in outside(*CATALOGUES, "tools.dev.log_format") for _, text in strings(module)}
     assert not sorted(CATALOGUE.keys() - logged)
 
 

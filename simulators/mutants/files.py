@@ -15,19 +15,19 @@ def _mutant(name: str, rule: str, setting: str, module: str, old: str, new: str)
 
 MUTANTS: Final = (
     _mutant("drop the rest of a compare's line", "S42", "txn_input:try_surplus",
-            "cli.txn", "    if rest:  # S42\n", "    if False:\n"),
+            "cli.commands.txn", "    if rest:  # S42\n", "    if False:\n"),
     _mutant("drop a second transaction", "S42", "txn_input:try_surplus",
-            "cli.txn", "    _check_end(source)\n", ""),
+            "cli.commands.txn", "    _check_end(source)\n", ""),
     _mutant("keep the last permission of an interval", "S42", "etcd_files:try_rights",
             "etcd.files.rights", "permit(role, (key, range_end), kind)", "role[key, range_end] = kind"),
     _mutant("end a level with one child", "etcd", "etcd_files:try_tree",
             "etcd.files.bolt_writer", "len(level.children) - _CHILDREN_MIN)", "len(level.children) - 1)"),
     _mutant("trust a watch after a compaction", "etcd", "mirrors:try_compactions",
-            "cli.mirroring.engine", "kept=whole)", "kept=whole + 1 if whole < self.lag.newest else 0)"),
+            "tools.mirror.engine", "kept=whole)", "kept=whole + 1 if whole < self.lag.newest else 0)"),
     _mutant("let a page jump to its full size", "etcd", "mirrors:try_pages",
-            "cli.mirroring.plan", "self.keys + max(self.keys // 8, 1), ", ""),
+            "tools.mirror.changes", "self.keys + max(self.keys // 8, 1), ", ""),
     _mutant("give up a page that is late", "etcd", "mirrors:try_pages",
-            "cli.mirroring.cluster", "            except Trouble:\n", "            except ():\n"),
+            "tools.mirror.cluster", "            except Trouble:\n", "            except ():\n"),
 )  # fmt: skip
 
 

@@ -10,6 +10,7 @@ from types import ModuleType
 from typing import Any, Final
 
 MOVED: Final[dict[str, str]] = {
+    "cli.relay": "coord.tools.dev.fault_proxy",
     "client.recipes.blocking_registration": "coord.client.recipes.registration.sync",
     "client.recipes.registration": "coord.client.recipes.registration.aio",
     "client.recipes.checking": "coord.client.recipes.registration.checks",

@@ -18,7 +18,6 @@ import pytest
 
 from coord.cli.command import Command, Group
 from coord.cli.explain import explain
-from coord.cli.failure import CommandError
 from coord.cli.flags import Parsed, parse
 from coord.cli.global_flags import GLOBAL_FLAGS, settings_of
 from coord.cli.main import COMMANDS, root
@@ -33,9 +32,10 @@ from coord.errors import (
     no_space,
 )
 from coord.node.members.conf_change import transfer_failed, unhealthy
+from coord.tools.errors import CommandError
+from tests.cli.runners import clean_environ, run_here
 
 from . import players
-from .players import clean_environ, run_here
 
 GET_COST_MAX = 5.0
 """The most CPU time that a `get` may take, as a multiple of importing asyncio. With Trio it would be twice as much."""
@@ -96,7 +96,7 @@ def test_the_examples_of_the_help_are_right() -> None:
         if not isinstance(command, Command):
             continue
         flags = (*command.flags, *GLOBAL_FLAGS)
-        cluster = import_module("coord.cli.endpoint").endpoint.flags
+        cluster = import_module("coord.cli.commands.endpoint").endpoint.flags
         for line in command.examples.splitlines():
             if line.startswith(path + " "):
                 words = line.removeprefix(path).partition("#")[0].partition("<")[0].split()

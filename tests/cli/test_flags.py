@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.cli.failure import CommandError
+from coord.cli.commands.get import GET_FLAGS, PUT_FLAGS, get_line, put_line
 from coord.cli.flags import (
     Flag,
     Parsed,
@@ -23,8 +23,8 @@ from coord.cli.flags import (
     text_value,
 )
 from coord.cli.global_flags import settings_of
-from coord.cli.kv import GET_FLAGS, PUT_FLAGS, get_line, put_line
-from coord.cli.quoting import quote, quote_char, unquote
+from coord.tools.errors import CommandError
+from coord.tools.quoting import quote, quote_char, unquote
 
 FLAGS = (
     Flag("prefix", ""),

@@ -22,13 +22,12 @@ from coord.etcd.files.to_etcd import write_etcd
 from coord.limits import GIB, MIB
 from coord.store.snapshot.contents import inspect
 from coord.store.snapshot.file import MAGIC
+from tests.cli.runners import clean_environ, run_here
 from tests.etcd.files.files import real
 from tests.mvcc.rig import Rig
 from tests.store.offline.directories import make_directory
 from tests.store.offline.test_replay import backup
 from tests.store.offline.test_restore import make_snapshot
-
-from .players import clean_environ, run_here
 
 MEMORY_KIB = 700_000
 SEEDS = 400
@@ -97,7 +96,7 @@ def test_it_is_refused_in_a_sentence(files: Path, line: str, told: str) -> None:
 
 
 def test_a_command_without_memory_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.cli.exchange.read_pairs", lambda *_: bytearray(1 << 62))
+    monkeypatch.setattr("coord.cli.commands.import_export.command.read_pairs", lambda *_: bytearray(1 << 62))
     status, _, stderr = run_here(["import", "-"], clean_environ())
     assert (status, stderr.splitlines()[0]) == (1, b"Error: the command has run out of memory")
 

@@ -6,9 +6,9 @@ import json
 
 import pytest
 
-from coord.cli.output.documents import JsonPrinter, document
 from coord.cli.output.fields import FieldsPrinter
-from coord.cli.output.lines import LinesPrinter
+from coord.cli.output.json import JsonPrinter, document
+from coord.cli.output.jsonl import LinesPrinter
 from coord.cli.output.printer import EndpointHash, EndpointStatus, Printer, WatchEvents
 from coord.cli.output.rows import go_duration, human_bytes
 from coord.cli.output.simple import SimplePrinter

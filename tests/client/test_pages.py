@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from coord.cli.output.documents import JsonPrinter
 from coord.cli.output.fields import FieldsPrinter
-from coord.cli.output.lines import LinesPrinter
+from coord.cli.output.json import JsonPrinter
+from coord.cli.output.jsonl import LinesPrinter
 from coord.cli.output.simple import SimplePrinter
 from coord.client.pages import PAGE_BYTES, Bookmark, pages, read, whole
 from coord.client.responses import Header, RangeResponse

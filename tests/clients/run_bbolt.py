@@ -7,9 +7,9 @@ from contextlib import closing
 from pathlib import Path
 
 import coord
+from coord.cli.commands.mirror import cluster_of
 from coord.cli.flags import parse
 from coord.cli.global_flags import settings_of
-from coord.cli.mirror import cluster_of
 from simulators.etcd_files import rows_for, written
 from tests.integration.processes import ProcessCluster
 

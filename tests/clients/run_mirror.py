@@ -5,7 +5,7 @@ from __future__ import annotations
 import tempfile
 from pathlib import Path
 
-from tests.integration import test_following
+from tests.integration import test_import_running_etcd as test_following
 from tests.integration.mirrors import Side, emptied, mirror, run, wait_equal
 from tests.integration.processes import ProcessCluster
 

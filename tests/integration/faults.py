@@ -2,7 +2,7 @@
 
 The flags of all nodes must be equal, so each node has one advertised peer URL, with one relay behind it. A relay learns
 from the hello who dials, or under TLS from the kernel. So a fault can affect a single directed link; see
-`coord.cli.relay`.
+`coord.tools.dev.fault_proxy`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import TypeVar
 import trio
 from attrs import define, field
 
-from coord.cli.relay import LinkFault, Relay, _Passage, _SpoiledError
+from coord.tools.dev.fault_proxy import LinkFault, Relay, _Passage, _SpoiledError
 
 from .cluster import NodeProcess, free_port
 

@@ -13,10 +13,10 @@ import sys
 from itertools import count
 from typing import Any
 
-from coord.cli import batch
 from coord.cli.main import main
-from coord.cli.mirroring.cluster import Cluster
 from coord.protocol.ops import Op
+from coord.tools.importer import batch
+from coord.tools.mirror.cluster import Cluster
 
 
 def run(name: str, moment: str, *words: str) -> int:

@@ -21,7 +21,7 @@ from typing import IO
 import pytest
 
 import coord
-from coord.cli.dev_cluster import PORT_STEP
+from coord.tools.dev.cluster import PORT_STEP
 
 WAIT_S = 60.0
 ESCAPE = re.compile(r"\x1b\[[0-9;]*[mK]")

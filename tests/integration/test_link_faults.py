@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from coord.cli.relay import LinkFault
+from coord.tools.dev.fault_proxy import LinkFault
 
 from .faults import CUT, SILENT, SOUND
 from .processes import ProcessCluster

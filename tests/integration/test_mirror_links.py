@@ -13,13 +13,13 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord.cli.failure import CommandError
-from coord.cli.mirroring import engine
-from coord.cli.mirroring.beginning import beginning
-from coord.cli.mirroring.cluster import Cluster, Json, Trouble
-from coord.cli.mirroring.engine import Mirror, Overtaken
-from coord.cli.mirroring.plan import Change, Room, Route
 from coord.client.endpoints import parse_endpoints
+from coord.tools.errors import CommandError
+from coord.tools.mirror import engine
+from coord.tools.mirror.changes import Change, Room, Route
+from coord.tools.mirror.cluster import Cluster, Json, Trouble
+from coord.tools.mirror.engine import Mirror, Overtaken
+from coord.tools.mirror.preflight import beginning
 
 from .cluster import free_port
 from .mirrors import TIMEOUT_S, Two, emptied, mirror, sides, text, wait_equal

@@ -26,12 +26,12 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 import coord
-from coord.cli.certificates.making import make_authority
 from coord.errors import ConnectionFailed, CoordError
 from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome, decode_answer, encode_hello
 from coord.protocol.release import OWN
 from coord.server.certificate_watch import WITHDRAWN
+from coord.tools.certs.issue import make_authority
 from coord.transport.expiry import read_certificate
 from coord.transport.link import LinkFailed
 from coord.transport.websocket import open_link

@@ -10,7 +10,7 @@ import pytest
 
 import coord
 from coord.errors import PermissionDenied
-from tests.cli.players import clean_environ, run_here
+from tests.cli.runners import clean_environ, run_here
 
 from .cluster import NodeProcess, free_port
 from .conftest import MakeCluster

@@ -21,7 +21,7 @@ import coord
 from coord.errors import ApiError, InvalidArgument, PermissionDenied, PutsFailed, Unauthenticated
 from coord.etcd.encoding.protobuf import read, write
 from coord.protocol.passwords import RESET_FILE
-from tests.cli.players import clean_environ, run_here
+from tests.cli.runners import clean_environ, run_here
 
 from .certificates import Files
 from .cluster import NodeProcess

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 import trustme
 
-from coord.cli.certificates.files import make_own
-from coord.cli.serve import make_certificate
+from coord.cli.commands.serve import make_certificate
 from coord.config import load
 from coord.errors import ConfigError
 from coord.server.own_certificate import OwnCertificate
+from coord.tools.certs.files import make_own
 from coord.transport.expiry import read_certificate
 
 
@@ -81,7 +81,7 @@ def test_certificates_that_are_given_count_more(tmp_path: Path) -> None:
 
 
 def test_without_cryptography_a_node_says_what_to_install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in [name for name in sys.modules if name.startswith("coord.cli.certificates")]:
+    for name in [name for name in sys.modules if name.startswith("coord.tools.certs")]:
         monkeypatch.delitem(sys.modules, name)
     monkeypatch.setitem(sys.modules, "cryptography", None)
     with pytest.raises(ConfigError, match=r"cannot make its certificate: .* needs? coord's extra 'tls'.*pip install"):

@@ -9,10 +9,10 @@ from typing import Any, Final
 
 import click
 
-from coord.cli.failure import CommandError, report_ignored
 from coord.cli.flags import HELP, Flag, Parsed, list_value, parse, repeated
 from coord.cli.global_flags import GLOBAL_FLAGS, Settings, settings_of
-from coord.cli.quoting import quote
+from coord.tools.errors import CommandError, report_ignored
+from coord.tools.quoting import quote
 
 Run = Callable[[Parsed, Settings], None]
 _HELP_COLUMN: Final = 30

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any, Final
 from attrs import field, frozen
 
 from coord.cli.explain import explain
-from coord.cli.failure import EXIT_ARGUMENTS, EXIT_CONNECTION, EXIT_ERROR, EXIT_FEATURE, CommandError
 from coord.cli.flags import Flag, Parsed, duration_value, list_value, text_value
 from coord.errors import ApiError, ClientError
+from coord.tools.errors import EXIT_ARGUMENTS, EXIT_CONNECTION, EXIT_ERROR, EXIT_FEATURE, CommandError
 
 if TYPE_CHECKING:
     from coord.cli.output.printer import Printer
@@ -77,8 +77,8 @@ _SECRETS: Final = ("user", "password")
 _PRINTERS: Final[Mapping[str, tuple[str, str]]] = {
     "simple": ("coord.cli.output.simple", "SimplePrinter"),
     "fields": ("coord.cli.output.fields", "FieldsPrinter"),
-    "json": ("coord.cli.output.documents", "JsonPrinter"),
-    "jsonl": ("coord.cli.output.lines", "LinesPrinter"),
+    "json": ("coord.cli.output.json", "JsonPrinter"),
+    "jsonl": ("coord.cli.output.jsonl", "LinesPrinter"),
     "table": ("coord.cli.output.table", "TablePrinter"),
 }
 

@@ -14,15 +14,15 @@ from typing import Any, cast
 
 import pytest
 
-from coord.cli.bringing import Done
-from coord.cli.bringing_users import bring_users
-from coord.cli.failure import CommandError
 from coord.etcd.encoding.protobuf import read, write
 from coord.etcd.files.auth import notes_for_etcd, permissions_of, role_rows
 from coord.etcd.files.from_etcd import EtcdView
 from coord.limits import PERMISSIONS_MAX
 from coord.mvcc.auth.rows import StoredAuth, User
 from coord.protocol.ops import Op
+from coord.tools.errors import CommandError
+from coord.tools.importer.keys import Done
+from coord.tools.importer.users import bring_users
 from coord.types import PermissionType
 from simulators.etcd_files import try_rights
 from tests.clients.etcd import EtcdNode

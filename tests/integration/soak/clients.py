@@ -24,7 +24,7 @@ from coord.types import PermissionType
 from simulators.checks.locks import Holding
 from tests.integration.processes import ProcessCluster, until
 
-from .doors import DOORS, Door, EtcdDoor, OwnDoor
+from .apis import DOORS, Door, EtcdDoor, OwnDoor
 
 PATIENCE_S = 300.0
 """For what must happen on a cluster without faults. A starved machine needs most of it."""

@@ -27,9 +27,9 @@ from tests.integration.releases import SECOND, TODAY, unpack
 from tests.integration.secured import SecuredCluster
 from tests.integration.torturer import OLD_DISK, Torturer, stop_in_order
 
+from .apis import DOORS, PASSWORD
+from .check import Judge
 from .clients import PATIENCE_S, Round
-from .doors import DOORS, PASSWORD
-from .judge import Judge
 
 FAULTS_PER_ROUND = 5
 REST_S = 5.0

@@ -7,8 +7,8 @@ from typing import Any
 
 from coord.cli.output.printer import EndpointHash, EndpointStatus, Report, WatchEvents, text_lines
 from coord.cli.output.rows import go_bool, took
-from coord.cli.quoting import quote
 from coord.client import responses as r
+from coord.tools.quoting import quote
 from coord.types import KeyValue, LeaseId
 
 

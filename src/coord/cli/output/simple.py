@@ -17,8 +17,8 @@ from coord.cli.output.printer import (
     WatchEvents,
     text_lines,
 )
-from coord.cli.quoting import quote
 from coord.client import responses as r
+from coord.tools.quoting import quote
 from coord.types import KeyValue, LeaseId, PermissionType, prefix_end
 
 if TYPE_CHECKING:

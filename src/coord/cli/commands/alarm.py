@@ -1,0 +1,51 @@
+"""`coord alarm`: list and disarm."""
+
+from __future__ import annotations
+
+from coord.cli.command import Command, Group
+from coord.cli.flags import Parsed
+from coord.cli.global_flags import Settings, show
+from coord.tools.errors import bad_arguments
+
+
+def _list(line: Parsed, settings: Settings) -> None:
+    if line.words:
+        raise bad_arguments("alarm list command accepts no arguments")
+    printer = settings.printer("alarms")
+    with settings.client() as client:
+        response = client.alarms()
+    show(printer.alarms(response))
+
+
+def _disarm(line: Parsed, settings: Settings) -> None:
+    if line.words:
+        raise bad_arguments("alarm disarm command accepts no arguments")
+    printer = settings.printer("alarms")
+    with settings.client() as client:
+        response = client.alarm_disarm()
+    show(printer.alarms(response))
+
+
+alarm = Group(
+    "alarm",
+    text="""
+    List or disarm alarms. NOSPACE: the quota or the disk of a member is full. CORRUPT: members have different data.
+    """,
+    commands=(
+        Command("list", _list, usage="", text="List the alarms that are on.", examples="coord alarm list"),
+        Command(
+            "disarm",
+            _disarm,
+            usage="",
+            text="""
+            Switch off all alarms, and print those that were on.
+
+            NOSPACE comes back while there is no space. It also ends by itself, when the data shrinks below 90 % of
+            the quota or the disk has space again.
+
+            CORRUPT comes back while members differ. First replace the member that it names.
+            """,
+            examples="coord alarm disarm",
+        ),
+    ),
+)

@@ -1,0 +1,172 @@
+"""`coord dev`: a cluster in one terminal, with keys that kill, pause, cut off and bring back its nodes."""
+
+from __future__ import annotations
+
+import shlex
+import signal
+import socket
+import sys
+from collections.abc import AsyncIterator, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from coord.cli.command import Command
+from coord.cli.flags import Flag, Parsed, int_value, text_value
+from coord.cli.global_flags import Settings
+from coord.cli.output.dev_screen import Screen
+from coord.tools.dev.board import HELP, Board, Verb
+from coord.tools.dev.cluster import DevCluster, DevNode, board_of, nodes_of
+from coord.tools.dev.fault_proxy import HOST
+from coord.tools.errors import CommandError, bad_arguments
+
+if TYPE_CHECKING:
+    from coord.tools.certs.files import LocalFiles
+
+NODES_MAX: Final = 5
+_GREETING: Final = """
+{count} nodes serve, with data in {directory}. Paste into another terminal, in this directory:
+
+  export COORD_ENDPOINTS={endpoints}{trust}
+  {coord} put greeting hello
+  {coord} get greeting
+  {coord} watch --prefix '' &
+  {coord} endpoint status -w table
+
+Health and figures: {first}/readyz and /metrics
+{keys}"""
+_NO_KEYS: Final = "SIGTERM or Ctrl-C ends all of them in order."
+
+
+def _dev(line: Parsed, settings: Settings) -> None:
+    if line.words and line.after_dashes != len(line.words):
+        raise bad_arguments(f"coord dev takes no arguments but flags of coord serve behind --, got {line.words[0]}")
+    count, port = line.number("nodes"), line.number("port")
+    if not 1 <= count <= NODES_MAX:
+        raise bad_arguments(f"--nodes takes 1 to {NODES_MAX}, not {count}")
+    directory = Path(line.text("data-dir"))
+    _check_ports(nodes_of(count, port, directory))
+    try:
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    except OSError as error:
+        raise CommandError(f"cannot make the directory {directory}: {error.strerror}") from None
+    nodes = nodes_of(count, port, directory, _certificates(directory) if line.on("tls") else None)
+    board = board_of(nodes)
+    screen = Screen(board.status_line)
+    with screen.keys_come_singly():
+        trio.run(_run, nodes, board, screen, line.words)
+
+
+def _certificates(directory: Path) -> LocalFiles:
+    from coord.tools.certs.files import local_files  # only for who uses it: it needs a package more
+
+    return local_files(directory / "certificates")
+
+
+def _check_ports(nodes: Sequence[DevNode]) -> None:
+    for node in nodes:
+        for port in (node.client_port, node.relay_port, node.peer_port):
+            if not 0 < port < 2**16:
+                raise bad_arguments(f"there is no port {port}: choose a lower --port")
+            with socket.socket() as probe:
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                try:
+                    probe.bind((HOST, port))
+                except OSError as error:
+                    raise CommandError(
+                        f"cannot listen on {HOST}:{port}: {error.strerror}",
+                        hint="Does a coord dev run in another terminal? Or choose other ports with --port.",
+                    ) from None
+
+
+async def _run(nodes: Sequence[DevNode], board: Board, screen: Screen, further: Sequence[str]) -> None:
+    cluster = DevCluster(nodes, board, screen.tell, screen.refresh, screen.is_colored, further)
+    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, signal.SIGHUP) as signals:
+        try:
+            async with trio.open_nursery() as nursery:
+                quitting, hurry = trio.Event(), trio.CancelScope()
+                nursery.start_soon(_greet, nodes, cluster, screen)
+                nursery.start_soon(_obey_keys, cluster, screen, nursery, quitting)
+                nursery.start_soon(_heed_signals, signals, quitting, hurry)
+                await cluster.run(nursery)
+                await quitting.wait()
+                screen.tell("── ending all nodes in order; Ctrl-C ends them at once")
+                with hurry:
+                    await cluster.stop()
+                nursery.cancel_scope.cancel()
+        finally:
+            cluster.kill_all()
+
+
+async def _greet(nodes: Sequence[DevNode], cluster: DevCluster, screen: Screen) -> None:
+    """Tell what to try, once all nodes follow one leader and any one of them can be done without."""
+    await cluster.has_met.wait()
+    screen.tell(
+        _GREETING.format(
+            count=len(nodes),
+            directory=nodes[0].directory.parent,
+            endpoints=",".join(node.endpoint for node in nodes),
+            coord=_own_command(),
+            first=nodes[0].url,
+            trust=f" COORD_CACERT={shlex.quote(str(files.authority))}" if (files := nodes[0].files) else "",
+            keys=HELP if screen.is_terminal else _NO_KEYS,
+        )
+    )
+
+
+def _own_command() -> str:
+    """Return how this command was called, from here."""
+    path = Path(sys.argv[0])
+    if path.name == "__main__.py":
+        return f"{shlex.quote(Path(sys.executable).name)} -m coord"
+    return shlex.quote(str(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path))
+
+
+async def _obey_keys(cluster: DevCluster, screen: Screen, nursery: trio.Nursery, quitting: trio.Event) -> None:
+    async for key in screen.keys():
+        for order in cluster.board.press(key):
+            if order.verb is Verb.QUIT:
+                quitting.set()
+            else:
+                await cluster.do(order, nursery)
+        if cluster.board.notice:
+            screen.tell(cluster.board.notice)
+        screen.refresh()
+    # The terminal is gone.
+    quitting.set()
+
+
+async def _heed_signals(signals: AsyncIterator[int], quitting: trio.Event, hurry: trio.CancelScope) -> None:
+    """End in order at the first signal, at once at one that comes meanwhile."""
+    async for _ in signals:
+        if quitting.is_set():
+            hurry.cancel()
+        quitting.set()
+
+
+dev = Command(
+    "dev",
+    _dev,
+    usage="[flags] [-- flags of coord serve]",
+    text="""
+    Run a cluster on this machine, in one terminal, to try coord.
+
+    The terminal shows the merged logs of all nodes. Press keys to kill, pause, cut off and restart a node, and h for
+    help. Clients reach n1 at --port (7379), n2 at 17379 and n3 at 27379. The two ports after each of these are for
+    other members. Flags after '--' go to every node. Ctrl-C stops all nodes and keeps their data.
+    """,
+    examples="""
+    coord dev
+    coord dev --tls
+    coord dev --nodes 5 --data-dir /tmp/five
+    coord dev -- --election-timeout=3s --log-level=debug
+    """,
+    flags=[
+        Flag("nodes", f"How many nodes, 1 to {NODES_MAX}.", 3, int_value, "N"),
+        Flag("port", "Port of n1 for clients.", 7379, int_value, "PORT"),
+        Flag("data-dir", "Directory for the data of all nodes.", "./coord.dev", text_value, "DIR"),
+        Flag("tls", "Let clients speak TLS, with certificates made for this machine."),
+    ],
+    is_of_clients=False,
+)

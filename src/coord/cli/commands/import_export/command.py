@@ -1,0 +1,146 @@
+"""`coord export` and `coord import`: keys and values as JSON lines, and all that an etcd has."""
+
+from __future__ import annotations
+
+import re
+import sys
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Final
+
+from attrs import evolve
+
+from coord.cli.command import Command
+from coord.cli.commands.get import GET_FLAGS
+from coord.cli.commands.get import get as get_command
+from coord.cli.flags import Flag, Parsed, duration_value, text_value
+from coord.cli.global_flags import Settings, show
+from coord.cli.output.printer import Report
+from coord.tools.errors import EXIT_INPUT, CommandError, bad_arguments
+from coord.tools.importer.batch import batch
+from coord.tools.importer.json_lines import HEAD_BYTES, is_binary, read_pairs
+from coord.tools.importer.keys import bring
+
+_OF_RUNNING: Final = (
+    Flag("finish", "Switch: copy the last changes, the leases, users and roles, compare both sides, and end."),
+    Flag("replace", "Follow although coord has keys. Those that etcd lacks are deleted."),
+    Flag("interval", "How often to show the state while it changes.", 10.0, duration_value, "DURATION"),
+    Flag("source-user", "Who you are in etcd. The user needs the role root.", "", text_value, "NAME[:PASSWORD]"),
+    Flag("source-password", "The password of that user.", "", text_value, "PASSWORD"),
+    Flag("source-cacert", "As --cacert, for etcd.", "", text_value, "FILE"),
+    Flag("source-cert", "As --cert, for etcd.", "", text_value, "FILE"),
+    Flag("source-key", "As --key, for etcd.", "", text_value, "FILE"),
+    Flag("source-insecure-skip-tls-verify", "As --insecure-skip-tls-verify, for etcd."),
+)
+"""The flags for a running etcd."""
+
+
+def _export(line: Parsed, settings: Settings) -> None:
+    if file := line.text("etcd"):
+        if line.words or line.given.keys() & {"prefix", "from-key", "rev", "consistency"}:
+            raise bad_arguments("a file of etcd always holds everything", "coord export --etcd=etcd.snapshot")
+        if file == "-":
+            raise bad_arguments("a file of etcd cannot go to a pipe", "coord export --etcd=etcd.snapshot")
+        from coord.cli.commands.snapshot.files import telling  # both load parts of a node
+        from coord.tools.importer.etcd_snapshot import export_etcd
+
+        with telling():
+            export_etcd(Path(file), settings)
+        return
+    given = {**line.given, "prefix": True} if not line.words else line.given
+    asked = evolve(
+        line, words=line.words or ("",), given=given, defaults={flag.name: flag.default for flag in GET_FLAGS}
+    )
+    get_command.run(asked, evolve(settings, format="jsonl"))
+
+
+def _import(line: Parsed, settings: Settings) -> None:
+    if len(line.words) != 1:
+        raise bad_arguments("import takes one file or URL", "coord import cfg.jsonl, or - for standard input")
+    printer = settings.printer("report")
+    name, is_trial = line.words[0], line.on("dry-run")
+    if "://" in name:
+        from coord.tools.importer.running_etcd import import_running  # it loads parts of a node
+
+        import_running(line, settings)
+        return
+    for flag in _OF_RUNNING:
+        if flag.name in line.given:
+            hint = f"coord import http://127.0.0.1:2379 --{flag.name}{flag.metavar and '='}{flag.metavar}"
+            raise bad_arguments(f"--{flag.name} takes the URL of a running etcd, and {name} is none", hint)
+    try:
+        if name != "-" and _is_snapshot(Path(name)):
+            from coord.tools.importer.etcd_snapshot import import_etcd  # it loads parts of a node
+
+            done = import_etcd(name, settings, is_trial)
+        else:
+            with nullcontext(sys.stdin.buffer) if name == "-" else Path(name).open("rb") as file:
+                found, leased = read_pairs(file, "standard input" if name == "-" else name)
+            with settings.client(exactly_once=True) as client, batch(client) as changes:
+                items = ((key, value, 0) for key, value in found.items())
+                done = bring(client, changes, items, is_trial)
+            done.left_out = leased
+    except OSError as error:
+        hint = f"a running etcd needs its scheme: coord import http://{name}" if re.search(r":\d+$", name) else ""
+        raise CommandError(f"{name}: {error.strerror}", status=EXIT_INPUT, hint=hint) from error
+    summary = {"changes": done.changes, "same": done.same, "leased": done.left_out, "dry_run": is_trial, **done.counts}
+    words = [f"{done.changes} keys {'would be' if is_trial else 'were'} written, {done.same} are the same", *done.words]
+    if is_trial and done.changes > len(done.rows):
+        words.append(f"Only the first {len(done.rows)} changes are shown")
+    if done.left_out:
+        words.append(f"{done.left_out} keys with a lease were left out: they belong to running clients")
+    show(printer.report(Report("keys", ("change", "key"), done.rows, summary, words)))
+
+
+def _is_snapshot(path: Path) -> bool:
+    # A look into a pipe would take its first lines away.
+    if not path.is_file():
+        return False
+    with path.open("rb") as file:
+        return is_binary(file.read(HEAD_BYTES))
+
+
+export = Command(
+    "export",
+    _export,
+    usage="[key] [range_end] [flags]",
+    text="""
+    Print keys and values as text, one JSON object a line: all, or those that 'coord get' would find.
+
+    All lines are of one revision. Keys and values that are no text are in Base64.
+    """,
+    examples="""
+    coord export --prefix cfg/ > cfg.jsonl
+    """,
+    flags=[
+        *(flag for flag in GET_FLAGS if flag.name in ("prefix", "from-key", "rev", "consistency")),
+        Flag("etcd", "Write everything to a snapshot file of etcd instead.", "", text_value, "FILE"),
+    ],
+)
+import_ = Command(
+    "import",
+    _import,
+    usage="<file or URL> [flags]",
+    text="""
+    Put the keys and values that 'coord export' has printed, or all that is in a snapshot file of etcd. Other keys stay.
+
+    An import that is interrupted leaves nothing or all. Up to 4096 keys are one transaction, if they have at most
+    1 MiB. A larger import, of up to 1 GiB, is stored in the cluster first. Then the cluster writes it part by part,
+    also if the command ends meanwhile.
+
+    From a file of etcd, leases, users and roles come along too. Leases have their full TTL again, and their owners can
+    renew them here. From lines of text, keys with a lease are left out, because they belong to clients that ran at that
+    time.
+
+    With the URL of a running etcd, it copies all keys to a coord that has none. Then it copies each change. A
+    kill leaves no copies, or those of one moment of etcd. To switch, stop the programs that write to etcd, and
+    repeat the command with --finish. Leases, users and roles come along then.
+    """,
+    examples="""
+    coord import cfg.jsonl --dry-run         # only shows what would change
+    coord import cfg.jsonl
+    coord import etcd.snapshot
+    coord import http://127.0.0.1:2379 --finish
+    """,
+    flags=(Flag("dry-run", "Write nothing, and show what a file would change."), *_OF_RUNNING),
+)

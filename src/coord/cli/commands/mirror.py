@@ -1,0 +1,174 @@
+"""`coord mirror`: copies keys to another cluster, and keeps them equal."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from functools import partial
+from typing import Final, TypeVar
+
+from attrs import define, evolve, field
+
+from coord.cli.command import Command
+from coord.cli.flags import Flag, Parsed, duration_value, int_value, text_value
+from coord.cli.global_flags import Settings, settings_of, show
+from coord.cli.output.printer import Printer, Report
+from coord.cli.signals import tell
+from coord.client.endpoints import parse_endpoints
+from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
+from coord.tools.errors import CommandError, bad_arguments
+from coord.tools.importer.atomic_mirror import troubles
+from coord.tools.importer.batch import settle
+from coord.tools.mirror.changes import Mark, Room, Route
+from coord.tools.mirror.cluster import Cluster
+from coord.tools.mirror.cutover import end_mirror, finish
+from coord.tools.mirror.engine import Mirror
+from coord.tools.mirror.metrics import served
+from coord.tools.mirror.preflight import beginning
+
+Kind = TypeVar("Kind", bound=Mirror)
+
+_JUST_NOW_S: Final = 5.0
+"""The source is asked once a second, so that the target is never seen to be equal right now."""
+
+
+def _mirror(line: Parsed, settings: Settings) -> None:
+    if len(line.words) != 2:
+        raise bad_arguments("mirror takes a source and a target", "coord mirror SOURCE TARGET --prefix=cfg/")
+    printer = settings.printer("report")
+    if line.number("max-txn-ops") < 2:
+        raise bad_arguments(f"--max-txn-ops={line.number('max-txn-ops')}", "it takes 2 or more")
+    source = cluster_of("source", line.words[0], settings)
+    there = settings_with("dest-", line, settings)
+    target = cluster_of("target", line.words[1], there, "dest-")
+    there = evolve(there, endpoints=tuple(line.words[1].split(",")), password=target.password)
+    prefix = line.text("prefix").encode("utf-8", "surrogateescape")
+    other = line.text("dest-prefix").encode("utf-8", "surrogateescape")
+    route = Route(prefix, other if "dest-prefix" in line.given else prefix)
+    # One operation is the mark.
+    room = Room(line.number("max-txn-ops") - 1, MIB)
+    make = partial(Mirror, source, target, route, room, partial(settle_in, there))
+    with closing(source), closing(target), begun(make, line, printer) as mirror:
+        if line.on("finish"):
+            _finish(mirror, printer)
+            return
+        with served(line.text("metrics"), mirror):
+            mirror.run()
+
+
+def settle_in(target: Settings, lease: int) -> None:
+    """Decide a batch in the target. Only an import leaves one, so the target is coord."""
+    with target.client(exactly_once=True) as client, troubles():
+        settle(client, lease)
+
+
+@contextmanager
+def begun(make: Callable[[str, Callable[[str], None]], Kind], line: Parsed, printer: Printer) -> Iterator[Kind]:
+    """Yield a mirror that has taken over from the one before. `line` has `--replace` and `--interval`."""
+    owner = secrets.token_hex(8)
+    telling = _Telling(printer, line.seconds("interval"))
+    mirror = make(owner, telling.take)
+    telling.mirror = mirror
+    try:
+        if (found := mirror.target.get(mirror.route.mark)) and (lease := Mark.from_value(found[0]).batch):
+            mirror.settle(lease)
+        mirror.begin(*beginning(mirror.source, mirror.target, mirror.route, owner, is_replacing=line.on("replace")))
+        yield mirror
+    except ValueError as error:
+        raise CommandError(str(error)) from None
+
+
+def settings_with(prefix: str, line: Parsed, settings: Settings) -> Settings:
+    """Return the settings of the other side, whose flags are the global ones with a prefix. Time limits are shared."""
+    given = {name.removeprefix(prefix): value for name, value in line.given.items() if name.startswith(prefix)}
+    other = settings_of(evolve(line, given=given), {})
+    return evolve(other, command_timeout_s=settings.command_timeout_s, dial_timeout_s=settings.dial_timeout_s)
+
+
+def cluster_of(role: str, endpoints: str, settings: Settings, flag_prefix: str = "") -> Cluster:
+    """Return one side of a mirror."""
+    try:
+        parsed = parse_endpoints(endpoints)
+    except ValueError as error:
+        raise bad_arguments(str(error)) from None
+    limits = settings.command_timeout_s, settings.dial_timeout_s
+    return Cluster(role, parsed, *limits, settings.tls, *settings.credentials, flag_prefix=flag_prefix)
+
+
+def _finish(mirror: Mirror, printer: Printer) -> None:
+    done = finish(mirror, lambda: end_mirror(mirror))
+    summary = {"revision": done.revision, "keys": done.keys, "leases": done.leases}
+    words = [
+        f"Both sides have the same keys: {done.keys}, at the source's revision {done.revision}. "
+        f"Leases that came along: {done.leases}.",
+        "The mirror has ended. Start your programs with the target's endpoints.",
+    ]
+    show(printer.report(Report("mirror", (), (), summary, words)))
+
+
+@define(eq=False)
+class _Telling:
+    """Shows how far the mirror is: when that changes, but only once in `interval_s`."""
+
+    printer: Printer
+    interval_s: float
+    mirror: Mirror = field(init=False)
+    _shown: tuple[int, int, bool] | None = None
+    _next_s: float = 0.0
+    _trouble: str = ""
+
+    def take(self, trouble: str) -> None:
+        """Show a trouble and its end once, and the state."""
+        if trouble != self._trouble:
+            tell(f"{trouble}; trying again" if trouble else "both sides answer again")
+            self._trouble, self._next_s = trouble, 0.0
+        now_s = time.monotonic()
+        lag, written = self.mirror.lag, self.mirror.written
+        seconds = round(lag.seconds(now_s), 1)
+        is_behind = lag.revisions > 0 or seconds > _JUST_NOW_S
+        state = lag.revision, written, is_behind
+        if now_s < self._next_s or (state == self._shown and not is_behind):
+            return
+        self._next_s, self._shown = now_s + self.interval_s, state
+        summary = {"revision": lag.revision, "lag_revisions": lag.revisions, "lag_seconds": seconds, "written": written}
+        behind = f"{lag.revisions} revisions and {seconds:g} s behind" if is_behind else "up to date"
+        place = f"Revision {lag.revision}, {behind}" if lag.revision else "Comparing all keys"
+        words = [f"{place}, {written} changes written"]
+        show(self.printer.report(Report("mirror", (), (), summary, words)))
+
+
+mirror = Command(
+    "mirror",
+    _mirror,
+    usage="<source> <target> [flags]",
+    text="""
+    Copy keys to another cluster, and then each change, until you stop it. Either side may be coord or etcd.
+
+    If it is started again, it goes on where it was, deletes included. The target remembers that in a key below
+    'coord/mirror/'. Nobody else may write the copied keys there. Leases stay behind, and the copies of their keys
+    go when the source deletes them. Global flags such as --user and --cacert are for the source.
+
+    To switch to the target, stop the programs that write to the source, and run this with --finish. It compares both
+    sides, copies the leases and ends.
+    """,
+    examples="""
+    coord mirror https://etcd1:2379,https://etcd2:2379 127.0.0.1:7379 --prefix=cfg/ --cacert=etcd-ca.crt
+    """,
+    flags=(
+        Flag("prefix", "Only copy keys that begin with this.", "", text_value, "PREFIX"),
+        Flag("dest-prefix", "What the copies begin with instead; by default, the same.", "", text_value, "PREFIX"),
+        Flag("replace", "Make keys equal that the target has already, and delete those that the source lacks."),
+        Flag("finish", "Copy what is missing and the leases, compare both sides, and end the mirror."),
+        Flag("interval", "How often to show the state while it changes.", 10.0, duration_value, "DURATION"),
+        Flag("metrics", "Serve metrics for Prometheus at this address, below /metrics.", "", text_value, "HOST:PORT"),
+        Flag("max-txn-ops", "The most operations in a transaction of the target.", MAX_TXN_OPS_DEFAULT, int_value, "N"),
+        Flag("dest-user", "Who you are in the target.", "", text_value, "NAME[:PASSWORD]"),
+        Flag("dest-password", "The password of that user.", "", text_value, "PASSWORD"),
+        Flag("dest-cacert", "As --cacert, for the target.", "", text_value, "FILE"),
+        Flag("dest-cert", "As --cert, for the target.", "", text_value, "FILE"),
+        Flag("dest-key", "As --key, for the target.", "", text_value, "FILE"),
+        Flag("dest-insecure-skip-tls-verify", "As --insecure-skip-tls-verify, for the target."),
+    ),
+)

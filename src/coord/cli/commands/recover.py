@@ -1,0 +1,186 @@
+"""`coord recover`: a cluster of one out of what a lost majority has left."""
+
+from __future__ import annotations
+
+import os
+import random
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from attrs import frozen
+
+from coord.cli.command import Command
+from coord.cli.commands.snapshot.files import telling
+from coord.cli.commands.snapshot.restore import WAIT_FOR_HOLDERS
+from coord.cli.flags import Flag, Parsed, text_value
+from coord.cli.global_flags import Settings, show
+from coord.cli.output.printer import Report
+from coord.cli.signals import tell
+from coord.cli.stdin import LINE_BYTES_MAX
+from coord.config import load, read_file
+from coord.disk import ReadOnlyDisk, RealDisk
+from coord.errors import ConfigError
+from coord.mvcc.restore import JUMP
+from coord.store.offline.reader import Survivor, open_survivor
+from coord.store.offline.recover import check_recoverable, make_lone
+from coord.store.offline.replay import time_text
+from coord.tools.errors import CommandError, bad_arguments
+
+_COLUMNS = ("directory", "member", "last term", "last entry", "revision", "keys", "last write")
+
+
+def _recover(line: Parsed, settings: Settings) -> None:
+    if line.on("show"):
+        _show(line, settings)
+        return
+    if line.words:
+        raise bad_arguments("recover changes one directory", "name it with --data-dir; --show takes several")
+    printer = settings.printer("report")
+    path, chance = _data_dir(line), random.SystemRandom()
+    with telling(), open_survivor(RealDisk(), path) as survivor:
+        check_recoverable(survivor)
+        _ask(survivor, is_sure=line.on("yes"))
+        notes = make_lone(RealDisk(), survivor, lambda: chance.randrange(1, 2**64))
+        names, revision, keys = _others(survivor), survivor.machine.revision + JUMP, survivor.keys
+    words = [f"Recovered {keys} keys in {path}. The revision is now {revision}.", *notes]
+    if names:
+        words.append(f"Start its node. When it is ready, start {names} with empty data directories.")
+    summary = {"data_dir": str(path), "revision": revision, "totalKey": keys}
+    show(printer.report(Report("recover", (), (), summary, [*words, WAIT_FOR_HOLDERS])))
+
+
+def _data_dir(line: Parsed) -> Path:
+    given = {name: line.given[name] for name in ("config-file", "data-dir") if name in line.given}
+    try:
+        return Path(load(given, os.environ, read_file).data_dir).resolve()
+    except ConfigError as error:
+        raise CommandError(str(error)) from None
+
+
+def _ask(survivor: Survivor, *, is_sure: bool) -> None:
+    """Say what may be missing, and end the command unless the user is sure."""
+    assert survivor.member is not None
+    tell(f"{survivor.member.name} will be a cluster of its own, with what {survivor.path} holds:")
+    for text in (_told(survivor), *_doubts(survivor)):
+        tell(f"- {text}")
+    if is_sure:
+        return
+    if not sys.stdin.isatty():
+        raise CommandError("nothing was changed", hint="add --yes to go on")
+    print("Go on? [y/N] ", end="", file=sys.stderr, flush=True)
+    if sys.stdin.readline(LINE_BYTES_MAX).strip().lower() not in ("y", "yes"):
+        raise CommandError("nothing was changed")
+
+
+def _told(survivor: Survivor) -> str:
+    (term, index), written = survivor.place, _time(survivor)
+    when = f", last written at {written}" if written else ""
+    return f"term {term}, entry {index}, revision {survivor.machine.revision}, {survivor.keys} keys{when}"
+
+
+def _doubts(survivor: Survivor) -> Iterator[str]:
+    names = _others(survivor)
+    yield (
+        f"Writes that only {names} had are lost. If enough of them can start again for a majority, start them instead. "
+        "'coord recover --show' tells for each data directory how new it is"
+    )
+    term, index = survivor.past.committed
+    if (term, index) > survivor.place:
+        yield f"Missing is at least entry {index} of term {term}: another member had it"
+    if survivor.uncertain:
+        yield f"The last {survivor.uncertain} entries may never have been acknowledged. They are kept"
+
+
+def _others(survivor: Survivor) -> str:
+    members = survivor.machine.members.values()
+    return _joined(sorted(member.name or f"{member.id:x}" for member in members if member != survivor.member))
+
+
+def _joined(names: Sequence[str]) -> str:
+    return " and ".join(filter(None, (", ".join(names[:-1]), *names[-1:])))
+
+
+def _time(survivor: Survivor) -> str:
+    return time_text(survivor.last_write_ms) if survivor.last_write_ms else ""
+
+
+@frozen
+class _Found:
+    """What `--show` tells of a directory."""
+
+    path: str
+    place: tuple[int, int]
+    cluster_id: int
+    row: tuple[str, ...]
+    words: tuple[str, ...]
+
+
+def _show(line: Parsed, settings: Settings) -> None:
+    if line.words and line.given.keys() & {"data-dir", "config-file"}:
+        raise bad_arguments("--show takes its directories as arguments or from flags", "name all as arguments")
+    printer = settings.printer("report")
+    found: list[_Found] = []
+    failures: list[str] = []
+    for path in [Path(word) for word in line.words] or [_data_dir(line)]:
+        try:
+            with telling(), open_survivor(ReadOnlyDisk(), path) as survivor:
+                found.append(_look(path, survivor))
+        except CommandError as failure:
+            failures.append(failure.text)
+    if found:
+        rows = [each.row for each in found] if settings.format != "simple" else []
+        words = [text for each in found if not rows for text in each.words]
+        show(printer.report(Report("directories", _COLUMNS, rows, {}, [*words, *_judge(found)])))
+    if failures:
+        raise CommandError("\n".join(failures))
+
+
+def _look(path: Path, survivor: Survivor) -> _Found:
+    name = survivor.member.name if survivor.member else "a removed member"
+    others = _others(survivor)
+    (term, index), machine = survivor.place, survivor.machine
+    row = (str(path), name, str(term), str(index), str(machine.revision), str(survivor.keys), _time(survivor))
+    words = [f"{path}, {name}{f' beside {others}' if others else ''}: {_told(survivor)}"]
+    if survivor.is_alone:
+        words.append("  It needs no other member: start its node")
+    return _Found(str(path), survivor.place, machine.cluster_id, row, tuple(words))
+
+
+def _judge(found: Sequence[_Found]) -> list[str]:
+    """Say which directory is the best one."""
+    if len({each.cluster_id for each in found}) > 1:
+        return ["These are of several clusters, and cannot be compared."]
+    best = max(each.place for each in found)
+    names = [each.path for each in found if each.place == best]
+    if len(found) == 1:
+        return ["Of several hosts, the highest term is the best, and of equal terms the highest entry."]
+    if len(names) > 1:
+        return [f"The best are {_joined(names)}. They are equal."]
+    return [f"The best is {names[0]}."]
+
+
+recover = Command(
+    "recover",
+    _recover,
+    usage="--data-dir=<dir> [flags], or --show [<dir> ...]",
+    text="""
+    Make a cluster of one out of a data directory, when most members are lost for good. It needs no node.
+
+    The directory keeps all that it has. The command first says what may be missing, and asks. It makes another cluster:
+    the old members are refused, and join with empty data directories. As after a restore, the revision jumps ahead by
+    10⁹, and users log in again.
+
+    Take the best directory that is left. With --show, nothing is changed, and you see how new each one is.
+    """,
+    examples="""
+    coord recover --show --data-dir=coord.data     # on each host
+    coord recover --data-dir=coord.data
+    """,
+    flags=(
+        Flag("data-dir", "The data directory of a member that does not run.", "", text_value, "DIR"),
+        Flag("config-file", "The file with the settings of the node.", "", text_value, "FILE"),
+        Flag("show", "Only tell how new directories are."),
+        Flag("yes", "Do not ask."),
+    ),
+)

@@ -1,0 +1,181 @@
+"""Fetches a backup from a node, and writes it to a file or a pipe."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import stat
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from attrs import define, evolve
+
+from coord.cli.global_flags import Settings
+from coord.cli.output.rows import human_bytes
+from coord.errors import CoordError
+from coord.limits import KIB, MIB
+from coord.store.snapshot.contents import Contents, inspect
+from coord.tools.errors import CommandError
+
+STALL_S: Final = 30.0
+"""A piece may take this long. The whole backup has no time limit."""
+_SYNC_BYTES: Final = 512 * KIB
+_LOOK_S: Final = 0.1
+_SHOW_S: Final = 0.2
+
+
+def fetch(settings: Settings, *, is_local: bool) -> Iterator[bytes]:
+    """Yield the pieces of a new backup, all from the first endpoint that can begin one."""
+    # Once glibc has freed a block this large, it keeps smaller ones. To get each anew took a third of the time.
+    bytes(8 * MIB)
+    failures: list[str] = []
+    for endpoint in settings.endpoints:
+        pieces = _fetch(evolve(settings, endpoints=(endpoint,)), is_local)
+        try:
+            first = next(pieces)
+        except CommandError as failure:
+            failures.append(failure.text)
+            continue
+        # From here on no other node can help, because its file has other bytes.
+        yield first
+        yield from pieces
+        return
+    raise CommandError("; ".join(failures), hint="--consistency=s saves what a node has, without a leader")
+
+
+def _fetch(settings: Settings, is_local: bool) -> Iterator[bytes]:
+    with settings.client() as client:
+        backup = client.snapshot(serializable=is_local).id
+        size = offset = 0
+        progress = _Progress()
+        while not size or offset < size:
+            answer = client.snapshot(backup, offset, timeout=STALL_S)
+            size = answer.size
+            if not answer.piece:
+                time.sleep(_LOOK_S)
+                continue
+            offset += len(answer.piece)
+            if size > offset + 1:  # else the node has no estimate yet
+                progress.show(offset, size)
+            yield answer.piece
+        progress.end()
+        with suppress(CoordError):
+            client.snapshot(backup, size)  # The node can forget it now.
+
+
+@define
+class _Progress:
+    """Shows on a terminal how far it is."""
+
+    _next: float = 0.0
+
+    def show(self, done: int, size: int) -> None:
+        if sys.stderr.isatty() and time.monotonic() >= self._next:
+            self._next = time.monotonic() + _SHOW_S
+            print(f"\r\033[K{human_bytes(done)} of about {human_bytes(size)}", end="", file=sys.stderr, flush=True)
+
+    def end(self) -> None:
+        if self._next:
+            print("\r\033[K", end="", file=sys.stderr, flush=True)
+
+
+def to_pipe(pieces: Iterator[bytes], out: BinaryIO) -> Contents:
+    """Write the pieces, and check them on their way."""
+    left = bytearray()
+
+    def read(length: int) -> bytes:
+        while len(left) < length and (piece := next(pieces, b"")):
+            out.write(piece)
+            left.extend(piece)
+        data = bytes(left[:length])
+        del left[:length]
+        return data
+
+    contents = inspect(read, "the backup")
+    out.flush()
+    return contents
+
+
+def to_file(pieces: Iterator[bytes], path: Path) -> Contents:
+    """Write the pieces to a file, read them back, and check them.
+
+    They are synced and checked as they come. To do it all at the end would hold up a node on this machine.
+    """
+    with new_file(path) as file:
+        checked = 0
+
+        def read(length: int) -> bytes:
+            nonlocal checked
+            if file.tell() < checked + length:
+                while file.tell() < checked + length + _SYNC_BYTES and (piece := next(pieces, b"")):
+                    file.write(piece)
+                file.flush()
+                os.fsync(file.fileno())
+            data = os.pread(file.fileno(), length, checked)
+            checked += len(data)
+            return data
+
+        return inspect(read, str(path))
+
+
+@contextmanager
+def new_file(path: Path) -> Iterator[BinaryIO]:
+    """Open a file beside `path`. It gets this name when the block has ended without an error, and is on the disk."""
+    if path.exists() and not path.is_file():
+        raise CommandError(f"{path} is not a file", hint="'-' writes to standard output")
+    path = path.resolve()
+    part = path.with_name(f".{path.name}.part")
+    descriptor = _open_part(part)
+    try:
+        with os.fdopen(descriptor, "w+b") as file:
+            yield file
+            file.flush()
+            os.fsync(descriptor)
+            # The lock still holds, so nobody else writes to this file.
+            part.replace(path)
+    except BaseException:
+        part.unlink()
+        raise
+    directory = os.open(path.parent, os.O_RDONLY)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)
+
+
+def _open_part(part: Path) -> int:
+    """Open and lock the unfinished file, which only its owner may read. One that a killed save has left is used again.
+
+    Raises `CommandError` if another process writes it.
+    """
+    while True:
+        descriptor = os.open(part, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if _is_at(descriptor, part):
+                os.fchmod(descriptor, 0o600)
+                os.ftruncate(descriptor, 0)
+                return descriptor
+        except BlockingIOError:
+            os.close(descriptor)
+            raise CommandError(
+                f"{part} belongs to a save that still runs: wait for it, or choose another name"
+            ) from None
+        except BaseException:
+            os.close(descriptor)
+            raise
+        # Another save has just finished, and this is its file.
+        os.close(descriptor)
+
+
+def _is_at(descriptor: int, path: Path) -> bool:
+    try:
+        found = path.lstat()
+    except FileNotFoundError:
+        return False
+    own = os.fstat(descriptor)
+    return stat.S_ISREG(own.st_mode) and os.path.samestat(own, found)

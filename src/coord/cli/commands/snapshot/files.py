@@ -1,0 +1,109 @@
+"""What the commands for snapshot files share: the name on the command line, and errors of files."""
+
+from __future__ import annotations
+
+import io
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from coord.cli.flags import Parsed
+from coord.errors import NodeError
+from coord.etcd.files.bolt_pages import is_like_meta
+from coord.etcd.files.bolt_reader import size_of
+from coord.limits import MIB
+from coord.store.snapshot.file import Read
+from coord.tools.errors import CommandError, bad_arguments
+from coord.tools.importer.etcd_snapshot import read_etcd
+
+PIPE: Final = "-"
+
+
+def file_of(line: Parsed) -> str:
+    """Return the file that the command line names. Raises `CommandError` if there is not exactly one."""
+    if len(line.words) != 1:
+        raise bad_arguments("snapshot takes one file", "coord snapshot save backup.snapshot, or - for a pipe")
+    return line.words[0]
+
+
+_TEXT_BYTES: Final = 32
+_SPARE_BYTES: Final = 256 * MIB
+_FOREIGN: Final = (
+    (0, b"\x1f\x8b", "it is compressed", "gunzip < {0} | coord snapshot verify -"),
+    (0, b"age-encryption.org", "it is encrypted", "age -d -i KEY {0} | coord snapshot verify -"),
+    (0, b"{", "it has keys as text", "coord import {0}"),
+    (16, b"\xde\xc0\xef\xbe", "it is the store of a data directory", "coord recover --data-dir=DIR"),
+)
+"""Files that are often taken for snapshots: where they have which bytes, what they are, and who takes them."""
+
+
+@contextmanager
+def telling() -> Iterator[None]:
+    """Turn errors of files and disks into the end of the command."""
+    try:
+        yield
+    except NodeError as error:
+        raise CommandError(str(error)) from error
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        where = f"{error.filename}: " if error.filename else ""
+        raise CommandError(f"{where}{error.strerror or error}") from error
+
+
+@contextmanager
+def reading(name: str, *, is_checked: bool = True) -> Iterator[tuple[Read, str]]:
+    """Open a snapshot file, or standard input for `-`. Return how to read it, and its name for people.
+
+    A file of etcd is read as if coord had made it. Its SHA-256 counts if `is_checked`.
+    """
+    if name == PIPE:
+        with _piped(sys.stdin.buffer, "standard input", is_checked) as read:
+            yield read, "standard input"
+        return
+    if Path(name).is_dir():
+        raise CommandError(f"{name} is a directory, and a snapshot is a file", hint="coord recover --show " + name)
+    with Path(name).open("rb") as file:
+        if not file.seekable():
+            with _piped(file, name, is_checked) as read:
+                yield read, name
+            return
+        _refuse_foreign(name, file.read(_TEXT_BYTES), name)
+        file.seek(0)
+        yield read_etcd(file, name, is_checked=is_checked) or file.read, name
+
+
+@contextmanager
+def _piped(pipe: BinaryIO, name: str, is_checked: bool) -> Iterator[Read]:
+    """Yield how to read a snapshot from a pipe. One of etcd goes to a file without a name: it is not read in order."""
+    start = pipe.read(_TEXT_BYTES)
+    _refuse_foreign(name, start, "FILE")
+    if not is_like_meta(start):
+        first = io.BytesIO(start)
+
+        def read(length: int) -> bytes:
+            data = first.read(length)
+            return data + pipe.read(length - len(data))
+
+        yield read
+        return
+    with tempfile.TemporaryFile() as file:
+        # The pipe may have no end. The file says how long it is, but one of a data directory has room to grow.
+        piece = start + pipe.read(MIB)
+        size_max = size_of(piece) + _SPARE_BYTES
+        while piece:
+            if file.tell() + len(piece) > size_max:
+                raise CommandError(f"{name} goes on far behind its last page", hint="take the snapshot again")
+            file.write(piece)
+            piece = pipe.read(MIB)
+        file.seek(0)
+        yield read_etcd(file, name, is_checked=is_checked) or file.read
+
+
+def _refuse_foreign(name: str, start: bytes, file: str) -> None:
+    for offset, mark, what, remedy in _FOREIGN:
+        if start.startswith(mark, offset):
+            raise CommandError(f"{name} is no snapshot: {what}", hint=remedy.format(file))

@@ -1,0 +1,269 @@
+"""`coord upgrade`: status, check, finish and lower."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+from coord.cli.command import Command, Group
+from coord.cli.commands.upgrade.members import View, hashes, lags, look
+from coord.cli.commands.upgrade.plan import Goal, about, findings, next_step, to_replace, waits_for
+from coord.cli.explain import explain
+from coord.cli.flags import Flag, Parsed, text_value
+from coord.cli.global_flags import Settings, show
+from coord.cli.output.printer import Report
+from coord.cli.signals import tell
+from coord.client.blocking import BlockingClient
+from coord.errors import ApiError, OutcomeUnknown
+from coord.protocol.features import OLDEST, RELEASES
+from coord.protocol.release import known_by
+from coord.tools.errors import CommandError, bad_arguments
+
+ASK_S: Final = 60.0
+CHANGE_S: Final = 1800.0
+"""Before the cluster version rises the members compare all that they hold, beside their other work."""
+SETTLE_S: Final = 60.0
+"""Each member notes the cluster version in its data directory soon after."""
+_LOOK_S: Final = 0.2
+_MORE: Final = "'coord upgrade status' shows what each member waits for"
+
+
+def release_value(text: str) -> str:
+    """Read a release that this one knows, such as `0.1` or `0.1.0`; raises `ValueError` for anything else."""
+    release = text.strip().removeprefix("v")
+    if not release[:1].isdigit() or "." not in release or not known_by(release):
+        raise ValueError(f"coord knows the releases {', '.join(RELEASES.values())}; a later one checks for itself")
+    return release
+
+
+def _status(line: Parsed, settings: Settings) -> None:
+    _no_words(line)
+    printer = settings.printer("report")
+    with settings.client() as client:
+        view = look(client)
+    goal = Goal.of(view, line.text("to"))
+    rows = [
+        (
+            found.name,
+            f"{found.member.id:x}",
+            found.endpoint,
+            found.status.version if found.status else "down",
+            waits_for(found, view, goal),
+        )
+        for found in view.members
+    ]
+    step, is_done = next_step(view, goal)
+    summary = _version(view.cluster_version) | {"next": step, "done": is_done}
+    words = [_version_line(view.cluster_version), f"next: {step}"]
+    show(printer.report(Report("members", ("name", "ID", "endpoint", "release", "waits for"), rows, summary, words)))
+    if not is_done:
+        raise CommandError("")
+
+
+def _check(line: Parsed, settings: Settings) -> None:
+    _no_words(line)
+    printer = settings.printer("report")
+    with settings.client() as client:
+        view = look(client)
+        goal = Goal.of(view, line.text("to"))
+        is_led = view.leader is not None
+        alarms = client.alarms().alarms if is_led else []
+        late = lags(client, view)
+        found = findings(view, goal, late, hashes(client, view, late) if is_led else {}, alarms)
+    if path := line.text("config-file"):
+        # Only here: no other command that talks to nodes has to know their options.
+        from coord.cli.commands.upgrade.options import unfit_options
+
+        found += unfit_options(path)
+    left = to_replace(view, goal)
+    may = f"coord {goal.release} may be installed on {left[0]} now" if left else f"all run coord {goal.release}"
+    words = [] if found else [f"nothing is in the way: {may}"]
+    rows = [(one.member, one.problem, one.remedy) for one in found]
+    summary = {"ready": not found}
+    show(printer.report(Report("findings", ("member", "problem", "remedy"), rows, summary, words)))
+    if found:
+        raise CommandError("")
+
+
+def _finish(line: Parsed, settings: Settings) -> None:
+    _no_words(line)
+    _change(settings, 0)
+
+
+def _lower(line: Parsed, settings: Settings) -> None:
+    _no_words(line)
+    _change(settings, known_by(line.text("to")) if line.text("to") else -1)
+
+
+def _change(settings: Settings, wanted: int) -> None:
+    """Give the cluster another version, 0 for the newest and -1 for the one before, and wait until all live by it."""
+    printer = settings.printer("report")
+    with settings.client() as client:
+        view = look(client)
+        if down := [f"{found.name} {found.trouble}" for found in view.members if found.status is None]:
+            raise CommandError("; ".join(down), hint=_MORE)
+        current = view.cluster_version
+        version = max(current - 1, OLDEST) if wanted < 0 else wanted
+        if version > current:
+            raise CommandError(f"the cluster version is only {current}", hint="'coord upgrade finish' raises it")
+        if not wanted and any(said.known_version > current for _, said in view.answers):
+            tell("the members compare what they hold first: a minute for some 500 000 keys")
+        if version != current:
+            version = _set(client, version, current)
+        view = _settled(client, version)
+    meaning = _finished(version) if not wanted else _lowered(view, version)
+    summary = _version(version) | {"meaning": meaning}
+    show(printer.report(Report("members", (), (), summary, [_version_line(version), meaning])))
+
+
+def _set(client: BlockingClient, wanted: int, current: int) -> int:
+    """Ask for another cluster version than the `current` one; return it once the cluster has it."""
+    ask_s = ASK_S
+    while True:
+        try:
+            return client.set_cluster_version(wanted, timeout=ask_s).version
+        except OutcomeUnknown as error:
+            if (version := look(client).cluster_version) != current:
+                return version
+            if ask_s > CHANGE_S:
+                raise CommandError(error.text, hint=_MORE) from error
+            # A node that hangs is left soon, and a large store has its time.
+            ask_s *= 2
+        except ApiError as error:
+            raise CommandError(explain(error)[0], hint=_MORE) from error
+
+
+def _settled(client: BlockingClient, version: int) -> View:
+    """Wait until every member has the cluster version, and a data directory that says so."""
+    give_up = time.monotonic() + SETTLE_S
+    while True:
+        view = look(client)
+        late = [
+            found.name
+            for found in view.members
+            if found.status is None or {found.status.cluster_version, found.status.needed_version} != {version}
+        ]
+        if not late:
+            return view
+        if time.monotonic() >= give_up:
+            raise CommandError(f"the cluster version is {version}, but not yet on {', '.join(late)}", hint=_MORE)
+        time.sleep(_LOOK_S)
+
+
+def _finished(version: int) -> str:
+    """Return what holds from now on."""
+    earlier = RELEASES.get(version - 1)
+    return f"coord {earlier} starts on no member now, until 'coord upgrade lower'" if earlier else "nothing is new"
+
+
+def _lowered(view: View, version: int) -> str:
+    soon_s = view.leader.rises_in_s if view.leader else -1
+    until = f"; if none does, the cluster version rises again in {about(soon_s)}" if soon_s >= 0 else ""
+    return f"every member can run coord {RELEASES.get(version, '')} again{until}"
+
+
+def _version(version: int) -> dict[str, int | str]:
+    return {"cluster_version": version, "release": RELEASES.get(version, "")}
+
+
+def _version_line(version: int) -> str:
+    return f"cluster version {version} (coord {RELEASES.get(version, 'of a later release')})"
+
+
+def _no_words(line: Parsed) -> None:
+    if line.words:
+        raise bad_arguments(f"{line.words[0]} is no argument of this command", "a release is given by --to")
+
+
+_TO: Final = Flag(
+    "to", "Release to go to, such as 0.1. Without this flag it is the newest.", "", release_value, "VERSION"
+)
+
+upgrade = Group(
+    "upgrade",
+    text="Upgrade a running cluster to another release or go back, one node at a time, while clients go on working.",
+    commands=(
+        Command(
+            "status",
+            _status,
+            usage="[flags]",
+            text="""
+            Show the state of an upgrade, and the next step.
+
+            The fields of a line are: name, ID, endpoint, release, and what the member waits for. Without --to the
+            target is the newest release that a member or this command has. The exit status is 0 if nothing is left to
+            do, else 1.
+            """,
+            examples="""
+            coord upgrade status
+            coord upgrade status --to 0.1 -w table
+            """,
+            flags=(_TO,),
+        ),
+        Command(
+            "check",
+            _check,
+            usage="[flags]",
+            text="""
+            Check whether the next node can be replaced now.
+
+            Each line is a problem: the member, what is wrong, what to do. All members must answer, have caught up and
+            have the same data, and no alarm may be on. With --config-file, this release must also know all settings
+            in that file. The exit status is 0 if there is no problem, else 1.
+            """,
+            examples="""
+            coord upgrade check
+            coord upgrade check --to 0.1
+            coord upgrade check --config-file=/etc/coord/coord.toml
+            """,
+            flags=(
+                _TO,
+                Flag(
+                    "config-file",
+                    "File with the settings of a node, to check against this release.",
+                    "",
+                    text_value,
+                    "FILE",
+                ),
+            ),
+        ),
+        Command(
+            "finish",
+            _finish,
+            usage="[flags]",
+            text="""
+            Finish an upgrade, once all members run the new release.
+
+            The members first compare their data. Then they start to use the formats of the new release, and the old
+            release can no longer start on their data directories; 'coord upgrade lower' takes this back. An upgrade
+            also finishes by itself after a day: see --finish-upgrade-after of 'coord serve'. The exit status is 0
+            when every member is done, and 1 if the cluster refuses.
+            """,
+            examples="""
+            coord upgrade finish
+            """,
+        ),
+        Command(
+            "lower",
+            _lower,
+            usage="[flags]",
+            text="""
+            Take 'coord upgrade finish' back, so that the old release can be installed again.
+
+            The exit status is 0 when every data directory is ready for the old release, and 1 if the cluster refuses.
+            """,
+            examples="""
+            coord upgrade lower --to 0.1
+            """,
+            flags=(
+                Flag(
+                    "to",
+                    "Release to go back to, such as 0.1. Without this flag it is the one before.",
+                    "",
+                    release_value,
+                    "VERSION",
+                ),
+            ),
+        ),
+    ),
+)

@@ -1,0 +1,211 @@
+"""`coord user`: add, delete, get, list, passwd, grant-role, revoke-role."""
+
+from __future__ import annotations
+
+from getpass import getpass
+
+from coord.cli.command import Command, Group
+from coord.cli.connected_clients import callers
+from coord.cli.flags import Flag, Parsed, text_value
+from coord.cli.global_flags import Settings, show
+from coord.cli.stdin import read_line
+from coord.client.blocking import BlockingClient
+from coord.errors import Unimplemented
+from coord.tools.errors import bad_arguments
+
+
+def _words(line: Parsed, name: str, count: int) -> tuple[str, ...]:
+    if len(line.words) != count:
+        what = ("no arguments", "user name as its argument", "user name and role name as its argument")[count]
+        raise bad_arguments(f"user {name} command requires {what}", f"see 'coord user {name} --help'")
+    return line.words
+
+
+def new_password(line: Parsed, name: str) -> str:
+    """Ask for a new password, or read a line of the standard input."""
+    if not line.on("interactive"):
+        password = _line_of_text()
+    else:
+        password = getpass(f"Password of {name}: ")
+        if password != getpass(f"Type password of {name} again for confirmation: "):
+            raise bad_arguments("given passwords are different")
+    if not password:
+        raise bad_arguments("empty password")
+    return password
+
+
+def _line_of_text() -> str:
+    try:
+        return read_line().decode().rstrip("\r\n")
+    except UnicodeDecodeError:
+        raise bad_arguments("the password is not in UTF-8") from None
+
+
+def _add(line: Parsed, settings: Settings) -> None:
+    (word,) = _words(line, "add", 1)
+    name, colon, password = word.partition(":")
+    if bool(password) + bool(line.text("new-user-password")) + line.on("no-password") > 1:
+        raise bad_arguments("<name>:<password>, --new-user-password and --no-password exclude each other")
+    if line.on("no-password"):
+        password = ""
+    elif not colon:
+        password = line.text("new-user-password") or new_password(line, name)
+    elif not password:
+        raise bad_arguments("empty password")
+    if not name:
+        raise bad_arguments("empty user name is not allowed")
+    printer = settings.printer("auth_change")
+    with settings.client() as client:
+        response = client.user_add(name, password)
+    show(printer.auth_change(f"User {name} created", response))
+
+
+def _password(line: Parsed, settings: Settings) -> None:
+    (name,) = _words(line, "passwd", 1)
+    keeps_old, ends_old = line.on("keep-old"), line.on("end-old")
+    if keeps_old and ends_old:
+        raise bad_arguments("`--keep-old` and `--end-old` flags are mutually exclusive")
+    password = "" if ends_old else new_password(line, name)
+    printer = settings.printer("auth_change")
+    with settings.client() as client:
+        if ends_old:
+            response, told = client.user_end_old_password(name), "Old password ended"
+        else:
+            response, told = client.user_password(name, password, keep_old=keeps_old), "Password updated"
+    show(printer.auth_change(told, response))
+
+
+def _delete(line: Parsed, settings: Settings) -> None:
+    (name,) = _words(line, "delete", 1)
+    printer = settings.printer("auth_change")
+    with settings.client() as client:
+        response = client.user_delete(name)
+    show(printer.auth_change(f"User {name} deleted", response))
+
+
+def _get(line: Parsed, settings: Settings) -> None:
+    (name,) = _words(line, "get", 1)
+    printer = settings.printer("user")
+    with settings.client() as client:
+        response = client.user_get(name)
+        if not line.on("detail"):
+            show(printer.user(name, response))
+        else:
+            show(f"User: {name}\n".encode())
+            for role in response.names:
+                show(b"\n" + settings.printer("role").role(role, client.role_get(role)))
+        has_old = settings.format == "simple" and _has_old_password(client, name)
+    if has_old:
+        used = [one.told for one in callers(settings, name)[1] if one.client.is_password_old]
+        show(f"Old password: {'; '.join(used) or 'not used lately'}\n".encode())
+
+
+def _has_old_password(client: BlockingClient, name: str) -> bool:
+    try:
+        return client.client_list(user=name).has_old_password
+    except Unimplemented:
+        return False
+
+
+def _list(line: Parsed, settings: Settings) -> None:
+    _words(line, "list", 0)
+    printer = settings.printer("names")
+    with settings.client() as client:
+        response = client.user_list()
+    show(printer.names("users", response))
+
+
+def _grant(line: Parsed, settings: Settings) -> None:
+    name, role = _words(line, "grant-role", 2)
+    printer = settings.printer("auth_change")
+    with settings.client() as client:
+        response = client.user_grant(name, role)
+    show(printer.auth_change(f"Role {role} is granted to user {name}", response))
+
+
+def _revoke(line: Parsed, settings: Settings) -> None:
+    name, role = _words(line, "revoke-role", 2)
+    printer = settings.printer("auth_change")
+    with settings.client() as client:
+        response = client.user_revoke(name, role)
+    show(printer.auth_change(f"Role {role} is revoked from user {name}", response))
+
+
+INTERACTIVE = Flag("interactive", "Ask for the password. With =false, it is a line of the standard input.", True)
+
+user = Group(
+    "user",
+    text="Add, change and delete users. They count after 'coord auth enable'.",
+    commands=(
+        Command(
+            "add",
+            _add,
+            usage="<name>[:<password>] [flags]",
+            text="""
+            Add a user. It may do nothing until it has a role.
+
+            Without a password, the user can only come with a certificate of this name.
+            """,
+            examples="""
+            coord user add alice
+            echo "$SECRET" | coord user add alice --interactive=false
+            coord user add alice --no-password           # by certificate
+            """,
+            flags=(
+                INTERACTIVE,
+                Flag("new-user-password", "The password of the new user.", "", text_value, "PASSWORD"),
+                Flag("no-password", "The user has no password."),
+            ),
+        ),
+        Command(
+            "delete",
+            _delete,
+            usage="<name>",
+            text="Delete a user, and end its logins.",
+            examples="coord user delete bob",
+        ),
+        Command(
+            "get",
+            _get,
+            usage="<name> [flags]",
+            text="Show the roles of a user, and who still uses its old password or has done so within the last hour.",
+            examples="coord user get alice --detail",
+            flags=(Flag("detail", "Show also what each role allows."),),
+        ),
+        Command("list", _list, usage="", text="List all users.", examples="coord user list"),
+        Command(
+            "passwd",
+            _password,
+            usage="<name> [flags]",
+            text="""
+            Set the password of a user. Logins with the old one end.
+
+            To change without a gap, keep the old one until 'coord user get' shows that no program uses it any more.
+            """,
+            examples="""
+            coord user passwd alice
+            coord user passwd alice --keep-old
+            coord user passwd alice --end-old
+            """,
+            flags=(
+                INTERACTIVE,
+                Flag("keep-old", "Both passwords count, until you end the old one."),
+                Flag("end-old", "End the old password, and set no new one."),
+            ),
+        ),
+        Command(
+            "grant-role",
+            _grant,
+            usage="<name> <role>",
+            text="Give a role to a user.",
+            examples="coord user grant-role alice app",
+        ),
+        Command(
+            "revoke-role",
+            _revoke,
+            usage="<name> <role>",
+            text="Take a role from a user.",
+            examples="coord user revoke-role alice app",
+        ),
+    ),
+)

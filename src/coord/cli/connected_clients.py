@@ -1,0 +1,73 @@
+"""Asks all members who is connected to them."""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING
+
+from attrs import evolve, frozen
+
+from coord.cli.global_flags import Settings
+from coord.tools.errors import CommandError
+
+if TYPE_CHECKING:
+    from coord.client.responses import ClientListResponse, ConnectedClient
+
+
+@frozen
+class Caller:
+    """Connections of one program at one member."""
+
+    member: str
+    client: ConnectedClient
+    others: str
+    """Users that come from the same address."""
+
+    @property
+    def told(self) -> str:
+        """Who it is and when it was there, in words."""
+        client = self.client
+        who = f"{client.program or 'a program'} from {client.address} at {self.member}"
+        return who if client.connections else f"{who}, {client.left_s} s ago"
+
+
+def callers(settings: Settings, user: str = "") -> tuple[bool, list[Caller]]:
+    """Return whether `user` has an old password, and who is connected to any member, or was lately."""
+    began = time.monotonic()
+    answers = list(_ask_all(settings, user))
+    has_old = any(answer.has_old_password for _, answer in answers)
+    users = defaultdict(set)
+    for _, answer in answers:
+        for client in answer.clients:
+            if client.is_known:
+                users[client.address].add(client.user)
+    own_s = time.monotonic() - began + 1
+    found = [
+        Caller(member, client, " ".join(sorted(users[client.address])))
+        for member, answer in answers
+        for client in answer.clients
+        # This command itself has asked for the members.
+        if client.connections or client.is_known or client.program != "coord" or client.left_s > own_s
+    ]
+    return has_old, found
+
+
+def _ask_all(settings: Settings, user: str) -> Iterator[tuple[str, ClientListResponse]]:
+    with settings.client() as client:
+        members = client.member_list().members
+    for member in members:
+        yield member.name, _ask(settings, member.name, member.client_urls, user)
+
+
+def _ask(settings: Settings, name: str, urls: Iterable[str], user: str) -> ClientListResponse:
+    failure = "it has no client URL"
+    for url in urls:
+        try:
+            # A client of its own for each member: the node does not count the connection that asks.
+            with evolve(settings, endpoints=(url,)).client() as client:
+                return client.client_list(user=user)
+        except CommandError as error:
+            failure = error.text
+    raise CommandError(f"nobody knows who is connected to {name}: {failure}", hint="ask again when it is back")

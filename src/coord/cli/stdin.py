@@ -1,0 +1,95 @@
+"""Reads what people give a command on standard input. It may have no end, so each reader has a limit."""
+
+from __future__ import annotations
+
+import io
+import select
+import sys
+from typing import Final, cast
+
+from attrs import define, field
+
+from coord.limits import KIB, MIB
+from coord.tools.errors import EXIT_INPUT, CommandError
+
+VALUE_BYTES_MAX: Final = 16 * MIB
+"""More than any node takes in a request."""
+TEXT_BYTES_MAX: Final = 2 * VALUE_BYTES_MAX
+"""A request as text, in which an escape takes four bytes for one."""
+LINE_BYTES_MAX: Final = 64 * KIB
+"""Of a password, or of an answer to a question."""
+END_WAIT_S: Final = 2.0
+_PIECE_BYTES: Final = 64 * KIB
+
+
+def read_value() -> bytes:
+    """Return all of standard input. Raises `CommandError` if no node would take it."""
+    value = sys.stdin.buffer.read(VALUE_BYTES_MAX + 1)
+    if len(value) > VALUE_BYTES_MAX:
+        raise _too_long("standard input", VALUE_BYTES_MAX)
+    return value
+
+
+def read_line(bytes_max: int = LINE_BYTES_MAX) -> bytes:
+    """Return the next line of standard input with its end, if it has one. Raises `CommandError` if it is too long."""
+    line = sys.stdin.buffer.readline(bytes_max + 1)
+    if len(line) > bytes_max:
+        raise _too_long("a line of standard input", bytes_max)
+    return line
+
+
+@define
+class Lines:
+    """The lines of standard input, up to `TEXT_BYTES_MAX` in all. It has its own buffer, to know when it would wait."""
+
+    number: int = 0
+    """That of the last line."""
+    _left: bytearray = field(factory=bytearray)
+    _size_bytes: int = 0
+
+    def next(self) -> bytes:
+        """Return the next line with its end, or what is left at the end of the input."""
+        searched = 0
+        while (end := self._left.find(b"\n", searched)) < 0:
+            searched = len(self._left)
+            if not self._fill():
+                end = searched
+                break
+        line = bytes(self._left[: end + 1])
+        del self._left[: end + 1]
+        self.number += 1
+        return line
+
+    def has_more(self) -> bool | None:
+        """Tell whether more than blank lines follow. Return None if the input stays open and silent.
+
+        A program may keep its pipe open until it has the result. On a terminal, only what was typed already counts.
+        """
+        is_terminal = sys.stdin.isatty()
+        while not self._left.strip():
+            self._left.clear()
+            if not _is_ready(0 if is_terminal else END_WAIT_S):
+                return False if is_terminal else None
+            if not self._fill():
+                return False
+        return True
+
+    def _fill(self) -> bool:
+        piece = cast(io.BufferedIOBase, sys.stdin.buffer).read1(_PIECE_BYTES)
+        self._left += piece
+        self._size_bytes += len(piece)
+        if self._size_bytes > TEXT_BYTES_MAX:
+            raise _too_long("standard input", TEXT_BYTES_MAX)
+        return bool(piece)
+
+
+def _is_ready(timeout_s: float) -> bool:
+    try:
+        return bool(select.select([sys.stdin.buffer], [], [], timeout_s)[0])
+    except io.UnsupportedOperation:
+        return True  # it is in memory
+
+
+def _too_long(what: str, bytes_max: int) -> CommandError:
+    size = f"{bytes_max // MIB} MiB" if bytes_max >= MIB else f"{bytes_max // KIB} KiB"
+    return CommandError(f"{what} has more than {size}", status=EXIT_INPUT, hint="check what you pass to the command")

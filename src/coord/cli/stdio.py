@@ -1,0 +1,137 @@
+"""Standard input, output and error, as whoever started this process left them: closed, full, or with nobody behind.
+
+A closed one is dangerous: the next file that is opened, a log or a data file, gets its number, and what is printed goes
+into that. So all three are open before anything else is.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import select
+import signal
+import stat
+import sys
+import threading
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from coord.tools.errors import EXIT_INPUT, CommandError
+
+if TYPE_CHECKING:
+    from _typeshed import ReadableBuffer, WriteableBuffer
+
+MESSAGE_WAIT_S: Final = 2.0
+"""How long somebody who does not read standard error holds a command up."""
+_PIECE_BYTES: Final = 4096
+"""A pipe that polls as writable takes this much at once (PIPE_BUF)."""
+
+
+def mend_standard_files() -> None:
+    """Open what is closed, and have the three say what goes wrong as a command does; to be called first of all."""
+    for number in range(3):
+        try:
+            os.fstat(number)
+        except OSError:
+            # The lowest free number is given, which is this one. Nothing can be read from it: a value that is missing
+            # must not pass for an empty one.
+            os.set_inheritable(os.open(os.devnull, os.O_WRONLY), True)
+    sys.stdin = io.TextIOWrapper(io.BufferedReader(_Input(0)))
+    sys.stdout = io.TextIOWrapper(io.BufferedWriter(_Output(1)), line_buffering=os.isatty(1))
+    sys.stderr = io.TextIOWrapper(io.BufferedWriter(_Messages(2)), errors="backslashreplace", line_buffering=True)
+
+
+def discard(number: int) -> None:
+    """Have what is still written to a standard file go nowhere: the interpreter flushes once more at its end."""
+    nowhere = os.open(os.devnull, os.O_WRONLY)
+    os.dup2(nowhere, number)
+    os.close(nowhere)
+
+
+def end_with_reader() -> None:
+    """End this process once nobody reads its output any more, as in `coord watch a | head -1`.
+
+    For commands that may write nothing for long, and which have nothing to clean up.
+    """
+    try:
+        mode = os.fstat(1).st_mode
+    except OSError:
+        return
+    if stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode):
+        threading.Thread(target=_wait_for_end_of_reader, daemon=True).start()
+
+
+def _wait_for_end_of_reader() -> None:
+    poll = select.poll()
+    poll.register(1, 0)  # what is polled for without being asked for: that the other end has gone
+    poll.poll()
+    os._exit(128 + signal.SIGPIPE)
+
+
+class _StandardFile(io.RawIOBase):
+    """One of the three, by its number; whoever shares it may have set it to not block."""
+
+    def __init__(self, number: int) -> None:
+        self._number = number
+
+    def fileno(self) -> int:
+        return self._number
+
+    def isatty(self) -> bool:
+        return os.isatty(self._number)
+
+    def _wait(self, event: int, timeout_s: float | None = None) -> bool:
+        poll = select.poll()
+        poll.register(self._number, event)
+        return bool(poll.poll(None if timeout_s is None else timeout_s * 1000))
+
+    def _when_ready(self, event: int, transfer: Callable[[], int]) -> int:
+        while True:
+            try:
+                return transfer()
+            except BlockingIOError:
+                self._wait(event)
+
+
+class _Input(_StandardFile):
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: WriteableBuffer, /) -> int:
+        try:
+            return self._when_ready(select.POLLIN, lambda: os.readv(self._number, [buffer]))
+        except OSError as error:
+            text = f"cannot read standard input: {(error.strerror or str(error)).lower()}"
+            raise CommandError(text, status=EXIT_INPUT) from error
+
+
+class _Output(_StandardFile):
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: ReadableBuffer, /) -> int:
+        try:
+            return self._when_ready(select.POLLOUT, lambda: os.write(self._number, data))
+        except BrokenPipeError:
+            raise
+        except OSError as error:
+            discard(self._number)
+            text = f"cannot write the result to standard output: {(error.strerror or str(error)).lower()}"
+            raise CommandError(text) from error
+
+
+class _Messages(_StandardFile):
+    """Standard error: what nobody can be told changes nothing."""
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: ReadableBuffer, /) -> int:
+        left = memoryview(data).cast("B")
+        size = len(left)
+        try:
+            while left and self._wait(select.POLLOUT, MESSAGE_WAIT_S):
+                left = left[os.write(self._number, left[:_PIECE_BYTES]) :]
+        except OSError:
+            return size
+        return size

@@ -1,0 +1,125 @@
+"""Reads whom a certificate is for, and for how many days, from the command line of `coord cert`. Pure.
+
+All functions raise `CommandError` for what cannot be meant.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from typing import Final
+from urllib.parse import urlsplit
+
+from coord.tools.errors import CommandError, bad_arguments
+from coord.tools.quoting import quote
+
+Host = str | IPv4Address | IPv6Address
+
+OWN_HOSTS: Final[tuple[Host, ...]] = ("localhost", IPv4Address("127.0.0.1"), IPv6Address("::1"))
+"""By these, commands on a node's own machine call it."""
+
+AUTHORITY_DAYS: Final = 3650
+CERTIFICATE_DAYS: Final = 730
+"""Programs on macOS accept at most 825."""
+
+_DAYS_MAX: Final = 36500
+_NAME_MAX: Final = 64
+"""Characters of a common name, by the standard for certificates."""
+_HOST_MAX: Final = 253
+_LABEL: Final = r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)"
+_HOST_NAME: Final = re.compile(rf"(\*\.)?({_LABEL}\.)*(?![0-9]+\Z){_LABEL}")
+_WITH_PORT: Final = re.compile(r"(\[.+\]|[^:]+):[0-9]+")
+
+
+def read_hosts(words: Sequence[str]) -> list[Host]:
+    """Return the hosts of a node's certificate; the first of `words` also names its files."""
+    hosts = [read_host(word) for word in words]
+    if words[0].startswith("*"):
+        raise bad_arguments(f"{quote(words[0])} cannot name a file", hint="put a name before it, such as n1")
+    _check_name(words[0])
+    return [*hosts, *OWN_HOSTS]
+
+
+def read_cluster(words: Sequence[str]) -> dict[str, list[Host]]:
+    """Return the hosts of each node, from text such as `n1=10.0.0.5,n2=https://10.0.0.6:7380`."""
+    nodes: dict[str, list[str]] = {}
+    for item in ",".join(words).split(","):
+        name, _, place = item.strip().partition("=")
+        if not name or not place:
+            told = f"{quote(item)} is not NAME=HOST" if item else "coord cert cluster needs NAME=HOST for each node"
+            raise bad_arguments(told, hint="for example: coord cert cluster n1=10.0.0.5,n2=10.0.0.6,n3=10.0.0.7")
+        nodes.setdefault(name, [name]).append(_host_of_url(place) if "://" in place else place)
+    return {name: read_hosts(hosts) for name, hosts in nodes.items()}
+
+
+def read_client(words: Sequence[str]) -> str:
+    """Return the name of a client, which also names its files."""
+    if len(words) != 1:
+        told = f"one name, but got {' '.join(words)}" if words else "a name"
+        raise bad_arguments(f"coord cert client needs {told}", hint="for example: coord cert client alice")
+    name = words[0]
+    if not name.strip() or not name.isprintable() or "/" in name or name.startswith("."):
+        raise bad_arguments(f"{quote(name)} cannot name a file", hint="leave out any '/', and any '.' before it")
+    _check_name(name)
+    return name
+
+
+def read_days(days: int) -> int:
+    """Return `days` if a certificate can be valid for so long."""
+    if not 1 <= days <= _DAYS_MAX:
+        raise bad_arguments(f"--days takes 1 to {_DAYS_MAX}, not {days}")
+    return days
+
+
+def _check_name(name: str) -> None:
+    if len(name) > _NAME_MAX:
+        told = f"{quote(name)} has {len(name)} characters, and a certificate's name at most {_NAME_MAX}"
+        raise bad_arguments(told, hint="put a shorter name first")
+    if name.lower() == "ca":
+        raise bad_arguments(f"{name} is the name of the authority's files", hint="choose another name")
+
+
+def read_host(word: str) -> Host:
+    """Return a host name, or an address."""
+    if "://" in word:
+        raise bad_arguments(f"{quote(word)} is a URL", hint=f"give only its host: {_host_of_url(word)}")
+    if _WITH_PORT.fullmatch(word):
+        raise bad_arguments(f"{quote(word)} has a port", hint=f"give only the host: {word.rpartition(':')[0]}")
+    try:
+        address = ip_address(word[1:-1] if word.startswith("[") and word.endswith("]") else word)
+    except ValueError:
+        return _read_host_name(word)
+    if address.is_unspecified:
+        raise bad_arguments(f"nobody can call {word}", hint="a node listens there; give the address that others call")
+    if isinstance(address, IPv6Address) and address.scope_id:
+        raise _no_host(word)
+    return address
+
+
+def _read_host_name(word: str) -> str:
+    try:
+        # As clients write it when they look for it in a certificate.
+        name = word.removesuffix(".").encode("idna").decode()
+    except UnicodeError:
+        raise _no_host(word) from None
+    if not _HOST_NAME.fullmatch(name) or len(name) > _HOST_MAX:
+        raise _no_host(word)
+    if name.startswith("*.") and name.count(".") == 1:
+        told = f"clients do not accept {word}: what follows '*.' needs a dot"
+        raise bad_arguments(told, hint=f"for example: {word}.example")
+    return name
+
+
+def _no_host(word: str) -> CommandError:
+    return bad_arguments(f"{quote(word)} is neither a host name nor an IP address")
+
+
+def _host_of_url(url: str) -> str:
+    try:
+        host = urlsplit(url).hostname
+    except ValueError:
+        host = None
+    if not host:
+        raise bad_arguments(f"{quote(url)} is a URL without a host")
+    return host

@@ -1,0 +1,32 @@
+"""Certificates for TLS: `making.py` makes them, `files.py` keeps them in a directory, `words.py` describes them.
+
+This is the only place that uses `cryptography`. The package comes with the extra `tls` and takes 0.1 s to load, so a
+command imports from here when it runs. If the package is missing, this import ends the command and says what to do.
+
+A command that runs nodes on this machine gets its certificates from one call:
+
+    from coord.tools.certs.files import local_files
+
+    files = local_files(directory / "certs")
+    files.authority, files.certificate, files.key
+"""
+
+import sys
+from typing import Final
+
+from coord.tools.errors import CommandError
+
+_OLDEST: Final = 42
+"""The major release that the extra asks for: systems often bring an older one of their own."""
+
+try:
+    import cryptography
+
+    _release = int(cryptography.__version__.partition(".")[0])
+except ImportError:
+    _release = 0
+if _release < _OLDEST:
+    raise CommandError(
+        f"certificates need coord's extra 'tls', which is the package cryptography from release {_OLDEST} on",
+        hint=f"install it with: {sys.executable} -m pip install 'cryptography>={_OLDEST}'",
+    )

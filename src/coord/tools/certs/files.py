@@ -1,0 +1,248 @@
+"""The directory of `coord cert`: `ca.crt`, `ca.key`, and a `.crt` and a `.key` for each node and client."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from datetime import UTC, datetime, timedelta
+from errno import EISDIR
+from pathlib import Path
+from secrets import token_hex
+from typing import Final
+
+from attrs import frozen
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
+
+from coord.tools.cert_subjects import AUTHORITY_DAYS, CERTIFICATE_DAYS, OWN_HOSTS, read_host
+from coord.tools.certs.issue import Pair, fits, is_signed, make_authority, make_node
+from coord.tools.errors import CommandError
+from coord.transport.certificates import read_pem
+
+AUTHORITY: Final = "ca"
+_LOCAL: Final = "localhost"
+_OWN: Final = "node"
+_LOCAL_REST: Final = timedelta(days=30)
+"""Local certificates that end sooner are made anew."""
+_CERTIFICATE_MODE: Final = 0o644
+_KEY_MODE: Final = 0o600
+
+
+@frozen
+class Look:
+    """A file of certificates, with the authorities that may have signed them.
+
+    `key_problem` says what is wrong with the key of the first certificate. It is empty if there is no key beside it.
+    """
+
+    path: Path
+    certificates: Sequence[x509.Certificate]
+    key_problem: str
+    authority_path: Path
+    authorities: Sequence[x509.Certificate]
+
+
+@frozen
+class LocalFiles:
+    """What nodes on this machine, and their clients, need for TLS."""
+
+    authority: Path
+    certificate: Path
+    key: Path
+
+
+def local_files(directory: Path) -> LocalFiles:
+    """Return an authority's file, and a certificate and its key for localhost. Makes them unless good ones are there.
+
+    So clients that know the authority go on after a restart. `coord cert client --dir` makes certificates for others.
+    Raises `CommandError`.
+    """
+    files = LocalFiles(pair_paths(directory, AUTHORITY)[0], *pair_paths(directory, _LOCAL))
+    now = datetime.now(UTC)
+    if not _are_good(files, now + _LOCAL_REST):
+        authority, made = read_or_make_authority(directory, now)
+        made[_LOCAL] = make_node(authority, _LOCAL, OWN_HOSTS, now, CERTIFICATE_DAYS)
+        write_all(directory, made, replace=True)
+    return files
+
+
+def make_own(directory: Path, hosts: Iterable[str], days: int) -> None:
+    """Make a node's own certificate, and an authority unless there is one that lasts as long. Raises `CommandError`."""
+    now = datetime.now(UTC)
+    authority, made = None, {}
+    with suppress(CommandError):
+        authority = read_authority(directory, now)
+    if authority is None or authority.certificate.not_valid_after_utc < now + timedelta(days=days):
+        authority = made[AUTHORITY] = make_authority(now, max(days, AUTHORITY_DAYS))
+    made[_OWN] = make_node(authority, _OWN, [*map(read_host, hosts), *OWN_HOSTS], now, days)
+    write_all(directory, made, replace=True)
+
+
+def _are_good(files: LocalFiles, until: datetime) -> bool:
+    try:
+        certificate, key = read_certificates(files.certificate)[0], read_key(files.key)
+        is_trusted = any(is_signed(certificate, authority) for authority in read_certificates(files.authority))
+    except CommandError:
+        return False
+    return is_trusted and fits(key, certificate) and certificate.not_valid_after_utc > until
+
+
+def pair_paths(directory: Path, name: str) -> tuple[Path, Path]:
+    """Return where the certificate `name` and its key are."""
+    return directory / f"{name}.crt", directory / f"{name}.key"
+
+
+def read_or_make_authority(directory: Path, now: datetime) -> tuple[Pair, dict[str, Pair]]:
+    """Return the authority of `directory`, and what has to be written: the authority if it is new."""
+    if any(_is_there(path) for path in pair_paths(directory, AUTHORITY)):
+        return read_authority(directory, now), {}
+    authority = make_authority(now, AUTHORITY_DAYS)
+    return authority, {AUTHORITY: authority}
+
+
+def read_authority(directory: Path, now: datetime) -> Pair:
+    """Return the authority of `directory`. Raises `CommandError` if it cannot sign."""
+    path, key_path = pair_paths(directory, AUTHORITY)
+    if not _is_there(path):
+        raise CommandError(f"{directory} has no authority", hint=f"'coord cert ca --dir {directory}' makes one")
+    certificates = read_certificates(path)
+    if not _is_there(key_path):
+        raise CommandError(
+            f"{key_path} is missing, and only who has it can make certificates",
+            hint="run this where the authority was made",
+        )
+    key = read_key(key_path)
+    # While one authority follows another, the file holds both.
+    certificate = next((one for one in certificates if fits(key, one)), None)
+    if certificate is None:
+        raise CommandError(f"{key_path} is not the key of {path}", hint="bring back the two that belong together")
+    if not is_authority(certificate):
+        raise CommandError(f"{path} is no authority's certificate, and cannot sign others")
+    if certificate.not_valid_after_utc <= now:
+        raise CommandError(
+            f"the authority in {path} expired on {certificate.not_valid_after_utc:%Y-%m-%d}",
+            hint=f"'coord cert ca --dir {directory} --force' makes another; then make all certificates anew",
+        )
+    return Pair(certificate, key)
+
+
+def is_authority(certificate: x509.Certificate) -> bool:
+    """Return True if this certificate may sign others."""
+    try:
+        return certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
+    except x509.ExtensionNotFound:
+        return False
+
+
+def read_certificates(path: Path) -> list[x509.Certificate]:
+    """Return all certificates of a file, at least one. Raises `CommandError`."""
+    data = _read(path)
+    try:
+        if b"-----BEGIN" not in data:
+            return [x509.load_der_x509_certificate(data)]
+        return x509.load_pem_x509_certificates(data)
+    except ValueError:
+        what = "a key, and no certificate" if b"PRIVATE KEY-----" in data else "no certificate that can be read"
+        raise CommandError(f"{path} holds {what}") from None
+
+
+def read_key(path: Path) -> CertificateIssuerPrivateKeyTypes:
+    """Return the private key of a file. Raises `CommandError`."""
+    data = _read(path)
+    try:
+        return serialization.load_pem_private_key(data, None)  # type: ignore[return-value]
+    except TypeError:
+        hint = f"'openssl pkey -in {path} -out FILE' writes it without"
+        raise CommandError(f"the key in {path} has a password", hint=hint) from None
+    except ValueError:
+        raise CommandError(f"{path} holds no private key that can be read") from None
+
+
+def look_at(path: Path, authority_path: Path | None) -> Look:
+    """Read a file of certificates and what lies beside it. An authority that is named has to be there."""
+    certificates = read_certificates(path)
+    beside = path.with_name(f"{AUTHORITY}.crt")
+    authorities = read_certificates(authority_path or beside) if authority_path or _is_there(beside) else ()
+    key_problem = _key_problem(path.with_suffix(".key"), certificates[0])
+    return Look(path, certificates, key_problem, authority_path or beside, authorities)
+
+
+def _key_problem(path: Path, certificate: x509.Certificate) -> str:
+    try:
+        # Without its password a key cannot be compared.
+        if not _is_there(path) or b"ENCRYPTED" in _read(path) or fits(read_key(path), certificate):
+            return ""
+    except CommandError as failure:
+        return failure.text
+    return f"{path} is not its key"
+
+
+def _is_there(path: Path) -> bool:
+    try:
+        path.stat()
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    except OSError as error:
+        raise CommandError(f"cannot read {path}: {error.strerror}") from None
+    return True
+
+
+def _read(path: Path) -> bytes:
+    try:
+        return read_pem(path)
+    except OSError as error:
+        raise CommandError(f"cannot read {path}: {error.strerror}") from None
+
+
+def write_all(directory: Path, pairs: Mapping[str, Pair], *, replace: bool) -> None:
+    """Write the files of all `pairs`, by their names, or change nothing. Only their owner can read keys.
+
+    Raises `CommandError`, also if one exists and `replace` is off.
+    """
+    files: dict[Path, bytes] = {}
+    for name, pair in pairs.items():
+        path, key_path = pair_paths(directory, name)
+        files |= {path: pair.certificate_pem(), key_path: pair.key_pem()}
+    try:
+        with ExitStack() as undo:
+            staged = [(path, _stage(path, data, undo)) for path, data in files.items()]
+            if not replace:
+                for path in files:
+                    _claim(path)
+                    undo.callback(path.unlink)
+            for path, fresh in staged:
+                fresh.replace(path)
+            undo.pop_all()
+    except OSError as error:
+        raise CommandError(f"cannot write {error.filename or 'certificates'}: {error.strerror}") from None
+
+
+def _claim(path: Path) -> None:
+    """Create an empty file: of two commands at once, one fails here."""
+    try:
+        os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _KEY_MODE))
+    except FileExistsError:
+        price = ", but then all certificates have to be made anew" if path.stem == AUTHORITY else ""
+        raise CommandError(f"{path} exists already", hint=f"--force replaces it{price}") from None
+
+
+def _stage(path: Path, data: bytes, undo: ExitStack) -> Path:
+    """Write `data` beside `path`, under another name."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    if path.is_dir():
+        raise IsADirectoryError(EISDIR, os.strerror(EISDIR), str(path))
+    fresh = path.with_name(f".{path.name}.{token_hex(4)}")
+    mode = _KEY_MODE if path.suffix == ".key" else _CERTIFICATE_MODE
+    descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+    undo.callback(fresh.unlink, missing_ok=True)
+    with os.fdopen(descriptor, "wb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(descriptor)
+        with suppress(FileNotFoundError, PermissionError):
+            # Root renews files that belong to the node's user, who has to read them afterwards.
+            owner = path.stat()
+            os.fchown(descriptor, owner.st_uid, owner.st_gid)
+    return fresh

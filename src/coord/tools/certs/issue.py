@@ -1,0 +1,144 @@
+"""Makes an authority and the certificates that it signs, in memory."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from datetime import datetime, timedelta
+from typing import Final
+
+from attrs import frozen
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519
+from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes, CertificatePublicKeyTypes
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from coord.tools.cert_subjects import Host
+
+_CLOCK_SKEW: Final = timedelta(hours=1)
+"""A certificate begins so much earlier, because the clock of the machine that it is made for may be slow."""
+
+
+@frozen
+class Pair:
+    """A certificate and its private key."""
+
+    certificate: x509.Certificate
+    key: CertificateIssuerPrivateKeyTypes
+
+    def certificate_pem(self) -> bytes:
+        """Return the text of the certificate's file."""
+        return self.certificate.public_bytes(serialization.Encoding.PEM)
+
+    def key_pem(self) -> bytes:
+        """Return the text of the key's file, which has no password."""
+        return self.key.private_bytes(
+            serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+        )
+
+
+def make_authority(now: datetime, days: int) -> Pair:
+    """Return a new authority. Its name is unique, so that two authorities are not taken for one another."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+    name = _name(f"coord authority {identifier.digest.hex()[:8]}")
+    builder = (
+        _begin(name, name, key.public_key(), now, now + timedelta(days=days))
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(_key_usage(signs_certificates=True), critical=True)
+    )
+    return Pair(builder.sign(key, hashes.SHA256()), key)
+
+
+def make_node(authority: Pair, name: str, hosts: Iterable[Host], now: datetime, days: int) -> Pair:
+    """Return the certificate of a node that others call by `hosts`. It serves, and calls other members as a client."""
+    names = [x509.DNSName(host) if isinstance(host, str) else x509.IPAddress(host) for host in dict.fromkeys(hosts)]
+    uses = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+    return _make_signed(authority, name, uses, x509.SubjectAlternativeName(names), now, days)
+
+
+def make_client(authority: Pair, name: str, now: datetime, days: int) -> Pair:
+    """Return a client's certificate with the common name `name`. Nobody can serve with it."""
+    return _make_signed(authority, name, [ExtendedKeyUsageOID.CLIENT_AUTH], None, now, days)
+
+
+def is_signed(certificate: x509.Certificate, by: x509.Certificate) -> bool:
+    """Return True if the owner of the certificate `by` signed this one."""
+    try:
+        certificate.verify_directly_issued_by(by)
+    except (ValueError, TypeError, InvalidSignature):
+        return False
+    return True
+
+
+def fits(key: CertificateIssuerPrivateKeyTypes, certificate: x509.Certificate) -> bool:
+    """Return True if this is the certificate's key."""
+    return key.public_key() == certificate.public_key()
+
+
+def _make_signed(
+    authority: Pair,
+    name: str,
+    uses: Sequence[x509.ObjectIdentifier],
+    hosts: x509.SubjectAlternativeName | None,
+    now: datetime,
+    days: int,
+) -> Pair:
+    key = ec.generate_private_key(ec.SECP256R1())
+    # A certificate is worth nothing once its authority has expired: say so in its own last day.
+    end = min(now + timedelta(days=days), authority.certificate.not_valid_after_utc)
+    builder = (
+        _begin(_name(name), authority.certificate.subject, key.public_key(), now, end)
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(_key_usage(signs_certificates=False), critical=True)
+        .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
+        .add_extension(_authority_identifier(authority.certificate), critical=False)
+    )
+    if hosts is not None:
+        builder = builder.add_extension(hosts, critical=False)
+    # These two kinds of keys bring their own hash.
+    has_hash = isinstance(authority.key, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
+    return Pair(builder.sign(authority.key, None if has_hash else hashes.SHA256()), key)
+
+
+def _begin(
+    subject: x509.Name, issuer: x509.Name, key: CertificatePublicKeyTypes, now: datetime, end: datetime
+) -> x509.CertificateBuilder:
+    return (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(issuer)
+        .public_key(key)
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now - _CLOCK_SKEW)
+        .not_valid_after(end)
+        # Python 3.13 refuses certificates without the identifiers of their own key and of the authority's.
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
+    )
+
+
+def _name(common_name: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
+
+
+def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
+    return x509.KeyUsage(
+        digital_signature=not signs_certificates,
+        key_cert_sign=signs_certificates,
+        crl_sign=signs_certificates,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        encipher_only=False,
+        decipher_only=False,
+    )
+
+
+def _authority_identifier(authority: x509.Certificate) -> x509.AuthorityKeyIdentifier:
+    try:
+        own = authority.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
+    except x509.ExtensionNotFound:
+        return x509.AuthorityKeyIdentifier.from_issuer_public_key(authority.public_key())  # type: ignore[arg-type]
+    return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own.value)

@@ -1,0 +1,153 @@
+"""Writes the changes of an import so that all are made, or none."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Iterator
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Any, Final
+
+from attrs import define, field
+
+from coord.client.blocking import BlockingClient
+from coord.client.op import put, txn
+from coord.client.verbs import Verb
+from coord.errors import CoordError, NotFound
+from coord.limits import KIB, MAX_TXN_OPS_DEFAULT, MIB
+from coord.protocol.ops import Op
+from coord.tools.errors import CommandError
+
+Item = tuple[bytes, bytes, int]
+"""The key, value and lease of a pair."""
+
+_NESTED: Final = MAX_TXN_OPS_DEFAULT // 2
+"""A transaction may have this many others in it, with as many operations each."""
+_WHOLE: Final = _NESTED * _NESTED
+_WHOLE_BYTES: Final = MIB
+"""A node takes larger requests with its default settings."""
+_PART: Final = 256
+_PART_BYTES: Final = 256 * KIB
+"""Other clients hardly wait for a part of this size."""
+_SENT_AT_ONCE: Final = 2
+"""Each part waits for the disks of the nodes. So the next one is on its way meanwhile."""
+_TTL_S: Final = 10
+"""The cluster drops the parts of a killed command after this time."""
+_LOOK_S: Final = 0.1
+
+
+class Unfinished(CommandError):
+    """A batch is committed, but its end could not be awaited."""
+
+
+@define
+class Batch:
+    """Collects changes. A few puts are one transaction. More are stored in the cluster first (`mvcc.imports`)."""
+
+    _client: BlockingClient
+    _pool: Executor
+    _stack: ExitStack
+    _puts: list[Item] = field(factory=list)
+    _others: list[list[Any]] = field(factory=list)
+    """In a part, they are applied before the puts."""
+    _size_bytes: int = 0
+    _lease: int = 0
+    """What the stored parts belong to, once there are any."""
+    _parts: int = 0
+    _sent: deque[Future[Any]] = field(factory=deque)
+
+    def put(self, item: Item) -> None:
+        """Put a key."""
+        size_bytes = len(item[0]) + len(item[1])
+        if len(self._puts) == _WHOLE or self._size_bytes + size_bytes > _WHOLE_BYTES:
+            self.store()
+        self._puts.append(item)
+        self._size_bytes += size_bytes
+
+    def delete(self, key: bytes) -> None:
+        """Delete a key that this batch does not put."""
+        if self._size_bytes + len(key) > _PART_BYTES:
+            self.store()
+        self.write(Op.DELETE_RANGE, key)
+        self._size_bytes += len(key)
+
+    def write(self, op: Op, *arguments: Any) -> None:
+        """Grant a lease, or add to users and roles."""
+        if len(self._others) == _PART:
+            self.store()
+        self._others.append([int(op), list(arguments)])
+
+    def commit(self) -> None:
+        """Make all changes, and wait for that."""
+        if self._lease or self._others or any(lease for _, _, lease in self._puts):
+            self.store()
+            for sent in self._sent:
+                sent.result()
+            self._commit_stored()
+        elif self._puts:
+            puts = [put(key, value) for key, value, _ in self._puts]
+            self._client.txn(then=[txn(then=puts[at : at + _NESTED]) for at in range(0, len(puts), _NESTED)])
+
+    def lease(self) -> int:
+        """Return what the parts belong to, for `settle`. After this call, even a few changes are stored first."""
+        if not self._lease:
+            self._lease = self._stack.enter_context(self._client.session(_TTL_S)).lease
+        return self._lease
+
+    def store(self) -> None:
+        """Send what was collected. Later changes are made after it."""
+        lease = self.lease()
+        for puts in _parts(self._puts):
+            if len(self._sent) == _SENT_AT_ONCE:
+                self._sent.popleft().result()
+            part = [lease, self._parts, puts, self._others]
+            self._sent.append(self._pool.submit(_ask, self._client, Op.IMPORT_PART, part))
+            self._parts, self._others = self._parts + 1, []
+        self._puts, self._size_bytes = [], 0
+
+    def _commit_stored(self) -> None:
+        _ask(self._client, Op.IMPORT_COMMIT, [self._lease, self._parts])
+        try:
+            _wait(self._client, self._lease)
+        except CoordError as error:
+            hint = "the cluster has the whole import, and writes the rest as soon as it can"
+            raise Unfinished(f"the import is not finished: {error}", hint=hint) from error
+
+
+def settle(client: BlockingClient, lease: int) -> None:
+    """Decide the batch of another command: wait for its changes if it is committed, and else drop it for good."""
+    with suppress(NotFound):
+        client.lease_revoke(lease)
+    _wait(client, lease)
+
+
+def _wait(client: BlockingClient, lease: int) -> None:
+    while _ask(client, Op.IMPORT_COMMIT, [lease, 0]):
+        time.sleep(_LOOK_S)
+
+
+def _ask(client: BlockingClient, op: Op, arguments: list[Any]) -> Any:
+    return client._call(Verb(True, op, arguments, lambda _, wire: wire), None)
+
+
+def _parts(puts: list[Item]) -> Iterator[list[list[Any]]]:
+    """Yield at least one part."""
+    part: list[list[Any]] = []
+    size_bytes = 0
+    for key, value, lease in puts:
+        size_bytes += len(key) + len(value)
+        if part and (len(part) == _PART or size_bytes > _PART_BYTES):
+            yield part
+            part, size_bytes = [], len(key) + len(value)
+        part.append([key, value, lease])
+    yield part
+
+
+@contextmanager
+def batch(client: BlockingClient) -> Iterator[Batch]:
+    """Collect changes, and make them if the block ends without an error."""
+    with ExitStack() as stack, ThreadPoolExecutor(_SENT_AT_ONCE) as pool:
+        changes = Batch(client, pool, stack)
+        yield changes
+        changes.commit()

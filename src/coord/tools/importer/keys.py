@@ -1,0 +1,123 @@
+"""Brings keys into a running cluster. What is there already is not written again, so an import can be repeated."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterable, Iterator
+from itertools import islice
+from typing import Any, Final
+
+from attrs import define, field
+
+from coord.client.blocking import BlockingClient
+from coord.client.op import get
+from coord.client.responses import RangeResponse
+from coord.errors import DeadlineExceeded, ResourceExhausted
+from coord.protocol.ops import Op
+from coord.tools.importer.batch import Batch, Item
+from coord.types import KeyValue
+
+_READ_AT_ONCE: Final = 32
+"""With the default limits, the largest values still fit into one reply. If it does not come, each is read alone."""
+_COMPARED_AT_ONCE: Final = 100
+_KEYS_KNOWN_MAX: Final = 100_000
+"""If a cluster has no more keys, a large import reads their names first. Then it only asks for values that exist."""
+_ROWS_MAX: Final = 10_000
+"""A trial shows no more changes, and only counts the others."""
+
+
+@define
+class Done:
+    """What an import has done, or would do if `is_trial`. Then `rows` has the kind and the name of each change."""
+
+    is_trial: bool
+    rows: list[tuple[str, str]] = field(factory=list)
+    changes: int = 0
+    same: int = 0
+    left_out: int = 0
+    words: list[str] = field(factory=list)
+    counts: dict[str, Any] = field(factory=dict)
+
+    def note(self, change: str, name: str) -> None:
+        """Add a row to a trial, if there are not too many."""
+        if self.is_trial and len(self.rows) < _ROWS_MAX:
+            self.rows.append((change, name))
+
+
+@define
+class Leases:
+    """Grants the leases that keys need, once each."""
+
+    changes: Batch
+    ttl_s_of: Callable[[int], int]
+    existing: set[int]
+
+    def need(self, lease: int) -> None:
+        """Make sure that the lease exists."""
+        if lease not in self.existing:
+            self.changes.write(Op.LEASE_GRANT, self.ttl_s_of(lease), lease)
+            self.existing.add(lease)
+
+
+def bring(
+    client: BlockingClient,
+    changes: Batch,
+    items: Iterable[Item],
+    is_trial: bool,
+    leases: Leases | None = None,
+    existing: Container[bytes] | None = None,
+) -> Done:
+    """Add what differs to `changes`. `existing` has the keys of the cluster, if they are known."""
+    done = Done(is_trial)
+    for item, found in _compared(client, items, existing):
+        key, value, lease = item
+        if found is not None and found.value == value and (not lease or found.lease == lease):
+            done.same += 1
+            continue
+        done.changes += 1
+        done.note("new" if found is None else "changed", key.decode("utf-8", "backslashreplace"))
+        if not is_trial:
+            if lease and leases is not None:
+                leases.need(lease)
+            changes.put(item)
+    return done
+
+
+def _compared(
+    client: BlockingClient, items: Iterable[Item], existing: Container[bytes] | None
+) -> Iterator[tuple[Item, KeyValue | None]]:
+    """Yield each item, with what the cluster has under its key."""
+    items = iter(items)
+    while some := list(islice(items, _COMPARED_AT_ONCE)):
+        before = _current(client, [key for key, _, _ in some if existing is None or key in existing])
+        yield from ((item, before.get(item[0])) for item in some)
+
+
+def count(client: BlockingClient) -> int:
+    """Return how many keys the cluster has."""
+    return client.range_response(b"", prefix=True, count_only=True).count
+
+
+def existing_keys(client: BlockingClient) -> set[bytes] | None:
+    """Return the keys of the cluster, or None if there are many."""
+    if count(client) > _KEYS_KNOWN_MAX:
+        return None
+    return {pair.key for pair in client.range(b"", prefix=True, keys_only=True)}
+
+
+def _current(client: BlockingClient, keys: list[bytes]) -> dict[bytes, KeyValue]:
+    """Return the present pairs of those keys that exist."""
+    found = {}
+    at_once = _READ_AT_ONCE
+    while keys:
+        try:
+            responses = client.txn(then=[get(key) for key in keys[:at_once]]).responses
+        except (ResourceExhausted, DeadlineExceeded):
+            if min(at_once, len(keys)) == 1:
+                raise
+            at_once = 1
+            continue
+        for response in responses:
+            assert isinstance(response, RangeResponse)
+            found.update({pair.key: pair for pair in response.kvs})
+        keys = keys[at_once:]
+    return found

@@ -1,0 +1,64 @@
+"""Brings users and roles into a running cluster. Those that exist get what they lack, and keep their passwords."""
+
+from __future__ import annotations
+
+from coord.client.blocking import BlockingClient
+from coord.etcd.files.auth import named, permit
+from coord.limits import PERMISSIONS_MAX, USERS_MAX
+from coord.mvcc.auth.rows import Permissions, StoredAuth
+from coord.mvcc.auth.store import BACKUP
+from coord.protocol.ops import Op
+from coord.tools.errors import CommandError
+from coord.tools.importer.batch import Batch
+from coord.tools.importer.keys import Done
+
+
+def bring_users(client: BlockingClient, changes: Batch, auth: StoredAuth, done: Done, is_trial: bool) -> None:
+    """Add the users and roles that are missing to `changes`. Raises `CommandError` if they would be too many."""
+    if not auth.users and not auth.roles:
+        return
+    roles, users = set(client.role_list().names), set(client.user_list().names)
+    _check_room(len(roles | auth.roles.keys()), USERS_MAX, "roles")
+    _check_room(len(users | auth.users.keys()), USERS_MAX, "users")
+    for name, permissions in auth.roles.items():
+        missing = _missing(client, name, permissions, is_new=name not in roles)
+        if name in roles and not missing:
+            continue
+        done.note("changed role" if name in roles else "new role", name)
+        if is_trial:
+            continue
+        if name not in roles:
+            changes.write(Op.ROLE_ADD, name)
+        for (key, range_end), kind in missing.items():
+            changes.write(Op.ROLE_GRANT, name, kind, key, range_end)
+    for name, user in auth.users.items():
+        lacks = set(user.roles) - set(client.user_get(name).names if name in users else ())
+        if name in users and not lacks:
+            continue
+        done.note("changed user" if name in users else "new user", name)
+        if is_trial:
+            continue
+        if name not in users:
+            changes.write(Op.USER_ADD, name, user.password)
+        for role in sorted(lacks):
+            changes.write(Op.USER_GRANT, name, role)
+    if known := sorted(users & auth.users.keys()):
+        done.words.append(f"These users existed here, and keep their passwords: {named(known)}.")
+    if BACKUP in auth.roles.keys() - roles:
+        done.words.append(f"etcd's role {BACKUP} replaces coord's own. It does not allow snapshots.")
+
+
+def _missing(client: BlockingClient, name: str, permissions: Permissions, *, is_new: bool) -> Permissions:
+    """Return the grants that a role needs. A grant replaces the type, so each includes what the role has."""
+    has: Permissions = {} if is_new else {(p.key, p.range_end): p.type for p in client.role_get(name).permissions}
+    united = dict(has)
+    for keys, kind in permissions.items():
+        permit(united, keys, kind)
+    _check_room(len(united), PERMISSIONS_MAX, f"permissions in the role {name!r}")
+    return {keys: kind for keys, kind in united.items() if has.get(keys) != kind}
+
+
+def _check_room(count: int, most: int, what: str) -> None:
+    # A committed import cannot fail any more. It would only leave out what is too much.
+    if count > most:
+        raise CommandError(f"there would be {count} {what}, and there can be {most}", hint="delete some first")

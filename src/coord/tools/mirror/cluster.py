@@ -1,0 +1,414 @@
+"""A cluster of etcd or coord, called by the JSON that both speak on the clients' port."""
+
+from __future__ import annotations
+
+import json
+import queue
+import re
+import socket
+import ssl
+import threading
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
+from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection, IncompleteRead, RemoteDisconnected
+from typing import Any, Final, TypeVar
+
+from attrs import define, field
+
+from coord.cli.explain import explain
+from coord.client.endpoints import Endpoint
+from coord.errors import (
+    ApiError,
+    Code,
+    Compacted,
+    DeadlineExceeded,
+    FailedPrecondition,
+    ResourceExhausted,
+    Unauthenticated,
+    Unavailable,
+)
+from coord.limits import MIB
+from coord.tools.errors import CommandError
+from coord.tools.mirror.changes import PageSize
+from coord.transport.certificates import Tls
+from coord.transport.tls import explain as tls_reason
+from coord.types import prefix_end
+
+Answer = TypeVar("Answer")
+Json = dict[str, Any]
+Pair = tuple[bytes, bytes, int]
+"""Key, value and lease."""
+
+_CODES: Final[Mapping[int, Code]] = dict(zip([1, 2, 3, 4, 5, *range(7, 17)], Code, strict=True))
+"""gRPC's numbers."""
+_NO_USERS: Final = "etcdserver: authentication is not enabled"
+PASSING: Final = ("etcdserver: too many requests", "etcdserver: mvcc: database space exceeded")
+"""Refusals that can end by themselves."""
+_CLOSED: Final = "the connection was closed"
+_TOLD_BYTES: Final = 100
+_PAGE_BYTES_MAX: Final = 8 * MIB
+"""No more is read of a page with several keys."""
+_ANSWER_BYTES_MAX: Final = 128 * MIB
+_KEEPS_DELETES: Final = (3, 6)
+"""From this release of etcd on, a watch gets the deletes of the revision to which history was compacted."""
+_SILENCE_S: Final = 900.0
+"""Nodes tell a quiet watch their revision every ten minutes. One that does not is dead."""
+_MESSAGES_WAITING: Final = 4
+"""Each has up to 2 MB."""
+
+
+class Trouble(CommandError):
+    """A cluster does not do what it was asked. If `is_passing`, it may do so later."""
+
+    def __init__(self, text: str, hint: str = "", *, is_passing: bool = False) -> None:
+        super().__init__(text, hint=hint)
+        self.is_passing = is_passing
+
+
+@define(eq=False)
+class Cluster:
+    """One side of a mirror. `role` names it in errors. Calls go to the first endpoint that answers."""
+
+    role: str
+    endpoints: Sequence[Endpoint]
+    timeout_s: float
+    connect_timeout_s: float
+    tls: Tls | None = None
+    user: str = ""
+    password: str = field(default="", repr=False)
+    flag_prefix: str = ""
+    """What the flags for this side begin with, if they are not the global ones."""
+    id: int = 0
+    """The cluster's id, known after the first answer."""
+    _next: int = 0
+    _connection: HTTPConnection | None = None
+    _token: str = ""
+
+    @property
+    def endpoint(self) -> Endpoint:
+        """The one that is called."""
+        return self.endpoints[self._next]
+
+    def ask(self, path: str, body: Json, bytes_max: int = _ANSWER_BYTES_MAX) -> Json:
+        """Make a call. Raises `Compacted`, `ResourceExhausted` for what is too large, and else `Trouble`."""
+        return self._tried(lambda: self._ask(path, body, bytes_max))
+
+    def revision(self, prefix: bytes, kept: int = 0) -> int:
+        """Return the present revision. The user needs no more than the right to read keys with this prefix.
+
+        Raises `Compacted` if history no longer has the revision `kept`.
+        """
+        asked = {"key": text(prefix or b"\0"), "keys_only": True, "revision": str(kept)}
+        return int(self.ask("kv/range", asked)["header"]["revision"])
+
+    def may_omit_deletes(self) -> bool:
+        """Tell whether a watch may lack the deletes of a revision, if history is compacted to exactly that one."""
+        try:
+            release = str(self.ask("maintenance/status", {}).get("version"))
+        except Trouble as trouble:
+            if trouble.is_passing:
+                raise
+            return True
+        return tuple(map(int, re.findall(r"[0-9]+", release))) < _KEEPS_DELETES
+
+    def get(self, key: bytes) -> tuple[bytes, int] | None:
+        """Return a key's value and the revision of its last change, or None."""
+        for pair in self.ask("kv/range", {"key": text(key)}).get("kvs", ()):
+            return b64decode(pair.get("value", "")), int(pair["mod_revision"])
+        return None
+
+    def pairs(self, prefix: bytes, revision: int = 0, *, keys_only: bool = False) -> Iterator[Pair]:
+        """Yield the pairs with a prefix in the order of their keys, page by page."""
+        asked: Json = {**interval(prefix), "revision": str(revision), "keys_only": keys_only}
+        size = PageSize()
+        while True:
+            answer = self._page(prefix, asked, size)
+            pairs = [_pair(one) for one in answer.get("kvs", ())]
+            yield from pairs
+            if not answer.get("more"):
+                return
+            asked["key"] = text(pairs[-1][0] + b"\0")
+            size.saw(sum(len(key) + len(value) for key, value, _ in pairs))
+
+    def _page(self, prefix: bytes, asked: Json, size: PageSize) -> Json:
+        """Read a page, and make it smaller until it comes."""
+        while size.keys > 1:
+            try:
+                return self.ask("kv/range", {**asked, "limit": str(size.keys)}, _PAGE_BYTES_MAX)
+            except ResourceExhausted:
+                pass
+            except Trouble:
+                # If a small call is answered, the page took too long, or something on the way refused its size.
+                self.revision(prefix)
+            size.shrink()
+        try:
+            return self.ask("kv/range", {**asked, "limit": "1"})
+        except ResourceExhausted as error:
+            raise self._trouble(error) from error
+
+    @contextmanager
+    def watch(self, prefix: bytes, since: int) -> Iterator[Stream]:
+        """Watch all keys with a prefix from a revision on."""
+        # This finds a node that serves, and a login that is still valid.
+        self.revision(prefix)
+        create = {**interval(prefix), "start_revision": str(since), "fragment": True, "progress_notify": True}
+        stream = self._tried(lambda: self._open("watch", {"create_request": create}))
+        try:
+            yield stream
+        finally:
+            stream.close()
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Yield the pieces of a snapshot file of etcd. The caller has to check that it is whole."""
+        # After this read, the node that is called has all acknowledged changes.
+        self.revision(b"")
+        with closing(self._tried(lambda: self._open("maintenance/snapshot", {}))) as stream:
+            yield from stream.blobs()
+
+    def close(self) -> None:
+        """Close the connection. The next call opens another one."""
+        if self._connection is not None:
+            self._connection.close()
+        self._connection = None
+
+    # ---- how calls are made
+
+    def _tried(self, call: Callable[[], Answer]) -> Answer:
+        """Make a call, through each endpoint if need be."""
+        failures = []
+        for _ in self.endpoints:
+            try:
+                return self._logged_in(call)
+            except (Unavailable, DeadlineExceeded) as error:
+                why = error.text
+            except (OSError, HTTPException, ValueError) as error:
+                why = _why(error)
+            failures.append(f"{self.endpoint}: {why}")
+            self.close()
+            self._next = (self._next + 1) % len(self.endpoints)
+        raise Trouble(f"the {self.role} cannot be reached: {'; '.join(failures)}", is_passing=True)
+
+    def _logged_in(self, call: Callable[[], Answer]) -> Answer:
+        try:
+            if self.user and not self._token:
+                self._login()
+            try:
+                return call()
+            except Unauthenticated:
+                if not self._token:
+                    raise
+                # Tokens end, also with a restart of the node.
+                self._login()
+                return call()
+        except (Compacted, Unavailable, DeadlineExceeded):
+            raise
+        except ApiError as error:
+            if isinstance(error, ResourceExhausted) and error.text not in PASSING:
+                raise
+            raise self._trouble(error) from error
+
+    def _login(self) -> None:
+        self._token = ""
+        try:
+            self._token = self._ask("auth/authenticate", {"name": self.user, "password": self.password})["token"]
+        except FailedPrecondition as error:
+            if error.text != _NO_USERS:
+                raise
+
+    def _trouble(self, error: ApiError) -> Trouble:
+        told, hint = explain(error)
+        if self.flag_prefix:
+            hint = hint.replace(", or COORD_USER", "").replace("--user", f"--{self.flag_prefix}user")
+        return Trouble(f"the {self.role} refuses: {told}", hint, is_passing=error.text in PASSING)
+
+    def _ask(self, path: str, body: Json, bytes_max: int = _ANSWER_BYTES_MAX) -> Json:
+        is_old, self._connection = self._connection is not None, self._connection or self._connect()
+        try:
+            with self._post(self._connection, path, body) as response:
+                data = _body(response, bytes_max)
+        except ResourceExhausted:
+            self.close()
+            raise
+        except (OSError, HTTPException):
+            self.close()
+            if not is_old:
+                raise
+            # The node may have closed it long ago. What the mirror writes is guarded, so it may be sent twice.
+            return self._ask(path, body, bytes_max)
+        return self._read(response, data)
+
+    def _connect(self) -> HTTPConnection:
+        endpoint = self.endpoint
+        where = endpoint.host, endpoint.port
+        if endpoint.is_tls or self.tls is not None:
+            context = (self.tls or Tls()).context()
+            connection: HTTPConnection = HTTPSConnection(*where, timeout=self.connect_timeout_s, context=context)
+        else:
+            connection = HTTPConnection(*where, timeout=self.connect_timeout_s)
+        connection.connect()
+        connection.sock.settimeout(self.timeout_s)
+        return connection
+
+    def _post(self, connection: HTTPConnection, path: str, body: Json) -> HTTPResponse:
+        headers = {"Content-Type": "application/json", "Grpc-Metadata-hasleader": "true"}
+        if self._token:
+            headers["Authorization"] = self._token
+        connection.request("POST", f"/v3/{path}", json.dumps(body), headers)
+        return connection.getresponse()
+
+    def _read(self, response: HTTPResponse, data: bytes) -> Json:
+        try:
+            answer: Json = json.loads(data)
+        except (ValueError, RecursionError):
+            told = data[:_TOLD_BYTES].decode("utf-8", "replace").strip()
+            raise Trouble(
+                f"the {self.role} has no JSON gateway at {self.endpoint}: HTTP status {response.status}, {told}",
+                "etcd has one from release 3.4 on, unless it runs with --enable-grpc-gateway=false",
+            ) from None
+        if response.status != 200:
+            raise _error(answer)
+        if header := answer.get("header"):
+            self.id = int(header["cluster_id"])
+        return answer
+
+    def _open(self, path: str, body: Json) -> Stream:
+        connection = self._connect()
+        # `getresponse` takes the socket away where the server wants to close afterwards.
+        sock = connection.sock
+        try:
+            if path != "watch":
+                # A node of coord first makes the whole file.
+                sock.settimeout(_SILENCE_S)
+            response = self._post(connection, path, body)
+            if response.status != 200:
+                self._read(response, _body(response, _PAGE_BYTES_MAX))
+            for option, value in _ALIVE:
+                sock.setsockopt(*option, value)
+            sock.settimeout(_SILENCE_S)
+        except BaseException:
+            connection.close()
+            raise
+        return Stream(self.role, self.endpoint, sock, response)
+
+
+def _keep_alive() -> list[tuple[tuple[int, int], int]]:
+    """Return the settings by which the system finds out within half a minute that the other host is gone."""
+    options = [((socket.SOL_SOCKET, socket.SO_KEEPALIVE), 1)]
+    for name, value in (("TCP_KEEPIDLE", 10), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 4)):
+        if hasattr(socket, name):
+            options.append(((socket.IPPROTO_TCP, getattr(socket, name)), value))
+    return options
+
+
+_ALIVE: Final = _keep_alive()
+
+
+class Stream:
+    """The messages of a watch or a snapshot. A thread reads them, because a read cannot be interrupted and go on."""
+
+    def __init__(self, role: str, endpoint: Endpoint, sock: socket.socket, response: HTTPResponse) -> None:
+        self.endpoint = endpoint
+        self._role = role
+        self._sock = sock
+        self._response = response
+        self._messages: queue.Queue[Json | str] = queue.Queue(_MESSAGES_WAITING)
+        self._is_closed = False
+        self._thread = threading.Thread(target=self._read, daemon=True)
+        self._thread.start()
+
+    def next(self, timeout_s: float) -> Json | None:
+        """Return the next message, or None if there is none in time.
+
+        Raises `Compacted` if the next revisions are gone, and `Trouble` if the watch has ended.
+        """
+        try:
+            message = self._messages.get(timeout=timeout_s)
+        except queue.Empty:
+            return None
+        if isinstance(message, str):
+            raise Trouble(f"the {self._role} has ended the watch: {message}", is_passing=True)
+        if "error" in message:
+            told = _error(message["error"]).text
+            raise Trouble(f"the {self._role} has ended the watch: {told}", is_passing=True)
+        result: Json = message["result"]
+        if compacted := int(result.get("compact_revision", 0)):
+            raise Compacted("the next revisions are compacted", compacted)
+        if result.get("canceled"):
+            reason = result.get("cancel_reason", "no reason given")
+            raise Trouble(f"the {self._role} refuses the watch: {reason}", is_passing="permission" not in reason)
+        return result
+
+    def blobs(self) -> Iterator[bytes]:
+        """Yield the pieces of a snapshot. Raises `Trouble` if it breaks off."""
+        while (message := self._messages.get()) != _CLOSED:
+            if isinstance(message, str) or "error" in message:
+                why = message if isinstance(message, str) else _error(message["error"]).text
+                raise Trouble(f"the {self._role} has not sent its snapshot, which has the users: {why}")
+            yield b64decode(message["result"].get("blob", ""))
+
+    def close(self) -> None:
+        """End the call."""
+        self._is_closed = True
+        with suppress(OSError):
+            self._sock.shutdown(socket.SHUT_RDWR)
+        with suppress(queue.Empty):
+            while True:
+                self._messages.get_nowait()
+        self._thread.join()
+        self._response.close()
+        self._sock.close()
+
+    def _read(self) -> None:
+        why = _CLOSED
+        try:
+            while not self._is_closed and (line := self._response.readline(_ANSWER_BYTES_MAX)):
+                self._messages.put(json.loads(line))
+        except (OSError, HTTPException, ValueError, RecursionError) as error:
+            why = _why(error)
+        if not self._is_closed:
+            self._messages.put(why)
+
+
+def text(data: bytes) -> str:
+    """Return bytes as JSON has them here."""
+    return b64encode(data).decode()
+
+
+def interval(prefix: bytes) -> Json:
+    """Return the fields of a request that mean all keys with a prefix."""
+    return {"key": text(prefix or b"\0"), "range_end": text(prefix_end(prefix))}
+
+
+def _body(response: HTTPResponse, bytes_max: int) -> bytes:
+    """Read an answer. Raises `ResourceExhausted` if it is too long, and `IncompleteRead` if it is cut off."""
+    data = bytearray()
+    while piece := response.read(MIB):
+        data += piece
+        if len(data) > bytes_max:
+            raise ResourceExhausted(f"an answer has more than {bytes_max // MIB} MiB")
+    if response.length:
+        raise IncompleteRead(b"", response.length)
+    return bytes(data)
+
+
+def _pair(wire: Json) -> Pair:
+    return b64decode(wire["key"]), b64decode(wire.get("value", "")), int(wire.get("lease", 0))
+
+
+def _error(wire: Json) -> ApiError:
+    code = _CODES.get(int(wire.get("code") or wire.get("grpc_code") or 2), Code.UNKNOWN)
+    told = str(wire.get("message") or wire.get("error") or "no reason given")
+    if told.endswith("required revision has been compacted"):
+        return Compacted(told)
+    return ApiError.from_wire([code, told, []])
+
+
+def _why(error: Exception) -> str:
+    if isinstance(error, ssl.SSLError):
+        return tls_reason(error)
+    if isinstance(error, RemoteDisconnected):
+        return "it closed the connection; if it takes only TLS, write https://"
+    if isinstance(error, TimeoutError):
+        return "no answer in time"
+    return getattr(error, "strerror", None) or str(error) or type(error).__name__

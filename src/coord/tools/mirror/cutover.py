@@ -1,0 +1,77 @@
+"""The switch: the last changes, the leases, and the proof that both sides are equal."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from attrs import frozen
+
+from coord.tools.errors import CommandError
+from coord.tools.mirror.changes import MARKS, Change
+from coord.tools.mirror.cluster import Cluster, Pair, Trouble, text
+from coord.tools.mirror.engine import Mirror, Overtaken
+
+_ROUNDS = 5
+
+
+@frozen
+class Finished:
+    """What both sides have."""
+
+    keys: int
+    leases: int
+    revision: int
+    """The revision of the source."""
+
+
+def finish(mirror: Mirror, end: Callable[[], int]) -> Finished:
+    """Make both sides equal, and call `end`. It brings the leases, forgets the mirror, and returns their number.
+
+    Raises `CommandError` if the source is written.
+    """
+    while True:
+        try:
+            _make_equal(mirror)
+            revision = mirror.mark.revision
+            return Finished(mirror.keys, end(), revision)
+        except Overtaken:
+            mirror.resume()
+
+
+def _make_equal(mirror: Mirror) -> None:
+    if all(mirror.compare() for _ in range(_ROUNDS)):
+        raise CommandError(
+            "the source is still written: the last comparison found new changes again",
+            hint="stop the programs that write there, then repeat this",
+        )
+
+
+def leased(mirror: Mirror) -> Iterator[Pair]:
+    """Yield the copies that have a lease in the source. Until the end, the source alone decides when they go."""
+    # With their values, because etcd 3.7 leaves out the leases too if only keys are asked for.
+    for key, value, lease in mirror.source.pairs(mirror.route.source, mirror.mark.revision):
+        if lease and not key.startswith(MARKS):
+            yield mirror.route.key(key), value, lease
+
+
+def ttl_s_of(source: Cluster, lease: int) -> int:
+    """Return the TTL for the copy of a lease. If the lease has just ended, its copy ends a second later."""
+    return max(int(source.ask("lease/timetolive", {"ID": str(lease)}).get("grantedTTL", 0)), 1)
+
+
+def end_mirror(mirror: Mirror) -> int:
+    """Attach the keys to leases with the ids and TTLs of the source. Their owners can renew them in the target."""
+    leases: dict[int, list[Change]] = {}
+    for key, _, lease in leased(mirror):
+        leases.setdefault(lease, []).append(Change(key, None))
+    for lease, changes in leases.items():
+        try:
+            mirror.target.ask("lease/grant", {"ID": str(lease), "TTL": str(ttl_s_of(mirror.source, lease))})
+        except Trouble as trouble:
+            if "lease already exists" not in trouble.text:
+                raise
+        for group in mirror.room.fill(changes):
+            puts = [{"key": text(change.key), "lease": str(lease), "ignore_value": True} for change in group]
+            mirror.write([{"request_put": put} for put in puts], mirror.mark)
+    mirror.forget()
+    return len(leases)

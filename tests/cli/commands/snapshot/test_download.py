@@ -1,0 +1,122 @@
+"""A backup that did not come whole leaves no file, and the one before stays."""
+
+from __future__ import annotations
+
+import io
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import cast
+
+import pytest
+from attrs import field, frozen
+
+from coord.cli.commands.snapshot.download import fetch, to_file, to_pipe
+from coord.cli.global_flags import Settings
+from coord.client.responses import Header, SnapshotResponse
+from coord.errors import DamageError
+from coord.tools.errors import CommandError
+from tests.killing import kill_at_every_step
+from tests.store.offline.test_restore import make_snapshot
+
+
+@pytest.fixture(scope="module")
+def data(tmp_path_factory: pytest.TempPathFactory) -> bytes:
+    return make_snapshot(tmp_path_factory.mktemp("snapshot"))[0].read_bytes()
+
+
+def pieces(data: bytes) -> Iterator[bytes]:
+    for offset in range(0, len(data), 100):
+        yield data[offset : offset + 100]
+
+
+def test_a_file_is_whole_and_for_its_owner_only(data: bytes, tmp_path: Path) -> None:
+    path = tmp_path / "backup"
+    path.write_text("the backup before")
+    assert to_file(pieces(data), path).keys == 2
+    assert path.read_bytes() == data
+    assert path.stat().st_mode & 0o777 == 0o600
+    assert list(tmp_path.iterdir()) == [path]
+
+
+def test_what_is_not_whole_gets_no_name(data: bytes, tmp_path: Path) -> None:
+    def broken() -> Iterator[bytes]:
+        yield data[:100]
+        raise CommandError("the node has gone")
+
+    path = tmp_path / "backup"
+    path.write_text("the backup before")
+    with pytest.raises(CommandError, match="gone"):
+        to_file(broken(), path)
+    with pytest.raises(DamageError, match="backup is not a complete snapshot"):
+        to_file(pieces(data[:-1]), path)
+    assert path.read_text() == "the backup before"
+    assert list(tmp_path.iterdir()) == [path]
+
+
+def test_what_a_killed_save_has_left_is_used_again(data: bytes, tmp_path: Path) -> None:
+    path, left = tmp_path / "backup", tmp_path / ".backup.part"
+    left.write_bytes(data + b"more than the new backup has")
+    left.chmod(0o644)
+    assert to_file(pieces(data), path).keys == 2
+    assert path.read_bytes() == data
+    assert path.stat().st_mode & 0o777 == 0o600
+    assert list(tmp_path.iterdir()) == [path]
+
+
+def test_a_killed_save_leaves_the_backup_before_or_the_new_one(data: bytes, tmp_path: Path) -> None:
+    path, before = tmp_path / "backup", b"the backup before"
+    path.write_bytes(before)
+    found = []
+    for _ in kill_at_every_step(lambda: to_file(pieces(data), path)):
+        found.append(path.read_bytes())
+        path.write_bytes(before)
+    assert found == sorted(found, key=[before, data].index), "one step decides"
+    assert set(found) == {before, data}
+    assert path.read_bytes() == data
+    assert list(tmp_path.iterdir()) == [path], "the last save has cleaned up after the others"
+
+
+def test_two_saves_do_not_write_one_file(data: bytes, tmp_path: Path) -> None:
+    path = tmp_path / "backup"
+
+    def interrupted() -> Iterator[bytes]:
+        yield data[:100]
+        with pytest.raises(CommandError, match="belongs to a save that still runs"):
+            to_file(pieces(data), path)
+        yield data[100:]
+
+    assert to_file(interrupted(), path).keys == 2
+    assert path.read_bytes() == data
+
+
+def test_a_pipe_gets_the_same_bytes_and_a_cut_one_fails(data: bytes) -> None:
+    out = io.BytesIO()
+    assert to_pipe(pieces(data), out).keys == 2
+    assert out.getvalue() == data
+    with pytest.raises(DamageError):
+        to_pipe(pieces(data[:-1]), io.BytesIO())
+
+
+@frozen
+class Patient:
+    """Stands for the settings of a command, and for its client. The node needs an hour to write the file."""
+
+    data: bytes
+    endpoints: tuple[str, ...] = ("n1",)
+    looks: list[float] = field(factory=list)
+
+    @contextmanager
+    def client(self) -> Iterator[Patient]:
+        yield self
+
+    def snapshot(self, backup: int = 0, offset: int = 0, **_: object) -> SnapshotResponse:
+        size = len(self.data) if len(self.looks) > 36_000 else 0
+        return SnapshotResponse(Header(1, 1, 1, 1), 7, size, self.data[offset : offset + 100] if size else b"")
+
+
+def test_no_time_limit_ends_a_backup(data: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    patient = Patient(data)
+    monkeypatch.setattr(time, "sleep", patient.looks.append)
+    assert b"".join(fetch(cast(Settings, patient), is_local=False)) == data

@@ -1,0 +1,112 @@
+"""Files that are no snapshots are told by what they are, and by who takes them."""
+
+from __future__ import annotations
+
+import gzip
+from pathlib import Path
+
+import pytest
+
+from coord.cli.commands.snapshot.download import to_file
+from coord.cli.main import main
+from coord.disk import ReadOnlyDisk
+from coord.mvcc.restore import JUMP
+from coord.store.offline.reader import open_survivor
+from tests.cli.runners import clean_environ, run_here
+from tests.etcd.files.files import real
+from tests.killing import kill_at_every_step
+from tests.store.offline.directories import make_directory
+from tests.store.offline.test_restore import make_snapshot
+
+
+@pytest.mark.parametrize(
+    ("data", "told"),
+    [
+        (gzip.compress(b"x", mtime=0), "it is compressed\ngunzip <"),
+        (b"age-encryption.org/v1\n", "it is encrypted\nage -d"),
+        (b'{"key":"a","value":"b"}\n', "it has keys as text\ncoord import"),
+        (b"hello", "it does not begin like a snapshot"),
+        (b"", "it is empty"),
+    ],
+)
+def test_a_foreign_file(data: bytes, told: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    file = tmp_path / "file"
+    file.write_bytes(data)
+    for line in (["verify", str(file)], ["restore", str(file), f"--data-dir={tmp_path / 'data'}"]):
+        assert main(["snapshot", *line]) == 1
+        error = capfd.readouterr().err
+        assert error.startswith(f"Error: {file} is no")
+        assert told in error
+    assert list(tmp_path.iterdir()) == [file]
+
+
+def test_a_data_directory_is_recovered_and_not_restored(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    make_directory(tmp_path / "n1")
+    for name in ("n1", "n1/store/data.mdb"):
+        assert main(["snapshot", "restore", str(tmp_path / name), f"--data-dir={tmp_path / 'data'}"]) == 1
+        assert "coord recover" in capfd.readouterr().err
+
+
+def test_a_backup_is_restored_and_not_imported(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    file, _ = make_snapshot(tmp_path)
+    assert main(["import", str(file)]) == 3
+    assert "makes a new cluster: coord snapshot restore" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(("bump", "jump"), [(5, JUMP), (JUMP, JUMP), (3 * JUMP, 3 * JUMP)])
+def test_the_flags_of_etcd_make_the_jump_larger_and_never_smaller(
+    bump: int, jump: int, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    file, rig = make_snapshot(tmp_path)
+    flags = [f"--bump-revision={bump}", "--mark-compacted", "--initial-memory-map-size=1024"]
+    assert main(["snapshot", "restore", str(file), f"--data-dir={tmp_path / 'data'}", *flags]) == 0
+    revision = rig.machine.revision + jump
+    assert f"The revision is now {revision}." in capfd.readouterr().out
+    with open_survivor(ReadOnlyDisk(), tmp_path / "data") as survivor:
+        assert (survivor.machine.revision, survivor.machine.compact_revision) == (revision, revision)
+
+
+@pytest.mark.parametrize(
+    ("flag", "told"),
+    [("--wal-dir=wal", "keeps its log in the data directory"), (f"--bump-revision={2**63 - 1}", "at most")],
+)
+def test_a_flag_of_etcd_that_cannot_be_followed_changes_nothing(
+    flag: str, told: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    file, _ = make_snapshot(tmp_path)
+    assert main(["snapshot", "restore", str(file), f"--data-dir={tmp_path / 'data'}", flag])
+    assert told in capfd.readouterr().err
+    assert not (tmp_path / "data").exists()
+
+
+def test_a_pipe_brings_a_file_of_etcd_too_and_names_a_foreign_one(tmp_path: Path) -> None:
+    words = ["snapshot", "restore", "-", f"--data-dir={tmp_path / 'data'}"]
+    for data, told in ((gzip.compress(real("3.5")), b"it is compressed"), (real("3.5")[:50_000], b"is cut off")):
+        status, _, error = run_here(words, clean_environ(), data)
+        assert (status, told in error) == (1, True)
+    assert b"Restored 503 keys" in run_here(words, clean_environ(), real("3.5"))[1]
+
+
+@pytest.mark.parametrize(
+    ("name", "told"), [("missing/file", "No such file or directory"), ("-", "cannot go to a pipe")]
+)
+def test_an_export_names_a_place_that_it_cannot_write(
+    name: str, told: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    file, _ = make_snapshot(tmp_path)
+    monkeypatch.setattr("coord.tools.importer.etcd_snapshot.fetch", lambda *_, **__: iter([file.read_bytes()]))
+    monkeypatch.chdir(tmp_path)
+    assert main(["export", f"--etcd={name}"])
+    assert told in capfd.readouterr().err
+
+
+def test_a_killed_save_leaves_the_file_before_or_a_whole_one(tmp_path: Path) -> None:
+    data = make_snapshot(tmp_path)[0].read_bytes()
+    path = tmp_path / "saved"
+    path.write_bytes(b"before")
+    found = set()
+    for _ in kill_at_every_step(lambda: to_file(iter([data[:100], data[100:]]), path)):
+        found.add(path.read_bytes())
+        path.write_bytes(b"before")
+    assert found == {b"before", data}
+    assert not list(tmp_path.glob(".saved*")), "the next save takes what a killed one has left"

@@ -1,0 +1,313 @@
+"""`coord cert`: its certificates in real handshakes, its files, and what it says of wrong input."""
+
+from __future__ import annotations
+
+import ssl
+import stat
+import sys
+import tomllib
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import trustme
+
+from coord.tools.certs import files as certificate_files
+from coord.tools.certs.files import local_files, read_authority, write_all
+from coord.tools.certs.issue import make_authority, make_client
+from tests.cli.runners import SOURCE, clean_environ, run_here
+
+SERVER, CLIENT = ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT
+
+
+@pytest.fixture(autouse=True)
+def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.chdir(tmp_path)
+    return tmp_path / "certs"
+
+
+def coord(line: str) -> tuple[int, str, str]:
+    status, stdout, stderr = run_here(["cert", *line.split()], clean_environ())
+    return status, stdout.decode(), stderr.decode()
+
+
+def make(*lines: str) -> None:
+    for line in lines:
+        status, _, stderr = coord(line)
+        assert (status, stderr) == (0, "")
+
+
+def context(protocol: int, name: str, directory: str = "certs") -> ssl.SSLContext:
+    """Return a context that verifies as strictly as Python 3.13 does by default."""
+    made = ssl.SSLContext(protocol)
+    made.verify_mode = ssl.CERT_REQUIRED
+    made.verify_flags |= ssl.VERIFY_X509_STRICT
+    made.hostname_checks_common_name = False
+    made.load_verify_locations(f"{directory}/ca.crt")
+    made.load_cert_chain(f"{directory}/{name}.crt", f"{directory}/{name}.key")
+    return made
+
+
+def shake_hands(client: str, server: str, host: str) -> str:
+    """Connect in memory, each side with its certificate. Return whom the server sees."""
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    caller = context(CLIENT, client).wrap_bio(to_client, to_server, server_hostname=host)
+    callee = context(SERVER, server).wrap_bio(to_server, to_client, server_side=True)
+    left = [caller, callee]
+    while left:
+        side = left.pop(0)
+        try:
+            side.do_handshake()
+        except ssl.SSLWantReadError:
+            left.append(side)
+    seen = callee.getpeercert()
+    assert seen
+    return dict(fact for facts in seen["subject"] for fact in facts)["commonName"]
+
+
+def test_nodes_and_clients_verify_each_other() -> None:
+    make("ca", "node n1 10.0.0.5 n1.example *.coord.example", "node n2", "client alice")
+    for host in ("n1", "10.0.0.5", "n1.example", "x.coord.example", "localhost", "127.0.0.1", "::1"):
+        assert shake_hands("alice", "n1", host) == "alice"
+    assert shake_hands("n1", "n2", "n2") == "n1"
+    assert shake_hands("n2", "n1", "n1") == "n2"
+    with pytest.raises(ssl.SSLCertVerificationError, match="Hostname mismatch"):
+        shake_hands("alice", "n1", "n2")
+
+
+def test_nobody_can_serve_with_the_certificate_of_a_client() -> None:
+    make("ca", "client localhost", "node n1")
+    with pytest.raises(ssl.SSLCertVerificationError, match="purpose"):
+        shake_hands("n1", "localhost", "localhost")
+
+
+def test_a_certificate_of_another_authority_is_refused() -> None:
+    make("ca", "node n1", "client alice", "ca --force", "node n1 --force")
+    with pytest.raises(ssl.SSLError, match="certificate verify failed"):
+        shake_hands("alice", "n1", "n1")
+
+
+def test_one_command_secures_a_cluster() -> None:
+    """It takes the value of `--initial-cluster`, or plain hosts, and keeps an authority that exists."""
+    make("cluster n1=https://10.0.0.5:7380,n1=n1.example,n2=http://[fd00::2]:7380 n3=10.0.0.7")
+    assert shake_hands("n2", "n1", "n1.example") == "n2"
+    assert shake_hands("n3", "n2", "fd00::2") == "n3"
+    make("cluster n4=10.0.0.8")
+    assert shake_hands("n4", "n1", "10.0.0.5") == "n4"
+
+
+def test_a_name_that_is_not_ascii_is_found_by_clients() -> None:
+    make("ca", "client alice", "node n1 bücher.example")
+    assert shake_hands("alice", "n1", "bücher.example") == "alice"
+
+
+def test_only_their_owner_reads_keys_and_nothing_is_replaced_unasked(directory: Path) -> None:
+    make("ca", "node n1", "client alice")
+    modes = {path.name: stat.S_IMODE(path.stat().st_mode) for path in directory.iterdir()}
+    assert modes == {f"{name}.{kind}": mode for name in ("ca", "n1", "alice") for kind, mode in KINDS.items()}
+    before = contents(directory)
+    for line in ("ca", "node n1 10.0.0.5", "client alice", "client n1", "cluster n0=10.0.0.4,n1=10.0.0.5"):
+        status, _, stderr = coord(line)
+        assert status == 1
+        assert "exists already\n--force replaces it" in stderr
+        assert contents(directory) == before
+    make("node n1 10.0.0.5 --force")
+    changed = {name for name, content in contents(directory).items() if content != before[name]}
+    assert changed == {"n1.crt", "n1.key"}
+
+
+KINDS = {"crt": 0o644, "key": 0o600}
+
+
+def contents(directory: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in directory.iterdir() if path.is_file()}
+
+
+@pytest.mark.parametrize("force", ["", " --force"])
+def test_a_failed_write_changes_nothing(directory: Path, force: str) -> None:
+    """Here the last of the files that the command writes cannot be written."""
+    make("ca")
+    (directory / "n2.key").mkdir()
+    before = contents(directory)
+    status, _, stderr = coord("cluster n1=10.0.0.5,n2=10.0.0.6" + force)
+    assert (status, stderr) == (1, "Error: cannot write certs/n2.key: Is a directory\n")
+    assert contents(directory) == before
+
+
+def test_a_name_that_another_command_takes_meanwhile_is_not_replaced(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Two commands at once must not leave the certificate of one with the key of the other."""
+    stage = certificate_files._stage
+
+    def stage_slowly(path: Path, *rest: object) -> Path:
+        staged = stage(path, *rest)  # type: ignore[arg-type]
+        if path.name == "ca.key":
+            path.write_text("of another")
+        return staged
+
+    monkeypatch.setattr(certificate_files, "_stage", stage_slowly)
+    assert coord("ca")[0] == 1
+    assert contents(directory) == {"ca.key": b"of another"}
+
+
+@pytest.mark.parametrize(
+    ("line", "told"),
+    [
+        ("ca here", "coord cert ca takes no arguments, but got here"),
+        ("ca --days 0", "--days takes 1 to 36500, not 0"),
+        ("node", "coord cert node needs a name"),
+        ("node n1 https://10.0.0.5:7379", '"https://10.0.0.5:7379" is a URL\ngive only its host: 10.0.0.5'),
+        ("node n1 https://", '"https://" is a URL without a host'),
+        ("node n1 10.0.0.5:7379", '"10.0.0.5:7379" has a port\ngive only the host: 10.0.0.5'),
+        ("node n1 [::1]:7379", '"[::1]:7379" has a port\ngive only the host: [::1]'),
+        ("node n1 10.0.0.500", '"10.0.0.500" is neither a host name nor an IP address'),
+        ("node n1 10.0.0.5,10.0.0.6", '"10.0.0.5,10.0.0.6" is neither a host name nor an IP address'),
+        ("node n1 fe80::1%eth0", '"fe80::1%eth0" is neither a host name nor an IP address'),
+        ("node n1 a..b", '"a..b" is neither a host name nor an IP address'),
+        ("node n1 0.0.0.0", "nobody can call 0.0.0.0"),
+        ("node n1 *.coord", "clients do not accept *.coord: what follows '*.' needs a dot"),
+        ("node *.coord.example", '"*.coord.example" cannot name a file'),
+        ("node ca", "ca is the name of the authority's files"),
+        (f"node {'n' * 33}.{'n' * 33}", "67 characters, and a certificate's name at most 64"),
+        ("cluster", "coord cert cluster needs NAME=HOST for each node"),
+        ("cluster n1=10.0.0.5,n2", '"n2" is not NAME=HOST'),
+        ("client", "coord cert client needs a name"),
+        ("client alice bob", "coord cert client needs one name, but got alice bob"),
+        ("client ../alice", '"../alice" cannot name a file'),
+        ("client CA", "CA is the name of the authority's files"),
+    ],
+)
+def test_wrong_arguments_are_told_and_write_nothing(directory: Path, line: str, told: str) -> None:
+    status, stdout, stderr = coord(line)
+    assert (status, stdout) == (128, "")
+    assert told in stderr
+    assert not directory.exists()
+
+
+def test_an_authority_that_cannot_sign_is_told(directory: Path) -> None:
+    def told() -> str:
+        status, _, stderr = coord("node n1")
+        assert status == 1
+        return stderr
+
+    assert told() == "Error: certs has no authority\n'coord cert ca --dir certs' makes one\n"
+    now = datetime.now(UTC)
+    write_all(directory, {"ca": make_authority(now - timedelta(days=9), 8)}, replace=False)
+    assert "the authority in certs/ca.crt expired on " in told()
+    make("ca --force", "client alice", "ca --dir other")
+    key = (directory / "ca.key").read_bytes()
+    (directory / "ca.key").unlink()
+    assert "certs/ca.key is missing" in told()
+    (directory / "ca.key").write_bytes(Path("other/ca.key").read_bytes())
+    assert "certs/ca.key is not the key of certs/ca.crt" in told()
+    (directory / "ca.key").write_bytes(key[:50])
+    assert "certs/ca.key holds no private key that can be read" in told()
+    for kind in KINDS:
+        (directory / f"ca.{kind}").write_bytes((directory / f"alice.{kind}").read_bytes())
+    assert "certs/ca.crt is no authority's certificate" in told()
+
+
+def test_a_certificate_ends_with_its_authority() -> None:
+    make("ca --days 5", "node n1 --days 90")
+    assert "last day  " in coord("show")[1]
+    assert coord("show certs/n1.crt")[1].count(", in 5 days: renew it") == 1
+
+
+def test_show_tells_what_a_certificate_is() -> None:
+    make("ca", "node n1 10.0.0.5", "client alice")
+    status, stdout, stderr = coord("show certs/n1.crt certs/alice.crt")
+    assert (status, stderr) == (0, "")
+    lines = stdout.splitlines()
+    assert lines[:4] == [
+        "certs/n1.crt",
+        "  who       n1",
+        "  names     n1, 10.0.0.5, localhost, 127.0.0.1, ::1",
+        "  uses      server, client",
+    ]
+    assert lines[4].startswith("  issuer    coord authority ")
+    assert lines[5].endswith(", in 730 days")
+    assert lines[6:10] == ["certs/alice.crt", "  who       alice", "  names     none", "  uses      client"]
+    assert len(coord("show")[1].splitlines()) == 18
+
+
+def wrongs(line: str) -> list[str]:
+    status, stdout, stderr = coord(line)
+    found = [text.removeprefix("  wrong").strip() for text in stdout.splitlines() if text.startswith("  wrong")]
+    assert (status, stderr) == (1 if found else 0, "")
+    return found
+
+
+def test_show_tells_what_is_wrong(directory: Path) -> None:
+    make("ca", "node n1", "node n2")
+    now = datetime.now(UTC)
+    authority = read_authority(directory, now)
+    expired = make_client(authority, "old", now - timedelta(days=9), 8)
+    early = make_client(authority, "early", now + timedelta(days=9), 8)
+    write_all(directory, {"old": expired, "early": early}, replace=False)
+    (directory / "n2.key").write_bytes((directory / "n1.key").read_bytes())
+    assert wrongs("show certs/n1.crt") == []
+    assert wrongs("show certs/n2.crt") == ["certs/n2.key is not its key"]
+    assert wrongs("show certs/old.crt") == ["it has expired"]
+    assert wrongs("show certs/early.crt")[0].startswith("it is not valid before ")
+    assert wrongs("show certs/none.crt certs/n1.key certs/n1.crt") == [
+        "cannot read certs/none.crt: No such file or directory",
+        "certs/n1.key holds a key, and no certificate",
+    ]
+    assert len(wrongs("show")) == 3
+
+
+def test_show_follows_the_signatures_of_other_authorities(directory: Path) -> None:
+    """A company's own: its file holds the certificates between the node's and the authority's."""
+    make("ca")
+    company = trustme.CA()
+    company.cert_pem.write_to_path("company.pem")
+    issued = company.create_child_ca().issue_cert("n1.example")
+    issued.private_key_and_cert_chain_pem.write_to_path("certs/n1.crt")
+    assert wrongs("show certs/n1.crt") == ["the authority in certs/ca.crt did not sign it"]
+    assert wrongs("show certs/n1.crt --ca company.pem") == []
+
+
+def test_an_authority_of_trustme_can_sign(directory: Path) -> None:
+    """One that `coord cert` did not make works as well."""
+    directory.mkdir()
+    company = trustme.CA()
+    company.cert_pem.write_to_path("certs/ca.crt")
+    company.private_key_pem.write_to_path("certs/ca.key")
+    make("node n1", "node n2")
+    assert shake_hands("n1", "n2", "n2") == "n1"
+
+
+@pytest.mark.parametrize("found", [None, SimpleNamespace(__version__="41.0.7")])
+def test_without_cryptography_its_installation_is_told(monkeypatch: pytest.MonkeyPatch, found: object) -> None:
+    [needed] = tomllib.loads((SOURCE.parent / "pyproject.toml").read_text())["project"]["optional-dependencies"]["tls"]
+    for name in [name for name in sys.modules if name.startswith("coord.tools.certs")]:
+        monkeypatch.delitem(sys.modules, name)
+    monkeypatch.setitem(sys.modules, "cryptography", found)
+    for line in ("ca", "node n1", "cluster n1=10.0.0.5", "client alice", "show"):
+        status, _, stderr = coord(line)
+        assert status == 1
+        assert stderr == (
+            "Error: certificates need coord's extra 'tls', which is the package cryptography from release 42 on\n"
+            f"install it with: {sys.executable} -m pip install '{needed}'\n"
+        )
+
+
+def test_nodes_on_this_machine_get_files_that_last(directory: Path) -> None:
+    """`local_files` makes them once, and anew when one is lost, with the same authority."""
+    files = local_files(directory)
+    assert [files.authority.name, files.certificate.name, files.key.name] == [
+        "ca.crt",
+        "localhost.crt",
+        "localhost.key",
+    ]
+    for host in ("localhost", "127.0.0.1", "::1"):
+        assert shake_hands("localhost", "localhost", host) == "localhost"
+    before = contents(directory)
+    assert local_files(directory) == files
+    assert contents(directory) == before
+    files.key.unlink()
+    local_files(directory)
+    assert shake_hands("localhost", "localhost", "localhost") == "localhost"
+    assert contents(directory)["ca.crt"] == before["ca.crt"]

@@ -1,0 +1,209 @@
+"""Imports read what exports print. A wrong line stops them before anything is written."""
+
+from __future__ import annotations
+
+import codecs
+import gzip
+import io
+import json
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, cast
+
+import pytest
+from attrs import define, field
+
+from coord.cli.commands.import_export.command import import_
+from coord.cli.flags import parse
+from coord.cli.global_flags import settings_of
+from coord.client.blocking import BlockingClient
+from coord.client.txn import Operation, nested
+from coord.client.verbs import Verb
+from coord.codec import encode
+from coord.limits import MAX_REQUEST_BYTES_DEFAULT
+from coord.protocol.entries import encode_import_step, encode_version
+from coord.protocol.features import NEWEST
+from coord.protocol.ops import Op
+from coord.tools.errors import CommandError
+from coord.tools.importer import json_lines
+from coord.tools.importer.batch import batch
+from tests.mvcc.rig import Rig
+
+
+def read_pairs(data: bytes, name: str) -> tuple[dict[bytes, bytes], int]:
+    return json_lines.read_pairs(io.BytesIO(data), name)
+
+
+def test_text_and_bytes_are_read_and_leased_keys_left_out() -> None:
+    lines = [b'{"key":"a","value":"\xc3\x9f"}', b"", b'{"key_base64":"/w==","value_base64":"AA=="}']
+    leased = b'{"key":"b","value":"","lease":"1f"}'
+    assert read_pairs(b"\n".join([*lines, leased]), "cfg.jsonl") == ({b"a": "ß".encode(), b"\xff": b"\0"}, 1)
+
+
+OBJECTS = [{"key": "a", "value": "ß\u2028"}, {"key": "b", "value": "", "lease": "0"}]
+LINES = "".join(json.dumps(item, ensure_ascii=False) + "\n" for item in OBJECTS)
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        pytest.param(LINES.replace("\n", "\r\n").encode("utf-8-sig"), id="Notepad"),
+        pytest.param(LINES.replace("\n", "\r\n").encode("utf-16"), id="PowerShell"),
+        pytest.param(codecs.BOM_UTF16_BE + LINES.encode("utf-16-be"), id="big-endian"),
+        pytest.param(LINES.replace("\n", "\n\ufeff").encode(), id="joined by cat"),
+        pytest.param("\n".join(json.dumps(item, indent=2) for item in OBJECTS).encode(), id="jq ."),
+    ],
+)
+def test_text_is_read_as_other_programs_save_it(data: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    for piece_bytes in (*range(2, 30), 1000):
+        monkeypatch.setattr(json_lines, "_PIECE_BYTES", piece_bytes)
+        assert read_pairs(data, "cfg.jsonl") == ({b"a": "ß\u2028".encode(), b"b": b""}, 0)
+
+
+@pytest.mark.parametrize(
+    ("wrong", "told"),
+    [
+        (b"x", "is no JSON at column 1"),
+        (b'{"key":"a","value":"cut', "is no JSON at column 20"),
+        (b"[]", "is not an object with key and value"),
+        (b"1", "is not an object with key and value"),
+        (b'{"key":"a"}', "has no value"),
+        (b'{"key":1,"value":""}', "has a key that is not in quotes"),
+        (b'{"key":"a","value":{"port":80}}', "has a value that is not in quotes"),
+        (b'{"key":"","value":""}', "has an empty key"),
+        (b'{"key":"a","value_base64":"?"}', "has a value_base64 that is no Base64"),
+        (b'{"key":"a","value":"\\ud800"}', "has a value that is no Unicode"),
+        (b'{"key":"a","value":"\xdf"}', "is not in UTF-8"),
+        (b'{"key":"a","value":"1","value":"2"}', "has a field for the second time"),
+        (b'{"key":"a","value":"1","value_base64":""}', "has both value and value_base64"),
+        (b'{"key":"k","value":""}', "has a key for the second time"),
+    ],
+)
+@pytest.mark.parametrize("piece_bytes", [17, 30, 1000])
+def test_a_wrong_line_is_named(wrong: bytes, told: str, piece_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(json_lines, "_PIECE_BYTES", piece_bytes)
+    with pytest.raises(CommandError, match=f"cfg.jsonl, line 2 {told}: nothing was written"):
+        read_pairs(b'{"key":"k","value":"v"}\r\n' + wrong, "cfg.jsonl")
+
+
+def test_unknown_fields_are_reported_once(capsys: pytest.CaptureFixture[str]) -> None:
+    read_pairs(b'{"key":"a","value":"","version":1}\n{"key":"b","value":"","ttl":5}{"key":"c","value":"","ttl":5}', "f")
+    assert capsys.readouterr().err == "Warning: f, from line 2 on: the field 'ttl' is ignored\n"
+
+
+@pytest.mark.parametrize("limit", ["IMPORT_BYTES_MAX", "TEXT_BYTES_MAX"])
+def test_too_many_lines_are_refused(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(json_lines, limit, 3)
+    with pytest.raises(CommandError, match=r"f has more than .* nothing was written"):
+        read_pairs(LINES.encode(), "f")
+
+
+def test_a_compressed_file_is_no_text() -> None:
+    with pytest.raises(CommandError, match=r"cfg\.gz is no text"):
+        read_pairs(gzip.compress(LINES.encode()), "cfg.gz")
+
+
+class Killed(BaseException):
+    """Ends an import at once, as SIGKILL does."""
+
+
+@define
+class Cluster:
+    """A state machine, as a client sees it. It kills the client before it takes more than `left` writes."""
+
+    left: int
+    rig: Rig = field(factory=Rig)
+    lease: int = 77
+    largest_bytes: int = 0
+    _one_at_a_time: threading.Lock = field(factory=threading.Lock)
+
+    def __attrs_post_init__(self) -> None:
+        self.rig.apply(encode_version(NEWEST))
+
+    def write(self, op: int, *arguments: Any) -> Any:
+        with self._one_at_a_time:
+            if not self.left:
+                raise Killed
+            self.left -= 1
+            self.largest_bytes = max(self.largest_bytes, len(encode(list(arguments))))
+            answer = self.rig.write(int(op), *arguments)
+            assert answer.ok, answer
+            self.lead()
+            return answer.result
+
+    def lead(self) -> None:
+        for due in list(self.rig.machine.imports.due()):
+            self.rig.apply(encode_import_step(*due, 0))
+
+    def settle(self) -> tuple[int, int, int]:
+        """Go on without the client. Return how many keys, leases and roles there are then."""
+        self.rig.expire(self.lease)
+        while not self.rig.machine.imports.is_empty:
+            self.lead()
+        return len(self.rig.keys()), len(list(self.rig.machine.leases())), len(self.rig.machine.auth.roles)
+
+    @contextmanager
+    def session(self, ttl: int) -> Iterator[Cluster]:
+        self.write(Op.LEASE_GRANT, ttl, self.lease)
+        yield self
+
+    def txn(self, *, then: Sequence[Operation]) -> None:
+        self.write(Op.TXN, *nested([], then, []).arguments)
+
+    def _call(self, verb: Verb[Any], timeout: float | None) -> Any:
+        return self.write(verb.code, *verb.arguments)
+
+
+def run_import(cluster: Cluster, count: int, value: bytes, *, has_more: bool) -> bool:
+    """Return False if the import was killed."""
+    try:
+        with batch(cast(BlockingClient, cluster)) as changes:
+            if has_more:
+                changes.write(Op.LEASE_GRANT, 60, 5)
+            for number in range(count):
+                changes.put((b"%d" % number, value, 5 if has_more else 0))
+            if has_more:
+                changes.write(Op.ROLE_ADD, "app")
+    except Killed:
+        return False
+    return True
+
+
+@pytest.mark.parametrize(
+    ("count", "value", "has_more"),
+    [(4096, b"x", False), (4097, b"x", False), (4, b"x" * 400_000, False), (1, b"x", True), (600, b"x", True)],
+    ids=["one transaction", "many keys", "large values", "a lease and a role", "all of it"],
+)
+def test_a_killed_import_leaves_nothing_or_all(
+    count: int, value: bytes, has_more: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(time, "sleep", lambda _: None)
+    nothing, whole = (0, 0, 0), (count, int(has_more), int(has_more))
+    found = []
+    for left in range(100):
+        cluster = Cluster(left)
+        is_done = run_import(cluster, count, value, has_more=has_more)
+        assert not is_done or cluster.rig.machine.imports.is_empty, "it ends when all is written"
+        found.append(cluster.settle())
+        if is_done:
+            break
+    assert found == sorted(found), "one step decides"
+    assert set(found) == {nothing, whole}
+    assert cluster.largest_bytes < MAX_REQUEST_BYTES_DEFAULT
+    assert (left == 1) == (count == 4096)
+
+
+@pytest.mark.parametrize(
+    ("words", "told"),
+    [
+        (["127.0.0.1:1"], "a running etcd needs its scheme: coord import http://127.0.0.1:1"),
+        (["cfg.jsonl", "--replace"], "--replace takes the URL of a running etcd"),
+        (["http://127.0.0.1:1", "--dry-run"], "--dry-run takes a file"),
+    ],
+)
+def test_a_file_and_a_running_cluster_are_not_mixed_up(words: list[str], told: str) -> None:
+    with pytest.raises(CommandError) as caught:
+        import_.run(parse(words, import_.flags), settings_of(parse([], []), {}))
+    assert told in f"{caught.value.text} {caught.value.hint}"

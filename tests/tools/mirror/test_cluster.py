@@ -1,0 +1,80 @@
+"""A mirror misses no change of an old etcd, and reads in pages of a bounded size."""
+
+from __future__ import annotations
+
+import io
+import random
+from http.client import HTTPResponse, IncompleteRead
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from coord.client.responses import RangeResponse
+from coord.errors import DeadlineExceeded, ResourceExhausted, answer_too_large
+from coord.limits import MIB
+from coord.tools.importer.keys import _current
+from coord.tools.mirror.changes import PAGE_KEYS_MAX, PageSize
+from coord.tools.mirror.cluster import Trouble, _body
+from simulators.mirrors import InMemory, try_compactions, try_pages
+
+
+def test_no_compaction_hides_a_delete() -> None:
+    for seed in range(100):
+        try_compactions(random.Random(seed))
+
+
+def test_pages_stay_small_and_shrink_when_they_are_late() -> None:
+    for seed in range(6):
+        try_pages(random.Random(seed))
+
+
+def test_pages_of_small_values_reach_their_full_size_soon() -> None:
+    size = PageSize()
+    for _ in range(50):
+        size.saw(100 * size.keys)
+    assert size.keys == PAGE_KEYS_MAX
+
+
+def test_a_cluster_that_is_down_is_not_asked_for_each_smaller_page() -> None:
+    source, calls = InMemory.new("source"), []
+
+    def fail() -> None:
+        calls.append(None)
+        raise Trouble("down", is_passing=True)
+
+    source.before = fail
+    with pytest.raises(Trouble, match="down"):
+        list(source.pairs(b""))
+    assert len(calls) == 2
+
+
+def answer(length: int, body: io.BytesIO) -> HTTPResponse:
+    content = body.getvalue()
+    body.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (length, content))
+    body.seek(0)
+    response = HTTPResponse(cast(Any, SimpleNamespace(makefile=lambda _: body)))
+    response.begin()
+    return response
+
+
+def test_an_answer_is_read_only_up_to_its_limit_and_only_whole() -> None:
+    body = io.BytesIO(bytes(9 * MIB))
+    with answer(9 * MIB, body) as response:
+        with pytest.raises(ResourceExhausted, match="more than 2 MiB"):
+            _body(response, 2 * MIB)
+        assert body.tell() < 4 * MIB
+    with answer(3, io.BytesIO(b"{}")) as response, pytest.raises(IncompleteRead):
+        _body(response, MIB)
+
+
+@pytest.mark.parametrize("error", [answer_too_large(), DeadlineExceeded("late")])
+def test_an_import_reads_present_values_one_by_one_if_several_do_not_come(error: Exception) -> None:
+    def txn(then: list[Any]) -> Any:
+        if len(then) > 1:
+            raise error
+        pair = SimpleNamespace(key=then[0].arguments[0])
+        return SimpleNamespace(responses=[RangeResponse(cast(Any, None), cast(Any, [pair]), False, 1)])
+
+    keys = [b"%d" % number for number in range(40)]
+    assert list(_current(cast(Any, SimpleNamespace(txn=txn)), keys)) == keys
