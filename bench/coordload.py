@@ -28,7 +28,7 @@ import trio
 
 import coord
 from coord import op
-from coord.client.verbs import RangeOptions
+from coord.client.requests import RangeOptions
 from coord.errors import CoordError
 from cycles import Cycles, arguments, key
 from secured import for_clients

@@ -196,7 +196,7 @@ def test_importing_the_client_loads_nothing_of_the_server() -> None:
 
 
 def test_the_blocking_client_loads_no_trio() -> None:
-    assert not loaded_by("import coord.client.blocking") & {"trio", "lmdb", "structlog", "asyncio"}
+    assert not loaded_by("import coord.client.sync.client") & {"trio", "lmdb", "structlog", "asyncio"}
     assert not loaded_by("import coord; coord.connect_sync") & {"trio", "lmdb", "structlog", "asyncio"}
     # The same holds for the recipes, and for the commands that use them.
     recipes = [module.name for module in MODULES if re.fullmatch(r"client\.recipes\.\w+\.sync", module.name)]

@@ -12,9 +12,9 @@ from collections.abc import Iterable
 from typing import Any
 
 from coord.protocol.ops import Op
-from coord.testing.history import History, Kind, Operation, Outcome
-from coord.testing.history_ledger import Judged, Replay
-from coord.testing.model import Answer
+from coord.testing.checks.history import History, Kind, Operation, Outcome
+from coord.testing.checks.ledger import Judged, Replay
+from coord.testing.model.store import Answer
 
 Identity = tuple[Any, ...]
 

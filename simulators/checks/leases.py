@@ -13,8 +13,8 @@ from typing import Final
 from attrs import define, field
 
 from coord.protocol.ops import Op
-from coord.testing.history import History, Kind, Operation, Outcome
-from coord.testing.history_ledger import LeaseEnd, Ledger, Replay
+from coord.testing.checks.history import History, Kind, Operation, Outcome
+from coord.testing.checks.ledger import LeaseEnd, Ledger, Replay
 
 QUIET_S: Final = 0.1
 """If a busy cluster commits nothing for this long, it may have no leader that counts the time."""

@@ -14,7 +14,7 @@ from typing import Any
 from attrs import define, field
 
 from coord.protocol.ops import Op
-from coord.testing.history import History, Kind, Operation, Outcome
+from coord.testing.checks.history import History, Kind, Operation, Outcome
 
 STEPS_MAX = 400_000
 """The longest search. If a history needs more steps, its run fails."""

@@ -11,8 +11,8 @@ from collections.abc import Iterator, Sequence
 
 from attrs import define
 
-from coord.testing.history_ledger import Ledger, Replay
-from coord.testing.model import State
+from coord.testing.checks.ledger import Ledger, Replay
+from coord.testing.model.store import State
 
 
 @define

@@ -10,9 +10,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from attrs import define
 
 from coord.protocol.ops import Op
-from coord.testing.history import Kind, Operation, WatchEvents, WatchRecord
-from coord.testing.history_ledger import Ledger, Replay
-from coord.testing.model_users import Users
+from coord.testing.checks.history import Kind, Operation, WatchEvents, WatchRecord
+from coord.testing.checks.ledger import Ledger, Replay
+from coord.testing.model.auth import Users
 
 
 @define

@@ -13,8 +13,8 @@ from typing import Any
 from attrs import define, field
 
 from coord.protocol.ops import Op
-from coord.testing.history import History, Kind, WatchEnd, WatchEvents, WatchProgress, WatchRecord
-from coord.testing.model import Model
+from coord.testing.checks.history import History, Kind, WatchEnd, WatchEvents, WatchProgress, WatchRecord
+from coord.testing.model.store import Model
 
 Event = list[Any]
 

@@ -12,7 +12,7 @@ import warnings
 from collections.abc import Iterator
 from contextlib import suppress
 
-from coord.client.calls import Call
+from coord.client.core.calls import Call
 from coord.client.recipes.lock.aio import Lock
 from coord.errors import ClientClosed
 from coord.protocol.ops import Op

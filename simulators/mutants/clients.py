@@ -33,7 +33,7 @@ MUTANTS: Final = (
         "send again what is in doubt under a new id",
         "S17",
         (
-            "coord.client.core",
+            "coord.client.core.client_core",
             "    def _forgotten(self, call: Call) -> None:\n        if call.is_in_doubt:\n",
             "    def _forgotten(self, call: Call) -> None:\n        if False:\n",
         ),
@@ -61,7 +61,7 @@ MUTANTS: Final = (
         "number a write anew at each sending",
         "S18",
         (
-            "coord.client.core",
+            "coord.client.core.client_core",
             "        if call.is_write:\n            call.doubt = why\n",
             "        if call.is_write:\n            call.doubt = why\n"
             "            if call.numbering is not None:\n"
@@ -72,7 +72,7 @@ MUTANTS: Final = (
     _mutant(
         "close the numbers below one that is answered",
         "S18",
-        ("coord.client.numbering", "        if number != self.low:\n", "        if number < self.low:\n"),
+        ("coord.client.core.sequence", "        if number != self.low:\n", "        if number < self.low:\n"),
         setting="long waits",
     ),
     _mutant(
@@ -84,7 +84,7 @@ MUTANTS: Final = (
         "take a refusal of the second sending for final",
         "S19",
         (
-            "coord.client.failing",
+            "coord.client.core.retry",
             "    if is_in_doubt:\n        why",
             "    if is_in_doubt and refusal is None:\n        why",
         ),
@@ -94,7 +94,7 @@ MUTANTS: Final = (
     _mutant(
         "forget that a sending was not answered",
         "S19",
-        ("coord.client.core", "        if call.is_write:\n            call.doubt = why\n", ""),
+        ("coord.client.core.client_core", "        if call.is_write:\n            call.doubt = why\n", ""),
         setting="a_forgotten_client_is_in_doubt",
         seeds_max=5,
     ),
@@ -216,7 +216,7 @@ MUTANTS: Final = (
         "resume point runs ahead of delivered events",
         "S30",
         (
-            "coord.client.core",
+            "coord.client.core.client_core",
             "                connection.refusals = 0\n                if call.subscription is not None and not",
             "                connection.refusals = 0\n"
             "                for watched in connection.subscriptions.values():\n"
@@ -229,7 +229,7 @@ MUTANTS: Final = (
     _mutant(
         "go on from the last event, however long ago",
         "S30",
-        ("coord.client.watching", "if revision >= self.next_revision and not self._parts:", "if False:"),
+        ("coord.client.core.watch_state", "if revision >= self.next_revision and not self._parts:", "if False:"),
         setting="a_watch_without_news_outlives_compactions",
         seeds_max=5,
     ),
@@ -243,7 +243,7 @@ MUTANTS: Final = (
     _mutant(
         "take the progress of other watches for one that starts later",
         "S40",
-        ("coord.client.core", " and result + 1 >= call.subscription.state.start_revision:", ":"),
+        ("coord.client.core.client_core", " and result + 1 >= call.subscription.state.start_revision:", ":"),
         setting="progress_waits_for_the_start_of_a_watch",
         seeds_max=2,
     ),

@@ -43,7 +43,7 @@ MUTANTS: Final = (
     Mutant(
         "keep a lock's session over a restore",
         "S38",
-        (Patch("coord.client.keeping", "            core.on_restored()\n", ""),),
+        (Patch("coord.client.reconnect", "            core.on_restored()\n", ""),),
         SEEDS_MAX,
         finds="with the fence",
         setting="locks restore",

@@ -19,7 +19,7 @@ _CORE: Final = (
         "threads",
         "use the number of a cancelled write again",
         (
-            "coord.client.core",
+            "coord.client.core.client_core",
             "            call.close()\n            self._withdraw(call)\n",
             "            numbering, number = call.numbering, call.number\n"
             "            call.close()\n"
@@ -33,7 +33,7 @@ _CORE: Final = (
         "asyncio",
         "take back no calls from a lost connection",
         (
-            "coord.client.core",
+            "coord.client.core.client_core",
             "        pending, connection.pending = connection.pending, {}\n",
             "        pending: dict[int, Call] = {}\n",
         ),
@@ -42,7 +42,7 @@ _CORE: Final = (
         "asyncio",
         "continue a watch one revision too late",
         (
-            "coord.client.watches",
+            "coord.client.core.subscriptions",
             "            subscription.connection = None\n            self.desk.counters.watches_resumed += 1\n"
             "            self.subscribe(subscription)\n",
             "            subscription.connection = None\n            self.desk.counters.watches_resumed += 1\n"

@@ -47,7 +47,7 @@ MUTANTS: Final = (
         "keep sessions across a restore",
         "S38",
         "tests/client/recipes/test_keeping_alive.py::test_a_restore_ends_sessions_and_cancels_their_locks",
-        ("coord.client.keeping", "            core.on_restored()\n", ""),
+        ("coord.client.reconnect", "            core.on_restored()\n", ""),
     ),
     _mutant(
         "tell etcd's clients a progress before the start of a watch",

@@ -19,9 +19,9 @@ from attrs import define, field
 from coord.errors import AnswerGone, ApiError, Behind, ClientExpired, Code, OutcomeUnknown, Unavailable
 from coord.mvcc.auth.store import ROOT, Login, is_about_login
 from coord.protocol.ops import Method, Op
+from coord.testing.checks.history import History, Kind, Operation, WatchEnd, WatchRecord
 from coord.testing.cluster import Member
-from coord.testing.cluster_connection import Connection, ConnectionLost
-from coord.testing.history import History, Kind, Operation, WatchEnd, WatchRecord
+from coord.testing.sim.connection import Connection, ConnectionLost
 from simulators.checks.locks import Holding
 from simulators.checks.users import Access
 from simulators.nodes.etcd_connection import WRITES, EtcdConnection

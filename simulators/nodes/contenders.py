@@ -11,7 +11,7 @@ from coord.errors import ApiError, CoordError, LockTimeout
 from coord.mvcc.auth.store import ROOT
 from coord.protocol.ops import Op
 from coord.testing.cluster import Cluster
-from coord.testing.cluster_connection import ConnectionLost
+from coord.testing.sim.connection import ConnectionLost
 from simulators.checks.locks import Holding
 from simulators.nodes.clients import Caller
 from simulators.nodes.etcd_connection import EtcdConnection

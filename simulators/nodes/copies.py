@@ -9,7 +9,7 @@ from coord.errors import DataDirError
 from coord.testing.cluster import Cluster, leaves
 from coord.testing.cluster_host import TracingLog
 from coord.testing.deterministic import process
-from coord.testing.sim_node import SimHost
+from coord.testing.sim.node import SimHost
 
 
 def copy_machine(cluster: Cluster, name: str) -> SimHost:

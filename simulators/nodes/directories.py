@@ -17,8 +17,8 @@ from coord.store.data_directory import LOCK_NAME, LOG_NAME, STORE_NAME, read_dat
 from coord.store.engine import Engine
 from coord.store.lmdb.engine import open_engine
 from coord.store.snapshot.file import hand_over
-from coord.testing.sim_disk import SimDisk
-from coord.testing.sim_node import SimHost, SimSettings
+from coord.testing.sim.disk import SimDisk
+from coord.testing.sim.node import SimHost, SimSettings
 from coord.wal.recovery import read_log, recover
 
 _IDENTITY: Final = Path("/data/member")

@@ -15,7 +15,7 @@ from coord.mvcc.apply_result import Applied
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
 from coord.testing.cluster import Cluster
-from coord.testing.sim_node import SimClient
+from coord.testing.sim.node import SimClient
 
 _KEYS: Final = 40
 _PREFIX: Final = [b"k", b"l"]

@@ -17,8 +17,8 @@ from attrs import define, field
 from coord.errors import ApiError, Code, OutcomeUnknown
 from coord.etcd.encoding import protobuf
 from coord.protocol.ops import Method, Op
-from coord.testing.cluster_connection import Process
-from coord.testing.history import WatchEnd, WatchEvents, WatchProgress, WatchRecord
+from coord.testing.checks.history import WatchEnd, WatchEvents, WatchProgress, WatchRecord
+from coord.testing.sim.connection import Process
 from simulators.nodes.grpc import Channel, Failed, Stream
 
 Message = list[Any]

@@ -11,8 +11,8 @@ from urllib.parse import unquote
 import trio
 from attrs import define, field
 
-from coord.testing.cluster_connection import ConnectionLost
-from coord.testing.sim_network import Endpoint
+from coord.testing.sim.connection import ConnectionLost
+from coord.testing.sim.network import Endpoint
 from coord.transport.http2 import frames
 from coord.transport.http2.hpack import HeaderTable
 from coord.transport.link import Link, LinkClosed, LinkFailed

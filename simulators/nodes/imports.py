@@ -10,8 +10,8 @@ import trio
 from attrs import define
 
 from coord.protocol.ops import Op
-from coord.testing.history import Outcome
-from coord.testing.model import State
+from coord.testing.checks.history import Outcome
+from coord.testing.model.store import State
 from simulators.nodes.clients import Caller
 
 _PARTS_MAX: Final = 16

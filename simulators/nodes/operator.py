@@ -17,8 +17,8 @@ from coord.protocol.entries import Member
 from coord.protocol.ops import Method
 from coord.protocol.release import OWN, Release
 from coord.testing.cluster import Cluster, State
-from coord.testing.cluster_connection import ConnectionLost
-from coord.testing.sim_node import peer_url
+from coord.testing.sim.connection import ConnectionLost
+from coord.testing.sim.node import peer_url
 
 ASK_S: Final = 3.0
 PAUSE_S: Final = 0.25

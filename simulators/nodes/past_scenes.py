@@ -17,8 +17,8 @@ import trio
 from coord.errors import ApiError
 from coord.protocol.ops import Method
 from coord.testing.cluster import Cluster
-from coord.testing.cluster_connection import ConnectionLost
-from coord.testing.sim_node import SimHost
+from coord.testing.sim.connection import ConnectionLost
+from coord.testing.sim.node import SimHost
 from simulators.nodes.operator import Operator
 
 WRITES: Final = 5

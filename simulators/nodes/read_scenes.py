@@ -9,8 +9,8 @@ import trio
 
 from coord.errors import ApiError
 from coord.protocol.ops import Method, Op
+from coord.testing.checks.history import WatchEnd, WatchRecord
 from coord.testing.cluster import Cluster
-from coord.testing.history import WatchEnd, WatchRecord
 
 _LIVING: Final = 7
 _ENDING: Final = 8

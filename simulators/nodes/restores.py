@@ -26,10 +26,10 @@ from coord.store.offline.reader import open_survivor
 from coord.store.offline.recover import make_lone
 from coord.store.offline.restore import Founders, restore
 from coord.store.snapshot.contents import inspect
+from coord.testing.checks.ledger import Ledger, Replay, ReplayModel, replay
 from coord.testing.cluster import Cluster, State
-from coord.testing.cluster_connection import ConnectionLost
-from coord.testing.history_ledger import Ledger, Replay, ReplayModel, replay
-from coord.testing.sim_node import peer_url
+from coord.testing.sim.connection import ConnectionLost
+from coord.testing.sim.node import peer_url
 from simulators.nodes.clients import Caller
 from simulators.nodes.directories import copy_files, put_in, take_out, workplace
 from simulators.nodes.end import BACK_WITHIN_S

@@ -18,9 +18,9 @@ from coord.protocol.peer.frames import encode_frame
 from coord.protocol.peer.hello import Purpose, Welcome, decode_answer, encode_hello
 from coord.protocol.peer.messages import AppendReply
 from coord.testing.cluster import Cluster, State, open_cluster
-from coord.testing.cluster_connection import ConnectionLost
 from coord.testing.deterministic import run_seeded
-from coord.testing.sim_node import peer_url
+from coord.testing.sim.connection import ConnectionLost
+from coord.testing.sim.node import peer_url
 from simulators.nodes.copies import copy_machine, run_copy
 from simulators.nodes.end import hash_of
 from simulators.nodes.entry_scenes import ENTRY_SCENES

@@ -22,10 +22,10 @@ import trio
 from attrs import define, field
 
 from coord.mvcc.auth.store import ROOT, Login
+from coord.testing.checks.history import History, Kind, Outcome
+from coord.testing.checks.ledger import replay
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
-from coord.testing.history import History, Kind, Outcome
-from coord.testing.history_ledger import replay
 from simulators.checks.linearizability import calls_by_key
 from simulators.nodes.clients import World
 from simulators.nodes.end import check_end, converge

@@ -9,9 +9,9 @@ from typing import Final
 
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import Op
+from coord.testing.checks.history import History, Kind, WatchEnd
+from coord.testing.checks.ledger import Replay
 from coord.testing.cluster import Cluster
-from coord.testing.history import History, Kind, WatchEnd
-from coord.testing.history_ledger import Replay
 from simulators.nodes.imports import End
 from simulators.nodes.old_machine import JUDGED, old_source
 from simulators.nodes.plan import EVERYTHING

@@ -18,7 +18,7 @@ from coord.mvcc.auth.store import ROOT, AuthState
 from coord.protocol.features import OLDEST, USERS
 from coord.protocol.ops import Method, OldPassword, Op
 from coord.testing.cluster import Cluster
-from coord.testing.cluster_connection import ConnectionLost
+from coord.testing.sim.connection import ConnectionLost
 from coord.types import PermissionType
 from simulators.nodes.clients import EVERYTHING, Caller, World
 from simulators.nodes.etcd_connection import WRITES

@@ -8,9 +8,9 @@ from math import inf
 from attrs import evolve, frozen
 
 from coord.protocol.ops import Op
-from coord.testing.history import History, Kind, Outcome
-from coord.testing.history_ledger import Ledger, Replay
-from coord.testing.model import State
+from coord.testing.checks.history import History, Kind, Outcome
+from coord.testing.checks.ledger import Ledger, Replay
+from coord.testing.model.store import State
 from simulators.checks.histories import check_history, check_real_time, check_sessions
 from simulators.checks.leases import Lasting, check_lasting, check_leases
 from simulators.checks.linearizability import check_linearizable

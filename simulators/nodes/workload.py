@@ -12,8 +12,8 @@ from attrs import define, field
 from coord.mvcc.auth.store import ROOT
 from coord.testing.cluster import Cluster, Member
 from coord.testing.deterministic import fork
-from coord.testing.sim_network import HTTP2
-from coord.testing.sim_node import client_url
+from coord.testing.sim.network import HTTP2
+from coord.testing.sim.node import client_url
 from coord.transport.link import CLIENT_PATIENCE
 from simulators.nodes import clients
 from simulators.nodes.clients import Caller, World

@@ -9,8 +9,8 @@ import trio
 
 from coord.client.client import Client
 from coord.errors import ApiError, ConnectionFailed, OutcomeUnknown
+from coord.testing.checks.ledger import replay
 from coord.testing.cluster import Cluster
-from coord.testing.history_ledger import replay
 from simulators.nodes.scenes import Scene, others
 
 ME: Final = "me"

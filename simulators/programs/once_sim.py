@@ -35,10 +35,10 @@ from coord.errors import (
     Unavailable,
 )
 from coord.protocol.ops import Op
+from coord.testing.checks.history import History
+from coord.testing.checks.ledger import Replay, replay
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
-from coord.testing.history import History
-from coord.testing.history_ledger import Replay, replay
 from simulators.nodes.changes import CHANGES
 from simulators.nodes.clients import World
 from simulators.nodes.end import check_end, converge

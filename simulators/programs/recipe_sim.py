@@ -26,10 +26,10 @@ import trio
 from attrs import define, field
 
 from coord.client.client import Client
+from coord.testing.checks.history import History
+from coord.testing.checks.ledger import replay
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
-from coord.testing.history import History
-from coord.testing.history_ledger import replay
 from simulators.nodes.changes import CHANGES
 from simulators.nodes.clients import World
 from simulators.nodes.end import check_end, converge

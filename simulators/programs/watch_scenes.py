@@ -14,9 +14,9 @@ from attrs import define, field
 from coord.client.client import Client
 from coord.client.watch import Watch
 from coord.errors import ApiError
+from coord.testing.checks.history import History, WatchEvents, WatchProgress, WatchRecord
+from coord.testing.checks.ledger import replay
 from coord.testing.cluster import Cluster
-from coord.testing.history import History, WatchEvents, WatchProgress, WatchRecord
-from coord.testing.history_ledger import replay
 from coord.types import Event, KeyValue
 from simulators.checks.watches import check_watches
 from simulators.nodes.scenes import Scene

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 
 from attrs import define, field
 
-from coord.testing.sim_disk import SimDisk
+from coord.testing.sim.disk import SimDisk
 
 
 @define

@@ -11,8 +11,8 @@ from attrs import define, field
 from coord.disk import RealDisk
 from coord.limits import MIB
 from coord.store.store import Store, open_store
-from coord.testing.sim_backend import SimBackend
-from coord.testing.sim_disk import SimDisk
+from coord.testing.sim.backend import SimBackend
+from coord.testing.sim.disk import SimDisk
 
 MAP_BYTES = 512 * MIB
 """For the store of a test."""

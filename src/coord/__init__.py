@@ -16,7 +16,6 @@ from coord.moved import Finder
 if TYPE_CHECKING:
     from coord import errors as errors
     from coord.client import op
-    from coord.client.blocking import BlockingClient, connect_sync
     from coord.client.client import Client, connect
     from coord.client.recipes.barrier.aio import Barrier, DoubleBarrier
     from coord.client.recipes.barrier.sync import BlockingBarrier, BlockingDoubleBarrier
@@ -40,6 +39,7 @@ if TYPE_CHECKING:
     from coord.client.recipes.settings.aio import Settings
     from coord.client.recipes.settings.sync import BlockingSettings
     from coord.client.responses import RangeResponse
+    from coord.client.sync.client import BlockingClient, connect_sync
     from coord.client.txn import create_revision, lease_of, mod_revision, value, version
     from coord.client.watch import Watch
     from coord.transport.certificates import Tls
@@ -52,7 +52,7 @@ _MODULES = {"errors": "coord.errors", "op": "coord.client.op"}
 _HOMES = {
     "Barrier": "coord.client.recipes.barrier.aio",
     "BlockingBarrier": "coord.client.recipes.barrier.sync",
-    "BlockingClient": "coord.client.blocking",
+    "BlockingClient": "coord.client.sync.client",
     "BlockingDiscovery": "coord.client.recipes.discovery.sync",
     "BlockingDoubleBarrier": "coord.client.recipes.barrier.sync",
     "BlockingLeadership": "coord.client.recipes.election.sync",
@@ -83,7 +83,7 @@ _HOMES = {
     "Tls": "coord.transport.certificates",
     "Watch": "coord.client.watch",
     "connect": "coord.client.client",
-    "connect_sync": "coord.client.blocking",
+    "connect_sync": "coord.client.sync.client",
     "create_revision": "coord.client.txn",
     "elected": "coord.client.recipes.election.elected",
     "lease_of": "coord.client.txn",

@@ -10,6 +10,11 @@ from types import ModuleType
 from typing import Any, Final
 
 MOVED: Final[dict[str, str]] = {
+    "testing.cluster_programs": "coord.testing.programs",
+    "client.blocking_watch": "coord.client.sync.watch",
+    "client.blocking": "coord.client.sync.client",
+    "client.verbs": "coord.client.requests",
+    "client.counters": "coord.client.core.counters",
     "cli.relay": "coord.tools.dev.fault_proxy",
     "client.recipes.blocking_registration": "coord.client.recipes.registration.sync",
     "client.recipes.registration": "coord.client.recipes.registration.aio",

@@ -9,7 +9,7 @@ import trio
 from attrs import define
 
 import coord
-from coord.client import verbs
+from coord.client import requests as verbs
 from coord.client.client import Client
 from coord.errors import ClientError, FenceLost
 

@@ -10,8 +10,8 @@ import trio
 from attrs import define
 
 import coord
-from coord.client.blocking import BlockingClient
 from coord.client.client import Client
+from coord.client.sync.client import BlockingClient
 from coord.errors import NotFound, OutcomeUnknown, no_leader
 from coord.protocol.ops import Method
 

@@ -15,8 +15,8 @@ from coord.cli.output.json import JsonPrinter
 from coord.cli.output.jsonl import LinesPrinter
 from coord.cli.output.simple import SimplePrinter
 from coord.client.pages import PAGE_BYTES, Bookmark, pages, read, whole
+from coord.client.requests import RangeOptions, range_arguments
 from coord.client.responses import Header, RangeResponse
-from coord.client.verbs import RangeOptions, range_arguments
 from coord.codec import encode
 from coord.errors import Compacted, DeadlineExceeded, ResourceExhausted, answer_too_large, compacted, too_many_requests
 from coord.mvcc.machine import StateMachine

@@ -9,9 +9,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import coord
+from coord.client.requests import range_arguments
 from coord.client.responses import event, key_values
 from coord.client.txn import Compare, txn_arguments
-from coord.client.verbs import range_arguments
 from coord.codec import decode, encode
 from coord.errors import InvalidArgument, ProtocolViolation
 from coord.protocol import client_protocol as protocol

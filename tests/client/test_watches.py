@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from coord.client import watches as watches_module
+from coord.client.core import subscriptions as watches_module
 from coord.client.responses import Batch
 from coord.client.watch import Watch
 from coord.errors import ApiError, ClientClosed, Compacted, ConnectionFailed, DeadlineExceeded

@@ -12,7 +12,7 @@ from coord.errors import FailedPrecondition, ResourceExhausted
 from coord.limits import BACKUP_LEFT_S, BACKUPS_MAX
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
-from coord.testing.sim_node import SimClient, SimHost
+from coord.testing.sim.node import SimClient, SimHost
 from tests.node.conftest import play
 
 from .in_memory import GrpcClient

@@ -11,7 +11,7 @@ import trio
 from coord.limits import WATCH_HOLD_IDLE_S
 from coord.node.node import Node
 from coord.protocol.ops import Op
-from coord.testing.sim_node import SimClient, SimHost, SimSettings
+from coord.testing.sim.node import SimClient, SimHost, SimSettings
 from tests.node.conftest import play
 from tests.node.watches.test_large_revisions import KEYS, fill, small_limits
 

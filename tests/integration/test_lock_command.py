@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord.client.blocking import BlockingClient
+from coord.client.sync.client import BlockingClient
 
 from .cluster import NodeProcess
 from .processes import until

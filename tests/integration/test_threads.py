@@ -19,7 +19,7 @@ from contextlib import contextmanager
 import pytest
 
 import coord
-from coord.client.blocking import BlockingClient
+from coord.client.sync.client import BlockingClient
 from coord.errors import LockTimeout
 
 from .cluster import free_port

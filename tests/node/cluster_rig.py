@@ -12,8 +12,8 @@ from trio.testing import MockClock
 
 from coord.limits import PEER_PING_GIVE_UP_S, PEER_PING_IDLE_S
 from coord.node.node import Node
-from coord.testing.sim_network import SimNetwork
-from coord.testing.sim_node import SimClient, SimHost, SimSettings
+from coord.testing.sim.network import SimNetwork
+from coord.testing.sim.node import SimClient, SimHost, SimSettings
 from coord.transport.link import Patience
 from coord.types import Role
 from simulators.nodes.end import hash_of

@@ -6,7 +6,7 @@ import trio
 import trio.testing
 
 from coord.node.node import Node
-from coord.testing.sim_node import SimHost
+from coord.testing.sim.node import SimHost
 
 Scenario = Callable[[SimHost, Node], Awaitable[None]]
 

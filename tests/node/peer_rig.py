@@ -19,7 +19,7 @@ from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome, encode_hello
 from coord.protocol.peer.knowledge import Knowledge
 from coord.protocol.peer.messages import Heartbeat, PeerMessage
-from coord.testing.sim_network import SimNetwork
+from coord.testing.sim.network import SimNetwork
 from coord.transport.link import Link, Patience
 
 CLUSTER = 0xC1

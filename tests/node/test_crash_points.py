@@ -25,7 +25,7 @@ from coord.protocol.ops import Op
 from coord.protocol.peer.messages import RaftMessage
 from coord.protocol.ranges import parse_range
 from coord.raft.types import Entry, HardState
-from coord.testing.sim_node import SimClient, SimHost, SimSettings
+from coord.testing.sim.node import SimClient, SimHost, SimSettings
 from simulators.stores.memory_backend import MemoryBackend
 from tests.long_runs import long_run
 from tests.node.conftest import play

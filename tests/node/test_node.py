@@ -9,7 +9,7 @@ from coord.errors import ApiError, Compacted, OutcomeUnknown, ResourceExhausted
 from coord.node.node import Node
 from coord.node.writes.waiters import Load
 from coord.protocol.ops import Method, Op
-from coord.testing.sim_node import SimClient, SimHost, SimSettings
+from coord.testing.sim.node import SimClient, SimHost, SimSettings
 from tests.node.conftest import play
 
 

@@ -218,8 +218,8 @@ async def counted(load: Load) -> Counter[str]:
 
 @pytest.mark.parametrize("name", MOST)
 def test_requests_cost_no_more_than_they_did(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.testing.sim_network.DELAY_S_MIN", 0.0)
-    monkeypatch.setattr("coord.testing.sim_network.DELAY_S_MAX", 0.0)
+    monkeypatch.setattr("coord.testing.sim.network.DELAY_S_MIN", 0.0)
+    monkeypatch.setattr("coord.testing.sim.network.DELAY_S_MAX", 0.0)
     load, most = MOST[name]
     counts = run_seeded(1, lambda: counted(load))
     found = {what.name: round(counts[what.name] * 1_000 / load.requests) for what in Most.__attrs_attrs__}

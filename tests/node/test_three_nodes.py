@@ -19,8 +19,8 @@ from coord.protocol.entries import encode_entry
 from coord.protocol.id_run import IdRun
 from coord.protocol.ops import AlarmAction, EntryKind, Method, Notification, Op
 from coord.protocol.peer.messages import AppendReply
-from coord.testing.sim_node import SimClient, SimHost
-from coord.testing.sim_worker import SimWorker
+from coord.testing.sim.node import SimClient, SimHost
+from coord.testing.sim.worker import SimWorker
 from coord.types import AlarmType, Role
 from tests.node.cluster_rig import NAMES, Trial, play_three, until
 from tests.node.conftest import play

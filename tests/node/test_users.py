@@ -14,7 +14,7 @@ from coord.node.clients.turns import WRONG_PER_S
 from coord.node.node import Node
 from coord.protocol.ops import Method, OldPassword, Op
 from coord.protocol.passwords import SALT_BYTES, hash_password
-from coord.testing.sim_node import SimClient, SimHost, SimSettings
+from coord.testing.sim.node import SimClient, SimHost, SimSettings
 from tests.node.cluster_rig import Trial, play_three, until
 from tests.node.conftest import play
 

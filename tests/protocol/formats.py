@@ -20,7 +20,7 @@ from coord.raft.types import HardState
 from coord.store.data_directory import open_data_directory
 from coord.store.layout import pack_applied, pack_format, stored_records
 from coord.store.peer_history import Past
-from coord.testing.sim_disk import SimDisk
+from coord.testing.sim.disk import SimDisk
 from coord.wal.archive.file import Origin, Stretch, encode_head, encode_stretch
 from coord.wal.batch import SnapshotMark, frame_batch
 from coord.wal.segment import Header

@@ -20,7 +20,7 @@ from coord.observe.log import RecordingLog
 from coord.protocol.ops import PEER_SUBPROTOCOL, SUBPROTOCOL
 from coord.protocol.peer.messages import Append
 from coord.server.peer_gateway import PeerGateway, SocketNetwork
-from coord.testing.sim_network import SimNetwork
+from coord.testing.sim.network import SimNetwork
 from coord.transport.link import LinkFailed
 from coord.transport.websocket import open_link
 from tests.node.peer_rig import Place, Rig, beat

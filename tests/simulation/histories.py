@@ -10,8 +10,8 @@ from attrs import define, field
 from coord.codec import encode
 from coord.protocol.entries import Frame, WritesHeader, encode_entry, encode_writes
 from coord.protocol.ops import EntryKind, Op, Settled
-from coord.testing.history import History, Kind, Operation, WatchEvents, WatchProgress, WatchRecord
-from coord.testing.history_ledger import Ledger, ReplayModel, replay
+from coord.testing.checks.history import History, Kind, Operation, WatchEvents, WatchProgress, WatchRecord
+from coord.testing.checks.ledger import Ledger, ReplayModel, replay
 from simulators.checks.histories import check_history
 from simulators.checks.leases import check_leases
 from simulators.checks.linearizability import check_linearizable

@@ -10,7 +10,7 @@ import trio
 from coord.errors import ApiError, DataLoss, OutcomeUnknown
 from coord.protocol.ops import AlarmAction, Op
 from coord.testing.cluster import Cluster, State
-from coord.testing.cluster_connection import ConnectionLost
+from coord.testing.sim.connection import ConnectionLost
 from coord.types import AlarmType
 from simulators.nodes.end import state_of
 from simulators.nodes.scenes import SCENES, SIZES, others, play

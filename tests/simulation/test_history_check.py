@@ -8,8 +8,8 @@ import pytest
 
 from coord.errors import FailedPrecondition, OutcomeUnknown
 from coord.protocol.ops import Op
-from coord.testing.history import Kind, Operation, Outcome
-from coord.testing.history_ledger import Ledger, Split, replay
+from coord.testing.checks.history import Kind, Operation, Outcome
+from coord.testing.checks.ledger import Ledger, Split, replay
 from tests.simulation.histories import Perfect, perfect
 
 SEEDS = range(12)

@@ -7,8 +7,8 @@ import random
 import pytest
 
 from coord.protocol.ops import Op
-from coord.testing.history import Kind, Operation, Outcome
-from coord.testing.history_ledger import replay
+from coord.testing.checks.history import Kind, Operation, Outcome
+from coord.testing.checks.ledger import replay
 from simulators.checks.leases import Lasting, check_lasting, check_leases
 from tests.simulation.histories import Perfect
 

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from coord.testing.deterministic import run_seeded
-from coord.testing.sim_network import SimNetwork
+from coord.testing.sim.network import SimNetwork
 from coord.transport.link import Link, LinkClosed, LinkEnd, LinkFailed
 
 Body = Callable[[SimNetwork, Link, Link], Awaitable[None]]

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from coord.protocol.ops import Op
-from coord.testing.history import Kind, WatchEnd, WatchEvents, WatchProgress, WatchRecord
+from coord.testing.checks.history import Kind, WatchEnd, WatchEvents, WatchProgress, WatchRecord
 from simulators.checks.watches import check_watches
 from tests.simulation.histories import Perfect
 

@@ -19,7 +19,7 @@ from coord.errors import DamageError, DataDirError, DiskError, DiskFullError
 from coord.limits import WAL_BLOCK_BYTES
 from coord.protocol.features import why_unreadable
 from coord.store.data_directory import DataDirectory, Life, open_data_directory
-from coord.testing.sim_disk import SimDisk
+from coord.testing.sim.disk import SimDisk
 from coord.wal.recovery import recover
 
 ROOT = Path("/data/n1")

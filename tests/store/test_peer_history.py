@@ -9,7 +9,7 @@ import pytest
 from coord.errors import DamageError, DiskFullError
 from coord.store.data_directory import Life
 from coord.store.peer_history import Past
-from coord.testing.sim_disk import SimDisk
+from coord.testing.sim.disk import SimDisk
 from tests.store.test_data_directory import ROOT, simulated, start
 
 PAST = Past((5, 6), (3, 40), {2: (22, (2, 17)), 3: (33, (3, 40))}, {2: (21,)})

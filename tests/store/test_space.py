@@ -16,8 +16,8 @@ from coord.limits import MIB
 from coord.store.lmdb import env as lmdb_env
 from coord.store.overlay import RECORD_OVERHEAD_BYTES, ValueCache
 from coord.store.store import FlushJob, Store
-from coord.testing.sim_backend import SimBackend
-from coord.testing.sim_disk import SimDisk
+from coord.testing.sim.backend import SimBackend
+from coord.testing.sim.disk import SimDisk
 
 RECORD = b"x" * 10_000
 Open = Callable[..., Store]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from coord.raft.types import HardState
-from coord.testing.sim_disk import SimDisk
+from coord.testing.sim.disk import SimDisk
 from coord.wal.batch import SnapshotMark
 from simulators.stores.crash_states import crash_states
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from attrs import define, field
 
 from coord.raft.types import Entry, HardState
-from coord.testing.sim_disk import SimDisk
+from coord.testing.sim.disk import SimDisk
 from coord.wal.batch import SnapshotMark, batch_bytes
 from coord.wal.log import Wal
 from coord.wal.recovery import Recovery, recover

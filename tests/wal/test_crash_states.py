@@ -6,7 +6,7 @@ import random
 
 from coord.errors import DiskFullError
 from coord.raft.types import HardState
-from coord.testing.sim_disk import SimDisk
+from coord.testing.sim.disk import SimDisk
 from simulators.stores.crash_states import crash_states
 
 from .crashes import judge, judge_all_crash_states, workload

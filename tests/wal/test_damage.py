@@ -8,7 +8,7 @@ import pytest
 
 from coord.errors import DamageError, DataDirError
 from coord.raft.types import HardState
-from coord.testing.sim_disk import SimDisk
+from coord.testing.sim.disk import SimDisk
 from coord.wal.segment import Header
 
 from .rig import DIRECTORY, Rig

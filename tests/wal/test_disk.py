@@ -17,7 +17,7 @@ from coord import disk as disk_module
 from coord.disk import Disk, File, RealDisk, write_zeros
 from coord.errors import DataDirError, DiskError, DiskFullError
 from coord.limits import MIB
-from coord.testing.sim_disk import SimDisk, SyncFailure
+from coord.testing.sim.disk import SimDisk, SyncFailure
 from coord.wal.recovery import recover
 from simulators.stores.crash_states import crash_states
 

@@ -8,7 +8,7 @@ import pytest
 
 from coord.errors import DiskError, DiskFullError
 from coord.raft.types import HardState
-from coord.testing.sim_disk import SimDisk, SyncFailure
+from coord.testing.sim.disk import SimDisk, SyncFailure
 from coord.wal.files import SPARES_MAX
 
 from .rig import DIRECTORY, Rig, random_step

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from coord.raft.types import HardState
-from coord.testing.sim_disk import SimDisk
+from coord.testing.sim.disk import SimDisk
 from coord.wal.batch import SnapshotMark
 from coord.wal.segment import Header
 

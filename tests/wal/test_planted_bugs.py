@@ -9,7 +9,7 @@ from attrs import evolve
 
 from coord.errors import DamageError, DiskError
 from coord.raft.types import HardState
-from coord.testing.sim_disk import SimDisk, SimFile, SyncFailure
+from coord.testing.sim.disk import SimDisk, SimFile, SyncFailure
 from coord.wal import log, recovery
 from coord.wal.batch import frame_batch
 from coord.wal.segment import Header

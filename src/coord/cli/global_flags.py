@@ -19,7 +19,7 @@ from coord.tools.errors import EXIT_ARGUMENTS, EXIT_CONNECTION, EXIT_ERROR, EXIT
 
 if TYPE_CHECKING:
     from coord.cli.output.printer import Printer
-    from coord.client.blocking import BlockingClient
+    from coord.client.sync.client import BlockingClient
     from coord.transport.certificates import Tls
 
 GLOBAL_FLAGS: Final = (

@@ -12,8 +12,8 @@ from typing import Final
 
 from attrs import define, field
 
-from coord.client.calls import Connection
-from coord.client.core import ClientCore
+from coord.client.core.calls import Connection
+from coord.client.core.client_core import ClientCore
 from coord.errors import ProtocolViolation
 from coord.protocol.client_protocol import is_notifications
 from coord.transport.link import Link

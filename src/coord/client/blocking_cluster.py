@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TypeVar
 
+from coord.client import requests as verbs
 from coord.client import responses as r
-from coord.client import user_verbs, verbs
+from coord.client import user_verbs
 from coord.client.blocking_users import BlockingUserVerbs
 from coord.client.fence import Fence
-from coord.client.verbs import Verb
+from coord.client.requests import Verb
 from coord.protocol.ops import AlarmAction
 from coord.types import AlarmType
 

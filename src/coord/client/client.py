@@ -9,18 +9,18 @@ from random import Random
 from types import TracebackType
 from typing import TYPE_CHECKING, TypeVar, Unpack
 
+from coord.client import requests as verbs
 from coord.client import responses as r
-from coord.client import verbs
 from coord.client.clock import Clock, boot_time
 from coord.client.cluster import ClusterVerbs
-from coord.client.core import ClientCore
-from coord.client.counters import Counters
-from coord.client.credentials import Credentials
+from coord.client.core.client_core import ClientCore
+from coord.client.core.counters import Counters
+from coord.client.core.credentials import Credentials
+from coord.client.core.retry import TIMEOUT_DEFAULT_S, unreachable
+from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.endpoints import Rotation, parse_endpoints
-from coord.client.failing import TIMEOUT_DEFAULT_S, unreachable
 from coord.client.fence import Fence, guard_of
-from coord.client.keeping import Dial, Keeping, dial_websocket
 from coord.client.many import Pairs, put_many_arguments, revisions
 from coord.client.misuse import EnteredAsync
 from coord.client.pages import Bookmark, Pages, is_too_large, read_async, whole
@@ -33,10 +33,10 @@ from coord.client.recipes.queue.aio import Queue
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.settings.aio import Settings
 from coord.client.recipes.settings.state import Made
+from coord.client.reconnect import Dial, Keeping, dial_websocket
+from coord.client.requests import RangeOptions, Verb
 from coord.client.txn import Compare, Key, Operation, interval, key_bytes, value_bytes
-from coord.client.verbs import RangeOptions, Verb
 from coord.client.watch import Watch
-from coord.client.watching import WatchState
 from coord.errors import CoordError, PermissionDenied, ResourceExhausted
 from coord.protocol.ops import Method, Op
 from coord.transport.loop import Event, Nursery, current_loop

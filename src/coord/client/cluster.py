@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TypeVar
 
+from coord.client import requests as verbs
 from coord.client import responses as r
-from coord.client import user_verbs, verbs
+from coord.client import user_verbs
+from coord.client.requests import Verb
 from coord.client.users import UserVerbs
-from coord.client.verbs import Verb
 from coord.protocol.ops import AlarmAction
 from coord.types import AlarmType
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from attrs import define, field, frozen
 
-from coord.client.telling import LOG
+from coord.client.log import LOG
 from coord.transport.names import is_looked_up
 
 PORT_DEFAULT: Final = 7379

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+from coord.client.requests import put_arguments
 from coord.client.txn import Key
-from coord.client.verbs import put_arguments
 from coord.errors import PutsFailed
 from coord.limits import PUTS_AT_ONCE_MAX
 from coord.types import Revision

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import Unpack
 
 from coord.client import txn as transactions
+from coord.client.requests import RangeOptions, delete_arguments, put_arguments, range_arguments
 from coord.client.txn import Compare, Key, Operation
-from coord.client.verbs import RangeOptions, delete_arguments, put_arguments, range_arguments
 from coord.protocol.ops import Op
 
 

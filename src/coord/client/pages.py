@@ -12,9 +12,9 @@ from typing import Any, Final, Self, TypeVar
 
 from attrs import define, field
 
+from coord.client.requests import RangeOptions
 from coord.client.responses import RangeResponse
 from coord.client.txn import Key, interval
-from coord.client.verbs import RangeOptions
 from coord.errors import Compacted, CoordError, DeadlineExceeded, ResourceExhausted, answer_too_large
 from coord.limits import MIB
 from coord.types import KeyValue, SortOrder, SortTarget

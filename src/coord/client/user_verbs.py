@@ -6,8 +6,8 @@ import os
 from typing import Any
 
 from coord.client import responses as r
+from coord.client.requests import Verb
 from coord.client.txn import Key, interval
-from coord.client.verbs import Verb
 from coord.protocol.ops import Method, OldPassword, Op
 from coord.types import PermissionType
 

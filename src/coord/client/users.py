@@ -6,8 +6,8 @@ from typing import TypeVar
 
 from coord.client import responses as r
 from coord.client import user_verbs as verbs
+from coord.client.requests import Verb
 from coord.client.txn import Key
-from coord.client.verbs import Verb
 from coord.protocol.ops import Method, Op
 
 Answer = TypeVar("Answer")

@@ -8,11 +8,11 @@ from typing import Self
 
 from attrs import evolve
 
-from coord.client.calls import Subscription
+from coord.client.core.calls import Subscription
+from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.misuse import EnteredAsync
 from coord.client.responses import Batch, Header
-from coord.client.watching import WatchState
 from coord.errors import ClientClosed
 from coord.types import Revision
 

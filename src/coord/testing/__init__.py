@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from coord.testing.cluster import Cluster, open_cluster
-    from coord.testing.cluster_programs import Program
     from coord.testing.deterministic import run_seeded
+    from coord.testing.programs import Program
 
 _HOMES = {
     "Cluster": "coord.testing.cluster",
-    "Program": "coord.testing.cluster_programs",
+    "Program": "coord.testing.programs",
     "open_cluster": "coord.testing.cluster",
     "run_seeded": "coord.testing.deterministic",
 }

@@ -31,15 +31,15 @@ from coord.limits import PEER_PING_GIVE_UP_S, PEER_PING_IDLE_S
 from coord.mvcc.auth.store import STRANGER
 from coord.node.node import Node
 from coord.raft.types import Entry
-from coord.testing.cluster_connection import Connection
+from coord.testing.checks.durability import Witness
+from coord.testing.checks.ledger import Ledger
 from coord.testing.cluster_host import ClusterHost, TracingLog
-from coord.testing.cluster_programs import Program, Programs
 from coord.testing.deterministic import Freezer, fork, process
-from coord.testing.history_ledger import Ledger
-from coord.testing.sim_disk import SimDisk, SyncFailure
-from coord.testing.sim_network import SimNetwork
-from coord.testing.sim_node import SimHost, SimSettings, client_url
-from coord.testing.witness import Witness
+from coord.testing.programs import Program, Programs
+from coord.testing.sim.connection import Connection
+from coord.testing.sim.disk import SimDisk, SyncFailure
+from coord.testing.sim.network import SimNetwork
+from coord.testing.sim.node import SimHost, SimSettings, client_url
 from coord.transport.link import Patience
 from coord.transport.memory import MemoryLink
 from coord.types import Role

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from attrs import define
 
 from coord.observe.log import RecordingLog
-from coord.testing.sim_node import SimHost, Workers
-from coord.testing.sim_worker import DELAY_S_MAX, SimWorker
+from coord.testing.sim.node import SimHost, Workers
+from coord.testing.sim.worker import DELAY_S_MAX, SimWorker
 
 
 class TracingLog(RecordingLog):

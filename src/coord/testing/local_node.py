@@ -19,7 +19,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from coord.client.blocking import connect_sync
+from coord.client.sync.client import connect_sync
 from coord.errors import NotFound
 
 _URL: Final = "http://127.0.0.1:0"

@@ -102,7 +102,7 @@ def pytest_fixture_setup(fixturedef: Any, request: Any) -> Generator[None, objec
         return (yield)
     if fixturedef.scope != "function":
         return (yield)
-    from coord.testing.later import put_off
+    from coord.testing.async_fixtures import put_off
 
     make = function = fixturedef.func
     if ismethod(make) and isinstance(request.instance, type(make.__self__)):
@@ -128,7 +128,7 @@ def pytest_runtest_call(item: Any) -> Generator[None, object, object]:
 def _run(item: Any, test: Any) -> None:
     if not iscoroutinefunction(test):
         pytest.fail(f"{item.name} uses coord_cluster, so it must be an `async def`", pytrace=False)
-    from coord.testing.later import run_test
+    from coord.testing.async_fixtures import run_test
 
     item.obj = test  # another plugin may have wrapped it, and pytest cuts tracebacks by it
     seed = item.funcargs["coord_seed"]

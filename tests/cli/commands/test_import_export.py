@@ -18,9 +18,9 @@ from attrs import define, field
 from coord.cli.commands.import_export.command import import_
 from coord.cli.flags import parse
 from coord.cli.global_flags import settings_of
-from coord.client.blocking import BlockingClient
+from coord.client.requests import Verb
+from coord.client.sync.client import BlockingClient
 from coord.client.txn import Operation, nested
-from coord.client.verbs import Verb
 from coord.codec import encode
 from coord.limits import MAX_REQUEST_BYTES_DEFAULT
 from coord.protocol.entries import encode_import_step, encode_version

@@ -10,7 +10,7 @@ import pytest
 from coord.cli.commands import lease
 from coord.cli.output.jsonl import LinesPrinter
 from coord.client import responses as r
-from coord.client.blocking import BlockingClient
+from coord.client.sync.client import BlockingClient
 from coord.errors import ConnectionFailed, lease_not_found, no_leader
 from coord.types import LeaseId, Revision
 

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from random import Random
 
 import coord
-from coord.client.blocking import BlockingClient
 from coord.client.clock import Clock
+from coord.client.sync.client import BlockingClient
 from tests.client.threaded_fakes import Listener, listening
 
 from .machine_node import MachineNode

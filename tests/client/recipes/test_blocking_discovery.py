@@ -11,7 +11,7 @@ from collections import Counter
 import pytest
 
 import coord
-from coord.client.blocking import BlockingClient
+from coord.client.sync.client import BlockingClient
 from coord.errors import ClientClosed, ConnectionFailed, NoInstance
 
 from .blocking_rig import a_client, ended, in_thread, served, wait_until

@@ -7,8 +7,8 @@ import threading
 import pytest
 
 import coord
-from coord.client.blocking import BlockingClient
 from coord.client.recipes.election.sync import BlockingLeadership
+from coord.client.sync.client import BlockingClient
 from coord.errors import ClientClosed
 
 from .blocking_rig import a_client, ended, in_thread, served, wait_until

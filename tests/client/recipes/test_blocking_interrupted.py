@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 import coord
-from coord.client.blocking import BlockingClient
 from coord.client.recipes.session.sync import BlockingSession
+from coord.client.sync.client import BlockingClient
 from coord.errors import LockTimeout
 
 from .blocking_rig import a_client, served

@@ -12,10 +12,10 @@ import time
 import pytest
 
 import coord
-from coord.client.blocking import BlockingClient
 from coord.client.clock import boot_time
 from coord.client.recipes.lock.steps import lock_of
 from coord.client.recipes.session.sync import BlockingSession
+from coord.client.sync.client import BlockingClient
 from coord.errors import FenceLost, LockLost, LockTimeout, SessionLost
 
 from .blocking_rig import HandClock, a_client, ended, in_thread, served, wait_until

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from coord.client.blocking import BlockingClient
 from coord.client.recipes.session.sync import BlockingSession
+from coord.client.sync.client import BlockingClient
 from coord.errors import ClientClosed, LockLost, LockTimeout, OwnershipLost, SessionLost
 
 from .blocking_rig import a_client, ended, in_thread, served, wait_until

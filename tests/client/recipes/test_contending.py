@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from coord.client import verbs
+from coord.client import requests as verbs
 from coord.client.recipes.lease.deadline import Tenure
 from coord.client.recipes.lock.steps import (
     Contender,

@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 import trio
 
-from coord.client import background, verbs
+from coord.client import requests as verbs
 from coord.client.client import Client, connect
+from coord.client.sync import threads as background
 from coord.errors import LockLost, Unavailable
 from coord.protocol.cluster_ids import restored_id
 from coord.protocol.ops import Method

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from coord.client.client import Client
-from coord.client.failing import TIMEOUT_DEFAULT_S
+from coord.client.core.retry import TIMEOUT_DEFAULT_S
 from coord.client.recipes.queue.aio import Queue
 from coord.errors import OutcomeUnknown, no_leader
 from coord.protocol.ops import Op

@@ -7,7 +7,7 @@ import math
 import pytest
 import trio
 
-from coord.client import verbs
+from coord.client import requests as verbs
 from coord.client.client import Client
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import Steps, TimeIsUp, ask, read_patiently

@@ -20,13 +20,13 @@ from typing import Any
 import grpc
 
 import coord
-from coord.client.verbs import Verb
+from coord.client.requests import Verb
 from coord.errors import ApiError, ConnectionFailed, OutcomeUnknown, Unauthenticated, Unavailable
 from coord.etcd.encoding import protobuf
 from coord.etcd.encoding.schema import ENUMS, MESSAGES
 from coord.etcd.json_paths import PATHS
 from coord.protocol.ops import Method, Op
-from coord.testing.history import WatchEvents, WatchProgress, WatchRecord
+from coord.testing.checks.history import WatchEvents, WatchProgress, WatchRecord
 from simulators.nodes.etcd_connection import CALLS, CODES, request_of, result_of, told_of
 from tests.integration.processes import ProcessCluster
 

@@ -18,8 +18,8 @@ from coord.errors import DamageError
 from coord.mvcc.restore import JUMP
 from coord.protocol.entries import decode_entry
 from coord.protocol.ops import EntryKind
-from coord.testing.history import History
-from coord.testing.history_ledger import Judged, Ledger, Replay, ReplayModel, replay
+from coord.testing.checks.history import History
+from coord.testing.checks.ledger import Judged, Ledger, Replay, ReplayModel, replay
 from coord.wal.archive.file import ArchiveFile
 from simulators.checks.histories import check_history
 from simulators.checks.leases import check_leases

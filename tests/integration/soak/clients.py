@@ -19,7 +19,7 @@ from attrs import define, field
 
 from coord.errors import ApiError, ClientError, Code, CoordError, OutcomeUnknown
 from coord.protocol.ops import Method, Op
-from coord.testing.history import History, Kind, Operation, WatchRecord
+from coord.testing.checks.history import History, Kind, Operation, WatchRecord
 from coord.types import PermissionType
 from simulators.checks.locks import Holding
 from tests.integration.processes import ProcessCluster, until

@@ -13,7 +13,7 @@ from coord.node.node import Node
 from coord.observe.log import RecordingLog
 from coord.protocol.entries import decode_entry, encode_entry
 from coord.protocol.ops import AlarmAction, EntryKind, Method, Op
-from coord.testing.sim_node import SimClient, SimHost
+from coord.testing.sim.node import SimClient, SimHost
 from coord.types import AlarmType
 from simulators.stores.memory_backend import MemoryBackend
 from tests.node.conftest import play

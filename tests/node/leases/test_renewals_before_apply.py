@@ -11,7 +11,7 @@ from coord.errors import ApiError
 from coord.node.leases.stalls import Stalls
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
-from coord.testing.sim_node import SimClient, SimHost
+from coord.testing.sim.node import SimClient, SimHost
 from tests.node.conftest import play
 from tests.node.test_users import HASH, host, secure, user
 

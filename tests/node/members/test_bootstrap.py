@@ -14,7 +14,7 @@ from coord.node.members.bootstrap import arrive
 from coord.protocol.ops import Method
 from coord.protocol.peer.hello import Refusal, Welcome
 from coord.store.data_directory import Life
-from coord.testing.sim_node import SimHost, peer_url
+from coord.testing.sim.node import SimHost, peer_url
 from coord.transport.memory import MemoryLink
 from coord.types import Role
 from tests.node.cluster_rig import NAMES, Trial, play_three, until

@@ -14,7 +14,7 @@ from coord.errors import ApiError, DataDirError, OutcomeUnknown
 from coord.node.node import PARTING_S, Node
 from coord.protocol.ops import Method
 from coord.protocol.peer.messages import PeerMessage
-from coord.testing.sim_node import SimClient, peer_url
+from coord.testing.sim.node import SimClient, peer_url
 from tests.node.cluster_rig import NAMES, Trial, play_three, until
 
 ADD, REMOVE, UPDATE, PROMOTE = Method.MEMBER_ADD, Method.MEMBER_REMOVE, Method.MEMBER_UPDATE, Method.MEMBER_PROMOTE

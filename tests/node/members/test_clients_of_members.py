@@ -16,7 +16,7 @@ from coord.protocol.ops import Method, Notification, Op
 from coord.server.collect import collect
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import run_seeded
-from coord.testing.sim_node import SimClient
+from coord.testing.sim.node import SimClient
 from tests.node.cluster_rig import until
 
 Scenario = Callable[[Cluster], Awaitable[None]]

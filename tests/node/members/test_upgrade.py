@@ -12,7 +12,7 @@ from coord.node.node import Node
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import Method, Op
 from coord.protocol.release import FIRST, Release
-from coord.testing.sim_node import SimClient, SimHost
+from coord.testing.sim.node import SimClient, SimHost
 from coord.wal.recovery import read_log
 from tests.node.cluster_rig import NAMES, Trial, play_three, until
 from tests.node.conftest import play

@@ -10,7 +10,7 @@ from coord.node.node import Node
 from coord.node.reads.long_reads import SMALL_RESULT_BYTES
 from coord.node.reads.views import SlicedSink, View
 from coord.protocol.ops import Method
-from coord.testing.sim_node import SimClient, SimHost
+from coord.testing.sim.node import SimClient, SimHost
 from tests.node.conftest import play
 
 LARGE = bytes(SMALL_RESULT_BYTES)

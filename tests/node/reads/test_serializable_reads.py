@@ -14,7 +14,7 @@ from coord.node.peers.handler import PeerSide
 from coord.protocol.ops import Method
 from coord.protocol.peer.frames import PeerMessage
 from coord.protocol.peer.messages import HeartbeatReply, ReadRequest, SpaceReport
-from coord.testing.sim_node import SimClient
+from coord.testing.sim.node import SimClient
 from tests.node.cluster_rig import Trial, play_three
 
 STEPS, STEP_S, READS_A_STEP = 1_000, 0.01, 10

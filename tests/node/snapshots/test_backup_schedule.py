@@ -16,8 +16,8 @@ from attrs import define, field
 from coord.disk import disk_error
 from coord.node.node import Node
 from coord.store.snapshot.contents import Contents, inspect
-from coord.testing.sim_disk import SimDisk
-from coord.testing.sim_worker import SimWorker
+from coord.testing.sim.disk import SimDisk
+from coord.testing.sim.worker import SimWorker
 from tests.node.cluster_rig import NAMES, Trial, play_three
 
 DIRECTORY = Path("/backups")

@@ -19,7 +19,7 @@ from coord.node.node import Node
 from coord.protocol.ops import Op
 from coord.protocol.peer.messages import AppendReply, RaftMessage, VoteReply
 from coord.raft.types import Entry, HardState
-from coord.testing.sim_node import SimHost
+from coord.testing.sim.node import SimHost
 from tests.long_runs import long_run
 from tests.node.cluster_rig import Trial, play_three
 from tests.node.test_crash_points import IMAGES, Moment, check, states_by_index

@@ -28,9 +28,9 @@ from coord.protocol.peer.snapshot import (
 )
 from coord.store.port import state_hash
 from coord.store.store import Store
-from coord.testing.sim_backend import SimBackend
-from coord.testing.sim_disk import SimDisk, SimFile
-from coord.testing.sim_worker import SimWorker
+from coord.testing.sim.backend import SimBackend
+from coord.testing.sim.disk import SimDisk, SimFile
+from coord.testing.sim.worker import SimWorker
 from coord.transport.link import Link, LinkClosed
 from tests.node.peer_rig import Place, Rig, dial_as, play
 from tests.transport.helpers import cancelled_at

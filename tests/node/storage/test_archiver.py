@@ -15,7 +15,7 @@ from coord.mvcc.machine import StateMachine
 from coord.node.node import Node
 from coord.node.storage.worker import Done, Job
 from coord.raft.types import Entry
-from coord.testing.sim_node import SimClient, SimHost, SimSettings
+from coord.testing.sim.node import SimClient, SimHost, SimSettings
 from coord.wal.archive.file import Stretch, are_linked, link
 from coord.wal.archive.reader import ArchiveReader
 from coord.wal.archive.writer import list_files, open_file

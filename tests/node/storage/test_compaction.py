@@ -13,7 +13,7 @@ from coord.node.node import Node
 from coord.node.storage.compactor import AutoCompaction, Compactor
 from coord.protocol.ops import Op
 from coord.store.store import Store
-from coord.testing.sim_node import SimClient, SimHost
+from coord.testing.sim.node import SimClient, SimHost
 from tests.node.conftest import play
 
 MINUTE_S = 60

@@ -14,8 +14,8 @@ import trio
 from coord.errors import ApiError, DiskError, NodeError, ResourceExhausted
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
-from coord.testing.sim_disk import SyncFailure
-from coord.testing.sim_node import SimClient, SimHost, SimSettings
+from coord.testing.sim.disk import SyncFailure
+from coord.testing.sim.node import SimClient, SimHost, SimSettings
 from tests.node.cluster_rig import Trial, play_three
 from tests.node.conftest import Scenario, play
 

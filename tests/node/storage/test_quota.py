@@ -11,7 +11,7 @@ from coord.errors import ApiError
 from coord.node.node import Node
 from coord.node.storage.quota import SILENT_S, SpaceWatch
 from coord.protocol.ops import AlarmAction, Method, Op
-from coord.testing.sim_node import SimClient, SimHost
+from coord.testing.sim.node import SimClient, SimHost
 from coord.types import AlarmType
 from tests.node.cluster_rig import Trial, play_three, until
 from tests.node.conftest import play

@@ -18,8 +18,8 @@ from coord.protocol.peer.messages import AppendReply, RaftMessage
 from coord.raft.log import RaftLog
 from coord.raft.types import Entry, HardState
 from coord.store.store import Store
-from coord.testing.sim_backend import SimBackend
-from coord.testing.sim_disk import SimDisk
+from coord.testing.sim.backend import SimBackend
+from coord.testing.sim.disk import SimDisk
 from coord.wal.batch import SnapshotMark
 from coord.wal.recovery import Recovery, recover
 from tests.node.held_worker import HeldWorker

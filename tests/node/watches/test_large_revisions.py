@@ -14,7 +14,7 @@ from coord.limits import WATCH_HOLD_IDLE_S, WATCH_HOLD_S_MAX
 from coord.node.node import Node
 from coord.node.watches.fragments import Piece
 from coord.protocol.ops import Method, Op
-from coord.testing.sim_node import SimClient, SimHost
+from coord.testing.sim.node import SimClient, SimHost
 from tests.node.conftest import play
 from tests.node.watches.test_unsynced import Reading
 

@@ -6,7 +6,7 @@ import trio
 
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
-from coord.testing.sim_node import SimClient, SimHost
+from coord.testing.sim.node import SimClient, SimHost
 from tests.node.conftest import play
 
 

@@ -12,7 +12,7 @@ from coord.errors import ApiError, Compacted
 from coord.node.node import Node
 from coord.node.watches.broadcaster import Broadcaster
 from coord.protocol.ops import Method, Op
-from coord.testing.sim_node import SimClient, SimHost, SimSettings
+from coord.testing.sim.node import SimClient, SimHost, SimSettings
 from tests.node.conftest import play
 
 

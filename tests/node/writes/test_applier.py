@@ -10,7 +10,7 @@ import trio
 from coord.codec import encode
 from coord.node.node import Node
 from coord.protocol.ops import Op
-from coord.testing.sim_node import SimClient, SimHost
+from coord.testing.sim.node import SimClient, SimHost
 from tests.node.conftest import play
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from coord.node.node import Node
 from coord.raft.core import Raft
-from coord.testing.sim_node import SimHost
+from coord.testing.sim.node import SimHost
 from tests.node.conftest import play
 
 

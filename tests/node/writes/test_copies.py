@@ -12,7 +12,7 @@ from coord.limits import MAX_TXN_OPS_DEFAULT
 from coord.mvcc.apply_result import Applied
 from coord.node.node import Node
 from coord.protocol.ops import Op
-from coord.testing.sim_node import SimClient, SimHost
+from coord.testing.sim.node import SimClient, SimHost
 from tests.node.conftest import play
 
 PUT = int(Op.PUT)

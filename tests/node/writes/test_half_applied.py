@@ -14,7 +14,7 @@ from coord.mvcc.apply_result import Applied
 from coord.mvcc.machine import StateMachine
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
-from coord.testing.sim_node import SimClient, SimHost
+from coord.testing.sim.node import SimClient, SimHost
 from tests.node.cluster_rig import Trial, play_three, until
 from tests.node.conftest import play
 

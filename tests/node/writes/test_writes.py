@@ -13,7 +13,7 @@ from coord.node.storage.worker import Done, Job
 from coord.protocol.bodies import encode_body
 from coord.protocol.id_run import IdRun
 from coord.protocol.ops import Op
-from coord.testing.sim_node import SimClient, SimHost, SimSettings
+from coord.testing.sim.node import SimClient, SimHost, SimSettings
 from tests.node.conftest import play
 
 

@@ -19,7 +19,7 @@ from coord.protocol.ops import EntryKind, Op, Settled
 from coord.raft.types import Entry
 from coord.store.offline.replay import Moment, Reached, replay
 from coord.store.store import Store, open_store
-from coord.testing.model import Answer
+from coord.testing.model.store import Answer
 from coord.wal.archive.file import Origin, Stretch, link
 from coord.wal.archive.writer import ArchiveWriter
 from tests.mvcc.rig import COMPACT, DELETE, GRANT, PUT, TXN, Rig, frame, opened, run

@@ -20,8 +20,8 @@ from coord.store.snapshot import file as snapshot
 from coord.store.snapshot.file import read_snapshot
 from coord.store.snapshot.jobs import SnapshotJob, clean_snapshots
 from coord.store.store import Store, open_store
-from coord.testing.sim_backend import SimView
-from coord.testing.sim_disk import SimDisk, SimFile
+from coord.testing.sim.backend import SimView
+from coord.testing.sim.disk import SimDisk, SimFile
 from simulators.stores.media import SimMedium
 from simulators.stores.model import Medium
 

@@ -13,10 +13,10 @@ from coord.cli.output.printer import Printer
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import end_with_reader
 from coord.client import responses as r
-from coord.client.blocking import BlockingClient
 from coord.client.recipes.cache.sync import BlockingLiveRange
 from coord.client.recipes.lock.steps import interval_of, is_contender
 from coord.client.recipes.runner.sync import LOOK_S
+from coord.client.sync.client import BlockingClient
 from coord.tools.errors import CommandError, bad_arguments
 from coord.types import KeyValue
 

@@ -11,7 +11,7 @@ from coord.cli.explain import explain
 from coord.cli.flags import Flag, Parsed, int_value, refuse_surplus
 from coord.cli.global_flags import Settings, failing, show
 from coord.cli.output.printer import EndpointHash, EndpointStatus
-from coord.client.blocking import BlockingClient
+from coord.client.sync.client import BlockingClient
 from coord.errors import ApiError, ClientError
 from coord.tools.errors import EXIT_ERROR, CommandError
 

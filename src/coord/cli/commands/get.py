@@ -18,14 +18,14 @@ from coord.cli.flags import Flag, Parsed, int_value, plain_int, refuse_surplus, 
 from coord.cli.global_flags import Settings, show
 from coord.cli.stdin import read_value
 from coord.client.pages import Bookmark, is_in_key_order, pages
+from coord.client.requests import RangeOptions
 from coord.client.responses import RangeResponse
-from coord.client.verbs import RangeOptions
 from coord.errors import ApiError, ClientError
 from coord.tools.errors import EXIT_FEATURE, CommandError, bad_arguments
 from coord.types import SortOrder, SortTarget, prefix_end
 
 if TYPE_CHECKING:
-    from coord.client.blocking import BlockingClient
+    from coord.client.sync.client import BlockingClient
 
 _PREFIX_OR_FROM: Final = "`--prefix` and `--from-key` cannot be set at the same time, choose one"
 _ONE_KEY: Final = "too many arguments, only accept one argument when `--prefix` or `--from-key` is set"

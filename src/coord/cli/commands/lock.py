@@ -11,9 +11,9 @@ from coord.cli.flags import Flag, Parsed, duration_value
 from coord.cli.global_flags import Settings, failing, show
 from coord.cli.output.printer import Printer
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
-from coord.client.blocking import BlockingClient
 from coord.client.recipes.lock.sync import BlockingLock
 from coord.client.recipes.session.sync import BlockingSession
+from coord.client.sync.client import BlockingClient
 from coord.errors import LockLost
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.guardian.launcher import Guarded, check_that_it_is_there

@@ -9,7 +9,7 @@ from coord.cli.connected_clients import callers
 from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings, show
 from coord.cli.stdin import read_line
-from coord.client.blocking import BlockingClient
+from coord.client.sync.client import BlockingClient
 from coord.errors import Unimplemented
 from coord.tools.errors import bad_arguments
 

@@ -20,9 +20,9 @@ from coord.cli.output.jsonl import LinesPrinter
 from coord.cli.output.printer import Printer, WatchEvents
 from coord.cli.stdin import TEXT_BYTES_MAX, read_line
 from coord.cli.stdio import end_with_reader
-from coord.client.blocking import BlockingClient
-from coord.client.blocking_watch import BlockingWatch
 from coord.client.responses import Batch, Header
+from coord.client.sync.client import BlockingClient
+from coord.client.sync.watch import BlockingWatch
 from coord.errors import ApiError, Compacted
 from coord.tools.errors import EXIT_ARGUMENTS, EXIT_INPUT, EXIT_INTERRUPTED, CommandError, bad_arguments, report_ignored
 from coord.tools.quoting import quote

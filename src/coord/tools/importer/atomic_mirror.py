@@ -15,7 +15,7 @@ from attrs import define, evolve, field
 
 from coord import errors
 from coord.cli.signals import tell
-from coord.client.blocking import BlockingClient
+from coord.client.sync.client import BlockingClient
 from coord.errors import (
     ClientExpired,
     Compacted,

@@ -11,9 +11,9 @@ from typing import Any, Final
 
 from attrs import define, field
 
-from coord.client.blocking import BlockingClient
 from coord.client.op import put, txn
-from coord.client.verbs import Verb
+from coord.client.requests import Verb
+from coord.client.sync.client import BlockingClient
 from coord.errors import CoordError, NotFound
 from coord.limits import KIB, MAX_TXN_OPS_DEFAULT, MIB
 from coord.protocol.ops import Op

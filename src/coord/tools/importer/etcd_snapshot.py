@@ -16,7 +16,7 @@ from coord.cli.global_flags import Settings, show
 from coord.cli.output.printer import Report
 from coord.cli.output.rows import human_bytes
 from coord.cli.signals import Interrupted, interruptible
-from coord.client.blocking import BlockingClient
+from coord.client.sync.client import BlockingClient
 from coord.disk import RealDisk, RealFile
 from coord.errors import DamageError, NodeError
 from coord.etcd.files.bolt_reader import open_bolt

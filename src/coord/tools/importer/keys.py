@@ -8,9 +8,9 @@ from typing import Any, Final
 
 from attrs import define, field
 
-from coord.client.blocking import BlockingClient
 from coord.client.op import get
 from coord.client.responses import RangeResponse
+from coord.client.sync.client import BlockingClient
 from coord.errors import DeadlineExceeded, ResourceExhausted
 from coord.protocol.ops import Op
 from coord.tools.importer.batch import Batch, Item

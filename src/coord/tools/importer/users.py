@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coord.client.blocking import BlockingClient
+from coord.client.sync.client import BlockingClient
 from coord.etcd.files.auth import named, permit
 from coord.limits import PERMISSIONS_MAX, USERS_MAX
 from coord.mvcc.auth.rows import Permissions, StoredAuth

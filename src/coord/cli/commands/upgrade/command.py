@@ -13,7 +13,7 @@ from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings, show
 from coord.cli.output.printer import Report
 from coord.cli.signals import tell
-from coord.client.blocking import BlockingClient
+from coord.client.sync.client import BlockingClient
 from coord.errors import ApiError, OutcomeUnknown
 from coord.protocol.features import OLDEST, RELEASES
 from coord.protocol.release import known_by

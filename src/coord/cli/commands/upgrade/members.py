@@ -12,9 +12,9 @@ from typing import Final
 from attrs import frozen
 
 from coord.cli.explain import explain
-from coord.client.blocking import BlockingClient
 from coord.client.endpoints import parse_endpoint
 from coord.client.responses import HashKVResponse, StatusResponse
+from coord.client.sync.client import BlockingClient
 from coord.errors import ApiError, ClientError, DeadlineExceeded, Unavailable
 from coord.protocol.entries import Member
 

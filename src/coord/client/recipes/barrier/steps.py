@@ -15,7 +15,8 @@ from typing import ClassVar, Final
 
 from attrs import define, field
 
-from coord.client import op, verbs
+from coord.client import op
+from coord.client import requests as verbs
 from coord.client.recipes.lease.claims import remove_key
 from coord.client.recipes.lease.deadline import Tenure
 from coord.client.recipes.lock.steps import contender_key, is_contender

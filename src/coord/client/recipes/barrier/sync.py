@@ -6,12 +6,12 @@ from contextlib import AbstractContextManager
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
-from coord.client.blocking_calls import BlockingCalls
 from coord.client.clock import ends_at
 from coord.client.recipes.barrier import steps as barriers
 from coord.client.recipes.barrier.steps import Party
 from coord.client.recipes.runner.steps import TimeIsUp
 from coord.client.recipes.runner.sync import Runner
+from coord.client.sync.driver import BlockingCalls
 from coord.client.txn import Key, integer, key_bytes, value_bytes
 
 if TYPE_CHECKING:

@@ -9,20 +9,22 @@ from contextlib import suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
-from coord.client import background, forks, verbs
-from coord.client.blocking_watch import BlockingWatch
+from coord.client import forks
+from coord.client import requests as verbs
 from coord.client.clock import ends_at
-from coord.client.failing import Failed
+from coord.client.core.retry import Failed
+from coord.client.core.watch_state import WatchState
 from coord.client.recipes.cache.state import Mirror
 from coord.client.recipes.runner.sync import LOOK_S
+from coord.client.requests import RangeOptions
 from coord.client.responses import Header
-from coord.client.verbs import RangeOptions
-from coord.client.watching import WatchState
+from coord.client.sync import threads as background
+from coord.client.sync.watch import BlockingWatch
 from coord.errors import ClientClosed
 from coord.types import KeyValue, Revision, prefix_end
 
 if TYPE_CHECKING:
-    from coord.client.blocking import BlockingClient
+    from coord.client.sync.client import BlockingClient
 
 RELIST_PAUSE_S: Final = 0.5
 

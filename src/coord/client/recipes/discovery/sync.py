@@ -16,7 +16,7 @@ from coord.client.recipes.discovery.state import Picker, Policy, ServiceView
 from coord.client.txn import Key
 
 if TYPE_CHECKING:
-    from coord.client.blocking import BlockingClient
+    from coord.client.sync.client import BlockingClient
 
 
 class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]):

@@ -8,8 +8,8 @@ from functools import wraps
 from inspect import iscoroutinefunction
 from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 
+from coord.client.log import LOG
 from coord.client.recipes.lease.keepalive import TTL_S_DEFAULT
-from coord.client.telling import LOG
 from coord.client.txn import Key
 from coord.errors import ConnectionFailed, DeadlineExceeded, OwnershipLost, SessionLost, Unavailable
 

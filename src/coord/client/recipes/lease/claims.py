@@ -7,7 +7,7 @@ from typing import Protocol
 
 from attrs import define, field
 
-from coord.client import verbs
+from coord.client import requests as verbs
 from coord.client.recipes.runner.steps import Steps, ask
 from coord.errors import PermissionDenied
 

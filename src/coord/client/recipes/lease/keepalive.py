@@ -7,14 +7,14 @@ from typing import Final, Protocol
 
 from attrs import define, field
 
-from coord.client import verbs
+from coord.client import requests as verbs
 from coord.client.clock import Clock
-from coord.client.counters import Counters
+from coord.client.core.counters import Counters
 from coord.client.driver import Driver
+from coord.client.log import LOG
 from coord.client.recipes.lease.deadline import Tenure
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import ask
-from coord.client.telling import LOG
 from coord.transport.loop import Nursery
 
 TTL_S_DEFAULT: Final = 10

@@ -8,10 +8,11 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from coord.client import background, forks
+from coord.client import forks
 from coord.client.recipes.lease.claims import Claim, Claimant, Claims, why_late
 from coord.client.recipes.runner.steps import TimeIsUp
 from coord.client.recipes.runner.sync import GOODBYE_S, LOOK_S, Runner
+from coord.client.sync import threads as background
 from coord.errors import ClientClosed, CoordError, LockTimeout
 
 if TYPE_CHECKING:

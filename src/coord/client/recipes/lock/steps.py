@@ -17,13 +17,14 @@ from typing import ClassVar, Final
 
 from attrs import define, field
 
-from coord.client import op, verbs
+from coord.client import op
+from coord.client import requests as verbs
 from coord.client.recipes.lease.claims import remove_key
 from coord.client.recipes.lease.deadline import Tenure
 from coord.client.recipes.runner.steps import AwaitChange, Reply, Steps, ask_under
+from coord.client.requests import Answer, RangeOptions, Verb
 from coord.client.responses import PutResponse, RangeResponse, TxnResponse
 from coord.client.txn import Key, Operation, integer, key_bytes, value_bytes
-from coord.client.verbs import Answer, RangeOptions, Verb
 from coord.errors import AnswerGone, FenceLost, LeadershipLost, LockLost, NotFound, OwnershipLost
 from coord.types import KeyValue, Revision, SortOrder, SortTarget
 

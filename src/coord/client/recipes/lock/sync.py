@@ -14,13 +14,14 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from attrs import define, field
 
-from coord.client import background, forks
+from coord.client import forks
 from coord.client.driver import Driver
 from coord.client.recipes.lock.state import Held, Shareable
 from coord.client.recipes.lock.steps import Contender
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import TimeIsUp
 from coord.client.recipes.runner.sync import GOODBYE_S, Runner
+from coord.client.sync import threads as background
 from coord.errors import ClientClosed, CoordError, LockTimeout, OwnershipLost
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from coord.client.recipes.runner.sync import LOOK_S
 from coord.client.txn import Key, key_bytes
 
 if TYPE_CHECKING:
-    from coord.client.blocking import BlockingClient
+    from coord.client.sync.client import BlockingClient
 
 
 class BlockingObservation(AbstractContextManager["BlockingObservation"]):

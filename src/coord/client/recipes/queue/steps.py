@@ -8,10 +8,11 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from coord.client import op, verbs
+from coord.client import op
+from coord.client import requests as verbs
 from coord.client.recipes.runner.steps import AwaitChange, Steps, ask, read_patiently
+from coord.client.requests import RangeOptions
 from coord.client.txn import create_revision, mod_revision
-from coord.client.verbs import RangeOptions
 from coord.errors import ConnectionFailed, DeadlineExceeded, OutcomeUnknown, Unavailable
 from coord.types import KeyValue, Revision, SortOrder, SortTarget
 

@@ -7,11 +7,11 @@ import time
 from contextlib import suppress
 
 from coord.client import forks
-from coord.client.blocking_calls import BlockingCalls
 from coord.client.clock import ends_at
 from coord.client.recipes.queue import steps as queues
 from coord.client.recipes.runner.steps import TimeIsUp
 from coord.client.recipes.runner.sync import GOODBYE_S, Runner
+from coord.client.sync.driver import BlockingCalls
 from coord.client.txn import Key, key_bytes, value_bytes
 
 

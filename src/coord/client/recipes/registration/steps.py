@@ -7,7 +7,7 @@ from typing import Any, ClassVar, Final
 
 from attrs import define, field, frozen
 
-from coord.client import verbs
+from coord.client import requests as verbs
 from coord.client.recipes.discovery.instances import encode_document, instance_key
 from coord.client.recipes.lease.claims import remove_key
 from coord.client.recipes.runner.steps import Steps, ask

@@ -11,15 +11,16 @@ from typing import TYPE_CHECKING, Any, Self
 
 from attrs import evolve
 
-from coord.client import background, forks
+from coord.client import forks
 from coord.client.clock import ends_at
+from coord.client.core.retry import Failed
 from coord.client.driver import Driver
-from coord.client.failing import Failed
 from coord.client.recipes.discovery.instances import Instance
 from coord.client.recipes.registration.aio import Registration
 from coord.client.recipes.registration.checks import Checking, Health
 from coord.client.recipes.registration.steps import Registrar, place_of
 from coord.client.recipes.runner.sync import GOODBYE_S
+from coord.client.sync import threads as background
 from coord.errors import ClientClosed
 from coord.transport.loop import Nursery
 from coord.types import LeaseId

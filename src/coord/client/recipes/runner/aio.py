@@ -6,10 +6,10 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 
-from coord.client.calls import Subscription
+from coord.client.core.calls import Subscription
+from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.recipes.runner.steps import Ask, AwaitChange, Outcome, Reply, Steps, TimeIsUp
-from coord.client.watching import WatchState
 from coord.errors import ApiError, ConnectionFailed, CoordError
 
 

@@ -13,7 +13,7 @@ from typing import Any, Final, Generic, TypeVar
 from attrs import frozen
 
 from coord.client.recipes.lease.deadline import Tenure
-from coord.client.verbs import Verb
+from coord.client.requests import Verb
 from coord.errors import ConnectionFailed, CoordError, DeadlineExceeded, Unavailable
 
 Answer = TypeVar("Answer")

@@ -9,11 +9,11 @@ from typing import Final
 
 from attrs import frozen
 
-from coord.client.blocking_calls import BlockingCalls
+from coord.client.core.retry import Failed
 from coord.client.driver import Driver
-from coord.client.failing import Failed
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import Outcome, Steps, TimeIsUp
+from coord.client.sync.driver import BlockingCalls
 
 GOODBYE_S: Final = 1.0
 """How long the cleanup at the end of a block may take."""

@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, suppress
 from types import TracebackType
 from typing import Any, Final, Self
 
-from coord.client import verbs
+from coord.client import requests as verbs
 from coord.client.clock import Clock
 from coord.client.driver import Driver
 from coord.client.recipes.barrier.aio import DoubleBarrier

@@ -8,9 +8,8 @@ from contextlib import AbstractContextManager, suppress
 from types import TracebackType
 from typing import Any, Final, Self
 
-from coord.client import background, verbs
-from coord.client.blocking_calls import BlockingCalls
-from coord.client.failing import Failed
+from coord.client import requests as verbs
+from coord.client.core.retry import Failed
 from coord.client.recipes.barrier.steps import party_of
 from coord.client.recipes.barrier.sync import BlockingDoubleBarrier
 from coord.client.recipes.election.sync import BlockingLeadership
@@ -23,6 +22,8 @@ from coord.client.recipes.registration.checks import Health, checking_of
 from coord.client.recipes.registration.steps import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER, Registrar
 from coord.client.recipes.registration.sync import BlockingRegistration
 from coord.client.recipes.runner.sync import GOODBYE_S
+from coord.client.sync import threads as background
+from coord.client.sync.driver import BlockingCalls
 from coord.client.txn import Key, integer
 from coord.errors import OutcomeUnknown
 from coord.types import LEASE_ID_MAX, LeaseId

@@ -16,7 +16,7 @@ from typing import Any, Final, Generic, Literal, TypeVar, Union, get_args, get_o
 
 from attrs import has
 
-from coord.client.telling import LOG
+from coord.client.log import LOG
 from coord.client.txn import Key, key_bytes
 from coord.types import KeyValue
 

@@ -11,7 +11,7 @@ from coord.client.recipes.settings.state import Made, SettingsView
 from coord.client.txn import Key
 
 if TYPE_CHECKING:
-    from coord.client.blocking import BlockingClient
+    from coord.client.sync.client import BlockingClient
 
 
 class BlockingSettings(SettingsView[Made], AbstractContextManager["BlockingSettings[Made]"]):

@@ -19,7 +19,7 @@ from coord.mvcc.auth.store import STRANGER, Login
 from coord.node.ports import NodePort
 from coord.protocol.bodies import encode_body
 from coord.protocol.ops import Method, Notification, Op
-from coord.testing.history import WatchEnd, WatchEvents, WatchProgress, WatchRecord
+from coord.testing.checks.history import WatchEnd, WatchEvents, WatchProgress, WatchRecord
 
 DELAY_S_MAX = 0.002
 

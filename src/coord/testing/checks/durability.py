@@ -21,7 +21,7 @@ from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.peer.frames import decode_frame
 from coord.protocol.peer.messages import AppendReply, VoteReply
 from coord.raft.types import Configuration, HardState
-from coord.testing.sim_disk import SimDisk
+from coord.testing.sim.disk import SimDisk
 from coord.transport.link import Link
 from coord.wal.batch import Batch
 from coord.wal.segment import read_segment, segment_number

@@ -8,11 +8,11 @@ from typing import Any, Final, Protocol
 from attrs import define
 
 from coord.client import responses as r
-from coord.client.calls import NEVER, Call, Connection, Subscription
-from coord.client.counters import Counters
+from coord.client.core.calls import NEVER, Call, Connection, Subscription
+from coord.client.core.counters import Counters
+from coord.client.core.watch_state import RESUME_REASONS
 from coord.client.endpoints import REFUSALS_BEFORE_MOVING
 from coord.client.responses import Batch
-from coord.client.watching import RESUME_REASONS
 from coord.errors import ApiError, Code, PermissionDenied, compacted
 from coord.limits import MIB, REQUEST_TIMEOUT_MS_DEFAULT
 from coord.protocol.ops import Method, Notification

@@ -12,19 +12,20 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from attrs import define, field
 
-from coord.client import background, forks
-from coord.client.calls import NEVER, Call
+from coord.client import forks
 from coord.client.clock import Clock
-from coord.client.core import ClientCore
-from coord.client.counters import Counters
-from coord.client.credentials import Credentials
+from coord.client.core.calls import NEVER, Call
+from coord.client.core.client_core import ClientCore
+from coord.client.core.counters import Counters
+from coord.client.core.credentials import Credentials
+from coord.client.core.retry import Failed, unreachable
 from coord.client.driver import Driver
 from coord.client.endpoints import Rotation
-from coord.client.failing import Failed, unreachable
 from coord.client.fence import Fence, Guard, guard_of
-from coord.client.keeping import dial_websocket
-from coord.client.threads import Carrier
-from coord.client.verbs import Verb
+from coord.client.reconnect import dial_websocket
+from coord.client.requests import Verb
+from coord.client.sync import threads as background
+from coord.client.sync.portal import Carrier
 from coord.errors import ClientClosed
 from coord.protocol.client_protocol import no_seconds
 from coord.types import Revision

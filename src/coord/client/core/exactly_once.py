@@ -8,9 +8,9 @@ from typing import Final
 
 from attrs import define, field
 
-from coord.client.calls import NEVER, Call
-from coord.client.failing import PATIENCE_S_MAX
-from coord.client.numbering import Numbering
+from coord.client.core.calls import NEVER, Call
+from coord.client.core.retry import PATIENCE_S_MAX
+from coord.client.core.sequence import Numbering
 from coord.errors import ApiError, OutcomeUnknown
 from coord.protocol.ops import Op
 

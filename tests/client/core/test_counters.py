@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from coord.client.counters import Counters
+from coord.client.core.counters import Counters
 from coord.errors import no_leader
 from coord.protocol.ops import Notification
 

@@ -14,7 +14,7 @@ from types import FrameType
 import pytest
 
 import coord
-from coord.client.blocking import BlockingClient
+from coord.client.sync.client import BlockingClient
 from coord.errors import ClientClosed, ConnectionFailed
 
 from .fake_node import FakeNode

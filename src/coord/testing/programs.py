@@ -17,8 +17,8 @@ from coord.client.client import connect
 from coord.client.endpoints import Endpoint
 from coord.protocol.ops import SUBPROTOCOL
 from coord.testing.deterministic import Freezer, fork, process
-from coord.testing.sim_network import SimNetwork
-from coord.testing.sim_node import client_url
+from coord.testing.sim.network import SimNetwork
+from coord.testing.sim.node import client_url
 from coord.transport.link import CLIENT_PATIENCE, Link, LinkFailed
 
 OUTSIDE: Final = "test"

@@ -12,15 +12,15 @@ from attrs import evolve
 from coord.client import forks
 from coord.client import responses as r
 from coord.client.clock import ends_at
+from coord.client.core.retry import Failed
+from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
-from coord.client.failing import Failed
 from coord.client.watch import Watch
-from coord.client.watching import WatchState
 from coord.errors import ClientClosed
 from coord.types import Revision
 
 if TYPE_CHECKING:
-    from coord.client.blocking_calls import BlockingCalls
+    from coord.client.sync.driver import BlockingCalls
 
 _CLOSED: Final = "the watch is closed"
 

@@ -11,7 +11,7 @@ import trio
 
 import coord
 from coord.client import forks
-from coord.client.numbering import Numbering
+from coord.client.core.sequence import Numbering
 from coord.codec import decode
 from coord.errors import (
     ApiError,

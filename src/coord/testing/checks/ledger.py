@@ -1,7 +1,7 @@
 """The ledger: the committed entries, and what the naive model makes of them.
 
 Every member reports what it commits. If two members report different entries at one index, they have split. A replay
-through `coord.testing.model` shows what every write did. So a history can be judged without guessing about unanswered
+through `coord.testing.model.store` shows what every write did. So a history can be judged without guessing about unanswered
 writes.
 """
 
@@ -18,9 +18,9 @@ from coord.protocol.bodies import writes_of
 from coord.protocol.entries import decode_entry, read_writes
 from coord.protocol.features import NEWEST, OLDEST, USERS
 from coord.protocol.ops import AUTH_CHANGES, IMPORTING, NOOP_VERSION, EntryKind, Op, Settled
-from coord.testing.model import Answer, Model, Refused
-from coord.testing.model_imports import Imports
-from coord.testing.model_users import ROOT, Users, require
+from coord.testing.model.auth import ROOT, Users, require
+from coord.testing.model.imports import Imports
+from coord.testing.model.store import Answer, Model, Refused
 
 
 class Split(AssertionError):

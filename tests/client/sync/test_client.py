@@ -12,7 +12,7 @@ from random import Random
 import pytest
 
 import coord
-from coord.client.blocking import BlockingClient
+from coord.client.sync.client import BlockingClient
 from coord.errors import (
     ApiError,
     ClientClosed,

@@ -14,11 +14,11 @@ from typing import Any, Final
 
 from attrs import define, field
 
-from coord.client.calls import NEVER, Call, Connection, Subscription
-from coord.client.counters import Counters
-from coord.client.credentials import Credentials
-from coord.client.endpoints import ANOTHER_TRY_S, REFUSALS_BEFORE_MOVING, Rotation, refusal_pause_s
-from coord.client.failing import (
+from coord.client.core.calls import NEVER, Call, Connection, Subscription
+from coord.client.core.counters import Counters
+from coord.client.core.credentials import Credentials
+from coord.client.core.exactly_once import Once
+from coord.client.core.retry import (
     Verdict,
     asks_for_login,
     error_of,
@@ -31,10 +31,10 @@ from coord.client.failing import (
     unanswered,
     unreachable,
 )
-from coord.client.numbering import Numbering
-from coord.client.once import Once
-from coord.client.telling import LOG, SENT_AGAIN
-from coord.client.watches import Watches
+from coord.client.core.sequence import Numbering
+from coord.client.core.subscriptions import Watches
+from coord.client.endpoints import ANOTHER_TRY_S, REFUSALS_BEFORE_MOVING, Rotation, refusal_pause_s
+from coord.client.log import LOG, SENT_AGAIN
 from coord.errors import OutcomeUnknown, ProtocolViolation
 from coord.limits import REQUEST_TIMEOUT_MS_DEFAULT, REQUESTS_OPEN_PER_CONNECTION
 from coord.protocol import client_protocol as protocol

@@ -32,10 +32,10 @@ from coord.protocol.release import OWN, Release
 from coord.server.gateway import Gateway
 from coord.store.data_directory import DataDirectory, open_data_directory
 from coord.store.store import Store
-from coord.testing.sim_backend import SimBackend
-from coord.testing.sim_disk import SimDisk
-from coord.testing.sim_network import Port, SimNetwork
-from coord.testing.sim_worker import SimWorker
+from coord.testing.sim.backend import SimBackend
+from coord.testing.sim.disk import SimDisk
+from coord.testing.sim.network import Port, SimNetwork
+from coord.testing.sim.worker import SimWorker
 from coord.transport.link import Link, LinkFailed
 from coord.wal.log import Wal
 from coord.wal.recovery import recover

@@ -13,7 +13,7 @@ import pytest
 
 import coord
 from coord.client.endpoints import STAGGER_S
-from coord.client.threads import Carrier
+from coord.client.sync.portal import Carrier
 from coord.errors import ConnectionFailed
 
 from .fake_node import FakeNode

@@ -18,7 +18,7 @@ from random import Random
 import pytest
 
 import coord
-from coord.client.blocking import BlockingClient
+from coord.client.sync.client import BlockingClient
 
 from .fake_node import FakeNode
 from .recipes.blocking_rig import in_thread, served, wait_until

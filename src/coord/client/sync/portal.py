@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from attrs import evolve
 
-from coord.client import background
-from coord.client.calls import NEVER, Call
 from coord.client.clock import Clock
-from coord.client.core import ClientCore
+from coord.client.core.calls import NEVER, Call
+from coord.client.core.client_core import ClientCore
+from coord.client.core.retry import Failed, patience_s
 from coord.client.driver import Driver
-from coord.client.failing import Failed, patience_s
 from coord.client.fence import Guard
-from coord.client.keeping import Dial, Keeping
+from coord.client.reconnect import Dial, Keeping
+from coord.client.sync import threads as background
 from coord.errors import ClientClosed
 from coord.protocol.client_protocol import milliseconds
 from coord.transport.loop import serving

@@ -12,7 +12,7 @@ from typing import Any
 from attrs import define, field
 
 from coord.protocol.ops import OldPassword, Op
-from coord.testing.model import Refused
+from coord.testing.model.store import Refused
 from coord.types import PermissionType
 
 ROOT = "root"

@@ -9,11 +9,11 @@ from typing import Any, Final
 
 from attrs import define, field
 
+from coord.client.core.sequence import Numbering
+from coord.client.core.watch_state import WatchState
 from coord.client.endpoints import REFUSALS_BEFORE_MOVING, Endpoint
 from coord.client.fence import Guard
-from coord.client.numbering import Numbering
 from coord.client.responses import Batch, Header
-from coord.client.watching import WatchState
 from coord.errors import ApiError
 from coord.protocol import client_protocol as protocol
 from coord.protocol.ops import CLUSTER_CHANGES, UNNUMBERED, Op

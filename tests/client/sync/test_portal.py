@@ -10,8 +10,8 @@ from collections.abc import Callable
 import pytest
 
 import coord
-from coord.client.blocking import BlockingClient
-from coord.client.threads import Carrier
+from coord.client.sync.client import BlockingClient
+from coord.client.sync.portal import Carrier
 from coord.errors import ClientClosed
 
 from .fake_node import FakeNode

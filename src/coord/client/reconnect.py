@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Final
 
 from attrs import define, field
 
-from coord.client.calls import Connection
+from coord.client.core.calls import Connection
+from coord.client.core.retry import error_of, is_clear_refusal, other_cluster
 from coord.client.driver import Driver
 from coord.client.endpoints import STAGGER_S, Endpoint
-from coord.client.failing import error_of, is_clear_refusal, other_cluster
 from coord.errors import ApiError, ConnectionFailed, CoordError, ProtocolViolation, Unauthenticated, Unimplemented
 from coord.limits import HANDSHAKE_TIMEOUT_S, SERVER_MESSAGE_BYTES_MAX, TOKEN_LIFE_S_DEFAULT
 from coord.protocol import client_protocol as protocol

@@ -10,22 +10,22 @@ from random import Random
 from types import TracebackType
 from typing import TYPE_CHECKING, Self, TypeVar, Unpack
 
+from coord.client import requests as verbs
 from coord.client import responses as r
-from coord.client import verbs
-from coord.client.blocking_calls import BlockingCalls
 from coord.client.blocking_cluster import BlockingClusterVerbs
-from coord.client.blocking_watch import BlockingWatch
 from coord.client.clock import Clock, boot_time
-from coord.client.counters import Counters
-from coord.client.credentials import Credentials
+from coord.client.core.counters import Counters
+from coord.client.core.credentials import Credentials
+from coord.client.core.retry import TIMEOUT_DEFAULT_S, Failed
+from coord.client.core.watch_state import WatchState
 from coord.client.endpoints import Endpoint, Rotation, parse_endpoints
-from coord.client.failing import TIMEOUT_DEFAULT_S, Failed
 from coord.client.fence import Fence, guard_of
 from coord.client.many import Pairs, put_many_arguments, revisions
 from coord.client.pages import PAGE_KEYS_MAX, Bookmark, is_too_large, pages, read, whole
+from coord.client.requests import RangeOptions, Verb
+from coord.client.sync.driver import BlockingCalls
+from coord.client.sync.watch import BlockingWatch
 from coord.client.txn import Compare, Key, Operation, interval
-from coord.client.verbs import RangeOptions, Verb
-from coord.client.watching import WatchState
 from coord.errors import CoordError, PermissionDenied, ResourceExhausted
 from coord.protocol.ops import Method, Op
 from coord.types import KeyValue, LeaseId, Revision
