@@ -13,7 +13,7 @@ QUICK := not sim and not conformance and not torture
 # clock. The tests of a file share a cluster, and so stay together.
 PROCESSES := tests/integration tests/docs/test_walkthrough.py tests/docs/test_members.py
 # Where coord meets the libraries that it stands on: links, CBOR, LMDB, logs, the command line, a node as a whole.
-TELLING := tests/test_libraries.py tests/transport tests/protocol tests/observe tests/cli/test_flags.py \
+TELLING := tests/test_libraries.py tests/runtime tests/transport tests/protocol tests/observe tests/cli/test_flags.py \
 	tests/cli/test_command.py tests/cli/commands/test_cert.py tests/client/sync/test_client.py tests/server/test_real_node.py \
 	tests/simulation/test_deterministic.py tests/store/test_backend.py tests/store/test_damage.py \
 	tests/store/snapshot/test_snapshot.py

@@ -20,7 +20,7 @@ from wsproto.connection import Connection, ConnectionType
 from wsproto.events import BytesMessage
 
 from coord.transport.link import Link, LinkClosed
-from coord.transport.socket_link import SocketLink
+from coord.transport.websocket.link import SocketLink
 
 SIZES = (100, 300, 30_000)
 

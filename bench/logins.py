@@ -30,7 +30,7 @@ import secured
 from cluster import Cluster, running
 from coord.protocol.client_protocol import requests_frame
 from coord.protocol.ops import SUBPROTOCOL, Method
-from coord.transport.frames import masked_binary_frame
+from coord.transport.websocket.frames import masked_binary_frame
 from coordload import connected
 from permissions import PASSWORD, USER, add_users, turn
 from steady import Load

@@ -19,7 +19,7 @@ from websockets.exceptions import PayloadTooBig
 from websockets.frames import Close
 from websockets.protocol import Protocol, Side, State
 
-from coord.transport.frames import apply_mask
+from coord.transport.websocket.frames import apply_mask
 
 ROOT = Path(__file__).parent.parent
 PRIVATE = {"trio._core", "trio._core._run"}

@@ -31,11 +31,12 @@ FLOORS = (
     {"raft"},
     {"protocol", "observe"},
     {"transport"},
+    {"runtime"},
     {"_version", "types", "errors", "limits", "codec", "config", "disk", "moved"},
 )
 """A package imports only from rows below its own; the lowest row may import from itself."""
 
-OF_CLIENTS = {"protocol", "transport", "_version", "types", "errors", "limits", "codec", "moved"}
+OF_CLIENTS = {"protocol", "transport", "runtime", "_version", "types", "errors", "limits", "codec", "moved"}
 """The only packages that the client may load, because it runs in other people's programs."""
 RUNNING_NODES = {
     "cli.commands.serve",
@@ -70,7 +71,7 @@ HOMES = {
     "orjson": {"observe", "etcd"},
     "pytest": {"testing"},
     "structlog": {"observe"},
-    "trio": {"transport", "etcd", "node", "server", "client", "cli", "tools", "testing"},
+    "trio": {"transport", "runtime", "etcd", "node", "server", "client", "cli", "tools", "testing"},
     "trio_websocket": {"transport"},
     "websockets": {"transport"},
     "wsproto": {"transport"},

@@ -8,8 +8,9 @@ from typing import Final
 from attrs import define, field
 
 from coord.client.endpoints import Endpoint
+from coord.runtime.current import current_loop
+from coord.runtime.loop import Nursery
 from coord.transport.link import Link, LinkClosed, LinkFailed
-from coord.transport.loop import Nursery, current_loop
 from coord.transport.memory import MemoryWire
 from simulators.loops.cluster import Cluster, Conversation
 

@@ -26,8 +26,8 @@ from typing import Final
 
 from attrs import define, field
 
+from coord.runtime.current import current_loop
 from coord.testing.deterministic import Trace, fork
-from coord.transport.loop import current_loop
 from simulators.loops.cluster import Cluster
 from simulators.loops.faults import FAULTS, strike
 from simulators.loops.network import Network

@@ -11,10 +11,11 @@ from typing import Any, Final
 import trio
 from attrs import frozen
 
+from coord.runtime.current import current_loop, serving
+from coord.runtime.loop import Event
+from coord.runtime.on_threads.loop import loop_of
+from coord.runtime.on_threads.scheduler import Scheduler, Task
 from coord.testing.deterministic import run_seeded
-from coord.transport.loop import Event, current_loop, serving
-from coord.transport.on_threads.loop import loop_of
-from coord.transport.on_threads.scheduler import Scheduler, Task
 
 NOTHING_LEFT: Final = "every task waits, and for nothing that will happen"
 

@@ -9,8 +9,9 @@ from typing import Protocol
 from attrs import define, field
 
 from coord.client.driver import Driver
+from coord.runtime.current import current_loop
+from coord.runtime.loop import Event, Loop
 from coord.testing.deterministic import Trace
-from coord.transport.loop import Event, Loop, current_loop
 from simulators.loops.cluster import Cluster
 from simulators.loops.network import Network
 from simulators.loops.virtual import VirtualRun

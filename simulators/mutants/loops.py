@@ -92,7 +92,7 @@ _ON_ASYNCIO: Final = (
         "asyncio",
         "shield nothing on asyncio",
         (
-            "coord.transport.on_asyncio.scopes",
+            "coord.runtime.on_asyncio.scopes",
             "        if scope.is_shield:\n            return scope\n",
             "        if scope.is_shield:\n            return None\n",
         ),
@@ -101,7 +101,7 @@ _ON_ASYNCIO: Final = (
         "asyncio",
         "forget a cancellation that was held back on asyncio",
         (
-            "coord.transport.on_asyncio.scopes",
+            "coord.runtime.on_asyncio.scopes",
             "        if self.is_shield:\n            _tell_again(task)\n"
             "        if self.owes:\n            _hand_on(task)\n",
             "",
@@ -113,13 +113,13 @@ _ON_THREADS: Final = (
     _mutant(
         "threads",
         "shield nothing for threads",
-        ("coord.transport.on_threads.scopes", "            if scope.is_shield:\n                return False\n", ""),
+        ("coord.runtime.on_threads.scopes", "            if scope.is_shield:\n                return False\n", ""),
     ),
     _mutant(
         "threads",
         "keep the timers in no order for threads",
         (
-            "coord.transport.on_threads.scheduler",
+            "coord.runtime.on_threads.scheduler",
             "        heapq.heappush(self._timers, (when, next(self._count), timer))\n",
             "        self._timers.append((when, next(self._count), timer))\n",
         ),
@@ -128,7 +128,7 @@ _ON_THREADS: Final = (
         "threads",
         "give up a timer by removing the first for threads",
         (
-            "coord.transport.on_threads.scheduler",
+            "coord.runtime.on_threads.scheduler",
             "        timer.call = None\n        self._stale += 1\n",
             "        self._timers[0][2].call = None\n        self._stale += 1\n",
         ),

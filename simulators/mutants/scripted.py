@@ -14,7 +14,7 @@ def _mutant(name: str, rule: str, test: str, *patches: tuple[str, str, str]) -> 
     return Mutant(name, rule, tuple(Patch(*patch) for patch in patches), seeds_max=1, setting=test)
 
 
-_SCOPES: Final = "coord.transport.on_asyncio.scopes"
+_SCOPES: Final = "coord.runtime.on_asyncio.scopes"
 _STREAMS: Final = "tests/etcd/test_slow_streams.py::"
 _ASYNCIO: Final = "tests/client/test_asyncio.py::"
 

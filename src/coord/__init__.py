@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from coord.client.sync.client import BlockingClient, connect_sync
     from coord.client.txn import create_revision, lease_of, mod_revision, value, version
     from coord.client.watch import Watch
-    from coord.transport.certificates import Tls
+    from coord.transport.tls.context import Tls
     from coord.types import Event, EventType, KeyValue, SortOrder, SortTarget, to_json
 
 
@@ -80,7 +80,7 @@ _HOMES = {
     "Settings": "coord.client.recipes.settings.aio",
     "SortOrder": "coord.types",
     "SortTarget": "coord.types",
-    "Tls": "coord.transport.certificates",
+    "Tls": "coord.transport.tls.context",
     "Watch": "coord.client.watch",
     "connect": "coord.client.client",
     "connect_sync": "coord.client.sync.client",

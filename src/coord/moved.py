@@ -10,6 +10,7 @@ from types import ModuleType
 from typing import Any, Final
 
 MOVED: Final[dict[str, str]] = {
+    "transport.certificates": "coord.transport.tls.context",
     "testing.cluster_programs": "coord.testing.programs",
     "client.blocking_watch": "coord.client.sync.watch",
     "client.blocking": "coord.client.sync.client",

@@ -12,10 +12,11 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
-from coord.transport.loop import Scope, current_loop
-from coord.transport.on_asyncio.loop import ASYNCIO as OF_ASYNCIO
-from coord.transport.on_threads.files import BusyError
-from coord.transport.on_threads.scheduler import Cancelled
+from coord.runtime.current import current_loop
+from coord.runtime.loop import Scope
+from coord.runtime.on_asyncio.loop import ASYNCIO as OF_ASYNCIO
+from coord.runtime.on_threads.files import BusyError
+from coord.runtime.on_threads.scheduler import Cancelled
 from simulators.loops.virtual import run_on_asyncio, run_on_threads
 
 

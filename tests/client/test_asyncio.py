@@ -364,7 +364,7 @@ def test_a_task_can_take_the_lock_of_a_generator_that_it_has_just_dropped() -> N
 def test_a_loop_that_is_closed_by_hand_does_not_complain_of_the_timer_of_links() -> None:
     program = """
 import asyncio
-from coord.transport.keeper import current_keeper
+from coord.transport.timer import current_keeper
 
 class Link:
     def on_tick(self, tick): ...

@@ -30,11 +30,11 @@ from coord.errors import ConnectionFailed, CoordError
 from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome, decode_answer, encode_hello
 from coord.protocol.release import OWN
-from coord.server.certificate_watch import WITHDRAWN
+from coord.server.tls.monitor import WITHDRAWN
 from coord.tools.certs.issue import make_authority
-from coord.transport.expiry import read_certificate
 from coord.transport.link import LinkFailed
-from coord.transport.websocket import open_link
+from coord.transport.tls.certificate import read_certificate
+from coord.transport.websocket.trio_handshake import open_link
 
 from .certificates import Files
 from .cluster import NodeProcess

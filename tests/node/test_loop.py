@@ -12,7 +12,7 @@ from attrs import define, field
 from trio.testing import wait_all_tasks_blocked
 
 from coord.node.loop import Loop
-from coord.transport.hub import current_hub
+from coord.runtime.poller import current_hub
 
 
 @define(eq=False)

@@ -10,7 +10,7 @@ import trio
 from coord.errors import ApiError, FailedPrecondition, PermissionDenied, Unauthenticated
 from coord.limits import LOGINS_PENDING_MAX
 from coord.mvcc.auth.store import Login
-from coord.node.clients.turns import WRONG_PER_S
+from coord.node.clients.login_throttle import WRONG_PER_S
 from coord.node.node import Node
 from coord.protocol.ops import Method, OldPassword, Op
 from coord.protocol.passwords import SALT_BYTES, hash_password

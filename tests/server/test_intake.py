@@ -30,7 +30,7 @@ from coord.server.connection import Connection
 from coord.transport.intake import LARGE_MESSAGE_BYTES, Steps, take_in_turns
 from coord.transport.link import CLOSE_TOO_BIG, LinkClosed
 from coord.transport.memory import MemoryWire
-from coord.transport.websocket import open_link
+from coord.transport.websocket.trio_handshake import open_link
 
 from .fake_node import get
 from .test_connection import Bench, bench, on_a_bench

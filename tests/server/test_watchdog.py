@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from coord.observe.log import RecordingLog
-from coord.server.health import Watchdog
+from coord.server.watchdog import Watchdog
 
 
 @pytest.mark.parametrize(("writing_s", "is_fed"), [(0.0, True), (0.5, True), (6.0, False)])

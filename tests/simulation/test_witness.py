@@ -12,11 +12,11 @@ from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.peer.frames import encode_frame
 from coord.protocol.peer.messages import AppendReply, PeerMessage, VoteReply
 from coord.raft.types import Configuration, HardState
+from coord.runtime.on_trio import TRIO
 from coord.testing.checks.durability import DurableLog, Unfounded, Witness
 from coord.testing.cluster import Cluster
 from coord.testing.sim.disk import SimDisk
 from coord.transport.memory import MemoryWire
-from coord.transport.on_trio import TRIO
 from simulators.nodes.scenes import others, play
 from tests.wal.rig import Rig, random_step
 

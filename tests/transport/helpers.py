@@ -11,9 +11,9 @@ from typing import Any
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from coord.transport.keeper import TICK_S
 from coord.transport.link import Link
-from coord.transport.socket_link import SocketLink
+from coord.transport.timer import TICK_S
+from coord.transport.websocket.link import SocketLink
 
 MASK = b"\x01\x02\x03\x04"
 CONT, TEXT, BINARY, CLOSE, PING, PONG = 0, 1, 2, 8, 9, 10

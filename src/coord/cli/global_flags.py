@@ -20,7 +20,7 @@ from coord.tools.errors import EXIT_ARGUMENTS, EXIT_CONNECTION, EXIT_ERROR, EXIT
 if TYPE_CHECKING:
     from coord.cli.output.printer import Printer
     from coord.client.sync.client import BlockingClient
-    from coord.transport.certificates import Tls
+    from coord.transport.tls.context import Tls
 
 GLOBAL_FLAGS: Final = (
     Flag(
@@ -218,7 +218,7 @@ def settings_of(line: Parsed, environ: Mapping[str, str] | None = None) -> Setti
 def _tls_of(ca_file: str, cert_file: str, key_file: str, is_unchecked: bool) -> Tls | None:
     if not (ca_file or cert_file or key_file or is_unchecked):
         return None
-    from coord.transport.certificates import Tls  # only for who uses it: it loads OpenSSL
+    from coord.transport.tls.context import Tls  # only for who uses it: it loads OpenSSL
 
     return Tls(ca_file=ca_file, cert_file=cert_file, key_file=key_file, verify=not is_unchecked)
 

@@ -39,11 +39,12 @@ from coord.client.txn import Compare, Key, Operation, interval, key_bytes, value
 from coord.client.watch import Watch
 from coord.errors import CoordError, PermissionDenied, ResourceExhausted
 from coord.protocol.ops import Method, Op
-from coord.transport.loop import Event, Nursery, current_loop
+from coord.runtime.current import current_loop
+from coord.runtime.loop import Event, Nursery
 from coord.types import KeyValue, LeaseId, Revision
 
 if TYPE_CHECKING:
-    from coord.transport.certificates import Tls
+    from coord.transport.tls.context import Tls
 
 Answer = TypeVar("Answer")
 _PUT = int(Op.PUT)

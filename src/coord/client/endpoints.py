@@ -11,7 +11,7 @@ from typing import Final
 from attrs import define, field, frozen
 
 from coord.client.log import LOG
-from coord.transport.names import is_looked_up
+from coord.transport.resolver import is_looked_up
 
 PORT_DEFAULT: Final = 7379
 ENDPOINTS_DEFAULT: Final = f"127.0.0.1:{PORT_DEFAULT}"

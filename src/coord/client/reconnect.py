@@ -16,12 +16,12 @@ from coord.limits import HANDSHAKE_TIMEOUT_S, SERVER_MESSAGE_BYTES_MAX, TOKEN_LI
 from coord.protocol import client_protocol as protocol
 from coord.protocol.cluster_ids import is_successor
 from coord.protocol.ops import SUBPROTOCOL, Method
-from coord.transport.dial import open_link
+from coord.runtime.loop import Event, Nursery
 from coord.transport.link import CLOSE_TRY_LATER, Link, LinkClosed, LinkFailed
-from coord.transport.loop import Event, Nursery
+from coord.transport.websocket.dial import open_link
 
 if TYPE_CHECKING:
-    from coord.transport.certificates import Tls
+    from coord.transport.tls.context import Tls
 
 Dial = Callable[[Endpoint, float], Awaitable[Link]]
 """Opens a link to an endpoint within this many seconds. Raises `LinkFailed`."""
@@ -36,7 +36,7 @@ _AUTHENTICATE: Final = int(Method.AUTHENTICATE)
 async def dial_websocket(endpoint: Endpoint, timeout: float, tls: Tls | None = None) -> Link:
     """Open a WebSocket to a node. Raises `LinkFailed`."""
     if endpoint.is_tls and tls is None:
-        from coord.transport.certificates import Tls  # only for who uses it: it loads OpenSSL
+        from coord.transport.tls.context import Tls  # only for who uses it: it loads OpenSSL
 
         tls = Tls()
     return await open_link(

@@ -10,7 +10,7 @@ from coord.codec import decode_trusted
 from coord.errors import ApiError
 from coord.limits import KIB
 from coord.mvcc.auth.store import STRANGER, Login
-from coord.node.clients.conversation import Conversation
+from coord.node.clients.sink import Conversation
 from coord.node.ports import NodePort
 from coord.node.reads.views import SlicedSink, View
 from coord.observe.metrics import Metrics

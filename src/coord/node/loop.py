@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 
 import trio
 
-from coord.transport.hub import Hub, existing_hub
+from coord.runtime.poller import Hub, existing_hub
 
 STALL_S = 0.05
 

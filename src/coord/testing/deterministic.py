@@ -23,7 +23,7 @@ from typing import Any, TypeVar
 import trio
 import trio.testing
 
-from coord.transport.loop import current_loop
+from coord.runtime.current import current_loop
 
 Result = TypeVar("Result")
 

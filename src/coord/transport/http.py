@@ -22,11 +22,11 @@ import trio
 from attrs import define, field, frozen
 
 from coord.limits import CLOSE_TIMEOUT_S, FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT_S, HTTP_HEAD_BYTES_MAX
-from coord.transport.dial import HeadTooLargeError, read_head, write_all
 from coord.transport.link import CLIENT_PATIENCE, Link, Patience
-from coord.transport.names import peer_name
-from coord.transport.tls import TlsSocket, secure
-from coord.transport.websocket import upgrade
+from coord.transport.resolver import peer_name
+from coord.transport.tls.socket import TlsSocket, secure
+from coord.transport.websocket.dial import HeadTooLargeError, read_head, write_all
+from coord.transport.websocket.trio_handshake import upgrade
 
 _HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\n"
 _HTTP2_REFUSAL: Final = (

@@ -6,10 +6,11 @@ from collections import deque
 from enum import Enum
 from typing import Final
 
-from coord.transport.frames import close_reason
-from coord.transport.keeper import Keeper, current_keeper, ticks
+from coord.runtime.current import current_loop
+from coord.runtime.loop import Loop
 from coord.transport.link import CLOSE_ABNORMAL, CLOSE_NORMAL, Link, LinkClosed, LinkEnd, Patience
-from coord.transport.loop import Loop, current_loop
+from coord.transport.timer import Keeper, current_keeper, ticks
+from coord.transport.websocket.frames import close_reason
 
 WINDOW_BYTES: Final = 256 * 1024
 """How much an end accepts without a reader, like a socket's buffers. The rest stays with the sender."""

@@ -19,7 +19,7 @@ from coord.client.recipes.registration.checks import (
     ask_health,
     parse_check,
 )
-from coord.transport.on_trio import TRIO
+from coord.runtime.on_trio import TRIO
 
 
 def test_checks_are_written_as_urls() -> None:

@@ -9,7 +9,7 @@ from coord.client.client import Client
 from coord.client.recipes.lock.aio import Lookout
 from coord.client.recipes.session.aio import Session
 from coord.errors import LockLost
-from coord.transport.loop import current_loop
+from coord.runtime.current import current_loop
 from tests.client.trio_fakes import Network, run, settle
 
 from .machine_node import MachineNode

@@ -175,7 +175,7 @@ def test_workers_of_multiprocessing_may_be_given_a_client() -> None:
 
 def test_a_fork_leaves_no_thread_of_a_look_up_to_wait_for(monkeypatch: pytest.MonkeyPatch) -> None:
     with listening(FakeNode()) as (listener,):
-        real, is_slow, is_over = coord.transport.names.socket.getaddrinfo, True, threading.Event()
+        real, is_slow, is_over = coord.transport.resolver.socket.getaddrinfo, True, threading.Event()
 
         def look_up(host: str, port: int, **options: int) -> object:
             if is_slow:
@@ -185,7 +185,7 @@ def test_a_fork_leaves_no_thread_of_a_look_up_to_wait_for(monkeypatch: pytest.Mo
         monkeypatch.setattr("socket.getaddrinfo", look_up)
         with coord.connect_sync(f"a.example:{listener.port}", timeout=15) as client:
             waiting, _ = in_thread(lambda: client.put("k", b"v"))
-            wait_until(lambda: bool(coord.transport.names._under_way))
+            wait_until(lambda: bool(coord.transport.resolver._under_way))
             is_slow = False
             assert in_child(lambda: client.put("k", b"v")) == "2"
             is_over.set()

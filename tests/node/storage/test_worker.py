@@ -10,7 +10,7 @@ import trio
 from attrs import define, field
 
 from coord.node.storage.worker import QUICK_S, SAVED_S, TRUSTED_S, ThreadWorker
-from coord.transport.hub import current_hub
+from coord.runtime.poller import current_hub
 
 QUICK_JOBS = round(TRUSTED_S / QUICK_S)
 """After this many jobs that take no time, the worker runs jobs in place."""

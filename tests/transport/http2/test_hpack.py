@@ -8,10 +8,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coord.transport.http2 import huffman
-from coord.transport.http2.answers import ending, opening
 from coord.transport.http2.frames import ConnectionFault
 from coord.transport.http2.hpack import HeaderTable
-from coord.transport.http2.requests import RequestReader
+from coord.transport.http2.request_headers import RequestReader
+from coord.transport.http2.response_headers import ending, opening
 from tests.transport.http2.helpers import CALL, HEADERS_OF_CALL
 
 NAMES = st.sampled_from([":path", "grpc-timeout", "token", "te", "content-type"]) | st.text("abcxyz-", min_size=1)

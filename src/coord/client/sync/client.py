@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from coord.client.recipes.session.sync import BlockingSession
     from coord.client.recipes.settings.state import Made
     from coord.client.recipes.settings.sync import BlockingSettings
-    from coord.transport.certificates import Tls
+    from coord.transport.tls.context import Tls
 
 Answer = TypeVar("Answer")
 

@@ -32,7 +32,7 @@ from coord.types import Revision
 
 if TYPE_CHECKING:
     from coord.client.recipes.lease.keepalive import Kept
-    from coord.transport.certificates import Tls
+    from coord.transport.tls.context import Tls
 
 Answer = TypeVar("Answer")
 Outcome = TypeVar("Outcome")

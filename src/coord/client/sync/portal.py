@@ -24,10 +24,10 @@ from coord.client.reconnect import Dial, Keeping
 from coord.client.sync import threads as background
 from coord.errors import ClientClosed
 from coord.protocol.client_protocol import milliseconds
-from coord.transport.loop import serving
-from coord.transport.on_threads.loop import loop_of
-from coord.transport.on_threads.scheduler import Scheduler, Task
-from coord.transport.on_threads.scopes import Nursery, Scope
+from coord.runtime.current import serving
+from coord.runtime.on_threads.loop import loop_of
+from coord.runtime.on_threads.scheduler import Scheduler, Task
+from coord.runtime.on_threads.scopes import Nursery, Scope
 
 if TYPE_CHECKING:
     from coord.client.recipes.lease.keepalive import Keeper

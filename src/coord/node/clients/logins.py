@@ -22,10 +22,10 @@ from coord.limits import LOGIN_FAILURES_KEPT, LOGIN_PASSWORD_LENGTH_MAX, TOKEN_L
 from coord.mvcc.auth.store import Login, invalid_token
 from coord.mvcc.machine import StateMachine
 from coord.node.clients import tokens
-from coord.node.clients.guests import Guests
+from coord.node.clients.connected import Guests
+from coord.node.clients.login_throttle import Turns
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_ok, reply_value
-from coord.node.clients.turns import Turns
 from coord.node.ports import Log, Sink, Worker
 from coord.node.reads.reader import Read, Reader, Serve
 from coord.node.watches.delivery import Watch

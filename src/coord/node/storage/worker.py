@@ -20,7 +20,7 @@ from typing import Any, Final, TypeVar
 import trio
 
 from coord.node.ports import Worker
-from coord.transport.hub import current_hub
+from coord.runtime.poller import current_hub
 
 CLOSE_TIMEOUT_S = 5.0
 QUICK_S: Final = 0.0005

@@ -29,7 +29,7 @@ from coord.protocol.bodies import encode_body
 from coord.protocol.id_run import IdRun, each_reply
 from coord.protocol.ops import PEER_SUBPROTOCOL, Method, Op
 from coord.protocol.release import OWN, Release
-from coord.server.gateway import Gateway
+from coord.server.client_listener import Gateway
 from coord.store.data_directory import DataDirectory, open_data_directory
 from coord.store.store import Store
 from coord.testing.sim.backend import SimBackend

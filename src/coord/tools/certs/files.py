@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPri
 from coord.tools.cert_subjects import AUTHORITY_DAYS, CERTIFICATE_DAYS, OWN_HOSTS, read_host
 from coord.tools.certs.issue import Pair, fits, is_signed, make_authority, make_node
 from coord.tools.errors import CommandError
-from coord.transport.certificates import read_pem
+from coord.transport.tls.context import read_pem
 
 AUTHORITY: Final = "ca"
 _LOCAL: Final = "localhost"

@@ -31,8 +31,8 @@ from coord.errors import (
 from coord.limits import MIB
 from coord.tools.errors import CommandError
 from coord.tools.mirror.changes import PageSize
-from coord.transport.certificates import Tls
-from coord.transport.tls import explain as tls_reason
+from coord.transport.tls.context import Tls
+from coord.transport.tls.socket import explain as tls_reason
 from coord.types import prefix_end
 
 Answer = TypeVar("Answer")

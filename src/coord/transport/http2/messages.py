@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-from coord.transport.http2.requests import INTERNAL, RESOURCE_EXHAUSTED
+from coord.transport.http2.request_headers import INTERNAL, RESOURCE_EXHAUSTED
 from coord.transport.http2.stream import Stream
 
 PREFIX_BYTES: Final = 5

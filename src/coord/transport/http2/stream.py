@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 
-from coord.transport.http2.answers import OPENING
+from coord.transport.http2.response_headers import OPENING
 
 
 class Stream:

@@ -12,7 +12,7 @@ from coord.client.recipes.discovery.instances import Instance
 from coord.client.recipes.discovery.state import ServiceView
 from coord.client.txn import Key
 from coord.errors import ClientClosed
-from coord.transport.loop import Nursery
+from coord.runtime.loop import Nursery
 from coord.types import prefix_end
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from coord.client.log import LOG
 from coord.client.recipes.lease.deadline import Tenure
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import ask
-from coord.transport.loop import Nursery
+from coord.runtime.loop import Nursery
 
 TTL_S_DEFAULT: Final = 10
 RENEWALS: Final = 3

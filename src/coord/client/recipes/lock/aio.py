@@ -14,7 +14,7 @@ from coord.client.recipes.lock.state import Held, Shareable
 from coord.client.recipes.lock.steps import Contender
 from coord.client.recipes.runner.aio import run
 from coord.errors import ClientClosed, CoordError, LockTimeout, OwnershipLost
-from coord.transport.loop import Loop, Nursery, Scope
+from coord.runtime.loop import Loop, Nursery, Scope
 
 if TYPE_CHECKING:
     from coord.client.recipes.session.aio import Session

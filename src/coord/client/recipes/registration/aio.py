@@ -13,7 +13,7 @@ from coord.client.recipes.registration.checks import Checking, Health, watch_hea
 from coord.client.recipes.registration.steps import RETRY_S, Place, Registrar, place_of
 from coord.client.recipes.runner.aio import run
 from coord.errors import ClientClosed, ConnectionFailed, DeadlineExceeded, NotFound, Unavailable
-from coord.transport.loop import Nursery
+from coord.runtime.loop import Nursery
 from coord.types import LeaseId
 
 if TYPE_CHECKING:

@@ -22,7 +22,7 @@ from coord.client.recipes.registration.steps import Registrar, place_of
 from coord.client.recipes.runner.sync import GOODBYE_S
 from coord.client.sync import threads as background
 from coord.errors import ClientClosed
-from coord.transport.loop import Nursery
+from coord.runtime.loop import Nursery
 from coord.types import LeaseId
 
 if TYPE_CHECKING:

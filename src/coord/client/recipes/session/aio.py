@@ -26,7 +26,7 @@ from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import TimeIsUp, ask
 from coord.client.txn import Key, integer
 from coord.errors import CoordError, LockTimeout, OutcomeUnknown
-from coord.transport.loop import Nursery
+from coord.runtime.loop import Nursery
 from coord.types import LEASE_ID_MAX, LeaseId
 
 _CLOSING_PASSES: Final = 3

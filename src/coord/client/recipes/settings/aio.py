@@ -10,7 +10,7 @@ from coord.client.recipes.cache.aio import LiveRange
 from coord.client.recipes.settings.state import Made, SettingsView
 from coord.client.txn import Key
 from coord.errors import ClientClosed
-from coord.transport.loop import Nursery
+from coord.runtime.loop import Nursery
 from coord.types import prefix_end
 
 if TYPE_CHECKING:

@@ -1,0 +1,155 @@
+"""What links and clients need from an event loop, so that the same code runs on Trio, on asyncio and for threads.
+
+Names and meanings are those of Trio. `on_trio`, `on_asyncio` and `on_threads` provide them.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
+from types import TracebackType
+from typing import Any, Protocol, Self
+
+from attrs import frozen
+
+
+class Event(Protocol):
+    """Something that happens once."""
+
+    def set(self) -> None:
+        """Wake all waiting tasks."""
+
+    def is_set(self) -> bool:
+        """Return True if it has happened."""
+
+    async def wait(self) -> None:
+        """Return once it has happened."""
+
+
+class Scope(Protocol):
+    """A block that can be cancelled, or that is protected from outside cancellation."""
+
+    deadline: float
+
+    @property
+    def cancelled_caught(self) -> bool:
+        """Return True if the block ended because it was cancelled."""
+
+    def cancel(self) -> None:
+        """Cancel the block."""
+
+    def __enter__(self) -> Self: ...
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool: ...
+
+
+class Nursery(Protocol):
+    """Tasks that end before their block does."""
+
+    @property
+    def cancel_scope(self) -> Scope:
+        """The scope of the block and its tasks."""
+
+    def start_soon(self, function: Callable[..., Awaitable[object]], /, *args: Any) -> None:
+        """Start a task."""
+
+
+class ParkingLot(Protocol):
+    """A place where tasks wait for a change."""
+
+    async def park(self) -> None:
+        """Wait for the next change."""
+
+    def unpark_all(self) -> object:
+        """Wake all waiting tasks."""
+
+
+class Pace(Protocol):
+    """The rate of messages."""
+
+    def sent(self) -> None:
+        """Note that something was sent."""
+
+
+class Attendance(Protocol):
+    """Handles events of sockets with plain function calls."""
+
+    @property
+    def pace(self) -> Pace:
+        """The rate of messages here."""
+
+    async def attend(self, fd: int, on_readable: Callable[[], None]) -> None:
+        """Call `on_readable` whenever the socket is readable or broken, until `dismiss`. Raises what it raises."""
+
+    def dismiss(self, fd: int) -> None:
+        """End `attend` for this socket, if it is running. Call this before closing the socket."""
+
+
+class Lock(Protocol):
+    """A lock that tasks get in the order of their requests."""
+
+    def locked(self) -> bool:
+        """Return True if a task has the lock."""
+
+    async def __aenter__(self) -> Any: ...
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None: ...
+
+
+@frozen
+class Loop:
+    """The functions of an event loop. Without a description, they do what Trio's functions of the same name do."""
+
+    event: Callable[[], Event]
+    lock: Callable[[], Lock]
+    parking_lot: Callable[[], ParkingLot]
+    scope: Callable[..., Scope]
+    """Takes `deadline` and `shield`."""
+    nursery: Callable[[], AbstractAsyncContextManager[Nursery]]
+    now: Callable[[], float]
+    clock: Callable[[], Callable[[], float]]
+    """Returns the `now` function of this run, which is faster."""
+    sleep: Callable[[float], Awaitable[object]]
+    sleep_until: Callable[[float], Awaitable[object]]
+    sleep_forever: Callable[[], Awaitable[object]]
+    checkpoint: Callable[[], Awaitable[object]]
+    checkpoint_if_cancelled: Callable[[], Awaitable[object]]
+    shielded_checkpoint: Callable[[], Awaitable[object]]
+    task: Callable[[], Any]
+    """Returns the current task."""
+    has_ended: Callable[[Any], bool]
+    """Returns True if a task has ended."""
+    name_of: Callable[[Any], str]
+    """Returns the name of a task."""
+    run: Callable[[], object]
+    """Returns an object that identifies this run of the event loop."""
+    wait: Callable[[Callable[[Any], Any]], Awaitable[object]]
+    """Waits until `wake` is called. If the task is cancelled, it calls its argument, which returns `gone` to end the
+    wait, or `stays` to go on waiting."""
+    wake: Callable[[Any], None]
+    """Wakes a task that waits in `wait`."""
+    gone: object
+    stays: object
+    spawn: Callable[..., object]
+    """Starts a task that runs until the event loop ends. It takes a `name`."""
+    wait_readable: Callable[[int], Awaitable[object]]
+    wait_writable: Callable[[int], Awaitable[object]]
+    notify_closing: Callable[[int], None]
+    attendance: Callable[[], Attendance | None]
+    """Returns what reads the sockets of links, or None if the system has no `epoll` for it."""
+    cancelled: type[BaseException]
+    closed: type[Exception]
+    """Raised in a task that waits for a file that is closed."""
+    busy: type[Exception]
+    """Raised in a second task where only one may wait."""
+    nests_scopes: bool = True
+    """True if a task must leave its scopes in reverse order."""
+
+    def within(self, seconds: float, *, shield: bool = False) -> Scope:
+        """Return a scope that is cancelled after `seconds`."""
+        return self.scope(deadline=self.now() + seconds if seconds != math.inf else math.inf, shield=shield)

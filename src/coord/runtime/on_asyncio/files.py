@@ -1,0 +1,110 @@
+"""Waits for file descriptors under asyncio."""
+
+from __future__ import annotations
+
+import asyncio
+from asyncio import Task
+from collections.abc import Callable
+from typing import Any, Final
+
+from coord.runtime.on_asyncio.scopes import GONE, current_task, wait, wake
+
+
+class ClosedError(Exception):
+    """A file was closed while a task waited for it."""
+
+
+_awaited: Final[dict[int, dict[Task[Any], Callable[[int], object]]]] = {}
+"""For each file, the waiting task and a function that removes it from the event loop."""
+
+
+async def wait_readable(fd: int) -> None:
+    """Wait until the file is readable. Raises `ClosedError` if it is closed meanwhile."""
+    loop = asyncio.get_running_loop()
+    await _wait_file(fd, loop.add_reader, loop.remove_reader)
+
+
+async def wait_writable(fd: int) -> None:
+    """Wait until the file is writable. Raises `ClosedError` if it is closed meanwhile."""
+    loop = asyncio.get_running_loop()
+    await _wait_file(fd, loop.add_writer, loop.remove_writer)
+
+
+async def _wait_file(fd: int, add: Callable[..., object], remove: Callable[[int], object]) -> None:
+    task, waiting = current_task(), _awaited.setdefault(fd, {})
+    waiting[task] = remove
+    is_ready = False
+
+    def tell() -> None:
+        nonlocal is_ready
+        is_ready = True
+        remove(fd)
+        wake(task)
+
+    add(fd, tell)
+    try:
+        await wait(lambda _: GONE)
+        if not is_ready:
+            raise ClosedError
+    finally:
+        if waiting.pop(task, None) is not None and not is_ready:
+            remove(fd)
+        if not waiting:
+            _awaited.pop(fd, None)
+
+
+def notify_closing(fd: int) -> None:
+    """Wake the tasks that wait for a file, because it will be closed."""
+    waiting = _awaited.get(fd, {})
+    for task, remove in tuple(waiting.items()):
+        del waiting[task]
+        remove(fd)
+        wake(task)
+
+
+class _Pace:
+    """A client does not need to measure its rate of messages."""
+
+    def sent(self) -> None:
+        """Note that something was sent."""
+
+
+class Attendance:
+    """Handles events of sockets with plain function calls, like the hub for Trio."""
+
+    def __init__(self) -> None:
+        self.pace = _Pace()
+        self._loop = asyncio.get_running_loop()
+        self._errors: dict[int, BaseException] = {}
+        self._tasks: dict[int, Task[Any]] = {}
+
+    async def attend(self, fd: int, on_readable: Callable[[], None]) -> None:
+        """Call `on_readable` whenever the socket is readable or broken, until `dismiss`. Raises what it raises."""
+
+        def look() -> None:
+            try:
+                on_readable()
+            except BaseException as error:
+                self._errors[fd] = error
+                self.dismiss(fd)
+
+        def abort(_: object) -> object:
+            self._forget(fd)
+            return GONE
+
+        self._tasks[fd] = current_task()
+        self._loop.add_reader(fd, look)
+        await wait(abort)
+        if (error := self._errors.pop(fd, None)) is not None:
+            raise error
+
+    def dismiss(self, fd: int) -> None:
+        """End `attend` for this socket, if it is running. Call this before closing the socket."""
+        if (task := self._forget(fd)) is not None:
+            wake(task)
+
+    def _forget(self, fd: int) -> Task[Any] | None:
+        task = self._tasks.pop(fd, None)
+        if task is not None:
+            self._loop.remove_reader(fd)
+        return task

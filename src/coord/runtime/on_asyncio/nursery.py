@@ -1,0 +1,108 @@
+"""Tasks that end before their block does, for asyncio."""
+
+from __future__ import annotations
+
+import asyncio
+from asyncio import CancelledError, Task
+from collections.abc import Awaitable, Callable, Coroutine
+from inspect import CORO_CREATED, getcoroutinestate, iscoroutine
+from types import TracebackType
+from typing import Any, Self, cast
+
+from coord.runtime.on_asyncio.scopes import GONE, Scope, current_task, wait, wake
+
+
+class _ScopeOfTasks(Scope):
+    """The scope of a nursery. It also cancels its tasks."""
+
+    __slots__ = ("tasks",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.tasks: set[Task[Any]] = set()
+
+    def cancel(self) -> None:
+        """Cancel the block and its tasks."""
+        self.cancel_tasks()
+        super().cancel()
+
+    def tell(self) -> None:
+        """Cancel the block. Another task may be about to leave it, as asyncio does for a dropped generator."""
+        if (task := asyncio.current_task()) is None or task in self.tasks:
+            super().tell()
+        elif self._is_active:
+            self._task.get_loop().call_soon(self.tell)
+
+    def end_block(self) -> None:
+        """Spare the task that entered the block, if another one leaves it."""
+        self._is_active = self._task is current_task()
+
+    def cancel_tasks(self) -> None:
+        """Cancel the tasks. A new one first runs up to its first wait, or its `finally` would never run."""
+        for task in self.tasks:
+            if _has_begun(task):
+                task.cancel()
+            else:
+                task.get_loop().call_soon(task.cancel)
+
+
+def _has_begun(task: Task[Any]) -> bool:
+    coroutine = task.get_coro()  # None if an eager task has ended at once
+    return not iscoroutine(coroutine) or getcoroutinestate(coroutine) != CORO_CREATED
+
+
+class Nursery:
+    """Tasks that end before their block does."""
+
+    def __init__(self) -> None:
+        self.cancel_scope = _ScopeOfTasks()
+        self._errors: list[BaseException] = []
+        self._parent: Task[Any] | None = None
+        """The task that waits for the others at the end of the block."""
+
+    @property
+    def child_tasks(self) -> set[Task[Any]]:
+        """The tasks that are still running."""
+        return self.cancel_scope.tasks
+
+    def start_soon(self, function: Callable[..., Awaitable[object]], /, *args: Any) -> None:
+        """Start a task."""
+        loop = asyncio.get_running_loop()
+        task = loop.create_task(cast("Coroutine[Any, Any, object]", function(*args)))
+        self.cancel_scope.tasks.add(task)
+        task.add_done_callback(self._ended)
+        if self.cancel_scope.cancel_called:
+            # The new task runs up to its first wait before it is cancelled.
+            loop.call_soon(task.cancel)
+
+    def _ended(self, task: Task[Any]) -> None:
+        self.cancel_scope.tasks.discard(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._errors.append(error)
+            self.cancel_scope.cancel()
+        if not self.cancel_scope.tasks and self._parent is not None:
+            wake(self._parent)
+
+    async def __aenter__(self) -> Self:
+        self.cancel_scope.__enter__()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool:
+        left, scope, self._parent = error, self.cancel_scope, current_task()
+        scope.end_block()
+        while scope.tasks:
+            if left is not None:
+                scope.cancel_tasks()
+            try:
+                await wait(lambda _: GONE)
+            except CancelledError as cancelled:
+                left = left or cancelled
+        is_caught = scope.__exit__(None if left is None else type(left), left, None)
+        if self._errors:
+            errors = [*self._errors, *([left] if isinstance(left, Exception) else [])]
+            raise BaseExceptionGroup("tasks of a client have failed", errors)
+        if left is not error and left is not None and not is_caught:
+            raise left
+        return is_caught

@@ -1,0 +1,139 @@
+"""Waits for file descriptors."""
+
+from __future__ import annotations
+
+import math
+import select
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from coord.runtime.on_threads.scheduler import Scheduler, Task
+
+GONE: Final = object()
+"""Returned by a function that ends the wait of a cancelled task."""
+
+_READ: Final = select.POLLIN
+_WRITE: Final = select.POLLOUT
+_FAILED: Final = ~(select.POLLIN | select.POLLOUT)
+"""Errors and hang-ups, which wake readers and writers."""
+
+
+class ClosedError(Exception):
+    """A file was closed while a task waited for it."""
+
+
+class BusyError(RuntimeError):
+    """Another task is waiting for the same thing already."""
+
+
+class _Pace:
+    """A client does not need to measure its rate of messages."""
+
+    def sent(self) -> None:
+        """Note that something was sent."""
+
+
+class Files:
+    """The files that tasks wait for, and those whose events are handled by plain functions."""
+
+    def __init__(self, scheduler: Scheduler) -> None:
+        self.pace = _Pace()
+        self._scheduler = scheduler
+        self._poll = select.poll()
+        self._waiting: dict[tuple[int, int], Task] = {}
+        """For each file and event, the task that waits for it."""
+        self._handlers: dict[int, Callable[[], None]] = {}
+        self._attending: dict[int, Task] = {}
+
+    def look(self, pause_s: float) -> None:
+        """Handle the events of all files. Wait for at most `pause_s` if there are none."""
+        for fd, events in self._poll.poll(math.ceil(max(pause_s, 0.0) * 1000)):
+            if (handle := self._handlers.get(fd)) is not None and events & ~_WRITE:
+                handle()
+            for event in (_READ, _WRITE):
+                if events & (event | _FAILED) and (task := self._waiting.pop((fd, event), None)) is not None:
+                    self._watch(fd)
+                    self._scheduler.wake(task)
+
+    def _watch(self, fd: int) -> None:
+        """Tell the system which events of a file are of interest now."""
+        events = _READ if fd in self._handlers or (fd, _READ) in self._waiting else 0
+        if (fd, _WRITE) in self._waiting:
+            events |= _WRITE
+        if events:
+            self._poll.register(fd, events)
+        else:
+            self._poll.unregister(fd)
+
+    # ---- tasks that wait
+
+    async def wait_readable(self, fd: int) -> None:
+        """Wait until the file is readable. Raises `ClosedError` if it is closed meanwhile."""
+        await self._wait(fd, _READ)
+
+    async def wait_writable(self, fd: int) -> None:
+        """Wait until the file is writable. Raises `ClosedError` if it is closed meanwhile."""
+        await self._wait(fd, _WRITE)
+
+    async def _wait(self, fd: int, event: int) -> None:
+        if (fd, event) in self._waiting:
+            raise BusyError("another task already waits for this file")
+        task = self._scheduler.current
+        assert task is not None
+
+        def abort(_: object) -> object:
+            del self._waiting[fd, event]
+            self._watch(fd)
+            return GONE
+
+        self._waiting[fd, event] = task
+        self._watch(fd)
+        await self._scheduler.wait(abort)
+
+    def notify_closing(self, fd: int) -> None:
+        """Wake the tasks that wait for a file, because it will be closed."""
+        for event in (_READ, _WRITE):
+            if (task := self._waiting.pop((fd, event), None)) is not None:
+                self._watch(fd)
+                self._scheduler.fail(task, ClosedError("the file was closed"))
+
+    # ---- plain functions that handle events
+
+    def attend_always(self, fd: int, on_readable: Callable[[], None]) -> None:
+        """Call `on_readable` whenever the file is readable. It must not raise."""
+        self._handlers[fd] = on_readable
+        self._watch(fd)
+
+    async def attend(self, fd: int, on_readable: Callable[[], None]) -> None:
+        """Call `on_readable` whenever the socket is readable or broken, until `dismiss`. Raises what it raises."""
+        scheduler = self._scheduler
+        task = scheduler.current
+        assert task is not None
+
+        def handle() -> None:
+            try:
+                on_readable()
+            except BaseException as error:
+                self._forget(fd)
+                scheduler.fail(task, error)
+
+        def abort(_: object) -> object:
+            self._forget(fd)
+            return GONE
+
+        self._attending[fd] = task
+        self.attend_always(fd, handle)
+        await scheduler.wait(abort)
+
+    def dismiss(self, fd: int) -> None:
+        """End `attend` for this socket, if it is running. Call this before closing the socket."""
+        if (task := self._forget(fd)) is not None:
+            self._scheduler.wake(task)
+
+    def _forget(self, fd: int) -> Task | None:
+        task = self._attending.pop(fd, None)
+        if task is not None:
+            del self._handlers[fd]
+            self._watch(fd)
+        return task

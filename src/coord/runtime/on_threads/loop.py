@@ -1,0 +1,100 @@
+"""The functions of an event loop for a blocking client."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any
+
+from coord.runtime.loop import Loop
+from coord.runtime.on_threads.files import GONE, BusyError, ClosedError
+from coord.runtime.on_threads.scheduler import STAYS, Cancelled, Scheduler, Task
+from coord.runtime.on_threads.scopes import Nursery, Scope
+from coord.runtime.primitives import Event, Lock, ParkingLot
+
+
+def _leave(_: object) -> object:
+    return GONE
+
+
+def _nothing(*_: object) -> None:
+    pass
+
+
+class _Pauses:
+    """Waits for time, or for other tasks."""
+
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
+
+    async def sleep_forever(self) -> None:
+        await self._scheduler.wait(_leave)
+
+    async def sleep_until(self, deadline: float) -> None:
+        scheduler, task = self._scheduler, self._scheduler.current
+        assert task is not None
+        timer = scheduler.at(deadline, partial(scheduler.wake, task))
+        try:
+            await scheduler.wait(_leave)
+        finally:
+            scheduler.give_up(timer)
+
+    async def sleep(self, seconds: float) -> None:
+        await self.sleep_until(self._scheduler.now() + seconds)
+
+    async def checkpoint_if_cancelled(self) -> None:
+        task = self._scheduler.current
+        assert task is not None
+        if task.scope is not None and task.scope.is_cancelled():
+            await self._scheduler.wait(_leave)
+
+    async def checkpoint(self) -> None:
+        await self._scheduler.shielded_checkpoint()
+        await self.checkpoint_if_cancelled()
+
+
+def loop_of(scheduler: Scheduler) -> Loop:
+    """Return the functions of the event loop that `scheduler` runs."""
+    pauses = _Pauses(scheduler)
+
+    def spawn(function: Callable[..., Coroutine[Any, Any, object]], *args: Any, name: str = "") -> None:
+        scheduler.start(function(*args), None, _nothing, name)
+
+    def has_ended(task: Task) -> bool:
+        return task.has_ended
+
+    def name_of(task: Task) -> str:
+        return task.name
+
+    loop = Loop(
+        event=lambda: Event(loop),
+        lock=lambda: Lock(loop),
+        parking_lot=lambda: ParkingLot(loop),
+        scope=partial(Scope, scheduler),
+        nursery=partial(Nursery, scheduler),
+        now=scheduler.now,
+        clock=lambda: scheduler.now,
+        sleep=pauses.sleep,
+        sleep_until=pauses.sleep_until,
+        sleep_forever=pauses.sleep_forever,
+        checkpoint=pauses.checkpoint,
+        checkpoint_if_cancelled=pauses.checkpoint_if_cancelled,
+        shielded_checkpoint=scheduler.shielded_checkpoint,
+        task=lambda: scheduler.current,
+        has_ended=has_ended,
+        name_of=name_of,
+        run=lambda: scheduler,
+        wait=scheduler.wait,
+        wake=scheduler.wake,
+        gone=GONE,
+        stays=STAYS,
+        spawn=spawn,
+        wait_readable=scheduler.files.wait_readable,
+        wait_writable=scheduler.files.wait_writable,
+        notify_closing=scheduler.files.notify_closing,
+        attendance=lambda: scheduler.files,
+        cancelled=Cancelled,
+        closed=ClosedError,
+        busy=BusyError,
+    )
+    return loop

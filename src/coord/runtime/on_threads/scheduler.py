@@ -1,0 +1,246 @@
+"""Runs the tasks of an event loop, its timers, and what other threads ask for."""
+
+from __future__ import annotations
+
+import heapq
+import itertools
+import math
+import socket
+import time
+from collections import deque
+from collections.abc import Callable, Coroutine, Generator
+from contextlib import suppress
+from contextvars import copy_context
+from types import coroutine
+from typing import TYPE_CHECKING, Any, Final
+
+from coord.runtime.on_threads.files import GONE, Files
+
+if TYPE_CHECKING:
+    from coord.runtime.on_threads.scopes import Scope
+
+STAYS: Final = object()
+SLEEP_S_MAX: Final = 3600.0
+STALE_TIMERS: Final = 256
+"""Timers that were given up stay in the heap. If there are more, and they are half of all, they are removed."""
+
+Abort = Callable[[Any], Any]
+"""Called if a waiting task is cancelled. It returns `GONE` to end the wait, or `STAYS` to go on waiting."""
+
+
+class Cancelled(BaseException):
+    """Raised in the waiting tasks of a cancelled scope."""
+
+
+class Task:
+    """A coroutine that runs until it waits."""
+
+    __slots__ = ("abort", "context", "coroutine", "error", "has_ended", "is_waiting", "name", "on_end", "scope")
+
+    def __init__(
+        self,
+        started: Coroutine[Any, Any, object],
+        scope: Scope | None,
+        on_end: Callable[[Task, object, BaseException | None], object],
+        name: str,
+    ) -> None:
+        self.coroutine = started
+        self.context = copy_context()
+        self.scope = scope
+        """The innermost scope."""
+        self.on_end = on_end
+        """Called with the result or the error."""
+        self.name = name
+        self.is_waiting = self.has_ended = False
+        self.abort: Abort | None = None
+        self.error: BaseException | None = None
+        """Raised in the task when it next runs."""
+
+
+class Timer:
+    """A function that will be called at some time."""
+
+    __slots__ = ("call",)
+
+    def __init__(self, call: Callable[[], object] | None) -> None:
+        self.call = call
+        """None once the timer was given up."""
+
+
+@coroutine
+def _pause() -> Generator[None]:
+    yield
+
+
+class Scheduler:
+    """One event loop. Its thread calls `run_once` again and again. Other threads may only call `post`."""
+
+    def __init__(self) -> None:
+        self.current: Task | None = None
+        self.tasks: set[Task] = set()
+        self._ready: deque[Task] = deque()
+        self._timers: list[tuple[float, int, Timer]] = []
+        self._stale = 0
+        self._count = itertools.count()
+        self._posted: deque[Callable[[], object]] = deque()
+        self._is_asleep = False
+        self._told, self._telling = socket.socketpair()
+        self._told.setblocking(False)
+        self._telling.setblocking(False)
+        self.files = Files(self)
+        self.files.attend_always(self._told.fileno(), self._be_told)
+
+    def close(self) -> None:
+        """Free the descriptors, after the last `run_once`."""
+        # Not plain descriptors: another thread may still be in `post`, and their numbers are in use again at once.
+        self._told.close()
+        self._telling.close()
+
+    def now(self) -> float:
+        """Return the time by which timers run."""
+        return time.monotonic()
+
+    # ---- for other threads
+
+    def post(self, call: Callable[[], object]) -> None:
+        """Have the loop's thread call a function soon."""
+        self._posted.append(call)
+        # The loop looks for posted functions once more after it has set this.
+        if self._is_asleep:
+            # If this fails, the loop was told often enough, or has ended.
+            with suppress(OSError):
+                self._telling.send(b"\0")
+
+    def _be_told(self) -> None:
+        self._told.recv(4096)
+
+    # ---- tasks
+
+    def start(
+        self,
+        started: Coroutine[Any, Any, object],
+        scope: Scope | None,
+        on_end: Callable[[Task, object, BaseException | None], object],
+        name: str = "",
+    ) -> Task:
+        """Start a task in `scope`."""
+        task = Task(started, scope, on_end, name or getattr(started, "__qualname__", ""))
+        self.tasks.add(task)
+        self._ready.append(task)
+        return task
+
+    async def wait(self, abort: Abort) -> None:
+        """Wait until `wake` is called for this task."""
+        task = self.current
+        assert task is not None
+        task.abort = abort
+        task.is_waiting = True
+        await _pause()
+
+    def wake(self, task: Task) -> None:
+        """Wake a waiting task. For other tasks this does nothing."""
+        if task.is_waiting:
+            task.is_waiting = False
+            task.abort = None
+            self._ready.append(task)
+
+    def fail(self, task: Task, error: BaseException) -> None:
+        """Wake a waiting task with an error."""
+        if task.is_waiting:
+            task.error = error
+            self.wake(task)
+
+    async def shielded_checkpoint(self) -> None:
+        """Let other tasks run."""
+        assert self.current is not None
+        self._ready.append(self.current)
+        await _pause()
+
+    def cancel_where_due(self) -> None:
+        """Cancel the waits of all tasks whose scopes were cancelled."""
+        for task in tuple(self.tasks):
+            if task.is_waiting:
+                self._cancel_if_due(task)
+
+    def _cancel_if_due(self, task: Task) -> None:
+        if task.abort is not None and task.scope is not None and task.scope.is_cancelled():
+            abort, task.abort = task.abort, None
+            if abort(None) is GONE:
+                self.fail(task, Cancelled())
+
+    def _step(self, task: Task) -> None:
+        self.current = task
+        error, task.error = task.error, None
+        try:
+            if error is None:
+                task.context.run(task.coroutine.send, None)
+            else:
+                task.context.run(task.coroutine.throw, error)
+        except StopIteration as end:
+            self._end(task, end.value, None)
+        except BaseException as failure:
+            self._end(task, None, failure)
+        else:
+            if task.is_waiting:
+                # A cancellation that came before the wait takes effect now.
+                self._cancel_if_due(task)
+        finally:
+            self.current = None
+
+    def _end(self, task: Task, result: object, error: BaseException | None) -> None:
+        task.has_ended = True
+        self.tasks.discard(task)
+        task.on_end(task, result, error)
+
+    # ---- time
+
+    def at(self, when: float, call: Callable[[], object]) -> Timer:
+        """Call a function at some time, unless `give_up` is called before."""
+        timer = Timer(call)
+        heapq.heappush(self._timers, (when, next(self._count), timer))
+        return timer
+
+    def give_up(self, timer: Timer) -> None:
+        """Forget a timer. One that has run already is ignored."""
+        if timer.call is None:
+            return
+        timer.call = None
+        self._stale += 1
+        if self._stale > STALE_TIMERS and 2 * self._stale > len(self._timers):
+            self._timers = [entry for entry in self._timers if entry[2].call is not None]
+            heapq.heapify(self._timers)
+            self._stale = 0
+
+    def next_timer(self) -> float:
+        """Return when the next timer runs."""
+        timers = self._timers
+        while timers and timers[0][2].call is None:
+            heapq.heappop(timers)
+            self._stale -= 1
+        return timers[0][0] if timers else math.inf
+
+    # ---- the loop
+
+    def run_once(self) -> None:
+        """Wait until there is something to do, and do what is there."""
+        self._is_asleep = True
+        pause_s = 0.0
+        if not self._ready and not self._posted:
+            pause_s = min(self.next_timer() - self.now(), SLEEP_S_MAX) if self._timers else SLEEP_S_MAX
+        self.look(pause_s)
+        self._is_asleep = False
+        if self._timers:
+            now = self.now()
+            while self.next_timer() <= now:
+                timer = heapq.heappop(self._timers)[2]
+                call, timer.call = timer.call, None
+                assert call is not None
+                call()
+        for _ in range(len(self._posted)):
+            self._posted.popleft()()
+        for _ in range(len(self._ready)):
+            self._step(self._ready.popleft())
+
+    def look(self, pause_s: float) -> None:
+        """Handle what happened to files, or wait for it."""
+        self.files.look(pause_s)

@@ -1,0 +1,135 @@
+"""Blocks that can be cancelled, and blocks that wait for tasks."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable, Coroutine
+from types import TracebackType
+from typing import Any, Self, cast
+
+from coord.runtime.on_threads.scheduler import STAYS, Cancelled, Scheduler, Task, Timer
+
+
+class Scope:
+    """A block that can be cancelled, or that is protected from outside cancellation."""
+
+    __slots__ = (
+        "_deadline", "_scheduler", "_task", "_timer", "cancel_called", "cancelled_caught", "is_shield", "outer",
+    )  # fmt: skip
+
+    def __init__(self, scheduler: Scheduler, *, deadline: float = math.inf, shield: bool = False) -> None:
+        self._scheduler = scheduler
+        self._deadline = deadline
+        self.is_shield = shield
+        self.cancel_called = self.cancelled_caught = False
+        self.outer: Scope | None = None
+        self._task: Task | None = None
+        self._timer: Timer | None = None
+
+    def __enter__(self) -> Self:
+        task = self._task = self._scheduler.current
+        assert task is not None
+        self.outer = task.scope
+        task.scope = self
+        if self._deadline != math.inf:
+            self.deadline = self._deadline
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool:
+        if self._timer is not None:
+            self._scheduler.give_up(self._timer)
+            self._timer = None
+        self._unlink()
+        self._task = None
+        if isinstance(error, Cancelled) and self.cancel_called:
+            # If an outer scope is cancelled too, it ends the outer block.
+            self.cancelled_caught = self.is_shield or self.outer is None or not self.outer.is_cancelled()
+        return self.cancelled_caught and isinstance(error, Cancelled)
+
+    def _unlink(self) -> None:
+        """Leave the chain of scopes. A program may leave its blocks in another order than it entered them."""
+        task = self._task
+        assert task is not None
+        if task.scope is self:
+            task.scope = self.outer
+            return
+        inner = task.scope
+        while inner is not None and inner.outer is not self:
+            inner = inner.outer
+        if inner is not None:
+            inner.outer = self.outer
+
+    @property
+    def deadline(self) -> float:
+        """When the block is cancelled, by the clock of the event loop."""
+        return self._deadline
+
+    @deadline.setter
+    def deadline(self, deadline: float) -> None:
+        self._deadline = deadline
+        if self._task is not None:
+            if self._timer is not None:
+                self._scheduler.give_up(self._timer)
+            self._timer = self._scheduler.at(deadline, self.cancel) if deadline != math.inf else None
+
+    def is_cancelled(self) -> bool:
+        """Return True if the block is cancelled, or one around it whose cancellation reaches it."""
+        scope: Scope | None = self
+        while scope is not None:
+            if scope.cancel_called:
+                return True
+            if scope.is_shield:
+                return False
+            scope = scope.outer
+        return False
+
+    def cancel(self) -> None:
+        """Cancel the block."""
+        if not self.cancel_called:
+            self.cancel_called = True
+            self._scheduler.cancel_where_due()
+
+
+class Nursery:
+    """Tasks that end before their block does."""
+
+    def __init__(self, scheduler: Scheduler) -> None:
+        self.cancel_scope = Scope(scheduler)
+        self.child_tasks: set[Task] = set()
+        self._scheduler = scheduler
+        self._errors: list[BaseException] = []
+        self._parent: Task | None = None
+
+    def start_soon(self, function: Callable[..., Awaitable[object]], /, *args: Any) -> None:
+        """Start a task."""
+        started = cast("Coroutine[Any, Any, object]", function(*args))
+        self.child_tasks.add(self._scheduler.start(started, self.cancel_scope, self._ended))
+
+    def _ended(self, task: Task, _: object, error: BaseException | None) -> None:
+        self.child_tasks.discard(task)
+        if error is not None and not isinstance(error, Cancelled):
+            self._errors.append(error)
+            self.cancel_scope.cancel()
+        if not self.child_tasks and self._parent is not None:
+            self._scheduler.wake(self._parent)
+
+    async def __aenter__(self) -> Self:
+        self.cancel_scope.__enter__()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool:
+        if error is not None:
+            self.cancel_scope.cancel()
+        self._parent = self._scheduler.current
+        while self.child_tasks:
+            # A cancellation reaches the tasks by themselves.
+            await self._scheduler.wait(lambda _: STAYS)
+        is_caught = self.cancel_scope.__exit__(kind, error, trace)
+        if self._errors:
+            errors = [*self._errors, *([error] if isinstance(error, Exception) else [])]
+            raise BaseExceptionGroup("tasks of a client have failed", errors)
+        return is_caught

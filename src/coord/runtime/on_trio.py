@@ -1,0 +1,62 @@
+"""Trio as an event loop for links and clients."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+import trio
+from trio.lowlevel import Abort
+
+from coord.runtime.loop import Loop
+from coord.runtime.poller import current_hub
+
+
+class _Nothing:
+    """The value for a woken task. Trio would create a new one each time, which is a fifth of the cost."""
+
+    __slots__ = ()
+
+    def unwrap(self) -> None:
+        """Return the result of the wait."""
+
+
+_NOTHING: Final = _Nothing()
+
+
+def _has_ended(task: trio.lowlevel.Task) -> bool:
+    return task.parent_nursery is not None and task not in task.parent_nursery.child_tasks
+
+
+TRIO: Final = Loop(
+    event=trio.Event,
+    lock=trio.StrictFIFOLock,
+    parking_lot=trio.lowlevel.ParkingLot,
+    scope=trio.CancelScope,
+    nursery=trio.open_nursery,
+    now=trio.current_time,
+    clock=lambda: trio.lowlevel.current_clock().current_time,
+    sleep=trio.sleep,
+    sleep_until=trio.sleep_until,
+    sleep_forever=trio.sleep_forever,
+    checkpoint=trio.lowlevel.checkpoint,
+    checkpoint_if_cancelled=trio.lowlevel.checkpoint_if_cancelled,
+    shielded_checkpoint=trio.lowlevel.cancel_shielded_checkpoint,
+    task=trio.lowlevel.current_task,
+    has_ended=_has_ended,
+    name_of=lambda task: str(task.name),
+    run=trio.lowlevel.current_root_task,
+    wait=trio.lowlevel.wait_task_rescheduled,
+    # Without a frame of Python: a busy client wakes a task for each call.
+    wake=partial(trio.lowlevel.reschedule, next_send=_NOTHING),  # type: ignore[arg-type]  # Trio only unwraps it
+    gone=Abort.SUCCEEDED,
+    stays=Abort.FAILED,
+    spawn=trio.lowlevel.spawn_system_task,
+    wait_readable=trio.lowlevel.wait_readable,
+    wait_writable=trio.lowlevel.wait_writable,
+    notify_closing=trio.lowlevel.notify_closing,
+    attendance=current_hub,
+    cancelled=trio.Cancelled,
+    closed=trio.ClosedResourceError,
+    busy=trio.BusyResourceError,
+)

@@ -1,0 +1,241 @@
+"""Reads the sockets of all links in one Trio task.
+
+If each socket had its own task, every message would cost a step of that task and a system call to register the socket
+again. Here, all sockets stay registered in the hub's own `epoll`. Trio waits only for that, and messages are handled by
+plain function calls.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+from collections.abc import Callable
+from time import monotonic
+from typing import Final
+
+import trio
+from attrs import define
+
+from coord.runtime.busy_poll import BUSY_POLL_S, DISPLACED_S, SHARED_LOOKS, SHARED_S, Pace
+
+SOCKETS_PER_PASS: Final = 128
+"""How many sockets are read before other tasks run. Next time, the kernel reports the others first."""
+TASKS_AT_ONCE: Final = 64
+"""If this many tasks were woken, they run before more is read. Their messages are then sent earlier, and the other side
+can work meanwhile."""
+LINGER_S: Final = 0.002
+"""How long the hub waits by itself for the next message, if the last one did not take longer."""
+STINT_S: Final = 0.01
+"""The longest time without returning to Trio."""
+
+
+@define(eq=False)
+class _Place:
+    """A task that waits while the events of its socket are handled for it."""
+
+    task: trio.lowlevel.Task
+    on_readable: Callable[[], None]
+    error: BaseException | None = None
+
+
+class Hub:
+    """Handles the events of all attended sockets."""
+
+    __slots__ = (
+        "_afterwards",
+        "_found_at",
+        "_is_lingering",
+        "_is_reading",
+        "_kicks",
+        "_left",
+        "_must_not_linger",
+        "_places",
+        "_poll",
+        "jobs_elsewhere",
+        "pace",
+    )
+
+    def __init__(self) -> None:
+        self._poll = select.epoll()
+        self._places: dict[int, _Place] = {}
+        self._is_reading = False
+        self._afterwards: list[Callable[[], None]] = []
+        self._must_not_linger: Callable[[], bool] = lambda: True
+        self._is_lingering = False
+        self._found_at = 0.0
+        self._kicks = -1
+        self.jobs_elsewhere = 0
+        """How many jobs run on threads for this thread."""
+        self.pace = Pace()
+        """The rate of messages, for lingering."""
+        self._left: list[tuple[int, int]] = []
+
+    async def attend(self, fd: int, on_readable: Callable[[], None]) -> None:
+        """Call `on_readable` whenever the socket is readable or broken, until `dismiss`.
+
+        If it raises an error, this call ends and raises it too. Other sockets are not affected.
+        """
+        self._poll.register(fd, select.EPOLLIN)
+        place = self._places[fd] = _Place(trio.lowlevel.current_task(), on_readable)
+
+        def abort(_: object) -> trio.lowlevel.Abort:
+            self._forget(fd)
+            return trio.lowlevel.Abort.SUCCEEDED
+
+        try:
+            await trio.lowlevel.wait_task_rescheduled(abort)
+        finally:
+            if place.error is not None:
+                raise place.error
+
+    def dismiss(self, fd: int) -> None:
+        """End `attend` for this socket, if it is running.
+
+        Call this before closing the socket. Its number can be reused at once, and a forked process can keep the socket
+        in the `epoll`.
+        """
+        place = self._forget(fd)
+        if place is not None:
+            trio.lowlevel.reschedule(place.task)
+
+    def _forget(self, fd: int) -> _Place | None:
+        place = self._places.pop(fd, None)
+        if place is not None:
+            self._poll.unregister(fd)
+        return place
+
+    def after_reading(self, call: Callable[[], None]) -> bool:
+        """Run `call` after all sockets of this pass are read. Return False if nothing is being read.
+
+        `call` must not raise.
+        """
+        if self._is_reading:
+            self._afterwards.append(call)
+        return self._is_reading
+
+    async def run(self) -> None:
+        """The hub's task."""
+        poll = self._poll
+        try:
+            while True:
+                await trio.lowlevel.wait_readable(poll.fileno())
+                # First handle what was left. The poll would begin with the same sockets each time.
+                found = self._left or poll.poll(0, SOCKETS_PER_PASS)
+                ends = monotonic() + STINT_S
+                while found:
+                    self.pace.found(found)
+                    self._left = self._read(found)
+                    found = self._linger(ends)
+        finally:
+            poll.close()
+            if self._kicks >= 0:
+                os.close(self._kicks)
+
+    def _read(self, found: list[tuple[int, int]]) -> list[tuple[int, int]]:
+        """Handle the events, and then the calls that wait for that. Return what is left for the next pass."""
+        places = self._places
+        # A node lingers, and has no tasks that wait for messages.
+        wakes_tasks = self._kicks < 0
+        left: list[tuple[int, int]] = []
+        self._is_reading = True
+        for count, (fd, _) in enumerate(found, 1):
+            # An earlier handler may have closed this socket. If its number is in use again, there is just nothing to
+            # read.
+            place = places.get(fd)
+            if fd == self._kicks:
+                os.eventfd_read(fd)
+            elif place is not None:
+                try:
+                    place.on_readable()
+                except BaseException as error:
+                    place.error = error
+                    if places.get(fd) is place:
+                        self.dismiss(fd)
+            # This check costs as much as a message. So it is done only after 1, 2, 4, 8, … messages.
+            if wakes_tasks and not count & (count - 1) and count < len(found) and _many_are_woken():
+                left = found[count:]
+                break
+        self._is_reading = False
+        afterwards, self._afterwards = self._afterwards, []
+        for call in afterwards:
+            call()
+        return left
+
+    # ---- waiting without Trio
+
+    def let_linger(self, unless: Callable[[], bool]) -> None:
+        """Let the hub wait in its own poll for the next message, while there is nothing else to do.
+
+        This is for programs such as a node, where other things that Trio waits for may be `LINGER_S` late. Other
+        threads must call `kick` after `run_sync_soon`. `unless` returns True if a task must run now, because Trio's
+        statistics leave out tasks of the current pass.
+        """
+        self._must_not_linger = unless
+        self._kicks = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._poll.register(self._kicks, select.EPOLLIN)
+
+    def kick(self) -> None:
+        """Make the hub notice a call of `run_sync_soon`. Any thread may call this."""
+        if self._is_lingering:
+            os.eventfd_write(self._kicks, 1)
+
+    def _linger(self, ends: float) -> list[tuple[int, int]]:
+        """Wait a moment for readable sockets. Return nothing if there is something else to do.
+
+        If requests follow each other closely, returning to Trio and back is a large part of the time for a message.
+        """
+        now, before = monotonic(), self._found_at
+        self._found_at = now
+        if now >= ends or now - before > LINGER_S or self._must_not_linger():
+            return []
+        self._is_lingering = True
+        statistics = trio.lowlevel.current_statistics()
+        wait_s = min(LINGER_S, statistics.seconds_to_next_deadline)
+        found = []
+        if wait_s > 0 and not statistics.tasks_runnable and not statistics.run_sync_soon_queue_size:
+            found = self._wait(wait_s, now)
+        self._is_lingering = False
+        return found
+
+    def _wait(self, wait_s: float, began: float) -> list[tuple[int, int]]:
+        poll, pace = self._poll.poll, self.pace
+        now, shared = began, 0
+        # A worker thread of this process needs the interpreter when it is done. It then calls `kick`.
+        while pace.is_close and not self.jobs_elsewhere and now - began < min(wait_s, BUSY_POLL_S):
+            found = poll(0, SOCKETS_PER_PASS)
+            before, now = now, monotonic()
+            if found:
+                pace.waited(now - began)
+                return found
+            shared += now - before > SHARED_S
+            if now - before > DISPLACED_S:
+                pace.displaced()
+            elif shared > SHARED_LOOKS:
+                break
+            # The sender of the next message may need this processor.
+            os.sched_yield()
+        found = poll(wait_s, SOCKETS_PER_PASS)
+        pace.waited(monotonic() - began)
+        return found
+
+
+def _many_are_woken() -> bool:
+    return trio.lowlevel.current_statistics().tasks_runnable >= TASKS_AT_ONCE
+
+
+_HUB: Final[trio.lowlevel.RunVar[Hub | None]] = trio.lowlevel.RunVar("coord.runtime.poller")
+
+
+def existing_hub() -> Hub | None:
+    """Return the hub of this Trio run, or None if there is none yet."""
+    return _HUB.get(None)
+
+
+def current_hub() -> Hub | None:
+    """Return the hub of this Trio run, and create it if needed. Return None if the system has no `epoll`."""
+    hub = _HUB.get(None)
+    if hub is None and hasattr(select, "epoll"):
+        hub = Hub()
+        _HUB.set(hub)
+        trio.lowlevel.spawn_system_task(hub.run, name="coord.runtime.poller")
+    return hub

@@ -1,0 +1,107 @@
+"""Changes, events and locks that tasks wait for, made of the `wait` and `wake` of an event loop.
+
+Trio has its own. These serve the other event loops.
+"""
+
+from __future__ import annotations
+
+from types import TracebackType
+from typing import Any
+
+from coord.runtime.loop import Loop
+
+
+class ParkingLot:
+    """A place where tasks wait for a change."""
+
+    __slots__ = ("_loop", "_waiting")
+
+    def __init__(self, loop: Loop) -> None:
+        self._loop = loop
+        self._waiting: dict[Any, None] = {}
+
+    async def park(self) -> None:
+        """Wait for the next change."""
+        task = self._loop.task()
+        self._waiting[task] = None
+
+        def abort(_: object) -> object:
+            self._waiting.pop(task, None)
+            return self._loop.gone
+
+        await self._loop.wait(abort)
+
+    def unpark_all(self) -> None:
+        """Wake all waiting tasks."""
+        waiting, self._waiting = self._waiting, {}
+        for task in waiting:
+            self._loop.wake(task)
+
+
+class Event:
+    """Something that happens once."""
+
+    __slots__ = ("_is_set", "_lot")
+
+    def __init__(self, loop: Loop) -> None:
+        self._is_set = False
+        self._lot = ParkingLot(loop)
+
+    def set(self) -> None:
+        """Wake all waiting tasks."""
+        self._is_set = True
+        self._lot.unpark_all()
+
+    def is_set(self) -> bool:
+        """Return True if it has happened."""
+        return self._is_set
+
+    async def wait(self) -> None:
+        """Return once it has happened."""
+        if not self._is_set:
+            await self._lot.park()
+
+
+class Lock:
+    """A lock that tasks get in the order of their requests."""
+
+    __slots__ = ("_is_held", "_loop", "_waiting")
+
+    def __init__(self, loop: Loop) -> None:
+        self._loop = loop
+        self._is_held = False
+        self._waiting: dict[Any, None] = {}
+
+    def locked(self) -> bool:
+        """Return True if a task has the lock."""
+        return self._is_held
+
+    async def __aenter__(self) -> None:
+        if not self._is_held:
+            self._is_held = True
+            return
+        task = self._loop.task()
+        self._waiting[task] = None
+
+        def abort(_: object) -> object:
+            if task in self._waiting:
+                del self._waiting[task]
+            else:
+                # The task got the lock at the moment when it was cancelled.
+                self._hand_over()
+            return self._loop.gone
+
+        await self._loop.wait(abort)
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._hand_over()
+
+    def _hand_over(self) -> None:
+        if self._waiting:
+            task = next(iter(self._waiting))
+            del self._waiting[task]
+            self._loop.wake(task)
+        else:
+            self._is_held = False

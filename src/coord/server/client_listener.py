@@ -1,0 +1,301 @@
+"""The gateway: listening sockets, handshakes, and an isolated task for each connection."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import Final
+
+import trio
+from attrs import define, field
+
+from coord import __version__, errors
+from coord.config import Url
+from coord.etcd.connection import EtcdConnection, JsonConnection
+from coord.etcd.encoding.base import Protobuf
+from coord.etcd.encoding.json import Json
+from coord.etcd.json_paths import is_api
+from coord.etcd.json_server import JsonServer
+from coord.etcd.link import ByteLink, JsonLink
+from coord.limits import (
+    CLOSE_TIMEOUT_S,
+    CONNECTIONS_MAX,
+    FRAME_BYTES_MAX,
+    HANDSHAKES_PENDING_MAX,
+    MAX_REQUEST_BYTES_DEFAULT,
+)
+from coord.mvcc.auth.store import Login
+from coord.node.clients.connected import Guests
+from coord.node.ports import NodePort
+from coord.observe.log import Log
+from coord.observe.metrics import Metrics
+from coord.protocol.ops import SUBPROTOCOL
+from coord.protocol.server_protocol import FrameHeads, hello
+from coord.server.connection import Connection
+from coord.server.listen_sockets import Listeners
+from coord.server.pages import Pages
+from coord.transport.http import Allowed, Door
+from coord.transport.http2.server import Http2Server
+from coord.transport.link import CLOSE_INTERNAL, CLOSE_RESTART, CLOSE_TRY_LATER, Link, LinkEnd
+from coord.transport.resolver import peer_name
+
+GOODBYE_S: Final = 0.2
+"""How long clients have to go elsewhere, after they were told that the node stops."""
+
+_BESIDE_REQUEST_BYTES: Final = 512 * 1024
+"""How much larger than its request a message of an etcd client may be. The value is etcd's."""
+_FULL: Final = b"HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
+_EXPELLED_TOGETHER: Final = 50
+"""They come back at once, and a handshake with a certificate costs a millisecond or more."""
+_TOO_MANY: Final = "too many connections"
+
+
+@define(eq=False)
+class Gateway:
+    """Serves clients: `listen`, then `serve` until `stop_accepting` and `close`.
+
+    `hosts` are the names, besides those in the URLs, by which clients may call this node. `origins` are the web origins
+    that may connect.
+    """
+
+    node: NodePort
+    log: Log
+    metrics: Metrics
+    hosts: Iterable[str] = ()
+    origins: Iterable[str] = ()
+    connections_max: int = CONNECTIONS_MAX
+    handshakes_max: int = HANDSHAKES_PENDING_MAX
+    """These do not count as connections, so health checks are answered even if all connections are taken."""
+    tls: Callable[[], ssl.SSLContext] | None = None
+    """Returns the settings for the next connection with TLS. At `http://` URLs, others are taken too."""
+    is_certificate_needed: bool = False
+    """True if clients need a certificate at `https://` URLs."""
+    is_certificate_a_user: bool = False
+    """True if the common name in a certificate is that of a user."""
+    certificates: Iterable[str] = ()
+    """The hosts whose certificates are taken; if empty, all."""
+    guests: Guests = field(factory=lambda: Guests(trio.current_time))
+    """Learns who is connected."""
+    _heads: FrameHeads = field(init=False)
+    _protobuf: Protobuf = field(init=False)
+    _listeners: Listeners = field(factory=Listeners)
+    _connections: dict[Connection | EtcdConnection, None] = field(factory=dict)
+    _pending: int = 0
+    _links: int = 0
+    _accepting: trio.CancelScope = field(factory=trio.CancelScope)
+    _closing: bool = False
+    _link_gone: trio.lowlevel.ParkingLot = field(factory=trio.lowlevel.ParkingLot)
+
+    def __attrs_post_init__(self) -> None:
+        self._heads = FrameHeads(self.node.member_id)
+        self._protobuf = Protobuf(self.node)
+
+    @property
+    def connections(self) -> int:
+        """How many clients are connected."""
+        return len(self._connections)
+
+    @property
+    def plain_count(self) -> int:
+        """How many clients are connected without TLS."""
+        return sum(not connection.link.is_encrypted for connection in self._connections)
+
+    def listen(self, urls: Sequence[Url]) -> list[Url]:
+        """Bind every URL. Return them with the ports that were chosen. Raises `ConfigError`."""
+        return self._listeners.bind(urls)
+
+    async def serve(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Accept and serve connections until cancelled, or until all are gone after `stop_accepting`."""
+        doors = {is_tls: self._door(is_tls) for is_tls in (False, True)}
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._accept, nursery, doors)
+                for url in self._listeners.urls:
+                    self.log("client.listener.opened", url=str(url))
+                task_status.started()
+        finally:
+            self._listeners.close()
+
+    async def serve_link(self, link: Link) -> None:
+        """Serve one client until its link ends, then close the link."""
+        self._links += 1
+        try:
+            async with link:
+                await self._isolate(link)
+        finally:
+            self._links -= 1
+            self._link_gone.unpark_all()
+
+    def stop_accepting(self) -> None:
+        """Accept no new connections. Those that exist go on."""
+        self._accepting.cancel()
+
+    def announce(self, reason: str) -> None:
+        """Tell every client that this node is about to stop, so that it goes elsewhere."""
+        for connection in self._connections:
+            connection.leave(reason)
+
+    async def leave(self, reason: str, stop: Callable[[], Awaitable[None]]) -> None:
+        """Send every client elsewhere, `stop` the node, and close every connection after its last answer."""
+        self.stop_accepting()
+        self.announce(reason)
+        told = trio.current_time()
+        await stop()
+        if self._connections:
+            # What a client sends before it has read the goodbye still gets a clear refusal. If it were cut off, the
+            # outcome would be unknown.
+            await trio.sleep_until(told + GOODBYE_S)
+        await self.close(reason)
+
+    async def expel(self, is_unwelcome: Callable[[Link], bool], reason: str) -> None:
+        """Close connections, some at a time, after their clients were told to go elsewhere."""
+        chosen = [connection for connection in self._connections if is_unwelcome(connection.link)]
+        for start in range(0, len(chosen), _EXPELLED_TOGETHER):
+            some = chosen[start : start + _EXPELLED_TOGETHER]
+            for connection in some:
+                connection.leave(reason)
+            await trio.sleep(GOODBYE_S)
+            for connection in some:
+                self.log("client.connection.dropped", peer=connection.link.peer, reason=reason)
+                connection.flush()
+                connection.link.close(CLOSE_RESTART, reason)
+
+    async def close(self, reason: str) -> None:
+        """Close every connection after what was sent on it, and wait a short time until all are gone."""
+        self._closing = True
+        self.stop_accepting()
+        for connection in tuple(self._connections):
+            connection.flush()
+            connection.link.close(CLOSE_RESTART, reason)
+        with trio.move_on_after(2 * CLOSE_TIMEOUT_S):
+            while self._links:
+                await self._link_gone.park()
+
+    # ---- inside
+
+    def _door(self, is_tls: bool) -> Door:
+        """Return what opens connections, for listeners that take only TLS, or anything."""
+        pages = Pages(self.node, self.metrics, self.log)
+        urls = [url.host for url in self._listeners.urls]
+        return Door(
+            subprotocol=SUBPROTOCOL,
+            answer=pages.answer,
+            hosts=(*urls, *self.hosts),
+            origins=frozenset(self.origins),
+            max_message_bytes=FRAME_BYTES_MAX + max(0, self.node.max_request_bytes - MAX_REQUEST_BYTES_DEFAULT),
+            on_refused=self._on_refused,
+            on_answered=self._on_answered,
+            why_full=self._why_full,
+            tls=self.tls,
+            is_plain_taken=not is_tls,
+            is_certificate_needed=self.is_certificate_needed and is_tls,
+            allowed=Allowed(self.certificates, flags="--client-cert-allowed"),
+            http2=ByteLink,
+            api=JsonLink,
+            is_api=is_api,
+        )
+
+    async def _accept(self, nursery: trio.Nursery, doors: Mapping[bool, Door]) -> None:
+        def take(url: Url, sock: socket.socket) -> None:
+            if self._pending >= self.handshakes_max:
+                self._turn_away(sock)
+            else:
+                self._pending += 1
+                nursery.start_soon(self._meet, sock, doors[url.is_tls])
+
+        with self._accepting:
+            async with trio.open_nursery() as listening:
+                self._listeners.accept(listening, take, self._on_pause)
+        self._listeners.close()
+
+    def _why_full(self) -> str:
+        return f"{_TOO_MANY}: this member takes {self.connections_max}" if self._links >= self.connections_max else ""
+
+    def _on_pause(self, url: Url, why: str, pause_s: float) -> None:
+        self.log("client.listener.paused", url=str(url), error=why, ms=pause_s * 1000)
+
+    def _turn_away(self, sock: socket.socket) -> None:
+        self._on_refused(peer_name(sock), 503, f"{_TOO_MANY} without a handshake")
+        try:
+            sock.send(_FULL)
+        except OSError:
+            pass
+        finally:
+            sock.close()
+
+    async def _meet(self, sock: socket.socket, door: Door) -> None:
+        peer = peer_name(sock)
+        try:
+            link = await door.admit(sock)
+        except Exception as error:
+            self.log("client.connection.failed", peer=peer, error=repr(error))
+            return
+        finally:
+            self._pending -= 1
+        if link is not None:
+            await self.serve_link(link)
+
+    async def _isolate(self, link: Link) -> None:
+        """Serve one connection. An error ends this connection alone (law 7)."""
+        try:
+            await self._converse(link)
+        except OSError as error:
+            # The kernel was short of something, such as room to wait for this socket.
+            self._on_refused(link.peer, 503, error.strerror or str(error))
+            link.close(CLOSE_TRY_LATER, _TOO_MANY)
+        except Exception as error:
+            self.log("client.connection.failed", peer=link.peer, error=repr(error))
+            link.close(CLOSE_INTERNAL, "internal error, see this node's log")
+
+    async def _converse(self, link: Link) -> None:
+        metrics = self.metrics
+        if self._closing:
+            link.close(CLOSE_TRY_LATER, errors.server_stopped().text)
+            return
+        connection = self._greet(link)
+        self._connections[connection] = None
+        self.guests.come(connection)
+        metrics.client_connections_total += 1
+        metrics.client_connections = len(self._connections)
+        self.log("client.connection.opened", peer=link.peer, connections=len(self._connections))
+        try:
+            end = await connection.serve()
+            if end.end in (LinkEnd.SILENT, LinkEnd.MISUSED):
+                self.log("client.connection.dropped", peer=link.peer, reason=str(end))
+        finally:
+            del self._connections[connection]
+            self.guests.go(connection)
+            metrics.client_connections = len(self._connections)
+            reason = "" if link.closed is None else str(link.closed)
+            self.log("client.connection.closed", peer=link.peer, connections=len(self._connections), reason=reason)
+
+    def _greet(self, link: Link) -> Connection | EtcdConnection:
+        """Return what serves the link, by the protocol that is spoken on it."""
+        node, metrics = self.node, self.metrics
+        message_bytes_max = node.max_request_bytes + _BESIDE_REQUEST_BYTES
+        # The name in a certificate is that of a user, unless a password or a token comes.
+        login = Login(link.common_name if self.is_certificate_a_user else "", address=link.peer.rpartition(":")[0])
+        if isinstance(link, JsonLink):
+            speaker = JsonServer(message_bytes_max, link.plain)
+            return JsonConnection(link, node, speaker, Json(node), metrics, login)
+        if isinstance(link, ByteLink):
+            return EtcdConnection(link, node, Http2Server(message_bytes_max), self._protobuf, metrics, login)
+        link.send(
+            hello(
+                node.cluster_id,
+                node.member_id,
+                node.name,
+                __version__,
+                node.max_request_bytes,
+                node.max_txn_ops,
+            )
+        )
+        return Connection(link, node, self._heads, self.log, metrics, login)
+
+    def _on_refused(self, peer: str, status: int, reason: str) -> None:
+        self.metrics.client_refused_total += 1
+        self.log("client.connection.refused", peer=peer, status=status, reason=reason)
+
+    def _on_answered(self, peer: str, path: str, status: int) -> None:
+        self.log("http.request.served", peer=peer, path=path, status=status)

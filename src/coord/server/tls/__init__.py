@@ -1,0 +1,1 @@
+"""A node's certificates: loading, reloading, expiry, and the self-signed one."""

@@ -1,0 +1,44 @@
+"""Reminds operators of settings that weaken TLS. Most are meant for a move, and are easily forgotten after it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from coord.config import ServeConfig
+from coord.node.peers.certificates import shared_wildcards
+from coord.observe.log import Log
+from coord.protocol.entries import Member
+from coord.transport.tls.certificate import read_certificate
+
+REMIND_S: Final = 3_600.0
+
+
+async def remind(config: ServeConfig, members: Callable[[], Collection[Member]], log: Log) -> None:
+    """Log what is weak, now and every hour. A slow key for clients is logged once."""
+    with suppress(OSError):  # wrong files have an event of their own
+        found = read_certificate(config.cert_file, config.key_file) if config.cert_file else None
+        if found is not None and found.slow_key:
+            log("tls.key.slow", file=config.key_file, kind=found.slow_key)
+    while True:
+        for reason in _weaknesses(config, members()):
+            log("tls.setting.weak", reason=reason)
+        await trio.sleep(REMIND_S)
+
+
+def _weaknesses(config: ServeConfig, members: Collection[Member]) -> Iterator[str]:
+    if config.cert_file:
+        for url in config.listen_client_urls:
+            if not url.is_tls and not url.is_loopback:
+                yield f"{url} takes clients without TLS too: change it to https:// when all of them use TLS"
+    if not config.peer_cert_file:
+        return
+    if config.peer_tls != "require":
+        yield f"with --peer-tls={config.peer_tls}, somebody in between can force links without TLS: go on to 'require'"
+    with suppress(OSError):  # wrong files have an event of their own
+        found = read_certificate(config.peer_cert_file, config.peer_key_file)
+        for name in shared_wildcards(found.hosts if found else (), members):
+            yield f"a certificate for {name} passes for several members: give each one a certificate for its own host"

@@ -1,0 +1,1 @@
+"""TLS for links: contexts from files, the encrypting socket, and what certificates and CRLs say."""

@@ -1,0 +1,250 @@
+"""TLS for the sockets of links, clients and HTTP pages."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+import time
+from contextlib import suppress
+from typing import Any, Final
+
+from coord.runtime.current import current_loop
+from coord.transport.link import CertificateRefused
+
+_READ_BYTES: Final = 64 * 1024
+_RECORD_BYTES: Final = 16 * 1024
+"""No record holds more."""
+_receive: Final = socket.socket.recv
+_send: Final = socket.socket.send
+_HOSTS: Final = ("DNS", "IP Address")
+_SHOWN: Final = 200
+"""So many characters of a stranger's names go into an error."""
+_UNKNOWN_AUTHORITY: Final = (
+    "does not come from an authority that is trusted here: take its certificate into the file of authorities"
+)
+_FAULTS: Final = {
+    3: "cannot be checked, because its authority has no list of revoked ones here",
+    9: "is not valid yet: compare the clocks of both machines",
+    10: "has expired: renew it there",
+    12: "cannot be checked, because the list of revoked ones has expired: renew the list",
+    18: _UNKNOWN_AUTHORITY,
+    19: _UNKNOWN_AUTHORITY,
+    20: _UNKNOWN_AUTHORITY,
+    21: _UNKNOWN_AUTHORITY,
+    23: "was revoked",
+    26: "is not made for this use: members need one for both servers and clients, as 'coord cert' makes",
+}
+"""What OpenSSL's codes say about the other side's certificate."""
+_OTHER_NAME: Final = (62, 64)
+_WORDS: Final = {
+    "CERTIFICATE_REQUIRED": "the other side wants a certificate, and got none",
+    "BAD_CERTIFICATE": (
+        "the other side refused this side's certificate: it is not valid yet, or lacks the name that was called"
+    ),
+    "UNKNOWN_CA": (
+        "the other side does not know the authority that signed this side's certificate: it must trust that authority"
+    ),
+    "CERTIFICATE_EXPIRED": "this side's certificate has expired: renew it",
+    "CERTIFICATE_REVOKED": "this side's certificate was revoked: get another one",
+    "CERTIFICATE_UNKNOWN": "the other side refused this side's certificate, and may say why in its log",
+    "UNSUPPORTED_CERTIFICATE": "this side's certificate is not made for this use: clients, servers or both",
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the other side has no certificate, and needs one here",
+    "WRONG_VERSION_NUMBER": "the other side does not speak TLS",
+    "HTTP_REQUEST": "the other side does not speak TLS",
+    "UNSUPPORTED_PROTOCOL": "the other side speaks only versions of TLS that are too old",
+    "NO_SHARED_CIPHER": "the two sides have no cipher in common",
+}
+"""What the reasons of OpenSSL mean. Those of alerts have the alert's name at their end."""
+
+
+def explain(error: ssl.SSLError, host: str | None = None) -> str:
+    """Return in plain words why a handshake or a connection failed. `host` is the server that was called."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        if error.verify_code in _OTHER_NAME:
+            return f"the certificate of the other side is not for {host}: it must have that name, or call another one"
+        fault = _FAULTS.get(error.verify_code, f"is not accepted: {error.verify_message}")
+        return f"the certificate of the other side {fault}"
+    if isinstance(error, ssl.SSLEOFError):
+        return "the other side closed the connection instead of speaking TLS"
+    reason = error.reason or ""
+    return next((words for end, words in _WORDS.items() if reason.endswith(end)), f"TLS failed: {reason or error}")
+
+
+def _failure(error: ssl.SSLError, host: str | None = None, whose: str = "") -> ConnectionError:
+    reason = error.reason or ""
+    kind = CertificateRefused if "CERTIFICATE" in reason or reason.endswith("UNKNOWN_CA") else ConnectionError
+    return kind(explain(error, host) + whose)
+
+
+def _whose(tls: Any) -> str:
+    """Describe the certificate that the other side has shown and this one has refused, if Python tells it."""
+    try:
+        # No public method gives it after a failed handshake.
+        found = tls._sslobj.get_verified_chain()[0].get_info()
+    except (AttributeError, TypeError, IndexError, ssl.SSLError):
+        return ""
+    subject, issuer = (", ".join(value for part in found[side] for _, value in part) for side in ("subject", "issuer"))
+    names = ", ".join(name for kind, name in found.get("subjectAltName", ()) if kind in _HOSTS)
+    told = [repr(text[:_SHOWN]) for text in (subject, names, issuer)]
+    return " (it is of {}, for {}, from {}, and valid until {})".format(*told, found["notAfter"])
+
+
+class TlsSocket(socket.socket):
+    """A non-blocking socket whose bytes are encrypted. Links use it like any other socket.
+
+    `shake_hands` comes first. OpenSSL works in memory, so one system call reads any number of records.
+    """
+
+    def __init__(self, sock: socket.socket, context: ssl.SSLContext, host: str | None) -> None:
+        """Take over `sock`. `host` is the name that the certificate must have; None means that this is the server."""
+        family, kind, number = sock.family, sock.type, sock.proto
+        super().__init__(family, kind, number, sock.detach())
+        self.setblocking(False)
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._host = host
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=host is None, server_hostname=host)
+        self._sealed = b""
+        """Encrypted bytes that the system has not taken yet."""
+        self._is_owing = False
+        """True if they have a last byte that the caller was told to send again."""
+
+    async def shake_hands(self) -> bytes:
+        """Agree on keys, and check certificates. Return what the other side has sent after that.
+
+        Raises `OSError`, which says in plain words what is wrong.
+        """
+        loop = current_loop()
+        while True:
+            try:
+                self._tls.do_handshake()
+            except ssl.SSLWantReadError:
+                self._push()
+            except ssl.SSLError as error:
+                # An alert tells the other side why.
+                self._push()
+                is_judged = isinstance(error, ssl.SSLCertVerificationError)
+                raise _failure(error, self._host, _whose(self._tls) if is_judged else "") from error
+            else:
+                self._push()
+                self._check_date()
+                return self._open() or b""
+            await loop.wait_readable(self.fileno())
+            with suppress(BlockingIOError):
+                received = super().recv(_READ_BYTES)
+                if received:
+                    self._incoming.write(received)
+                else:
+                    self._incoming.write_eof()
+
+    def _check_date(self) -> None:
+        """Refuse a certificate that has ended. OpenSSL does not check it again when a client resumes its session."""
+        certificate: Any = self._tls.getpeercert()
+        if certificate and ssl.cert_time_to_seconds(certificate["notAfter"]) < time.time():
+            raise CertificateRefused(f"the certificate of the other side {_FAULTS[10]}")
+
+    def names(self) -> frozenset[str] | None:
+        """Return the hosts and addresses in the other side's certificate; None if it has shown none."""
+        certificate: Any = self._tls.getpeercert()
+        if not certificate:
+            return None
+        return frozenset(name.lower() for kind, name in certificate.get("subjectAltName", ()) if kind in _HOSTS)
+
+    def common_name(self) -> str:
+        """Return the common name of the other side's certificate, or an empty string."""
+        certificate: Any = self._tls.getpeercert() or {}
+        names = [value for part in certificate.get("subject", ()) for kind, value in part if kind == "commonName"]
+        return names[0] if len(names) == 1 and names[0].isprintable() else ""
+
+    def serial(self) -> int | None:
+        """Return the serial number of the other side's certificate; None if it has shown none."""
+        certificate: Any = self._tls.getpeercert()
+        return int(certificate["serialNumber"], 16) if certificate else None
+
+    def recv(self, size: int, flags: int = 0) -> bytes:
+        """Return what has arrived, at most about `size` bytes; empty at the end. Raises `OSError`."""
+        received = _receive(self, size, flags)
+        if not received:
+            return b""
+        self._incoming.write(received)
+        try:
+            opened = self._open()
+        except ssl.SSLError as error:
+            raise _failure(error) from error
+        if self._outgoing.pending:
+            self._push()
+        if opened is None:
+            return b""
+        if not opened:
+            # The record is incomplete, or has nothing for the caller.
+            raise BlockingIOError
+        return opened
+
+    def _open(self) -> bytes | None:
+        """Return what has arrived in whole records; None if the other side has said goodbye."""
+        incoming, read = self._incoming, self._tls.read
+        parts: list[bytes] = []
+        try:
+            # OpenSSL takes whole records. To ask it for one that is not there costs more than to open one.
+            while incoming.pending:
+                if not (part := read(_RECORD_BYTES)):
+                    return b"".join(parts) or None
+                parts.append(part)
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLZeroReturnError:
+            return b"".join(parts) or None
+        return parts[0] if len(parts) == 1 else b"".join(parts)
+
+    def send(self, data: bytes | bytearray | memoryview, flags: int = 0) -> int:  # type: ignore[override]
+        """Send `data`, and return how much was taken. Raises `OSError`.
+
+        Encrypted bytes cannot be taken back. If the system does not take them all, the caller is told to send the last
+        byte again, and so comes back when there is room. That call only sends the rest.
+        """
+        if self._sealed:
+            self._push()
+            if self._sealed:
+                raise BlockingIOError
+        if self._is_owing:
+            self._is_owing = False
+            return 1
+        if not data:
+            return 0
+        self._tls.write(data)
+        sealed = self._outgoing.read()
+        try:
+            sent = _send(self, sealed)
+        except BlockingIOError:
+            sent = 0
+        if sent == len(sealed):
+            return len(data)
+        self._sealed, self._is_owing = sealed[sent:], True
+        return len(data) - 1
+
+    def _push(self) -> None:
+        sealed = self._sealed + self._outgoing.read()
+        try:
+            self._sealed = sealed[super().send(sealed) :] if sealed else b""
+        except BlockingIOError:
+            self._sealed = sealed
+
+    def shutdown(self, how: int) -> None:
+        """Say goodbye, and close a direction."""
+        with suppress(ssl.SSLError):
+            self._tls.unwrap()
+        with suppress(OSError):
+            self._push()
+        super().shutdown(how)
+
+
+async def secure(sock: socket.socket, context: ssl.SSLContext, host: str | None = None) -> tuple[TlsSocket, bytes]:
+    """Return a socket that speaks TLS over `sock`, and what has arrived on it. Closes `sock` if that fails.
+
+    A client names the server's `host`. Raises `OSError`.
+    """
+    secured = TlsSocket(sock, context, host)
+    try:
+        return secured, await secured.shake_hands()
+    except BaseException:
+        secured.close()
+        raise

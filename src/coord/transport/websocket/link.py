@@ -1,0 +1,262 @@
+"""A WebSocket link over a connected socket (RFC 6455).
+
+A `SocketLink` begins after the opening handshake. It encodes and decodes whole binary messages itself, in half the time
+of the general code in `websockets`. That code handles pings, closes, fragments and invalid frames.
+"""
+
+from __future__ import annotations
+
+import logging
+import socket
+from collections.abc import Sequence
+from typing import Final
+
+from websockets.exceptions import PayloadTooBig
+from websockets.frames import Opcode
+from websockets.protocol import Protocol as Machine
+from websockets.protocol import Side
+from websockets.protocol import State as MachineState
+
+from coord.limits import (
+    CONTROL_FRAMES_PER_SECOND,
+    FRAGMENTS_PER_MESSAGE,
+    FRAME_BYTES_MAX,
+    MESSAGE_COMPLETE_TIMEOUT_S,
+    SEND_BUFFER_HARD_BYTES,
+)
+from coord.transport.link import (
+    CLIENT_PATIENCE,
+    CLOSE_ABNORMAL,
+    CLOSE_POLICY,
+    CLOSE_TOO_BIG,
+    CLOSE_UNSUPPORTED,
+    TOGETHER_BYTES,
+    LinkEnd,
+    Patience,
+)
+from coord.transport.socket_stream import SocketStream
+from coord.transport.timer import TICK_S, ticks
+from coord.transport.websocket.frames import (
+    BINARY,
+    MASK_BYTES,
+    MASKED,
+    binary_frame,
+    close_reason,
+    frame_size,
+    masked_binary_frame,
+    unmask,
+)
+
+_MESSAGE_COMPLETE: Final = ticks(MESSAGE_COMPLETE_TIMEOUT_S)
+_CONTROL_FRAMES_PER_TICK: Final = int(CONTROL_FRAMES_PER_SECOND * TICK_S)
+
+# `websockets` logs each connection. coord has its own events for that.
+SILENT_LOGGER: Final = logging.getLogger("coord.transport.machine")
+SILENT_LOGGER.setLevel(logging.CRITICAL + 1)
+
+_BINARY: Final = Opcode.BINARY
+_CONTINUATION: Final = Opcode.CONT
+_TEXT: Final = Opcode.TEXT
+_CLOSE_FRAME: Final = Opcode.CLOSE
+
+
+class SocketLink(SocketStream):
+    """A WebSocket after its handshake. It owns `sock`, which must be non-blocking.
+
+    `answer` is the end of the handshake, if that is still to be sent. `received` are bytes that came after the
+    handshake in the same read. A message above `max_message_bytes` ends the link with code 1009.
+    """
+
+    __slots__ = (
+        "_control_frames",
+        "_fragments",
+        "_made_machine",
+        "_mask_bit",
+        "_max_message_bytes",
+        "_needed",
+        "_partial_since",
+        "_rest",
+    )
+
+    def __init__(
+        self,
+        sock: socket.socket,
+        *,
+        is_client: bool,
+        subprotocol: str,
+        answer: bytes = b"",
+        received: bytes = b"",
+        max_message_bytes: int = FRAME_BYTES_MAX,
+        hard_bytes: int = SEND_BUFFER_HARD_BYTES,
+        patience: Patience = CLIENT_PATIENCE,
+    ) -> None:
+        super().__init__(sock, subprotocol, hard_bytes, patience)
+        self._made_machine: Machine | None = None
+        self._max_message_bytes = max_message_bytes
+        self._mask_bit = 0 if is_client else MASKED
+        """The mask bit of received frames. Only clients mask their frames."""
+        self._rest = bytearray()
+        """The start of an incomplete frame. It is read again when there are `_needed` bytes."""
+        self._needed = 0
+        self._fragments: list[bytes] | None = None
+        self._control_frames = 0
+        self._partial_since: int | None = None
+        """The tick when the current incomplete message began to arrive."""
+        if answer:
+            self._push(answer)
+        if received:
+            self._feed(received)
+
+    @property
+    def _machine(self) -> Machine:
+        """It is made when it is first needed, so that a crowd of new links costs less."""
+        if self._made_machine is None:
+            side = Side.SERVER if self._mask_bit else Side.CLIENT
+            self._made_machine = Machine(side, max_size=self._max_message_bytes, logger=SILENT_LOGGER)
+        return self._made_machine
+
+    # ---- sending
+
+    def send(self, message: bytes) -> None:
+        """Send a message without waiting: see `Link.send`."""
+        if self.closed is None:
+            self._push(binary_frame(message) if self._mask_bit else masked_binary_frame(message))
+
+    def send_many(self, messages: Sequence[bytes]) -> None:
+        """Send short messages with one system call: see `Link.send_many`."""
+        if len(messages) == 1 or sum(map(len, messages)) > TOGETHER_BYTES:
+            super().send_many(messages)
+        elif self.closed is None:
+            frame = binary_frame if self._mask_bit else masked_binary_frame
+            self._push(b"".join(map(frame, messages)))
+
+    def _push_machine(self) -> None:
+        self._push(b"".join(self._machine.data_to_send()))
+
+    # ---- receiving
+
+    async def recv_short(self, bytes_max: int) -> bytes:
+        """See `Link.recv_short`."""
+        usual, self._max_message_bytes = self._max_message_bytes, bytes_max
+        # The head of a frame may have come with the handshake. It is judged again.
+        self._needed = 0
+        self._renew_machine()
+        try:
+            return await self.recv()
+        finally:
+            self._max_message_bytes = usual
+            self._renew_machine()
+
+    def _renew_machine(self) -> None:
+        """Have `_machine` take over a new limit. A message that has begun in fragments ends the link."""
+        if self.closed is None:
+            self._made_machine = None
+
+    def _feed(self, data: bytes | bytearray) -> None:
+        """Read the messages in `data`. Whole ones are decoded here, and other frames by `_machine`.
+
+        `_machine` gets only whole frames, so it is never in the middle of one.
+        """
+        rest = self._rest
+        if rest:
+            rest += data
+            if len(rest) < self._needed:
+                return
+            data, self._rest = rest, bytearray()
+            rest = self._rest
+        start, end, has_frames = 0, len(data), False
+        mask_bit, mask_bytes = self._mask_bit, MASK_BYTES if self._mask_bit else 0
+        while start < end:
+            head, length = frame_size(data, start)
+            if head and (data[start + 1] & MASKED != mask_bit or length > self._max_message_bytes):
+                # `_machine` refuses the frame and gives the reason. What follows is not read.
+                self._feed_machine(bytes(data[start:]))
+                return
+            body = start + head + mask_bytes
+            after = body + length
+            if not head or after > end:
+                rest += memoryview(data)[start:]
+                self._needed = after - start if head else 0
+                break
+            has_frames = True
+            if data[start] == BINARY and self._fragments is None:
+                # A long message arrives in many pieces. Avoiding one copy makes a difference.
+                message = data[body:after] if type(data) is bytes else bytes(memoryview(data)[body:after])
+                self._inbox.append(unmask(message, bytes(data[body - mask_bytes : body])) if mask_bit else message)
+            else:
+                self._feed_machine(bytes(data[start:after]))
+                if self.closed is not None:
+                    return
+            start = after
+        if self._fragments is None and has_frames:
+            self._partial_since = self._keeper.tick if rest else None
+        elif self._partial_since is None:
+            self._partial_since = self._keeper.tick
+
+    def _feed_machine(self, data: bytes) -> None:
+        machine = self._machine
+        machine.receive_data(data)
+        for frame in machine.events_received():
+            opcode = frame.opcode  # type: ignore[union-attr]  # no handshake events after the handshake
+            if opcode is _BINARY or opcode is _CONTINUATION:
+                self._take_fragment(bytes(frame.data), frame.fin)  # type: ignore[union-attr]
+            elif opcode is _TEXT:
+                self._fail(CLOSE_UNSUPPORTED, "text messages are not part of the protocol, send binary ones")
+            elif opcode is not _CLOSE_FRAME:
+                self._control_frames += 1
+            if self.closed is not None:
+                return
+        if self._control_frames > _CONTROL_FRAMES_PER_TICK:
+            self._fail(CLOSE_POLICY, "too many control frames")
+            return
+        if machine.writes:
+            self._push_machine()
+        if machine.state is not MachineState.OPEN and self.closed is None:
+            self._note_end_by_machine()
+
+    def _take_fragment(self, data: bytes, is_last: bool) -> None:
+        if self._fragments is None:
+            self._fragments = []
+        self._fragments.append(data)
+        if len(self._fragments) > FRAGMENTS_PER_MESSAGE:
+            self._fail(CLOSE_TOO_BIG, f"a message in more than {FRAGMENTS_PER_MESSAGE} fragments")
+        elif is_last:
+            self._inbox.append(b"".join(self._fragments))
+            self._fragments = None
+
+    # ---- the end
+
+    def _fail(self, code: int, reason: str) -> None:
+        self._machine.fail(code, close_reason(reason))
+        self._push_machine()
+        self._finish(code, reason, LinkEnd.MISUSED)
+
+    def _note_end_by_machine(self) -> None:
+        """Note that `_machine` has closed the link: a close message came, or the other side broke the rules."""
+        machine = self._machine
+        if machine.parser_exc is None and machine.close_rcvd is not None:
+            self._finish(int(machine.close_rcvd.code), machine.close_rcvd.reason, LinkEnd.PEER)
+            return
+        sent = machine.close_sent
+        code = int(sent.code) if sent is not None else CLOSE_ABNORMAL
+        text = "message too big" if isinstance(machine.parser_exc, PayloadTooBig) else str(machine.parser_exc)
+        self._finish(code, text, LinkEnd.MISUSED)
+
+    def _finish(self, code: int, reason: str, end: LinkEnd) -> None:
+        super()._finish(code, reason, end)
+        self._fragments = None
+
+    def _say_goodbye(self, code: int, reason: str) -> None:
+        self._machine.send_close(code, close_reason(reason))
+        self._push_machine()
+
+    def _ping(self) -> None:
+        self._machine.send_ping(b"")
+        self._push_machine()
+
+    def on_tick(self, tick: int) -> None:
+        """See `SocketStream.on_tick`. A message must also be complete in time."""
+        self._control_frames = 0
+        if self.closed is None and self._partial_since is not None and tick - self._partial_since > _MESSAGE_COMPLETE:
+            self._fail(CLOSE_POLICY, f"a message was not completed in {MESSAGE_COMPLETE_TIMEOUT_S:g} s")
+        super().on_tick(tick)

@@ -1,0 +1,62 @@
+"""Whoever tries thousands of passwords keeps nobody else from logging in."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.errors import ResourceExhausted
+from coord.limits import LOGINS_PENDING_MAX
+from coord.node.clients.login_throttle import WRONG_PER_S, Turns
+from tests.node.held_worker import HeldWorker
+
+
+def test_addresses_take_turns() -> None:
+    worker, order = HeldWorker(), list[str]()
+    turns = Turns(worker)
+
+    def ask(address: str, count: int) -> None:
+        for _ in range(count):
+            turns.submit(address, lambda: order.append(address), lambda error: None)
+
+    ask("a", 4)
+    ask("b", 2)
+    ask("c", 1)
+    while worker.jobs:
+        assert len(worker.jobs) == 1, "the order is decided as late as possible"
+        worker.work()
+    assert order == list("aabcaba")
+
+
+def test_one_address_cannot_take_all_places() -> None:
+    worker = HeldWorker()
+    turns = Turns(worker)
+
+    def fill(address: str) -> int:
+        for taken in range(LOGINS_PENDING_MAX + 1):
+            try:
+                turns.submit(address, list, lambda error: None)
+            except ResourceExhausted:
+                return taken
+        raise AssertionError("there is no limit")
+
+    taken = [fill(address) for address in "abc"]
+    assert taken[0] == pytest.approx(LOGINS_PENDING_MAX / 2, abs=2)
+    assert taken[1] == pytest.approx(LOGINS_PENDING_MAX / 4, abs=2)
+    assert taken[2] > 0
+    while worker.jobs:
+        worker.work()
+    assert fill("d") == taken[0]
+
+
+def test_an_address_with_wrong_passwords_waits_for_the_next_second_and_others_do_not() -> None:
+    worker, order = HeldWorker(), list[str]()
+    turns = Turns(worker)
+    for _ in range(3 * WRONG_PER_S):
+        turns.submit("guesser", lambda: order.append("guesser"), lambda error: turns.blame("guesser"))
+    for second in (1, 2):
+        for _ in range(10):
+            turns.submit("user", lambda: order.append("user"), lambda error: None)
+        while worker.jobs:
+            worker.work()
+        assert (order.count("guesser"), order.count("user")) == (second * WRONG_PER_S, second * 10)
+        turns.check(second)

@@ -1,0 +1,88 @@
+"""A node's own certificate: when it is made, and when made anew."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trustme
+
+from coord.cli.commands.serve import make_certificate
+from coord.config import load
+from coord.errors import ConfigError
+from coord.server.tls.self_signed import OwnCertificate
+from coord.tools.certs.files import make_own
+from coord.transport.tls.certificate import read_certificate
+
+
+def own(directory: Path, made: list[list[str]], **flags: Any) -> OwnCertificate:
+    """Return the certificate of a node with these flags. `made` gets the hosts of each one that is made."""
+
+    def make(where: Path, hosts: Iterable[str], days: int) -> None:
+        made.append(list(hosts))
+        make_own(where, hosts, days)
+
+    settings = {"data-dir": str(directory), "auto-tls": True, **flags}
+    return OwnCertificate(load(settings, {}, lambda _: ""), make)
+
+
+def test_it_is_made_once_and_again_for_another_host(tmp_path: Path) -> None:
+    made: list[list[str]] = []
+    own(tmp_path, made).prepare()
+    own(tmp_path, made).prepare()
+    assert made == [["127.0.0.1"]]
+    elsewhere = {"advertise-client-urls": "https://N1.example:7379,https://[2001:db8::1]:7379"}
+    own(tmp_path, made, **elsewhere).prepare()
+    own(tmp_path, made, **elsewhere).prepare()
+    assert made[1:] == [["127.0.0.1", "2001:db8::1", "n1.example"]]
+
+
+def test_it_is_made_anew_before_it_ends_and_by_the_same_authority(tmp_path: Path) -> None:
+    made: list[list[str]] = []
+    certificate = own(tmp_path, made, **{"self-signed-cert-validity": "2"})
+    certificate.prepare()
+    authority = (tmp_path / "certificates" / "ca.crt").read_bytes()
+    cert_file, key_file = map(Path, certificate.files)
+    for days, is_renewed in ((31, False), (29, True), (-1, True)):
+        made.clear()
+        pair = trustme.CA().issue_cert("127.0.0.1", not_after=datetime.now(UTC) + timedelta(days=days))
+        pair.cert_chain_pems[0].write_to_path(cert_file)
+        pair.private_key_pem.write_to_path(key_file)
+        certificate.renew()
+        assert bool(made) == is_renewed
+    found = read_certificate(*certificate.files)
+    assert found is not None
+    assert 729 < (found.ends_at - datetime.now(UTC).timestamp()) / 86_400 <= 730
+    assert (tmp_path / "certificates" / "ca.crt").read_bytes() == authority
+
+
+@pytest.mark.parametrize("damage", ["node.crt", "node.key", "ca.key"])
+def test_a_damaged_file_is_replaced(tmp_path: Path, damage: str) -> None:
+    made: list[list[str]] = []
+    certificate = own(tmp_path, made)
+    certificate.prepare()
+    (tmp_path / "certificates" / damage).write_text("damaged")
+    (tmp_path / "certificates" / "node.crt").unlink()
+    certificate.renew()
+    assert len(made) == 2
+    assert read_certificate(*certificate.files)
+
+
+def test_certificates_that_are_given_count_more(tmp_path: Path) -> None:
+    made: list[list[str]] = []
+    own(tmp_path, made, **{"cert-file": "a", "key-file": "b"}).prepare()
+    assert made == []
+    own(tmp_path, made, **{"cert-file": "a", "key-file": "b", "peer-auto-tls": True}).prepare()
+    assert len(made) == 1
+
+
+def test_without_cryptography_a_node_says_what_to_install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in [name for name in sys.modules if name.startswith("coord.tools.certs")]:
+        monkeypatch.delitem(sys.modules, name)
+    monkeypatch.setitem(sys.modules, "cryptography", None)
+    with pytest.raises(ConfigError, match=r"cannot make its certificate: .* needs? coord's extra 'tls'.*pip install"):
+        make_certificate(tmp_path, ["127.0.0.1"], 365)

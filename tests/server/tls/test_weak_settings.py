@@ -1,0 +1,50 @@
+"""A node reminds its operator of settings that weaken TLS."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import trio
+from attrs import evolve
+from trio.testing import MockClock
+
+from coord.config import ServeConfig, Url
+from coord.observe.log import RecordingLog
+from coord.protocol.entries import Member
+from coord.server.tls.weak_settings import REMIND_S, remind
+from tests.integration.certificates import Files
+
+
+def told(config: ServeConfig, *hosts: str, hours: float = 0.5) -> list[str]:
+    """Return the reminders of a node whose cluster has members on these hosts."""
+    log = RecordingLog()
+    members = [Member(number, host, (f"https://{host}:7380",), ()) for number, host in enumerate(hosts, 1)]
+
+    async def main() -> None:
+        with trio.move_on_after(hours * REMIND_S):
+            await remind(config, lambda: members, log)
+
+    trio.run(main, clock=MockClock(autojump_threshold=0))
+    return [line["reason"] for line in log.of("tls.setting.weak")]
+
+
+def with_certificate(directory: Path, host: str) -> ServeConfig:
+    certificate, key = map(str, Files(directory).issue("node", host))
+    return ServeConfig(cert_file=certificate, key_file=key, peer_cert_file=certificate, peer_key_file=key)
+
+
+def test_a_move_that_is_not_finished_is_told_every_hour(tmp_path: Path) -> None:
+    config = with_certificate(tmp_path, "n1.example")
+    assert told(config) == told(ServeConfig()) == []
+    for setting in ("accept", "prefer"):
+        reasons = told(evolve(config, peer_tls=setting), hours=2.5)
+        assert [f"--peer-tls={setting}" in reason for reason in reasons] == [True] * 3
+    (reason,) = told(evolve(config, listen_client_urls=(Url("n1.example", 7379),)))
+    assert reason.startswith("http://n1.example:7379 takes clients without TLS too")
+
+
+def test_a_wildcard_is_told_if_it_fits_several_members(tmp_path: Path) -> None:
+    config = with_certificate(tmp_path, "*.one.example")
+    assert told(config, "n1.one.example", "n2.other.example") == []
+    (reason,) = told(config, "n1.one.example", "n2.one.example")
+    assert reason.startswith("a certificate for *.one.example passes for several members")
