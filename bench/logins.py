@@ -162,7 +162,7 @@ def main() -> int:
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(files_max, 10_000), files_max))
     with running(3) as cluster, ProcessPoolExecutor(1, get_context("spawn")) as elsewhere:
         add_users(cluster.nodes[0].endpoint)
-        turn(cluster.nodes[0].endpoint, is_on=True)
+        turn(cluster.nodes[0].endpoint, is_enabled=True)
         os.environ |= {secured.USER: USER, secured.PASSWORD: PASSWORD}
         elsewhere.submit(log_in, cluster.leader().endpoint, CROWDS[0], 0).result()  # its start is not measured
         changes = -cluster.metrics()["coord_server_leader_changes_seen_total"]

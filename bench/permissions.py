@@ -59,9 +59,9 @@ def add_users(endpoint: str) -> None:
             client.user_grant(name, role)
 
 
-def turn(endpoint: str, *, is_on: bool) -> None:
+def turn(endpoint: str, *, is_enabled: bool) -> None:
     with coord.connect_sync(endpoint, user="root", password=PASSWORD) as root:
-        if is_on:
+        if is_enabled:
             root.auth_enable(insecure=True)
         else:
             root.auth_disable()
@@ -70,8 +70,8 @@ def turn(endpoint: str, *, is_on: bool) -> None:
 def begun_anew(side: sides.ClusterSide, row: Row, options: argparse.Namespace) -> Speed:
     """Return a measure that runs a whole load each time."""
 
-    def speed(is_on: bool) -> float:
-        turn(side.members[0].endpoint, is_on=is_on)
+    def speed(is_enabled: bool) -> float:
+        turn(side.members[0].endpoint, is_enabled=is_enabled)
         return load(side, row, options).value
 
     return speed
@@ -86,8 +86,8 @@ def under_way(side: sides.ClusterSide, row: Row, options: argparse.Namespace) ->
     def counted() -> list[tuple[float, float]]:
         return [(metrics(endpoint)[name], time.monotonic()) for endpoint in endpoints]
 
-    def speed(is_on: bool) -> float:
-        root.auth_enable(insecure=True) if is_on else root.auth_disable()
+    def speed(is_enabled: bool) -> float:
+        root.auth_enable(insecure=True) if is_enabled else root.auth_disable()
         before = counted()
         time.sleep(MOMENT_S)
         return sum((new - old) / (now - then) for (old, then), (new, now) in zip(before, counted(), strict=True))
@@ -116,7 +116,7 @@ def measure(side: sides.ClusterSide, row: Row, options: argparse.Namespace) -> l
     ratios: list[float] = []
     with under_way(side, row, options) if is_long else nullcontext(begun_anew(side, row, options)) as speed:
         while len(ratios) < least or (len(ratios) < least * options.patience and not is_clear(ratios)):
-            speeds = {is_on: speed(is_on) for is_on in random.sample((False, True), 2)}
+            speeds = {is_enabled: speed(is_enabled) for is_enabled in random.sample((False, True), 2)}
             ratios.append(speeds[True] / speeds[False] if speeds[False] else math.inf)
     return ratios
 

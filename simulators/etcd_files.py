@@ -82,7 +82,7 @@ def try_tree(chance: random.Random) -> None:
         check_trees(written(Path(directory, "file"), {b"key": rows}))
 
 
-def try_rights(chance: random.Random) -> None:
+def try_permissions(chance: random.Random) -> None:
     """A role of etcd allows here what any of its permissions allows."""
     intervals = ((b"a", b""), (b"a", b"b"), (b"b", b"\0"))
     listed = [[chance.choice(list(PermissionType)), *chance.choice(intervals)] for _ in range(4)]

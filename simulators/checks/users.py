@@ -49,7 +49,7 @@ def _check(access: Access, passwords: Mapping[str, str], played: Replay, ledger:
         return any(users.allows(access.user, Op.RANGE, keys) for users in states(first))
 
     what, who = access.what, f"user {access.user!r} with the password {access.password!r}"
-    if not any(has_password(users) or not (users.is_on or what is None) for users in states(access.applied)):
+    if not any(has_password(users) or not (users.is_enabled or what is None) for users in states(access.applied)):
         yield f"{who} was let in at {access.called_at:.3f}: {what or 'it got a token'}"
     if isinstance(what, Operation):
         first = access.applied

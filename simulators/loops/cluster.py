@@ -16,7 +16,7 @@ from attrs import define, field
 
 from coord.codec import NULL, decode, encode
 from coord.errors import ApiError, OutcomeUnknown, no_leader
-from coord.mvcc.apply_result import Applied
+from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import run
 from coord.protocol import server_protocol as protocol
@@ -62,7 +62,7 @@ class Cluster:
         member = Member(1, "n1", ("http://n1:1",), ("http://n1:2",))
         self.apply(encode_entry(EntryKind.CLUSTER, None, encode([CLUSTER, self.clients_max, [member.to_wire()]])))
 
-    def apply(self, entry: bytes) -> Applied:
+    def apply(self, entry: bytes) -> ApplyResult:
         """Apply an entry, and tell the watches of its events."""
         applied = self.machine.apply(self.machine.applied_index + 1, TERM, entry)
         for lease, ttl_s in applied.leases_granted:

@@ -90,7 +90,7 @@ MUTANTS: Final = (
         "S31",
         (
             Patch("coord.node.identity.hello_check", " or (knowledge is not None and knowledge.last[0] < term)", ""),
-            Patch("coord.node.peers.handler", "node.consensus.soon(node.raft.restarted, member)", "pass"),
+            Patch("coord.node.peers.handler", "node.consensus.enqueue(node.raft.restarted, member)", "pass"),
             Patch("coord.raft.follower", "        if state.log.last_term == state.term:\n", "        if True:\n"),
         ),
         SEEDS_MAX,

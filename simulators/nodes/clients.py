@@ -17,7 +17,7 @@ import trio
 from attrs import define, field
 
 from coord.errors import AnswerGone, ApiError, Behind, ClientExpired, Code, OutcomeUnknown, Unavailable
-from coord.mvcc.auth.store import ROOT, Login, is_about_login
+from coord.mvcc.auth.store import ROOT, Login, is_auth_error
 from coord.protocol.ops import Method, Op
 from coord.testing.checks.history import History, Kind, Operation, WatchEnd, WatchRecord
 from coord.testing.cluster import Member
@@ -235,7 +235,7 @@ class Caller:
         self.world.trace("failed", client=self.name, at=where, code=str(error.code), text=error.text)
         self.world.happened["calls without the right"] += error.code is Code.PERMISSION_DENIED
         self.world.happened["logins that a change ended"] += error.code is Code.UNAUTHENTICATED
-        if is_about_login(error) or (isinstance(error, Unavailable) and not isinstance(error, Behind)):
+        if is_auth_error(error) or (isinstance(error, Unavailable) and not isinstance(error, Behind)):
             self.connect(anew=True)
 
 

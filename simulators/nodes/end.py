@@ -8,7 +8,7 @@ from typing import Any
 import trio
 
 from coord.codec import decode_trusted
-from coord.mvcc.auth.store import AuthState
+from coord.mvcc.auth.store import AuthStore
 from coord.mvcc.machine import StateMachine
 from coord.protocol.features import OLDEST
 from coord.protocol.ops import Op
@@ -122,7 +122,7 @@ def check_end(cluster: Cluster, played: Replay) -> list[str]:
         "checkpoints": dict(sorted(model.checkpoints.items())),
         "keys": [model.now[key] for key in sorted(model.now)],
         "version": model.version,
-        "users": (model.users.is_on, model.users.roles_of, model.users.hashes_of, model.users.permissions),
+        "users": (model.users.is_enabled, model.users.roles_of, model.users.hashes_of, model.users.permissions),
     }
     return differences(cluster) + [
         f"{first} has another {what} than the model: {state[what]!r:.200}, not {value!r:.200}"
@@ -163,7 +163,7 @@ def state_of(cluster: Cluster, name: str) -> dict[str, Any]:
     }
 
 
-def _users_of(auth: AuthState) -> tuple[Any, ...]:
+def _users_of(auth: AuthStore) -> tuple[Any, ...]:
     users = auth.users.items()
     hashes = {name: [user.password, *[user.old_password] * bool(user.old_generation)] for name, user in users}
-    return auth.is_on, {name: set(user.roles) for name, user in users}, hashes, auth.roles
+    return auth.is_enabled, {name: set(user.roles) for name, user in users}, hashes, auth.roles

@@ -11,7 +11,7 @@ import trio
 
 from coord.errors import ApiError
 from coord.limits import ANSWER_BYTES_KEPT
-from coord.mvcc.apply_result import Applied
+from coord.mvcc.apply_result import ApplyResult
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
 from coord.testing.cluster import Cluster
@@ -76,7 +76,7 @@ async def a_transaction_reads_too_much(cluster: Cluster) -> None:
     leader, name = await _fill(cluster)
     node = cluster.node(name)
 
-    def on_applied(applied: Applied) -> None:
+    def on_applied(applied: ApplyResult) -> None:
         most = max((len(payload) for _, _, payload in applied.answers), default=0)
         assert most <= ANSWER_BYTES_KEPT, f"a member made a result of {most} bytes for nobody"
         node.on_applied(applied)

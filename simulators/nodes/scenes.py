@@ -179,8 +179,8 @@ async def a_renewal_meets_a_checkpoint_on_its_way(cluster: Cluster) -> None:
     await cluster.advance(_TTL_S / 2 - 1)
     for name in cluster.names:
         cluster.slow_disk(name, 0.6, log_only=True)
-    reaper = cluster.node(leader).leases
-    while not reaper.checkpointed:  # noqa: ASYNC110  # virtual time
+    lessor = cluster.node(leader).leases
+    while not lessor.checkpointed:  # noqa: ASYNC110  # virtual time
         await trio.sleep(0.005)
     assert trio.current_time() - began < _TTL_S * 0.6
     await _renew(cluster)

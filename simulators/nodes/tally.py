@@ -127,7 +127,9 @@ def _count_changes(counts: Counter[str], life: Life) -> None:
         counts["versions lowered"] += after < before
     counts["entries that an older release applied"] += sum(knows < NEWEST for knows in life.ledger.knows.values())
     states = life.played.users.values()
-    counts["changes of users while they count"] += sum(one.is_on and other.is_on for one, other in pairwise(states))
+    counts["changes of users while they count"] += sum(
+        one.is_enabled and other.is_enabled for one, other in pairwise(states)
+    )
 
 
 def _count_leases(counts: Counter[str], life: Life) -> None:

@@ -14,7 +14,7 @@ import bcrypt
 import trio
 
 from coord.errors import ApiError
-from coord.mvcc.auth.store import ROOT, AuthState
+from coord.mvcc.auth.store import ROOT, AuthStore
 from coord.protocol.features import OLDEST, USERS
 from coord.protocol.ops import Method, OldPassword, Op
 from coord.testing.cluster import Cluster
@@ -67,7 +67,7 @@ async def manage_users(caller: Caller, etcd: Caller, cluster: Cluster, version: 
         await (etcd if is_for_etcd else caller).write(op, arguments, is_numbered=chance.random() < 0.5)
 
 
-def _missing(auth: AuthState, world: World, chance: random.Random) -> Iterator[Step]:
+def _missing(auth: AuthStore, world: World, chance: random.Random) -> Iterator[Step]:
     for role in ("all", "some"):
         if role not in auth.roles:
             yield Op.ROLE_ADD, [role]
@@ -79,11 +79,11 @@ def _missing(auth: AuthState, world: World, chance: random.Random) -> Iterator[S
             yield Op.USER_ADD, [name, _new_hash(world, ROOT_PASSWORD if name == ROOT else "")]
         elif role not in auth.users[name].roles:
             yield Op.USER_GRANT, [name, role]
-    if not auth.is_on:
+    if not auth.is_enabled:
         yield Op.AUTH_ENABLE, [True]
 
 
-def _change(auth: AuthState, world: World, chance: random.Random) -> Step:
+def _change(auth: AuthStore, world: World, chance: random.Random) -> Step:
     """Return a change. What it takes from the usual users and roles comes back with the next steps."""
     name = chance.choice((TRUSTED, LIMITED, GUESSED, GUESSED))
     match chance.randrange(12):
@@ -103,8 +103,8 @@ def _change(auth: AuthState, world: World, chance: random.Random) -> Step:
             return Op.ROLE_GRANT, ["some", chance.randrange(3), *chance.choice(_RANGES)]
 
 
-def _left(auth: AuthState) -> Iterator[Step]:
-    if auth.is_on:
+def _left(auth: AuthStore) -> Iterator[Step]:
+    if auth.is_enabled:
         yield Op.AUTH_DISABLE, []
     yield from ((Op.USER_DELETE, [name]) for name in sorted(auth.users))
     yield from ((Op.ROLE_DELETE, [name]) for name in sorted(auth.roles))

@@ -214,7 +214,7 @@ ARCHIVE_PENDING_BYTES_MAX: Final = 128 * MIB
 LEASES_EXPIRED_PER_ENTRY: Final = 500
 LEASES_CHECKPOINTED_PER_ENTRY: Final = 1_000
 LEASES_PER_TICK: Final = 5_000
-"""How many leases the reaper checks at once, which takes about 5 ms. The others wait for the next tick."""
+"""How many leases the lessor checks at once, which takes about 5 ms. The others wait for the next tick."""
 FINISH_UPGRADE_AFTER_S_DEFAULT: Final = 86_400.0
 WATCH_PROGRESS_INTERVAL_S_DEFAULT: Final = 600.0
 WATCH_CATCH_UP_REVISIONS: Final = 1_000

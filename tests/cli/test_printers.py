@@ -153,8 +153,8 @@ def test_what_is_wrong_with_an_endpoint() -> None:
 
 
 JOINING = Member(1, "", ("http://10.0.0.4:7380", "http://10.0.1.4:7380"), (), True, becomes_voter=True)
-STRANGER = Member(2, "", ("http://10.0.0.5:7380",), (), True)
-ADDED = r.MemberAddResponse(HEADER, JOINING, [JOINING, STRANGER, *MEMBERS.members])
+ANONYMOUS = Member(2, "", ("http://10.0.0.5:7380",), (), True)
+ADDED = r.MemberAddResponse(HEADER, JOINING, [JOINING, ANONYMOUS, *MEMBERS.members])
 
 
 def test_a_new_member_is_told_how_to_start() -> None:

@@ -16,14 +16,14 @@ from coord.mvcc.machine import StateMachine
 from simulators.stores.memory_backend import MemoryBackend
 
 if TYPE_CHECKING:
-    from coord.mvcc.apply_result import Applied
+    from coord.mvcc.apply_result import ApplyResult
 
 try:
     from coord.mvcc.state_hash import digest_steps
 except ImportError:  # 0.2
     from coord.mvcc.digest import digest_steps
 
-Apply = Callable[[StateMachine, int, bytes], "Applied"]
+Apply = Callable[[StateMachine, int, bytes], "ApplyResult"]
 RESTART_EVERY = 37
 ROWS_EVERY = 3
 """Rows are written late, so this must not happen after each entry."""
@@ -38,7 +38,7 @@ def run(steps: Generator[Any, None, Any]) -> Any:
             return stop.value
 
 
-def whole(machine: StateMachine, index: int, data: bytes) -> Applied:
+def whole(machine: StateMachine, index: int, data: bytes) -> ApplyResult:
     """Apply an entry in one step, as the member that answers it."""
     return machine.apply(index, 1, data)
 

@@ -6,7 +6,7 @@ from collections.abc import Generator
 from typing import Any, TypeVar
 
 from coord.codec import decode, encode
-from coord.mvcc.apply_result import Applied
+from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.machine import StateMachine
 from coord.protocol.bodies import encode_body
 from coord.protocol.entries import NOTHING, Frame, Member, WritesHeader, encode_entry, encode_writes
@@ -55,10 +55,10 @@ class Rig:
         self.machine = StateMachine(self.backend)
         self.term = 1
         self.entries: list[tuple[int, int, bytes]] = []
-        self.last: Applied
+        self.last: ApplyResult
         self.bootstrap(max_clients or 10_000)
 
-    def apply(self, data: bytes) -> Applied:
+    def apply(self, data: bytes) -> ApplyResult:
         """Apply an entry's bytes."""
         index = self.machine.applied_index + 1
         self.entries.append((index, self.term, data))
@@ -107,13 +107,13 @@ class Rig:
         client: int = answer.result
         return client
 
-    def expire(self, *leases: int, term: int | None = None, seen: int | None = None) -> Applied:
+    def expire(self, *leases: int, term: int | None = None, seen: int | None = None) -> ApplyResult:
         """Apply an expiry. By default, its proposer is in this term and has applied every entry."""
         seen = self.machine.applied_index if seen is None else seen
         body = encode([self.term if term is None else term, seen, list(leases)])
         return self.apply(encode_entry(EntryKind.EXPIRY, None, body))
 
-    def checkpoint(self, *checkpoints: list[int], term: int | None = None, seen: int | None = None) -> Applied:
+    def checkpoint(self, *checkpoints: list[int], term: int | None = None, seen: int | None = None) -> ApplyResult:
         """Apply checkpoints. By default, their proposer is in this term and has applied every entry."""
         seen = self.machine.applied_index if seen is None else seen
         body = encode([self.term if term is None else term, seen, list(checkpoints)])

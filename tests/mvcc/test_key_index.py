@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from coord.mvcc.compaction import dead_positions
 from coord.mvcc.key_index import DELETED, POSITION, KeyIndex, unpack_state
-from coord.mvcc.sorted_keys import BLOCK_KEYS_MAX, OrderedKeys
+from coord.mvcc.sorted_keys import BLOCK_KEYS_MAX, SortedKeys
 
 names = st.binary(min_size=1, max_size=2)
 steps = st.lists(
@@ -26,7 +26,7 @@ steps = st.lists(
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(script=steps, start=st.integers(0, 1200))
 def test_ordered_keys_are_a_sorted_set(script: list[tuple[str, Any]], start: int) -> None:
-    keys, model = OrderedKeys(), set[bytes]()
+    keys, model = SortedKeys(), set[bytes]()
     for number in range(start):
         name = (number * 7919 % 65536).to_bytes(2, "big")
         keys.add(name)
@@ -51,7 +51,7 @@ def test_ordered_keys_are_a_sorted_set(script: list[tuple[str, Any]], start: int
 
 def test_a_slice_is_full_wherever_it_starts() -> None:
     """Readers take a slice with fewer keys than they asked for as the last one."""
-    keys = OrderedKeys()
+    keys = SortedKeys()
     names = [b"%04d" % (number * 7919 % 1000) for number in range(1000)]
     for name in names:
         keys.add(name)
@@ -64,7 +64,7 @@ def test_a_slice_is_full_wherever_it_starts() -> None:
 
 def test_blocks_stay_small_whatever_the_order() -> None:
     for order in (range(5000), range(5000, 0, -1), [number * 7919 % 10007 for number in range(5000)]):
-        keys = OrderedKeys()
+        keys = SortedKeys()
         for number in order:
             keys.add(b"%08d" % number)
         sizes = [len(block) for block in keys._blocks]
@@ -75,7 +75,7 @@ def test_blocks_stay_small_whatever_the_order() -> None:
 
 
 def test_keys_in_order_fill_their_blocks() -> None:
-    keys = OrderedKeys()
+    keys = SortedKeys()
     for number in range(5000):
         keys.add(b"%08d" % number)
     assert len(keys._blocks) == -(-5000 // BLOCK_KEYS_MAX)

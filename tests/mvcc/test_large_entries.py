@@ -12,8 +12,7 @@ import pytest
 from coord.codec import decode, encode
 from coord.errors import Compacted, ResourceExhausted
 from coord.limits import MIB
-from coord.mvcc import leases, ranges
-from coord.mvcc import slicing as pace
+from coord.mvcc import leases, ranges, slicing
 from coord.mvcc import writer as writes
 from coord.mvcc.auth import rows as auth_rows
 from coord.mvcc.auth import store as auth
@@ -36,7 +35,7 @@ CALLS_MAX = 6_000
 @pytest.fixture
 def crowd(monkeypatch: pytest.MonkeyPatch) -> Rig:
     """Many keys with one lease. Slices are small, so that the keys are many times a slice."""
-    monkeypatch.setattr(pace, "SLICE_WORK", 20)
+    monkeypatch.setattr(slicing, "SLICE_WORK", 20)
     for module, name in ((ranges, "RANGE_SLICE_KEYS"), (writes, "_COMMIT_RECORDS"), (leases, "_RUN_KEYS")):
         monkeypatch.setattr(module, name, 100)
     rig = Rig()
@@ -178,7 +177,7 @@ def test_grants_neither_encode_nor_merge_the_whole_role_each_time(monkeypatch: p
         return counted
 
     monkeypatch.setattr(auth_rows, "permission_list", counting(auth_rows.permission_list, len))
-    monkeypatch.setattr(auth.Rights, "add", counting(auth.Rights.add, lambda *_: 1))
+    monkeypatch.setattr(auth.MergedPermissions, "add", counting(auth.MergedPermissions.add, lambda *_: 1))
     for number in range(300):
         key = b"p%03d" % number
         assert not change(rig, Op.PUT, key, b"", user="ann").ok

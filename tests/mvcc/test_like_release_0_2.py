@@ -18,10 +18,9 @@ import pytest
 
 from coord.codec import decode
 from coord.limits import ANSWER_BYTES_KEPT, ENTRY_ANSWER_BYTES_MAX, REPLY_BYTES_MAX
-from coord.mvcc import leases, ranges, txn
-from coord.mvcc import slicing as pace
+from coord.mvcc import leases, ranges, slicing, txn
 from coord.mvcc import writer as writes
-from coord.mvcc.apply_result import Applied
+from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.auth import rows as auth_rows
 from coord.mvcc.exactly_once import GONE_TEXT
 from coord.mvcc.machine import StateMachine
@@ -54,7 +53,7 @@ def drawn(release: Release) -> list[tuple[list[bytes], Told]]:
     return list(zip(logs, told_by(release, logs, RANGE_BYTES), strict=True))
 
 
-def applied_by(member: StateMachine, index: int, data: bytes, *, is_awaited: bool) -> Applied:
+def applied_by(member: StateMachine, index: int, data: bytes, *, is_awaited: bool) -> ApplyResult:
     return member.apply(index, 1, data, is_awaited=is_awaited)
 
 
@@ -81,16 +80,16 @@ def test_the_drawn_logs_have_every_outcome(drawn: list[tuple[list[bytes], Told]]
     assert sum(ok for _, ok, _ in answers) > len(answers) / 3
 
 
-@pytest.mark.parametrize(("slice_work", "room"), [(1, ALL_ROOM), (7, 2_500), (1, 0), (pace.SLICE_WORK, ALL_ROOM)])
+@pytest.mark.parametrize(("slice_work", "room"), [(1, ALL_ROOM), (7, 2_500), (1, 0), (slicing.SLICE_WORK, ALL_ROOM)])
 def test_drawn_logs(
     drawn: list[tuple[list[bytes], Told]], slice_work: int, room: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     has_room = room == ALL_ROOM
     monkeypatch.setattr(txn, "REPLY_BYTES_MAX", RANGE_BYTES)
     monkeypatch.setattr("coord.mvcc.apply.ENTRY_ANSWER_BYTES_MAX", room or ALL_ROOM)
-    if slice_work != pace.SLICE_WORK:
+    if slice_work != slicing.SLICE_WORK:
         # Everything that is done in parts has several.
-        monkeypatch.setattr(pace, "SLICE_WORK", slice_work)
+        monkeypatch.setattr(slicing, "SLICE_WORK", slice_work)
         for module, name in (
             (txn, "COMPARE_SLICE_KEYS"),
             (writes, "DELETE_SLICE_KEYS"),

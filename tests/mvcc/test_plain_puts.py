@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from coord.codec import decode, encode
 from coord.errors import ApiError, DecodeError
 from coord.limits import ANSWER_BYTES_KEPT
-from coord.mvcc.apply_result import Applied
+from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.key_index import KeyIndex
 from coord.mvcc.leases import LeaseTable
 from coord.protocol.bodies import check_body, encode_body, writes_of
@@ -31,7 +31,7 @@ STEPS = ("flush", AlarmType.NOSPACE, AlarmType.CORRUPT)
 CLIENT, OTHER = 3, 4  # their ids are the indexes of the entries that register them
 
 
-def told(applied: Applied) -> dict[str, Any]:
+def told(applied: ApplyResult) -> dict[str, Any]:
     """Return the whole outcome of an entry, in a form that does not depend on how it was stored."""
     kept = asdict(applied, recurse=False, filter=lambda field, _: field.name not in ("outcomes", "changes"))
     return kept | {"answers": applied.answers, "events": applied.events}

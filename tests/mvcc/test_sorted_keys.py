@@ -5,14 +5,14 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.mvcc.sorted_keys import BLOCK_KEYS_MAX, OrderedKeys
+from coord.mvcc.sorted_keys import BLOCK_KEYS_MAX, SortedKeys
 
 
 @given(st.integers(0, 5 * BLOCK_KEYS_MAX), st.integers(1, 4 * BLOCK_KEYS_MAX))
 def test_slice_is_full_wherever_it_starts(start: int, count: int) -> None:
     """Readers take a slice that is not full as the last one."""
     names = [b"%05d" % number for number in range(6 * BLOCK_KEYS_MAX)]
-    keys = OrderedKeys()
+    keys = SortedKeys()
     for name in names:
         keys.add(name)
 
@@ -23,7 +23,7 @@ def test_slice_is_full_wherever_it_starts(start: int, count: int) -> None:
 @given(st.integers(0, 1_000), st.lists(st.binary(min_size=1, max_size=2), max_size=100))
 def test_keys_that_came_all_at_once_are_a_set_like_any_other(count: int, more: list[bytes]) -> None:
     names = sorted({(number * 7919 % 65536).to_bytes(2, "big") for number in range(count)})
-    keys = OrderedKeys.of(names)
+    keys = SortedKeys.of(names)
     assert len(keys) == len(names)
     assert keys.slice(b"", None, 2**40) == names
     for place, name in enumerate(names):
@@ -46,7 +46,7 @@ def test_keys_that_came_all_at_once_are_a_set_like_any_other(count: int, more: l
     st.lists(st.tuples(st.binary(max_size=2), st.none() | st.binary(max_size=2)), max_size=20),
 )
 def test_a_count_is_that_of_the_keys(names: set[bytes], intervals: list[tuple[bytes, bytes | None]]) -> None:
-    keys = OrderedKeys()
+    keys = SortedKeys()
     for name in names:
         keys.add(name)
     for start, end in intervals:
@@ -59,7 +59,7 @@ def test_a_count_is_that_of_the_keys(names: set[bytes], intervals: list[tuple[by
 )
 def test_a_slice_between_changes_is_that_of_the_keys(names: set[int], steps: list[tuple[int, int, int]]) -> None:
     """This covers blocks that are still sorted, and the shortcut for a block whose keys are all below the start."""
-    keys, expected = OrderedKeys(), set()
+    keys, expected = SortedKeys(), set()
     for name in sorted(names):
         keys.add(b"%03d" % name)
         expected.add(b"%03d" % name)

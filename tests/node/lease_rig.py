@@ -5,7 +5,7 @@ from typing import Any
 
 from coord.codec import decode, encode
 from coord.mvcc.machine import StateMachine
-from coord.node.leases.lessor import LeaseReaper
+from coord.node.leases.lessor import Lessor
 from coord.observe.log import RecordingLog
 from coord.protocol.entries import NOTHING, Frame, WritesHeader, decode_entry, encode_writes
 from coord.protocol.ops import EntryKind, Op, Settled
@@ -13,7 +13,7 @@ from simulators.stores.memory_backend import MemoryBackend
 
 
 class Reaping:
-    """A lease reaper with lease 7. The test sets its term, its read rounds and its time."""
+    """A lessor with lease 7. The test sets its term, its read rounds and its time."""
 
     def __init__(self, ttl_s: int = 5) -> None:
         self.term = 3
@@ -22,7 +22,7 @@ class Reaping:
         self.proposed: list[bytes] = []
         self.has_room = True
         self.machine = StateMachine(MemoryBackend())
-        self.reaper = LeaseReaper(
+        self.lessor = Lessor(
             machine=self.machine,
             clock=lambda: self.now,
             log=RecordingLog(),
@@ -49,7 +49,7 @@ class Reaping:
 
     def apply(self, entry: bytes, term: int | None = None) -> None:
         index = self.machine.applied_index + 1
-        self.reaper.on_applied(self.machine.apply(index, self.term if term is None else term, entry))
+        self.lessor.on_applied(self.machine.apply(index, self.term if term is None else term, entry))
 
     def commit(self) -> None:
         """Apply all proposed entries."""
@@ -70,4 +70,4 @@ class Reaping:
     def wait(self, seconds: float) -> None:
         for _ in range(round(seconds * 10)):
             self.now += 0.1
-            self.reaper.tick()
+            self.lessor.tick()

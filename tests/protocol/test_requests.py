@@ -8,7 +8,7 @@ import pytest
 
 from coord.etcd.encoding.schema import MESSAGES
 from coord.protocol.ops import Method, Op
-from coord.protocol.requests import SHAPES, Access, Right, accessed
+from coord.protocol.requests import SHAPES, Access, Privilege, accessed
 
 KEY = (b"k", b"k\0")
 READ, WRITE = Access.READ, Access.WRITE
@@ -20,11 +20,11 @@ def test_every_request_is_in_it() -> None:
 
 def test_every_request_says_who_may_make_it() -> None:
     """`Shape` has no default for this, so none is forgotten. What shows or changes nothing of others is for anybody."""
-    assert all(isinstance(shape.right, Right) for shape in SHAPES.values())
-    free = {shape.name for shape in SHAPES.values() if shape.right is Right.ANYBODY}
+    assert all(isinstance(shape.privilege, Privilege) for shape in SHAPES.values())
+    free = {shape.name for shape in SHAPES.values() if shape.privilege is Privilege.ANYBODY}
     assert free == {"watch_cancel", "watch_progress", "cancel", "auth_status", "authenticate"}
     for shape in SHAPES.values():
-        assert shape.access is None or shape.right is Right.KEYS, shape.name
+        assert shape.access is None or shape.privilege is Privilege.KEYS, shape.name
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from coord.mvcc import slicing as pace
+from coord.mvcc import slicing
 from coord.node.writes.applier import Applier
 from simulators.mutants.entries import MUTANTS
 from simulators.mutants.hunt import Mutant, run_apart
@@ -34,7 +34,7 @@ def test_drawn_faults_meet_entries_that_are_half_applied(seed: int, monkeypatch:
             goes_on_at[self.member_id] = self.clock() + chance.choice(PAUSES_S)
         return has_more
 
-    monkeypatch.setattr(pace, "SLICE_WORK", 2)
+    monkeypatch.setattr(slicing, "SLICE_WORK", 2)
     monkeypatch.setattr(Applier, "turn", turn)
     assert not run(seed).found
     assert goes_on_at

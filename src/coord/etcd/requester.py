@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 from coord.codec import decode_trusted
 from coord.errors import ApiError
 from coord.limits import KIB
-from coord.mvcc.auth.store import STRANGER, Login
+from coord.mvcc.auth.store import ANONYMOUS, Login
 from coord.node.clients.sink import Conversation
 from coord.node.ports import NodePort
 from coord.node.reads.views import SlicedSink, View
@@ -65,7 +65,7 @@ class Asker(Conversation, SlicedSink):
         metrics: Metrics,
         outlet: Outlet,
         notified: Callable[[bytes], None] = lambda _: None,
-        login: Login = STRANGER,
+        login: Login = ANONYMOUS,
     ) -> None:
         super().__init__(node, metrics, login)
         self._outlet = outlet

@@ -3,7 +3,7 @@
 An entry holds frames of many clients, and most frames hold a run of plain puts. Consecutive runs are applied together,
 which shares most of their cost.
 
-S39: an entry is applied in slices (`pace.py`), and its results share one bound on memory (`results.py`).
+S39: an entry is applied in slices (`slicing.py`), and its results share one bound on memory (`results.py`).
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from coord import errors
 from coord.codec import NULL, encode
 from coord.errors import ApiError, Code, FenceLost, NodeError
 from coord.limits import ANSWER_BYTES_KEPT, ANSWER_BYTES_MAX, ENTRY_ANSWER_BYTES_MAX
-from coord.mvcc.apply_result import Answer, Applied
-from coord.mvcc.auth.store import ITSELF, AuthState
+from coord.mvcc.apply_result import Answer, ApplyResult
+from coord.mvcc.auth.store import SYSTEM, AuthStore
 from coord.mvcc.backend import Backend, Table
 from coord.mvcc.cluster import ID_KEY, ClusterState
 from coord.mvcc.exactly_once import ClientRecord, ClientTable, answer_gone, error_answer, expired, number_without_client
@@ -46,7 +46,7 @@ _COMPACT: Final = int(Op.COMPACT)
 class Current:
     """The entry that is being applied, what its proposer settled for the current write, and the puts that wait."""
 
-    applied: Applied
+    applied: ApplyResult
     max_txn_ops: int = 0
     room: int = 0
     """The bytes that are left for results above `ANSWER_BYTES_KEPT`. Only the member that answers has any."""
@@ -56,7 +56,7 @@ class Current:
     """The number of answers so far."""
     settled: tuple[Any, ...] | None = None
     is_checked: bool = False
-    user: str = ITSELF.name
+    user: str = SYSTEM.name
     """Who makes the current write."""
     is_large: bool = False
     """The current frame is larger than a KiB."""
@@ -78,7 +78,7 @@ class WriteApplier:
     ranges: RangeReader
     clients: ClientTable
     cluster: ClusterState
-    auth: AuthState
+    auth: AuthStore
     imports: Imports
     applied_by_op: list[int] = field(factory=lambda: [0] * (max(Op) + 1))
     """How many writes of each op were applied since the start. This is for metrics only."""
@@ -99,7 +99,7 @@ class WriteApplier:
             **{int(op): partial(self._change_auth, int(op)) for op in sorted(AUTH_CHANGES)},
         }
 
-    def apply(self, applied: Applied, max_txn_ops: int, frames: Iterable[Frame]) -> Steps[None]:
+    def apply(self, applied: ApplyResult, max_txn_ops: int, frames: Iterable[Frame]) -> Steps[None]:
         """Apply the frames of an entry, and add one answer for each write.
 
         A run in which nothing can be refused waits, to be applied with the next runs.
@@ -143,7 +143,7 @@ class WriteApplier:
         """
         if frame.settled or self.cluster.no_space or self.cluster.corrupt:
             return False
-        if self.auth.is_on and not self.auth.may_put(frame.principal, frame.decoded):
+        if self.auth.is_enabled and not self.auth.may_put(frame.principal, frame.decoded):
             return False
         first = frame.decoded[0]
         if record is None:
@@ -171,7 +171,7 @@ class WriteApplier:
             # There is nothing left unless the state machine raised an error. Then each write from there on is applied
             # by itself.
             for place in range(max(start, done), end):
-                current.settled, current.user = None, ITSELF.name  # judged already
+                current.settled, current.user = None, SYSTEM.name  # judged already
                 write = [number and number + place - start, _PUT, None, [keys[place], values[place]]]
                 run(self._apply_one(current, write, 0, record))
             start = end
@@ -199,10 +199,10 @@ class WriteApplier:
                 current.applied.physical.append(current.position)
         current.applied.outcomes.append(answer)
         current.position += 1
-        if self.writer.pace.is_due(WRITE_WORK):
+        if self.writer.budget.should_yield(WRITE_WORK):
             yield
 
-    def expire(self, applied: Applied, seen_index: int, leases: list[int]) -> Steps[None]:
+    def expire(self, applied: ApplyResult, seen_index: int, leases: list[int]) -> Steps[None]:
         """Revoke the leases of an expiry entry, each in its own revision. Leases that are gone are skipped.
 
         S22: the proposer judged the state at `seen_index`. If the lease was revoked and granted again since, it is a
@@ -217,7 +217,7 @@ class WriteApplier:
             else:
                 yield from self._apply_write(current, [0, _REVOKE, None, [lease]])
 
-    def checkpoint(self, applied: Applied, seen_index: int, checkpoints: list[list[int]]) -> None:
+    def checkpoint(self, applied: ApplyResult, seen_index: int, checkpoints: list[list[int]]) -> None:
         """Save the remaining time of leases, as `[lease, remaining_ms]`.
 
         Leases that are gone or granted again are skipped.
@@ -231,7 +231,7 @@ class WriteApplier:
                 self._put_lease(lease)
                 applied.leases_checkpointed.append((lease, remaining_ms))
 
-    def import_step(self, applied: Applied, lease: int, number: int) -> Steps[None]:
+    def import_step(self, applied: ApplyResult, lease: int, number: int) -> Steps[None]:
         """Apply the next part of a committed import. It waits while an alarm would refuse it."""
         part = None if self.cluster.alarms else self.imports.take(lease, number)
         if part is None:
@@ -240,7 +240,7 @@ class WriteApplier:
         current = Current(applied, is_checked=True)
         for op, arguments in others:
             yield from self._apply_write(current, [0, op, None, arguments])
-            if self.writer.pace.is_due(WRITE_WORK):
+            if self.writer.budget.should_yield(WRITE_WORK):
                 yield
         # If a lease has ended since an earlier part, these keys would have ended with it.
         leases = self.writer.leases
@@ -264,7 +264,7 @@ class WriteApplier:
             _, op, guard, arguments = write
             if self.cluster.corrupt and op != _ALARM:
                 raise errors.corrupt()
-            if self.auth.is_on:
+            if self.auth.is_enabled:
                 if writer.leases.large:
                     yield from self.auth.prepare(current.user, op, arguments)
                 self.auth.check(current.user, op, arguments, guard)
@@ -363,15 +363,15 @@ class WriteApplier:
         return encode([lease, ttl_s])
 
     def _revoke(self, current: Current, arguments: list[Any]) -> Steps[bytes]:
-        lease, pace = arguments[0], self.writer.pace
+        lease, budget = arguments[0], self.writer.budget
         if lease not in self.writer.leases:
             raise errors.lease_not_found()
-        for key in (yield from self.writer.leases.keys_in_steps(lease, pace)):
+        for key in (yield from self.writer.leases.keys_in_steps(lease, budget)):
             self.writer.delete(key)
-            if pace.is_due():
+            if budget.should_yield():
                 yield
         self.writer.leases.revoke(lease)
-        yield from self.imports.drop(lease, pace)
+        yield from self.imports.drop(lease, budget)
         self.backend.put_row(Table.LEASES, ID_KEY.pack(lease), None)
         current.applied.leases_revoked.append(lease)
         return NULL
@@ -381,7 +381,7 @@ class WriteApplier:
         client = current.applied.index
         if current.position:
             raise errors.InvalidArgument("coord: register must be alone in its entry")
-        self.clients.register(client, current.user if self.auth.is_on else "")
+        self.clients.register(client, current.user if self.auth.is_enabled else "")
         return encode(client)
 
     def _check_feature(self, feature: Feature, op: int) -> None:

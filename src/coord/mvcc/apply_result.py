@@ -107,7 +107,7 @@ def _previous(old: bytes | None) -> Position | None:
 
 
 @define
-class Applied:
+class ApplyResult:
     """The result of one entry. `answers` has one item for each write, in order."""
 
     index: int

@@ -43,13 +43,13 @@ class ClusterState:
         """Return the compacted revision."""
         return self.compact_revision
 
-    def set_roster(self, roster: Roster, backend: Backend) -> None:
+    def set_membership(self, roster: Roster, backend: Backend) -> None:
         """Replace all members."""
         for gone in sorted(self.members.keys() - {member.id for member in roster.members}):
             backend.put_row(Table.MEMBERS, ID_KEY.pack(gone), None)
         self.members = {member.id: member for member in roster.members}
         self.outgoing, self.removed = roster.outgoing, roster.removed
-        for key, row in roster_rows(roster):
+        for key, row in membership_rows(roster):
             backend.put_row(Table.MEMBERS, key, row)
 
     def change_alarm(self, backend: Backend, action: int, member: int, alarm: int) -> list[Alarm]:
@@ -88,7 +88,7 @@ class ClusterState:
         self.corrupt = AlarmType.CORRUPT in kinds
 
 
-def roster_rows(roster: Roster) -> list[tuple[bytes, bytes]]:
+def membership_rows(roster: Roster) -> list[tuple[bytes, bytes]]:
     """Return the rows of all members, in key order."""
     _, *ids = roster.to_wire()
     members = [(ID_KEY.pack(member.id), encode(member.to_wire())) for member in roster.members]

@@ -1,6 +1,6 @@
 """Leases: their TTL, their keys and their checkpoints.
 
-This module has no clock. Only the leader's reaper knows deadlines, and it ends a lease by an entry (S22). A checkpoint
+This module has no clock. Only the leader's lessor knows deadlines, and it ends a lease by an entry (S22). A checkpoint
 comes by an entry too. It is the remaining time of a lease that missed a renewal (S23).
 """
 
@@ -11,7 +11,7 @@ from heapq import merge
 from itertools import islice
 from typing import Final
 
-from coord.mvcc.slicing import Pace, Steps
+from coord.mvcc.slicing import SliceBudget, Steps
 
 Mark = tuple[int, int]
 """A moment in the life of a lease: the index of its grant, and how many keys were attached since."""
@@ -95,13 +95,13 @@ class LeaseTable:
         """Return the attached keys in order."""
         return sorted(self._keys.get(lease, ()))
 
-    def keys_in_steps(self, lease: int, pace: Pace) -> Steps[Iterable[bytes]]:
+    def keys_in_steps(self, lease: int, budget: SliceBudget) -> Steps[Iterable[bytes]]:
         """Return the attached keys in order. To sort a million at once would take a second, so runs are merged."""
         keys = list(self._keys.get(lease, ()))
         runs: list[list[bytes]] = []
         for begin in range(0, len(keys), _RUN_KEYS):
             runs.append(sorted(keys[begin : begin + _RUN_KEYS]))
-            if pace.is_due(len(runs[-1]) >> 3):
+            if budget.should_yield(len(runs[-1]) >> 3):
                 yield
         return runs[0] if len(runs) == 1 else merge(*runs)
 

@@ -19,7 +19,7 @@ WRITE_WORK: Final = 2
 """What a write costs besides its keys."""
 
 
-class Pace:
+class SliceBudget:
     """Counts the work of the current slice."""
 
     __slots__ = ("work",)
@@ -27,7 +27,7 @@ class Pace:
     def __init__(self) -> None:
         self.work = 0
 
-    def is_due(self, work: int = 0) -> bool:
+    def should_yield(self, work: int = 0) -> bool:
         """Count work. Return True if the slice is full: the caller must then yield."""
         self.work += work
         if self.work < SLICE_WORK:

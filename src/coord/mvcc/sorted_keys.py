@@ -17,7 +17,7 @@ BLOCK_KEYS_MAX: Final = 170
 Block = dict[bytes, None]
 
 
-class OrderedKeys:
+class SortedKeys:
     """A sorted set of keys. Callers discard only keys that it has."""
 
     __slots__ = ("_blocks", "_firsts", "_is_sorted")
@@ -29,7 +29,7 @@ class OrderedKeys:
         self._is_sorted: list[bool] = [True]
 
     @classmethod
-    def of(cls, names: Sequence[bytes]) -> OrderedKeys:
+    def of(cls, names: Sequence[bytes]) -> SortedKeys:
         """Return a set of these keys, which must be sorted and distinct."""
         keys = cls()
         if names:

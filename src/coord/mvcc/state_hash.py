@@ -17,11 +17,11 @@ from attrs import frozen
 
 from coord.codec import encode
 from coord.mvcc.auth.rows import StoredAuth
-from coord.mvcc.auth.store import AuthState
+from coord.mvcc.auth.store import AuthStore
 from coord.mvcc.cluster import ClusterState
 from coord.mvcc.exactly_once import ClientTable
 from coord.mvcc.leases import LeaseTable
-from coord.mvcc.slicing import Pace
+from coord.mvcc.slicing import SliceBudget
 
 PARTS: Final = ("cluster", "leases", "clients", "keys", "users")
 """What the hashes of a member cover, in order. That of the keys is `StateMachine.hash_kv`, the last is `hash_users`."""
@@ -44,7 +44,7 @@ class StateCopy:
 
 
 def copy_state(
-    revision: int, cluster: ClusterState, leases: LeaseTable, clients: ClientTable, auth: AuthState
+    revision: int, cluster: ClusterState, leases: LeaseTable, clients: ClientTable, auth: AuthStore
 ) -> StateCopy:
     """Return a copy of the state.
 
@@ -84,10 +84,10 @@ def digest_steps(state: StateCopy) -> Generator[None, None, list[int]]:
 
 def hash_users(state: StateCopy) -> Generator[None, None, int]:
     """Return the hash of users and roles. Yields between slices."""
-    hasher, pace = _HASHER.copy(), Pace()
+    hasher, budget = _HASHER.copy(), SliceBudget()
     for part in state.users.parts():
         hasher.update(part)
-        if pace.is_due(1 + (len(part) >> 7)):
+        if budget.should_yield(1 + (len(part) >> 7)):
             yield
     return int.from_bytes(hasher.digest(), "big")
 

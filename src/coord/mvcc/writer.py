@@ -11,7 +11,7 @@ from coord.mvcc.backend import Backend, Position
 from coord.mvcc.key_index import KeyIndex, unpack_state
 from coord.mvcc.leases import LeaseTable
 from coord.mvcc.records import encode_record, encode_tombstone
-from coord.mvcc.slicing import Pace, Steps
+from coord.mvcc.slicing import SliceBudget, Steps
 from coord.protocol.intervals import interval
 from coord.types import EventType
 
@@ -25,16 +25,16 @@ class Writer:
     """Applies the changes of one write at a time. They share one revision.
 
     `revision` is the committed one of the store. The open draft is at the next one. Each change counts its work in
-    `pace`, and the caller yields when a slice is full.
+    `budget`, and the caller yields when a slice is full.
     """
 
-    __slots__ = ("_backend", "_stored", "draft", "index", "leases", "pace", "revision")
+    __slots__ = ("_backend", "_stored", "draft", "index", "leases", "budget", "revision")
 
-    def __init__(self, backend: Backend, index: KeyIndex, leases: LeaseTable, pace: Pace) -> None:
+    def __init__(self, backend: Backend, index: KeyIndex, leases: LeaseTable, budget: SliceBudget) -> None:
         self._backend = backend
         self.index = index
         self.leases = leases
-        self.pace = pace
+        self.budget = budget
         self.revision = 1
         self.draft: list[Any] = []
         """The changes of the open draft, as `Changes.items`. The position of a change is its `sub`."""
@@ -58,7 +58,7 @@ class Writer:
         """Return the newest record of a living key, including the draft, or None."""
         position = self.index.current(key)
         record = None if position is None else self.read(*position)
-        self.pace.work += 1 + (len(record or b"") >> 10)
+        self.budget.work += 1 + (len(record or b"") >> 10)
         return record
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> None:
@@ -76,12 +76,12 @@ class Writer:
         index.replace(key, old, (mod, sub, create, version, lease))
         if old_lease != lease:
             self.leases.move(key, old_lease, lease)
-        self.pace.work += 1 + (len(record) >> 10)
+        self.budget.work += 1 + (len(record) >> 10)
 
     def delete(self, key: bytes) -> bool:
         """Delete a key. Return whether it existed."""
         index, mod, sub = self.index, self.revision + 1, len(self.draft) >> 2
-        self.pace.work += 1 + (len(key) >> 10)
+        self.budget.work += 1 + (len(key) >> 10)
         packed = index.packed(key)
         if packed is None:
             return False
@@ -96,7 +96,7 @@ class Writer:
 
     def keys_in(self, key: bytes, range_end: bytes) -> Iterator[bytes]:
         """Yield the living keys of an interval. The caller may delete each."""
-        self.pace.work += 4
+        self.budget.work += 4
         start, end = interval(key, range_end)
         while keys := self.index.keys.slice(start, end, DELETE_SLICE_KEYS):
             yield from keys
@@ -126,7 +126,7 @@ class Writer:
             self.revision = mod - 1
             self._undo(key, old)
         self._backend.extend(first, records)
-        self.pace.work += len(records) >> 1
+        self.budget.work += len(records) >> 1
         self.revision = first + len(records) - 1
         return PutRun(first, keys, values, records, olds)
 
@@ -152,7 +152,7 @@ class Writer:
         while draft:
             self._undo(draft[-4], draft[-1])
             del draft[-4:]
-            if self.pace.is_due(1):
+            if self.budget.should_yield(1):
                 yield
 
     def _undo(self, key: bytes, packed: bytes | None) -> None:

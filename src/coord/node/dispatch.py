@@ -19,13 +19,13 @@ from coord.errors import ApiError, InvalidArgument, Unimplemented
 from coord.limits import PEER_SEND_BUFFER_HIGH_BYTES, REPLY_BYTES_MAX, REQUEST_TIMEOUT_MS_MAX
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.ranges import encode_range
-from coord.mvcc.slicing import Pace
+from coord.mvcc.slicing import SliceBudget
 from coord.node.clients.logins import Logins
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_value
 from coord.node.leader_proxy import Caller, Calls
-from coord.node.leases.lessor import LeaseReaper
-from coord.node.leases.lookahead import Unapplied
+from coord.node.leases.lessor import Lessor
+from coord.node.leases.lookahead import Lookahead
 from coord.node.members.change_requests import Changes
 from coord.node.ports import Sink
 from coord.node.reads.long_reads import SMALL_RESULT_BYTES, Steps
@@ -39,11 +39,11 @@ from coord.node.watches.delivery import Life, Watch
 from coord.node.writes.audit import Audit
 from coord.protocol.ops import CLUSTER_CHANGES, Method
 from coord.protocol.ranges import RangeRequest, parse_range
-from coord.protocol.requests import SHAPES, Right, check_request
+from coord.protocol.requests import SHAPES, Privilege, check_request
 
 _Handler = Callable[[Sink, int, float, list[Any]], None]
 _RANGE: Final = Method.RANGE
-_FREE: Final = frozenset(int(method) for method in Method if SHAPES[method].right is Right.ANYBODY)
+_FREE: Final = frozenset(int(method) for method in Method if SHAPES[method].privilege is Privilege.ANYBODY)
 """Methods of requests that need no user."""
 _CHECKED_BY_THEMSELVES: Final = frozenset((Method.RANGE, Method.TXN, Method.CANCEL))
 """A cancel has no reply that could say what is wrong with it."""
@@ -58,7 +58,7 @@ class Requests:
 
     machine: StateMachine
     reader: Reader
-    leases: LeaseReaper
+    leases: Lessor
     watches: Broadcaster
     outbox: Outbox
     clock: Callable[[], float]
@@ -71,7 +71,7 @@ class Requests:
     backups: Backups
     logins: Logins
     audit: Audit
-    unapplied: Unapplied
+    lookahead: Lookahead
     _handlers: dict[int, _Handler] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -110,8 +110,8 @@ class Requests:
             if handler is None:
                 raise Unimplemented(f"unknown method {method}")
             auth = self.machine.auth
-            if auth.is_on and sink.login is not auth.admitted and method not in _FREE:
-                auth.admit(sink.login)
+            if auth.is_enabled and sink.login is not auth.last_valid_login and method not in _FREE:
+                auth.check_login(sink.login)
             handler(sink, request_id, self.clock() + timeout_s, arguments)
         except ApiError as error:
             self.audit.refused(sink.login, method, error)
@@ -189,8 +189,8 @@ class Requests:
                 return encode([lease, -1, 0, []])
             keys = list(auth.leases.attached(lease)) if with_keys else []
             head = encode([lease, self.leases.remaining_s(lease), granted_s, None])[:-1]
-            if auth.is_on:
-                yield from auth.check_reading(sink.login.name, lease, keys, Pace())
+            if auth.is_enabled:
+                yield from auth.check_reading(sink.login.name, lease, keys, SliceBudget())
             # A larger answer would break the link to the member that asks.
             bytes_max = PEER_SEND_BUFFER_HIGH_BYTES if isinstance(sink, Caller) else REPLY_BYTES_MAX
             return head + (yield from sorted_list(keys, bytes_max))
@@ -204,9 +204,9 @@ class Requests:
         def serve() -> Steps:
             auth, order = self.machine.auth, self.leases.order()
             leases = [lease for lease, *_ in auth.leases.copy()]
-            pace = Pace()
-            for lease in leases if auth.is_on else ():
-                yield from auth.check_reading(sink.login.name, lease, list(auth.leases.attached(lease)), pace)
+            budget = SliceBudget()
+            for lease in leases if auth.is_enabled else ():
+                yield from auth.check_reading(sink.login.name, lease, list(auth.leases.attached(lease)), budget)
             return (yield from sorted_list(leases, REPLY_BYTES_MAX, order))
 
         self.reader.linearizable(Read(sink, request_id, deadline, serve, method=Method.LEASE_LEASES))
@@ -222,7 +222,7 @@ class Requests:
 
     def _may_renew(self, leases: list[int], user: str, index: int) -> bool:
         if self.leases.is_leading:
-            return self.unapplied.lets_renew(leases, user, index)
+            return self.lookahead.can_renew(leases, user, index)
         return self.machine.applied_index >= index
 
     def _on_leader(self, read: Read, arguments: list[Any]) -> None:
@@ -240,10 +240,10 @@ class Requests:
         if not self.leases.is_leading:
             self._elsewhere(read.sink, read.request_id, read.deadline, Method.LEASE_KEEP_ALIVE, arguments)
             return None
-        ids = self.unapplied.not_ending(arguments[0])
+        ids = self.lookahead.not_ending(arguments[0])
         if expiring := self.leases.is_expiring(ids):
             # The expiry is in the log. Its result decides the answer, and is known soon.
-            self.reader.park(read, lambda: not self.leases.is_expiring(self.unapplied.not_ending([expiring])))
+            self.reader.park(read, lambda: not self.leases.is_expiring(self.lookahead.not_ending([expiring])))
         elif missed := self.leases.clear_checkpoints(ids):
             self.reader.park(read, lambda: not self.leases.is_clearing(missed))
         else:
@@ -285,9 +285,9 @@ class Requests:
             self.calls.cancel(sink, arguments[0])
 
     def _change(self, method: Method, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        self.audit.asked(sink.login, method, arguments)
+        self.audit.admin_request(sink.login, method, arguments)
         if self.calls.is_here:
-            if self.machine.auth.is_on:
+            if self.machine.auth.is_enabled:
                 self.machine.auth.check(sink.login.name, method, arguments)
             self.changes.take(sink, request_id, deadline, method, arguments)
         else:
@@ -331,12 +331,12 @@ class Requests:
 
     def _snapshot(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
         backup, offset, is_serializable, is_for_etcd = arguments + [0, 0, False, False][len(arguments) :]
-        if self.machine.auth.is_on:
+        if self.machine.auth.is_enabled:
             self.machine.auth.check(sink.login.name, Method.SNAPSHOT, arguments)
         if backup:
             self.backups.take(sink, request_id, backup, offset)
             return
-        self.audit.asked(sink.login, Method.SNAPSHOT, arguments)
+        self.audit.admin_request(sink.login, Method.SNAPSHOT, arguments)
         begin = partial(self.backups.begin, sink, is_for_etcd=is_for_etcd)
         read = Read(sink, request_id, deadline, begin, method=Method.SNAPSHOT)
         if is_serializable:

@@ -46,7 +46,7 @@ async def end_in_order(node: Node) -> None:
 async def _hand_over(node: Node) -> None:
     """S12: let another voter lead, so clients need not wait for an election. After a stall, one must be heard first."""
     with trio.move_on_after(node.options.election_s):
-        while node.raft.role is Role.LEADER and not node.leadership.is_lone:
+        while node.raft.role is Role.LEADER and not node.leadership.is_single_voter:
             if not node.raft.transferee and not node.raft.transfer():
                 await trio.sleep(node.options.heartbeat_s)
             await _pass(node)

@@ -35,7 +35,7 @@ def collect(metrics: Metrics, node: Node, log: Log) -> None:
     metrics.server_quota_backend_bytes = node.options.quota_bytes or -1
     metrics.server_id = {f"{node.member_id:x}": 1}
     metrics.server_version = {__version__: 1}
-    metrics.server_auth_enabled = int(machine.auth.is_on)
+    metrics.server_auth_enabled = int(machine.auth.is_enabled)
     metrics.log_lines_lost_total = log.lost_lines
     metrics.server_alarms = {AlarmType(kind).name: 1 for _, kind in machine.alarms}
     wal = node.log_writer.wal.statistics()

@@ -13,7 +13,7 @@ import trio
 
 from coord.errors import ApiError
 from coord.etcd.requester import Asker
-from coord.mvcc.auth.store import ITSELF, ROOT
+from coord.mvcc.auth.store import ROOT, SYSTEM
 from coord.node.ports import NodePort
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics
@@ -70,7 +70,7 @@ async def _set_password(hashed: str, node: NodePort, metrics: Metrics) -> str:
         if op is Op.USER_GRANT:
             is_done.set()
 
-    asker = Asker(node, metrics, _Nowhere(), login=ITSELF)
+    asker = Asker(node, metrics, _Nowhere(), login=SYSTEM)
     # The first one fails if there is a root, which is the usual case.
     for op, second in ((Op.USER_ADD, hashed), (Op.USER_PASSWORD, hashed), (Op.USER_GRANT, ROOT)):
         asker.ask(int(op), [ROOT, second], partial(take, op))

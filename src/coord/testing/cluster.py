@@ -28,7 +28,7 @@ from attrs import define, field
 from coord.client.client import Client
 from coord.errors import CoordError, DataDirError, DiskError
 from coord.limits import PEER_PING_GIVE_UP_S, PEER_PING_IDLE_S
-from coord.mvcc.auth.store import STRANGER
+from coord.mvcc.auth.store import ANONYMOUS
 from coord.node.node import Node
 from coord.raft.types import Entry
 from coord.testing.checks.durability import Witness
@@ -117,7 +117,7 @@ class Cluster:
         self.witness = Witness()
         self.network = SimNetwork(fork(self.chance), PATIENCE, self._sent)
         self.programs = Programs(self.network, self.freezer, random.Random(seed))
-        self.login = STRANGER
+        self.login = ANONYMOUS
         """Whose `connection` is, as if a certificate named the user."""
         self._nursery = nursery
         self._options = options

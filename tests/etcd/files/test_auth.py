@@ -24,7 +24,7 @@ from coord.tools.errors import CommandError
 from coord.tools.importer.keys import Done
 from coord.tools.importer.users import bring_users
 from coord.types import PermissionType
-from simulators.etcd_files import try_rights
+from simulators.etcd_files import try_permissions
 from tests.clients.etcd import EtcdNode
 from tests.clients.run_etcd_files import founded, place, started
 from tests.integration.cluster import NodeProcess
@@ -38,7 +38,7 @@ READ, WRITE, READWRITE = PermissionType.READ, PermissionType.WRITE, PermissionTy
 
 def test_the_permissions_of_one_interval_are_united() -> None:
     for seed in range(20):
-        try_rights(random.Random(seed))
+        try_permissions(random.Random(seed))
 
 
 def test_what_allows_nothing_in_etcd_allows_nothing_here() -> None:

@@ -55,7 +55,7 @@ def test_a_new_cluster_has_all_that_etcd_had(file: Path, tmp_path: Path) -> None
     ((lease, ttl_s),) = machine.leases()
     assert (machine.lease_keys(lease), ttl_s) == ([b"leased"], 600)
     auth = machine.auth
-    assert auth.is_on
+    assert auth.is_enabled
     assert {name: user.roles for name, user in auth.users.items()} == {
         "alice": ("app",),
         "guest": (),

@@ -13,7 +13,7 @@ from coord.errors import NotFound
 from coord.etcd.encoding.base import Protobuf
 from coord.etcd.encoding.protobuf import read, write
 from coord.etcd.services.concurrency import Lock, Observe
-from coord.mvcc.auth.store import STRANGER
+from coord.mvcc.auth.store import ANONYMOUS
 from coord.node.clients.replies import reply_error, reply_value
 from coord.node.ports import Sink
 from coord.observe.metrics import Metrics
@@ -63,7 +63,7 @@ class Connection:
         self.node, self.metrics, self.form = node, Metrics(), Protobuf(node)
         self.told: list[Any] = []
         self.call: Any = None
-        self.login = STRANGER
+        self.login = ANONYMOUS
 
     def asker_of(self, metadata: Mapping[str, str]) -> Any:
         return self

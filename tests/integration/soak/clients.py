@@ -80,7 +80,7 @@ class Round:
         """Run all clients during the block. After it, each watcher must get a last write."""
         workers = [self._start(work, door, "app") for work in (use_keys, use_keys, contend) for door in DOORS]
         workers += [self._start(hold_leases, door, "app") for door in DOORS]
-        workers += [self._start(change_rights, OwnDoor, "root")]
+        workers += [self._start(change_permissions, OwnDoor, "root")]
         watchers = [self._start(watch, door, "app") for door in DOORS]
         try:
             yield
@@ -284,7 +284,7 @@ def _hold(client: Client, holding: Holding, is_election: bool, check: Callable[[
         client.count("elections" if is_election else "locks")
 
 
-def change_rights(root: Client) -> None:
+def change_permissions(root: Client) -> None:
     """Grant a guest a key and revoke it again, by every door in turn. Import some keys in between."""
     doors = [door(root.round.cluster, "guest", root.chance) for door in DOORS]
     try:

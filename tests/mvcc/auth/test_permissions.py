@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from coord.errors import PermissionDenied
-from coord.mvcc.auth.store import AuthState
+from coord.mvcc.auth.store import AuthStore
 from coord.mvcc.leases import LeaseTable
 from coord.mvcc.slicing import run
 from coord.protocol.ops import Op
@@ -32,8 +32,8 @@ def requests() -> Iterator[tuple[int, list[Any]]]:
             yield Op.PUT, [key, b"", 0, *flags][:length]
 
 
-def state(reads: tuple[bytes, ...], writes: tuple[bytes, ...]) -> AuthState:
-    auth = AuthState(MemoryBackend(), LeaseTable())
+def state(reads: tuple[bytes, ...], writes: tuple[bytes, ...]) -> AuthStore:
+    auth = AuthStore(MemoryBackend(), LeaseTable())
     run(auth.change(Op.USER_ADD, ["ann", ""]))
     for kind, keys in enumerate((reads, writes)):
         run(auth.change(Op.ROLE_ADD, [str(kind)]))
@@ -43,7 +43,7 @@ def state(reads: tuple[bytes, ...], writes: tuple[bytes, ...]) -> AuthState:
     return auth
 
 
-def is_allowed(auth: AuthState, op: int, arguments: list[Any]) -> bool:
+def is_allowed(auth: AuthStore, op: int, arguments: list[Any]) -> bool:
     try:
         auth.check("ann", op, arguments)
     except PermissionDenied:

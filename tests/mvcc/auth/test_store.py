@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from coord.errors import PermissionDenied, Unauthenticated
-from coord.mvcc.auth.store import ITSELF, Login
+from coord.mvcc.auth.store import SYSTEM, Login
 from coord.protocol.entries import encode_version
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import Method, OldPassword, Op
@@ -112,7 +112,7 @@ def test_who_cannot_write_a_key_cannot_end_or_prolong_its_lease(rig: Rig) -> Non
         assert "lease 5 has keys that this user may not write" in write(rig, op, *arguments).result[1]
     assert rig.expire(5).answers == []
     assert rig.get(b"secret") is None, "the cluster itself ends leases, whoever owns the keys"
-    assert write(rig, COMPACT, 3, user=ITSELF.name).ok
+    assert write(rig, COMPACT, 3, user=SYSTEM.name).ok
 
 
 def test_nobody_gets_the_recorded_answers_of_another_user(rig: Rig) -> None:
@@ -195,13 +195,13 @@ def test_two_passwords_count_until_the_old_one_is_ended(rig: Rig) -> None:
     present = Login("ann", auth.users["ann"].generation)
     rig.reload()
     for login in (former, present):
-        rig.machine.auth.admit(login)
+        rig.machine.auth.check_login(login)
     assert list(rig.machine.auth.users["ann"].passwords.values()) == [new, old]
     assert "--end-old" in change(rig, Op.USER_PASSWORD, "ann", newest, OldPassword.STAYS).result[1]
     must(change(rig, Op.USER_PASSWORD, "ann", "", OldPassword.ENDS_ALONE))
-    rig.machine.auth.admit(present)
+    rig.machine.auth.check_login(present)
     with pytest.raises(Unauthenticated):
-        rig.machine.auth.admit(former)
+        rig.machine.auth.check_login(former)
     assert "no old password" in change(rig, Op.USER_PASSWORD, "ann", "", OldPassword.ENDS_ALONE).result[1]
     assert "unknown order 3" in change(rig, Op.USER_PASSWORD, "ann", "", 3).result[1]
 

@@ -16,19 +16,19 @@ from tests.node.lease_rig import Reaping
 
 
 def leading(ttl_s: int = 20, count: int = 1) -> Reaping:
-    """Return the reaper of a new leader with leases 8, 9 …, and lease 7, which stays fresh throughout a test."""
+    """Return the lessor of a new leader with leases 8, 9 …, and lease 7, which stays fresh throughout a test."""
     rig = Reaping(ttl_s=10_000)
     rig.grant(8, ttl_s, count)
-    rig.reaper.lead()
+    rig.lessor.promote()
     return rig
 
 
 def next_leader(rig: Reaping) -> None:
     """Make another member the leader. It has applied all committed entries; proposed entries are lost."""
     rig.proposed.clear()
-    rig.reaper.unlead()
+    rig.lessor.demote()
     rig.term += 1
-    rig.reaper.lead()
+    rig.lessor.promote()
 
 
 def left_ms(rig: Reaping, lease: int) -> list[int]:
@@ -59,8 +59,8 @@ def test_a_new_leader_counts_what_a_checkpoint_left_and_else_the_full_ttl() -> N
     rig.grant(9, 20)
     rig.wait(3)
     next_leader(rig)
-    assert rig.reaper.remaining_s(8) == int(left_s)
-    assert rig.reaper.remaining_s(9) == 20
+    assert rig.lessor.remaining_s(8) == int(left_s)
+    assert rig.lessor.remaining_s(9) == 20
     rig.wait(left_s - 0.2)
     assert rig.rounds == []
     rig.wait(0.5)
@@ -94,21 +94,21 @@ def test_a_renewal_waits_for_the_entry_that_clears_a_checkpoint() -> None:
             assert rig.machine.lease_remaining_ms(8)
         else:
             assert left_ms(rig, 8)
-        assert rig.reaper.clear_checkpoints([9, 8]) == 8
-        assert rig.reaper.is_clearing(8)
-        assert rig.reaper.clear_checkpoints([8]) == 8, "whoever asks meanwhile waits too"
-        rig.reaper.turn()
-        assert rig.reaper.clear_checkpoints([8]) == 8
-        rig.reaper.turn()
+        assert rig.lessor.clear_checkpoints([9, 8]) == 8
+        assert rig.lessor.is_clearing(8)
+        assert rig.lessor.clear_checkpoints([8]) == 8, "whoever asks meanwhile waits too"
+        rig.lessor.turn()
+        assert rig.lessor.clear_checkpoints([8]) == 8
+        rig.lessor.turn()
         assert left_ms(rig, 8)[-1] == 0
         assert left_ms(rig, 8).count(0) == 1
         rig.commit()
-        assert not rig.reaper.is_clearing(8)
-        assert rig.reaper.clear_checkpoints([8]) == 0
+        assert not rig.lessor.is_clearing(8)
+        assert rig.lessor.clear_checkpoints([8]) == 0
         assert rig.machine.lease_remaining_ms(8) == 0
-        assert rig.reaper.renew([8]) == [[8, 20]]
+        assert rig.lessor.renew([8]) == [[8, 20]]
         next_leader(rig)
-        assert rig.reaper.remaining_s(8) == 20
+        assert rig.lessor.remaining_s(8) == 20
 
 
 def test_time_is_given_before_the_entry_is_applied_and_nothing_is_written_down_meanwhile() -> None:
@@ -116,8 +116,8 @@ def test_time_is_given_before_the_entry_is_applied_and_nothing_is_written_down_m
     rig = leading(ttl_s=20)
     rig.wait(19.5)
     rig.commit()
-    rig.reaper.clear_checkpoints([8])
-    rig.reaper.turn()
+    rig.lessor.clear_checkpoints([8])
+    rig.lessor.turn()
     rig.proposed.clear()
     rig.rounds.clear()
     rig.wait(19.5)
@@ -130,16 +130,16 @@ def test_a_checkpoint_that_is_not_cleared_is_found_by_a_leader_that_leads_again(
     rig = leading(ttl_s=20)
     rig.wait(11)
     rig.commit()
-    rig.reaper.clear_checkpoints([8])
-    rig.reaper.turn()
+    rig.lessor.clear_checkpoints([8])
+    rig.lessor.turn()
     (stale,) = rig.proposed
     next_leader(rig)
-    assert not rig.reaper.is_clearing(8)
-    assert rig.reaper.remaining_s(8) < 10, "nobody was told of that renewal"
+    assert not rig.lessor.is_clearing(8)
+    assert rig.lessor.remaining_s(8) < 10, "nobody was told of that renewal"
     rig.apply(stale)
     assert rig.machine.lease_remaining_ms(8), "the entry is of another term"
-    assert rig.reaper.clear_checkpoints([8]) == 8
-    rig.reaper.turn()
+    assert rig.lessor.clear_checkpoints([8]) == 8
+    rig.lessor.turn()
     rig.commit()
     assert rig.machine.lease_remaining_ms(8) == 0
 
@@ -154,11 +154,11 @@ def test_a_full_queue_only_delays() -> None:
     assert [8800 < left < 9100 for left in left_ms(rig, 8)] == [True]
     rig.commit()
     rig.has_room = False
-    rig.reaper.clear_checkpoints([8])
-    rig.reaper.turn()
-    assert rig.reaper.is_clearing(8)
+    rig.lessor.clear_checkpoints([8])
+    rig.lessor.turn()
+    assert rig.lessor.is_clearing(8)
     rig.has_room = True
-    rig.reaper.turn()
+    rig.lessor.turn()
     assert left_ms(rig, 8) == [0]
 
 
@@ -173,8 +173,8 @@ def test_a_lease_that_goes_while_its_checkpoint_is_under_way_leaves_nothing() ->
         await client.write(Op.LEASE_GRANT, [4, 7])
         assert await client.request(Method.LEASE_KEEP_ALIVE, [[7]]) == [[7, 4]]
         assert node.machine.lease_remaining_ms(7) == 0
-        reaper = node.leases
-        assert not any((reaper._with_checkpoint, reaper._clearing, reaper._to_clear, reaper._ended, reaper._expiring))
+        lessor = node.leases
+        assert not any((lessor._with_checkpoint, lessor._clearing, lessor._to_clear, lessor._ended, lessor._expiring))
 
     play(scenario)
 
@@ -193,9 +193,9 @@ def test_nothing_is_cleared_for_a_lease_that_was_revoked_meanwhile() -> None:
     rig = leading(ttl_s=20)
     rig.wait(11)
     rig.commit()
-    rig.reaper.clear_checkpoints([8])
+    rig.lessor.clear_checkpoints([8])
     rig.revoke(8)
-    rig.reaper.turn()
+    rig.lessor.turn()
     assert rig.proposed == []
 
 
@@ -205,10 +205,10 @@ def test_a_lease_that_is_renewed_when_its_time_was_over_is_looked_at_as_before()
     rig.wait(20.2)
     (resume,) = rig.rounds
     rig.commit()
-    rig.reaper.clear_checkpoints([8])
-    rig.reaper.turn()
+    rig.lessor.clear_checkpoints([8])
+    rig.lessor.turn()
     rig.commit()
-    rig.reaper.renew([8])
+    rig.lessor.renew([8])
     resume()
     assert rig.expired() == []
     rig.wait(9.8)
@@ -232,7 +232,7 @@ def test_sessions_that_renew_in_time_cost_no_entries() -> None:
     rig = leading(ttl_s=9, count=10_000)
     leases = list(range(8, 10_008))
     looks = 0
-    take = rig.reaper._looks.take
+    take = rig.lessor._looks.take
 
     class Counting:
         def __getattr__(self, name: str) -> object:
@@ -245,11 +245,11 @@ def test_sessions_that_renew_in_time_cost_no_entries() -> None:
             assert len(taken) <= LEASES_PER_TICK
             return taken
 
-    counted, rig.reaper._looks = rig.reaper._looks, Counting()  # type: ignore[assignment]
+    counted, rig.lessor._looks = rig.lessor._looks, Counting()  # type: ignore[assignment]
     for _ in range(30):
         rig.wait(3)
-        assert rig.reaper.clear_checkpoints(leases) == 0
-        assert rig.reaper.renew(leases)[0] == [8, 9]
+        assert rig.lessor.clear_checkpoints(leases) == 0
+        assert rig.lessor.renew(leases)[0] == [8, 9]
     assert rig.proposed == []
     assert rig.rounds == []
     assert looks < 31 * 10_000
@@ -264,11 +264,11 @@ def test_ten_thousand_leases_that_miss_are_batched() -> None:
     rig.commit()
     leases = list(range(8, 10_008))
     for lease in leases:
-        rig.reaper.clear_checkpoints([lease])
-    rig.reaper.turn()
+        rig.lessor.clear_checkpoints([lease])
+    rig.lessor.turn()
     assert len(rig.proposed) == len(entries), "as many keep-alives of one pass share few entries"
     rig.commit()
-    assert rig.reaper.clear_checkpoints(leases) == 0
+    assert rig.lessor.clear_checkpoints(leases) == 0
 
 
 def test_a_late_keep_alive_is_answered_after_its_checkpoint_is_cleared() -> None:

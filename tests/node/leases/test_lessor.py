@@ -1,4 +1,4 @@
-"""What the lease reaper guarantees, in virtual time."""
+"""What the lessor guarantees, in virtual time."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import trio
 
 from coord.codec import encode
 from coord.mvcc.machine import StateMachine
-from coord.node.leases.lessor import LeaseReaper
+from coord.node.leases.lessor import Lessor
 from coord.node.node import Node
 from coord.observe.log import RecordingLog
 from coord.protocol.entries import decode_entry, encode_entry
@@ -124,7 +124,7 @@ def test_a_restart_never_shortens_a_lease() -> None:
 
 
 def test_a_stall_of_the_node_does_not_count_against_leases() -> None:
-    """S22: the reaper adds its own stalls to every deadline."""
+    """S22: the lessor adds its own stalls to every deadline."""
 
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
@@ -214,7 +214,7 @@ def test_a_lease_granted_anew_expires_once_and_at_its_new_deadline() -> None:
 
 
 def test_a_node_that_starts_late_in_its_machines_life_tells_of_no_stall() -> None:
-    reaper = LeaseReaper(
+    lessor = Lessor(
         machine=StateMachine(MemoryBackend()),
         clock=lambda: 5_000_000.0,
         log=(log := RecordingLog()),
@@ -223,32 +223,32 @@ def test_a_node_that_starts_late_in_its_machines_life_tells_of_no_stall() -> Non
         term=lambda: 1,
         interval_s=0.1,
     )
-    reaper.tick()
+    lessor.tick()
     assert not log.of("lease.clock.delayed")
 
 
 def test_a_reaper_that_no_longer_leads_proposes_and_counts_nothing() -> None:
     """S9, S22: a read round of its former term that is confirmed late has no effect either."""
     rig = Reaping()
-    rig.reaper.lead()
-    assert rig.reaper.is_leading
+    rig.lessor.promote()
+    assert rig.lessor.is_leading
     rig.wait(5.2)
     (late,) = rig.rounds
-    rig.reaper.unlead()
-    assert not rig.reaper.is_leading
+    rig.lessor.demote()
+    assert not rig.lessor.is_leading
     late()
     rig.wait(20)
     assert rig.expired() == []
     assert len(rig.rounds) == 1
 
     rig.term = 4
-    rig.reaper.lead()
+    rig.lessor.promote()
     late()
     assert rig.expired() == []
     rig.wait(4.8)
     assert len(rig.rounds) == 1, "the whole TTL from the new beginning (S23)"
     rig.wait(0.5)
-    # Raft has seen a higher term, but has not told the reaper yet.
+    # Raft has seen a higher term, but has not told the lessor yet.
     rig.term = 5
     rig.rounds[1]()
     assert rig.expired() == []
@@ -260,7 +260,7 @@ def test_a_reaper_that_no_longer_leads_proposes_and_counts_nothing() -> None:
 def test_a_lease_that_falls_due_during_a_round_waits_for_the_next() -> None:
     """S22: only a round that begins after the deadline shows that no keep-alive came in time."""
     rig = Reaping()
-    rig.reaper.lead()
+    rig.lessor.promote()
     rig.wait(1)
     rig.grant(8, 5)
     rig.wait(4.1)
@@ -285,13 +285,13 @@ def test_a_keep_alive_whose_leader_was_deposed_before_it_was_served_is_asked_ane
             answers.append(await client.request(Method.LEASE_KEEP_ALIVE, [[lease]]))
             answers.append(await client.request(Method.LEASE_TIME_TO_LIVE, [lease]))
 
-        node.leases.unlead()
+        node.leases.demote()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask)
             await trio.sleep(1)
             assert answers == []
             assert node.leases.renewed == 0
-            node.leases.lead()
+            node.leases.promote()
         assert answers == [[[lease, 5]], [lease, 5, 5, []]]
 
     play(scenario)
@@ -300,7 +300,7 @@ def test_a_keep_alive_whose_leader_was_deposed_before_it_was_served_is_asked_ane
 def test_a_lease_that_an_alarm_kept_from_ending_ends_behind_it() -> None:
     """Its expiry was proposed before the CORRUPT alarm was raised, and applied after it."""
     rig = Reaping()
-    rig.reaper.lead()
+    rig.lessor.promote()
     rig.wait(6)
     rig.rounds.pop()()
     assert rig.expired() == [[7]]

@@ -1,15 +1,15 @@
-"""The schedule by which the lease reaper checks leases."""
+"""The schedule by which the lessor checks leases."""
 
 from __future__ import annotations
 
 from random import Random
 
-from coord.node.leases.timer_wheel import Looks
+from coord.node.leases.timer_wheel import TimerWheel
 
 
 def test_nothing_is_due_early_and_all_within_a_tick() -> None:
     chance = Random(1)
-    looks = Looks(0.1)
+    looks = TimerWheel(0.1)
     looks.begin(1000.0)
     due = {lease: 1000.0 + chance.uniform(0, 20) for lease in range(500)}
     for lease, at in due.items():
@@ -31,7 +31,7 @@ def test_nothing_is_due_early_and_all_within_a_tick() -> None:
 
 
 def test_what_is_late_or_too_much_at_once_is_due_at_the_next_call() -> None:
-    looks = Looks(0.1)
+    looks = TimerWheel(0.1)
     looks.begin(50.0)
     for lease in range(10):
         looks.set(lease, 50.5)
@@ -47,7 +47,7 @@ def test_what_is_late_or_too_much_at_once_is_due_at_the_next_call() -> None:
 
 
 def test_a_new_beginning_forgets_all() -> None:
-    looks = Looks(0.1)
+    looks = TimerWheel(0.1)
     looks.begin(50.0)
     looks.set(1, 51.0)
     looks.begin(7.0)

@@ -9,7 +9,7 @@ import pytest
 from coord.codec import NULL, decode
 from coord.errors import Compacted, ResourceExhausted, Unavailable
 from coord.limits import COMPACTION_HELD_S_MAX, RANGE_SLICE_KEYS, RANGES_COLLECTED_MAX
-from coord.mvcc.auth.store import STRANGER
+from coord.mvcc.auth.store import ANONYMOUS
 from coord.mvcc.slicing import run
 from coord.node.reads.long_reads import Steps
 from coord.node.reads.reader import Read
@@ -22,7 +22,7 @@ from .test_rounds import Rig
 
 
 class Client:
-    login = STRANGER
+    login = ANONYMOUS
 
     def __init__(self) -> None:
         self.unread = self.answered = 0

@@ -8,7 +8,7 @@ from attrs import define, field
 
 from coord.codec import decode, encode
 from coord.errors import ApiError, no_leader
-from coord.mvcc.auth.store import STRANGER
+from coord.mvcc.auth.store import ANONYMOUS
 from coord.mvcc.machine import StateMachine
 from coord.node.clients.outbox import Outbox
 from coord.node.reads.reader import NOBODY, Read, Reader
@@ -45,7 +45,7 @@ class Rig:
         for number in ids:
 
             class Client:
-                login = STRANGER
+                login = ANONYMOUS
 
                 def reply(self, reply: bytes) -> None:
                     decoded = decode(reply)

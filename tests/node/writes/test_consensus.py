@@ -17,10 +17,10 @@ def test_after_a_stall_all_messages_come_before_a_single_tick(monkeypatch: pytes
         steps: list[str] = []
         with monkeypatch.context() as patched:
             patched.setattr(Raft, "tick", lambda raft: steps.append("tick"))
-            node.consensus.soon(steps.append, "a message")
+            node.consensus.enqueue(steps.append, "a message")
             for _ in range(3):
                 node.consensus.tick()
-            node.consensus.soon(steps.append, "another")
+            node.consensus.enqueue(steps.append, "another")
             node.consensus.turn()
         assert steps == ["a message", "another", "tick"]
 

@@ -9,7 +9,7 @@ import trio
 
 from coord.errors import ApiError, ResourceExhausted
 from coord.limits import MAX_TXN_OPS_DEFAULT
-from coord.mvcc.apply_result import Applied
+from coord.mvcc.apply_result import ApplyResult
 from coord.node.node import Node
 from coord.protocol.ops import Op
 from coord.testing.sim.node import SimClient, SimHost
@@ -25,7 +25,7 @@ def copy_of(key: bytes) -> list[Any]:
 def changes_by_entry(node: Node) -> list[int]:
     counts: list[int] = []
 
-    def on_applied(applied: Applied) -> None:
+    def on_applied(applied: ApplyResult) -> None:
         counts.append(len(applied.changes))
         node.on_applied(applied)
 

@@ -279,7 +279,7 @@ def test_new_link_makes_an_earlier_refusal_void() -> None:
     desk.raft.refuses = True
     desk.forwarder.propose_for(Propose(OTHER, OWN, [(1, b"1")]))
     desk.raft.refuses = False
-    desk.forwarder.introduced(OTHER)
+    desk.forwarder.link_opened(OTHER)
     desk.forwarder.propose_for(Propose(OTHER, OWN, [(9, b"9")]))
     assert desk.raft.entries == [b"9"]
 

@@ -9,8 +9,8 @@ import pytest
 import trio
 
 from coord.errors import AnswerGone, OutcomeUnknown
-from coord.mvcc import slicing as pace
-from coord.mvcc.apply_result import Applied
+from coord.mvcc import slicing
+from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.machine import StateMachine
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
@@ -31,7 +31,7 @@ class Pauses:
         self._nodes: list[Node] = []
         honest = StateMachine.begin
 
-        def begin(machine: StateMachine, *arguments: Any) -> tuple[Applied, Iterable[None]]:
+        def begin(machine: StateMachine, *arguments: Any) -> tuple[ApplyResult, Iterable[None]]:
             applied, steps = honest(machine, *arguments)
             return applied, watched(machine, steps)
 
@@ -42,7 +42,7 @@ class Pauses:
                         node.applier.is_held = True
                 yield
 
-        monkeypatch.setattr(pace, "SLICE_WORK", 20)
+        monkeypatch.setattr(slicing, "SLICE_WORK", 20)
         monkeypatch.setattr(StateMachine, "begin", begin)
 
     def stop(self, *nodes: Node) -> None:
@@ -177,7 +177,7 @@ def test_only_the_member_that_answers_makes_a_large_result() -> None:
         sizes: dict[str, int] = {}
         for other, node in trial.nodes.items():
 
-            def on_applied(applied: Applied, other: str = other, node: Node = node) -> None:
+            def on_applied(applied: ApplyResult, other: str = other, node: Node = node) -> None:
                 sizes[other] = max(sizes.get(other, 0), *(len(answer[2]) for answer in applied.answers), 0)
                 node.on_applied(applied)
 
@@ -194,7 +194,7 @@ def test_only_the_member_that_answers_makes_a_large_result() -> None:
 
 
 def test_the_audit_names_all_keys_in_slices_also_if_the_answer_is_gone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pace, "SLICE_WORK", 20)
+    monkeypatch.setattr(slicing, "SLICE_WORK", 20)
     monkeypatch.setattr("coord.mvcc.apply.ANSWER_BYTES_MAX", 2_000)
 
     async def scenario(host: SimHost, node: Node) -> None:

@@ -171,7 +171,7 @@ def made(history: History, tmp_path_factory: pytest.TempPathFactory) -> tuple[Pa
 
 def state_after(reached: Reached, work: Path) -> object:
     machine = state_of(reached.file, work)
-    if machine.auth.is_on:
+    if machine.auth.is_enabled:
         assert machine.auth.token_key == b"", "a backup leaves out the key that signs logins"
         machine.auth.token_key = TOKEN_KEY
     return hashes(machine)

@@ -128,7 +128,7 @@ def test_users_stay_and_old_logins_end(made: tuple[Path, Rig], tmp_path: Path) -
     restored(file, tmp_path / "data")
     machine, close = opened(tmp_path / "data")
     auth, before = machine.auth, rig.machine.auth
-    assert (auth.is_on, auth.revision, auth.users) == (True, before.revision, before.users)
+    assert (auth.is_enabled, auth.revision, auth.users) == (True, before.revision, before.users)
     assert len(auth.token_key) == len(TOKEN_KEY)
     assert auth.token_key != before.token_key
     close()

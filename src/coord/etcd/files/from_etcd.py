@@ -93,9 +93,9 @@ class EtcdView:
     def auth(self) -> StoredAuth:
         """Return users and roles. Raises `DataDirError` for a name or a password that coord cannot take."""
         facts = dict(self._rows(b"auth"))
-        is_on = facts.get(b"authEnabled") == b"\1"
+        is_enabled = facts.get(b"authEnabled") == b"\1"
         revision = int.from_bytes(facts.get(b"authRevision", b"\1")[-8:], "big")
-        auth = StoredAuth(is_on, revision)
+        auth = StoredAuth(is_enabled, revision)
         with self._decoding("users and roles"):
             for _, value in self._rows(b"authUsers"):
                 name, password, roles, options = read("User", value)

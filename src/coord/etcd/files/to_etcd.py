@@ -54,7 +54,7 @@ class _Rows:
                 ttl_s, *_ = decode_trusted(row)
                 self.writer.bucket(b"lease").add(key, write("Lease", [int.from_bytes(key, "big"), ttl_s, 0]))
         elif name == Table.AUTH:
-            self.auth.take(zip(keys, rows, strict=True))
+            self.auth.load(zip(keys, rows, strict=True))
         elif name == Table.IMPORTS:
             self.is_within_import |= bool(list(self._imports.kept(zip(keys, values, strict=True))))
         elif name == Table.META:
@@ -67,7 +67,7 @@ class _Rows:
         self.counts.users, self.counts.roles = len(auth.users), len(roles)
         for name in _BUCKETS:
             bucket(name)
-        bucket(b"auth").add(b"authEnabled", b"\1" if auth.is_on else b"\0")
+        bucket(b"auth").add(b"authEnabled", b"\1" if auth.is_enabled else b"\0")
         bucket(b"auth").add(b"authRevision", auth.revision.to_bytes(8, "big"))
         bucket(b"authUsers").extend(user_rows(auth))
         bucket(b"authRoles").extend(roles)

@@ -12,7 +12,7 @@ from typing import Any, Final
 from attrs import define, field
 
 from coord.mvcc.leases import NEVER, LeaseTable, Mark
-from coord.mvcc.slicing import Pace, Steps
+from coord.mvcc.slicing import SliceBudget, Steps
 from coord.protocol.intervals import FROM_KEY, Interval, Union
 from coord.protocol.ops import Method, Op
 from coord.protocol.requests import Access
@@ -30,7 +30,7 @@ NOTHING: Final[Interval] = (b"", b"")
 
 
 @define
-class Rights:
+class MergedPermissions:
     """The keys that a user may read and write. Call `settle` after the last permission is added."""
 
     leases: LeaseTable
@@ -55,7 +55,7 @@ class Rights:
         if kind != PermissionType.READ:
             self.writes.add(start, end)
 
-    def settle(self) -> Rights:
+    def settle(self) -> MergedPermissions:
         """Get ready for questions."""
         self.gets, self.puts = (EVERYTHING, EVERYTHING) if self.is_root else (self.reads.first, self.writes.first)
         return self
@@ -88,13 +88,13 @@ class Rights:
         self._hold(lease)
         return True
 
-    def look_at(self, lease: int, pace: Pace) -> Steps[bool]:
+    def look_at(self, lease: int, budget: SliceBudget) -> Steps[bool]:
         """Return `may_hold` in slices, and remember the result for it. No key may be attached in between."""
         for key in () if self.is_root else self.leases.joined(lease, self._held.get(lease, NEVER)):
             if not self.may_put(key, key) and key not in self.writes:
                 self._barred = lease, key
                 return False
-            if pace.is_due(1):
+            if budget.should_yield(1):
                 yield
         self._hold(lease)
         return True

@@ -9,7 +9,7 @@ from attrs import define, field, frozen
 
 from coord.codec import array_head, decode_trusted, encode
 from coord.mvcc.backend import Backend, Table
-from coord.mvcc.slicing import Pace
+from coord.mvcc.slicing import SliceBudget
 
 Permissions = dict[tuple[bytes, bytes], int]
 """The type of each permission of a role, by `(key, range_end)`."""
@@ -46,7 +46,7 @@ class User:
 class StoredAuth:
     """All that the rows hold."""
 
-    is_on: bool = False
+    is_enabled: bool = False
     revision: int = 1
     token_key: bytes = b""
     users: dict[str, User] = field(factory=dict)
@@ -55,14 +55,14 @@ class StoredAuth:
     @property
     def is_empty(self) -> bool:
         """True if there is nothing that a release without users would have to know."""
-        return not (self.is_on or self.users or self.roles)
+        return not (self.is_enabled or self.users or self.roles)
 
-    def take(self, rows: Iterable[Row]) -> None:
+    def load(self, rows: Iterable[Row]) -> None:
         """Add what some rows hold."""
         for key, row in rows:
             value = decode_trusted(row)
             if key == _STATE:
-                self.is_on, self.revision, self.token_key = value
+                self.is_enabled, self.revision, self.token_key = value
             elif key.startswith(_USER):
                 generation, password, roles, *old = value
                 self.users[key.removeprefix(_USER).decode()] = User(generation, password, tuple(roles), *old)
@@ -74,11 +74,11 @@ class StoredAuth:
         """Return all rows in key order."""
         users = [(user_key(name), user_row(user)) for name, user in self.users.items()]
         roles = [(role_key(name), role_row(role)) for name, role in self.roles.items()]
-        return sorted([state_row(self.is_on, self.revision, self.token_key), *users, *roles])
+        return sorted([state_row(self.is_enabled, self.revision, self.token_key), *users, *roles])
 
     def parts(self) -> Iterator[bytes]:
         """Yield all state in parts. Together they are one CBOR array, which is equal on all members."""
-        yield array_head(5) + b"".join(map(encode, (self.is_on, self.revision, self.token_key)))
+        yield array_head(5) + b"".join(map(encode, (self.is_enabled, self.revision, self.token_key)))
         yield array_head(len(self.users))
         for name in sorted(self.users):
             yield encode([name, user_row(self.users[name])])
@@ -96,7 +96,7 @@ class RowWriter:
     """
 
     backend: Backend
-    pace: Pace
+    budget: SliceBudget
     _late: dict[bytes, tuple[int, Callable[[], bytes]]] = field(factory=dict)
     _late_items: int = 0
 
@@ -105,7 +105,7 @@ class RowWriter:
         self._cancel(key)
         self._late[key] = items, make
         self._late_items += items
-        self.pace.work += 1 + (items >> 7)
+        self.budget.work += 1 + (items >> 7)
         if items <= _FEW_ITEMS:
             self._write(key)
         while self._late_items > _LATE_ITEMS_MAX and len(self._late) > 1:
@@ -124,7 +124,7 @@ class RowWriter:
     def _write(self, key: bytes) -> None:
         items, make = self._late[key]
         self._cancel(key)
-        self.pace.work += items >> 2
+        self.budget.work += items >> 2
         self.backend.put_row(Table.AUTH, key, make())
 
     def _cancel(self, key: bytes) -> None:
@@ -132,9 +132,9 @@ class RowWriter:
             self._late_items -= self._late.pop(key)[0]
 
 
-def state_row(is_on: bool, revision: int, token_key: bytes) -> Row:
+def state_row(is_enabled: bool, revision: int, token_key: bytes) -> Row:
     """Return the key and the row of what belongs to no user and no role."""
-    return _STATE, encode([is_on, revision, token_key])
+    return _STATE, encode([is_enabled, revision, token_key])
 
 
 def user_key(name: str) -> bytes:
@@ -167,5 +167,5 @@ def with_token_key(key: bytes, row: bytes, token_key: bytes) -> bytes:
     """Return a stored row with another key for tokens. Users, roles and the switch stay as they are."""
     if key != _STATE:
         return row
-    is_on, revision, _ = decode_trusted(row)
-    return encode([is_on, revision, token_key])
+    is_enabled, revision, _ = decode_trusted(row)
+    return encode([is_enabled, revision, token_key])

@@ -23,7 +23,7 @@ from coord.errors import (
     Unavailable,
 )
 from coord.limits import PERMISSIONS_MAX, USERS_MAX
-from coord.mvcc.auth.permissions import Rights
+from coord.mvcc.auth.permissions import MergedPermissions
 from coord.mvcc.auth.rows import (
     RowWriter,
     StoredAuth,
@@ -37,10 +37,10 @@ from coord.mvcc.auth.rows import (
 )
 from coord.mvcc.backend import Backend, Table
 from coord.mvcc.leases import LeaseTable
-from coord.mvcc.slicing import Pace, Steps, slice_keys
+from coord.mvcc.slicing import SliceBudget, Steps, slice_keys
 from coord.protocol.intervals import interval
 from coord.protocol.ops import Method, OldPassword, Op
-from coord.protocol.requests import SHAPES, Access, Right, accessed, leased
+from coord.protocol.requests import SHAPES, Access, Privilege, accessed, leased
 from coord.types import PermissionType
 
 ROOT: Final = "root"
@@ -65,8 +65,8 @@ class Login:
     address: str = ""
 
 
-STRANGER: Final = Login()
-ITSELF: Final = Login("\0")
+ANONYMOUS: Final = Login()
+SYSTEM: Final = Login("\0")
 """The node itself. No user can have this name."""
 
 
@@ -79,7 +79,7 @@ def user_empty() -> ApiError:
     return InvalidArgument("etcdserver: user name is empty")
 
 
-def is_about_login(error: ApiError) -> bool:
+def is_auth_error(error: ApiError) -> bool:
     """Return True if somebody is refused because of who they are, and not because of what they ask."""
     return error.code in (Code.PERMISSION_DENIED, Code.UNAUTHENTICATED) or error.text == user_empty().text
 
@@ -90,13 +90,13 @@ def invalid_token() -> ApiError:
 
 
 @define
-class AuthState:
-    """All users and roles. With `is_on`, each request is judged."""
+class AuthStore:
+    """All users and roles. With `is_enabled`, each request is judged."""
 
     backend: Backend
     leases: LeaseTable
-    pace: Pace = field(factory=Pace, kw_only=True)
-    is_on: bool = False
+    budget: SliceBudget = field(factory=SliceBudget, kw_only=True)
+    is_enabled: bool = False
     revision: int = 1
     """Rises with each change, as in etcd."""
     token_key: bytes = b""
@@ -104,28 +104,28 @@ class AuthState:
     users: dict[str, User] = field(factory=dict)
     roles: dict[str, dict[tuple[bytes, bytes], int]] = field(factory=dict)
     """For each role, the type of permission by `(key, range_end)`."""
-    admitted: Login | None = None
+    last_valid_login: Login | None = None
     """The last login that `admit` has let pass. Requests come in frames, so most are of this one."""
     gets: dict[str, tuple[bytes, bytes]] = field(factory=dict)
     """By user, keys that it may certainly get, as `start <= key < end`. For other keys, `check` decides."""
     rows: RowWriter = field(init=False)
-    _rights: dict[str, Rights] = field(factory=dict)
+    _rights: dict[str, MergedPermissions] = field(factory=dict)
     _holders: dict[str, dict[str, None]] = field(factory=dict)
     """By role, the users that have it."""
 
     def __attrs_post_init__(self) -> None:
-        self.rows = RowWriter(self.backend, self.pace)
+        self.rows = RowWriter(self.backend, self.budget)
 
     @property
     def is_empty(self) -> bool:
         """True if there is nothing that a release without users would have to know."""
-        return not (self.is_on or self.users or self.roles)
+        return not (self.is_enabled or self.users or self.roles)
 
     def load(self) -> None:
         """Load the stored rows."""
-        stored = StoredAuth(self.is_on, self.revision, self.token_key, self.users, self.roles)
-        stored.take(self.backend.rows(Table.AUTH))
-        self.is_on, self.revision, self.token_key = stored.is_on, stored.revision, stored.token_key
+        stored = StoredAuth(self.is_enabled, self.revision, self.token_key, self.users, self.roles)
+        stored.load(self.backend.rows(Table.AUTH))
+        self.is_enabled, self.revision, self.token_key = stored.is_enabled, stored.revision, stored.token_key
         for name, user in self.users.items():
             for role in user.roles:
                 self._holders.setdefault(role, {})[name] = None
@@ -137,15 +137,15 @@ class AuthState:
     def stored(self) -> StoredAuth:
         """Return a copy of all state."""
         roles = {name: role.copy() for name, role in self.roles.items()}
-        return StoredAuth(self.is_on, self.revision, self.token_key, self.users.copy(), roles)
+        return StoredAuth(self.is_enabled, self.revision, self.token_key, self.users.copy(), roles)
 
     # Judging.
 
-    def admit(self, login: Login) -> None:
+    def check_login(self, login: Login) -> None:
         """Check whether a login is still valid. Raises `ApiError`."""
         user = self.users.get(login.name)
         if user is not None and user.generation == login.generation:
-            self.admitted = login
+            self.last_valid_login = login
             return
         if not login.name:
             raise user_empty()
@@ -162,20 +162,20 @@ class AuthState:
             return
         shape = SHAPES.get(code)
         # What nobody has thought of is for root.
-        right = Right.ROOT if shape is None else shape.right
-        if right is Right.ANYBODY:
+        right = Privilege.ROOT if shape is None else shape.privilege
+        if right is Privilege.ANYBODY:
             return
         rights = self._rights_of(name)
-        if rights.is_root or right is Right.USER:
+        if rights.is_root or right is Privilege.USER:
             return
-        if right is Right.COPY:
+        if right is Privilege.COPY:
             if rights.may_copy:
                 return
             raise _denied(name, f"a {SHAPES[code].name} needs the role {BACKUP}")
-        if right is Right.ROOT:
+        if right is Privilege.ROOT:
             what = f"request {code}" if shape is None else shape.name.replace("_", " ")
             raise _denied(name, f"{what} needs the role {ROOT}")
-        if right is Right.OWN:
+        if right is Privilege.OWN:
             own = self.users[name].roles if code == Method.ROLE_GET else (name,)
             if not arguments or arguments[0] not in own:
                 raise _denied(name, f"others are shown to the role {ROOT} alone")
@@ -192,7 +192,7 @@ class AuthState:
         if name not in self.users:
             return
         for _, lease in leased(code, arguments):
-            if lease in self.leases.large and not (yield from self._rights_of(name).look_at(lease, self.pace)):
+            if lease in self.leases.large and not (yield from self._rights_of(name).look_at(lease, self.budget)):
                 return
 
     def check_root(self, name: str, what: str) -> None:
@@ -210,16 +210,16 @@ class AuthState:
         if not may:
             raise _lease_denied(name, access, lease)
 
-    def check_reading(self, name: str, lease: int, keys: Sequence[bytes], pace: Pace) -> Steps[None]:
+    def check_reading(self, name: str, lease: int, keys: Sequence[bytes], budget: SliceBudget) -> Steps[None]:
         """Check in slices whether a user may read `keys`, a copy of those of a lease. Raises `PermissionDenied`."""
         rights, at_once = self._rights_of(name), slice_keys()
         for begin in range(0, 0 if rights.is_root else len(keys), at_once):
             some = keys[begin : begin + at_once]
             if not all(key in rights.reads for key in some):
                 raise _lease_denied(name, Access.READ, lease)
-            if pace.is_due(len(some) >> 1):
+            if budget.should_yield(len(some) >> 1):
                 yield
-        if pace.is_due(1):
+        if budget.should_yield(1):
             yield
 
     def may_put(self, name: str, run: Sequence[Any]) -> bool:
@@ -235,14 +235,14 @@ class AuthState:
         keys = run[1::2]
         return rights.may_put(min(keys), max(keys)) or all(key in rights.writes for key in keys)
 
-    def _rights_of(self, name: str) -> Rights:
+    def _rights_of(self, name: str) -> MergedPermissions:
         rights = self._rights.get(name)
         if rights is None:
             rights = self._merged(name)
             self._keep(name, rights)
         return rights
 
-    def _keep(self, name: str, rights: Rights) -> None:
+    def _keep(self, name: str, rights: MergedPermissions) -> None:
         self._rights[name] = rights
         start, end = rights.gets
         self.gets[name] = start or b"\0", _HIGH_KEY if end is None else end
@@ -256,21 +256,21 @@ class AuthState:
             self._rights.pop(name, None)
             self.gets.pop(name, None)
 
-    def _merged(self, name: str) -> Rights:
-        if name == ITSELF.name:
-            return Rights(self.leases, is_root=True).settle()
+    def _merged(self, name: str) -> MergedPermissions:
+        if name == SYSTEM.name:
+            return MergedPermissions(self.leases, is_root=True).settle()
         if not name:
             raise user_empty()
         user = self.users.get(name)
         if user is None:
             raise _denied(name, "there is no such user")
-        rights = Rights(self.leases, is_root=ROOT in user.roles)
+        rights = MergedPermissions(self.leases, is_root=ROOT in user.roles)
         if BACKUP in user.roles and BACKUP not in self.roles:
             rights.may_copy = True
             rights.reads.add(b"", None)
         for role in () if rights.is_root else user.roles:
             permissions = self.roles.get(role, {})
-            self.pace.work += len(permissions)
+            self.budget.work += len(permissions)
             for (key, range_end), kind in permissions.items():
                 rights.add(kind, *interval(key, range_end))
         return rights.settle()
@@ -285,20 +285,20 @@ class AuthState:
         if op == Op.AUTH_ENABLE:
             self._enable(token_key)
         elif op == Op.AUTH_DISABLE:
-            self.revision += self.is_on
-            self.is_on = False
+            self.revision += self.is_enabled
+            self.is_enabled = False
         elif op == Op.ROLE_DELETE:
             yield from self._delete_role(*arguments)
             self.revision += 1
         elif _CHANGES[op](self, *arguments):
             self.revision += 1
-        self.admitted = None
-        self.backend.put_row(Table.AUTH, *state_row(self.is_on, self.revision, self.token_key))
+        self.last_valid_login = None
+        self.backend.put_row(Table.AUTH, *state_row(self.is_enabled, self.revision, self.token_key))
 
     def reset(self, revision: int) -> None:
         """Replace what deleted users have left. Logins name a revision, so this one must be above all earlier ones."""
         self.revision, self.token_key = revision, b""
-        self.backend.put_row(Table.AUTH, *state_row(self.is_on, self.revision, self.token_key))
+        self.backend.put_row(Table.AUTH, *state_row(self.is_enabled, self.revision, self.token_key))
 
     def _enable(self, token_key: bytes) -> None:
         root = self.users.get(ROOT)
@@ -306,10 +306,10 @@ class AuthState:
             raise _failed("root user does not exist")
         if ROOT not in root.roles:
             raise _failed("root user does not have root role")
-        if not self.is_on:
+        if not self.is_enabled:
             if not token_key:
                 raise InvalidArgument("coord: the key for tokens is missing")
-            self.is_on, self.token_key = True, token_key
+            self.is_enabled, self.token_key = True, token_key
 
     def _add_user(self, name: str, password: str) -> bool:
         if name in self.users:
@@ -385,7 +385,7 @@ class AuthState:
         # The users come first. Between two slices, those of a deleted role `backup` would have the built-in one.
         for holder in list(self._holders.get(name, ())):
             self._take_role(holder, self.users[holder], name)
-            if self.pace.is_due(2):
+            if self.budget.should_yield(2):
                 yield
         del self.roles[name]
         self.rows.delete(role_key(name))
@@ -400,7 +400,7 @@ class AuthState:
         role[key, range_end] = kind
         self._save_role(name)
         judged = self._judged(name)
-        self.pace.work += len(judged)
+        self.budget.work += len(judged)
         if before is not None or len(judged) > _WIDENED_MAX:
             self._drop_rights(judged)
             return True
@@ -429,7 +429,7 @@ class AuthState:
         return self.roles[name]
 
     def _protect(self, is_of_root: bool) -> None:
-        if self.is_on and is_of_root:
+        if self.is_enabled and is_of_root:
             raise InvalidArgument("etcdserver: invalid auth management")
 
     def _set_user(self, name: str, user: User) -> None:
@@ -456,14 +456,14 @@ class AuthState:
 
 
 _CHANGES: Final[dict[int, Callable[..., bool]]] = {
-    Op.USER_ADD: AuthState._add_user,
-    Op.USER_DELETE: AuthState._delete_user,
-    Op.USER_PASSWORD: AuthState._set_password,
-    Op.USER_GRANT: AuthState._grant,
-    Op.USER_REVOKE: AuthState._revoke,
-    Op.ROLE_ADD: AuthState._add_role,
-    Op.ROLE_GRANT: AuthState._permit,
-    Op.ROLE_REVOKE: AuthState._forbid,
+    Op.USER_ADD: AuthStore._add_user,
+    Op.USER_DELETE: AuthStore._delete_user,
+    Op.USER_PASSWORD: AuthStore._set_password,
+    Op.USER_GRANT: AuthStore._grant,
+    Op.USER_REVOKE: AuthStore._revoke,
+    Op.ROLE_ADD: AuthStore._add_role,
+    Op.ROLE_GRANT: AuthStore._permit,
+    Op.ROLE_REVOKE: AuthStore._forbid,
 }
 """Each returns whether it changed anything."""
 
@@ -473,7 +473,7 @@ def _check_room(rows: dict[Any, Any], most: int, what: str) -> None:
         raise ResourceExhausted(f"coord: there can be {most} {what}: delete some first")
 
 
-def _check_keys(name: str, rights: Rights, access: Access, start: bytes, end: bytes | None) -> None:
+def _check_keys(name: str, rights: MergedPermissions, access: Access, start: bytes, end: bytes | None) -> None:
     if not rights.has(access, start, end):
         keys = _shown(start) if end == start + b"\0" else f"all keys from {_shown(start)} to {_shown(end)}"
         raise _denied(name, f"it may not {access.name.lower()} {keys}")

@@ -87,7 +87,7 @@ class Logins:
     def admits(self, sink: Sink, ids: Ids) -> bool:
         """Return whether a client may write while users count. If not, refuse its writes."""
         try:
-            self.machine.auth.admit(sink.login)
+            self.machine.auth.check_login(sink.login)
         except ApiError as error:
             self.log("client.write.denied", peer=sink.login.address, user=sink.login.name, reason=error.text)
             self.outbox.refuse(sink, ids, error)
@@ -97,9 +97,9 @@ class Logins:
 
     def admit(self, login: Login) -> None:
         """See `LoginsPort`."""
-        if self.machine.auth.is_on:
+        if self.machine.auth.is_enabled:
             try:
-                self.machine.auth.admit(login)
+                self.machine.auth.check_login(login)
             except ApiError as error:
                 self._refused(login.name, login.address, error)
                 raise
@@ -173,7 +173,7 @@ class Logins:
     ) -> bytes | None:
         auth, who = self.machine.auth, (name, sink.login.address)
         user = auth.users.get(name)
-        if user is None and not auth.is_on:
+        if user is None and not auth.is_enabled:
             return encode("")  # clients may name their user before there is one
         # The time of an answer must not tell whether there is such a user. So a wrong password is always hashed.
         passwords = {0: NOBODYS} if user is None else user.passwords
@@ -254,7 +254,7 @@ class Logins:
 
     def hash(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
         """Answer with the hash of a password, for etcd's clients, which send it as it is."""
-        if self.machine.auth.is_on:
+        if self.machine.auth.is_enabled:
             self.machine.auth.check(sink.login.name, Method.PASSWORD_HASH, arguments)
         salt = self._random(SALT_BYTES)
         self._work(sink, request_id, deadline, lambda: encode(hash_password(arguments[0], salt)), lambda made: made)
@@ -316,7 +316,7 @@ class Logins:
 
     def _token(self, login: Login) -> str:
         auth = self.machine.auth
-        if not auth.is_on:
+        if not auth.is_enabled:
             return ""
         ends = int(self.wall_clock() + self.token_life_s)
         return tokens.sign(auth.token_key, [self.machine.cluster_id, login.name, login.generation, ends])
@@ -324,7 +324,7 @@ class Logins:
     def recognize(self, token: str, address: str) -> Login:
         """Return whom a token belongs to. Raises `ApiError`."""
         auth = self.machine.auth
-        if not auth.is_on:
+        if not auth.is_enabled:
             return Login(address=address)
         name = ""
         try:
@@ -332,7 +332,7 @@ class Logins:
             if cluster != self.machine.cluster_id or ends + min(_CLOCK_SKEW_S, self.token_life_s) < self.wall_clock():
                 raise invalid_token()
             login = Login(name, generation, address)
-            auth.admit(login)
+            auth.check_login(login)
         except ApiError as error:
             self._refused(name, address, error)
             raise
@@ -346,10 +346,10 @@ class Logins:
     def why_not_watch(self, watch: Watch) -> str:
         """Return why an open watch is not allowed any more, or an empty string."""
         auth = self.machine.auth
-        if not auth.is_on:
+        if not auth.is_enabled:
             return ""
         try:
-            auth.admit(watch.sink.login)
+            auth.check_login(watch.sink.login)
             auth.check(watch.sink.login.name, Method.WATCH_CREATE, [watch.key, watch.range_end])
         except ApiError as error:
             return error.text

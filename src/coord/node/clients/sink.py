@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from coord.errors import ApiError, InvalidArgument, no_leader, too_many_requests
 from coord.limits import REQUESTS_OPEN_PER_CONNECTION
-from coord.mvcc.auth.store import STRANGER, Login
+from coord.mvcc.auth.store import ANONYMOUS, Login
 from coord.node.clients.replies import reply_error
 from coord.node.ports import NodePort
 from coord.observe.metrics import Metrics
@@ -35,7 +35,7 @@ class Conversation(ABC):
 
     __slots__ = ("_has_cluster", "has_refused", "is_gone", "login", "metrics", "node", "open")
 
-    def __init__(self, node: NodePort, metrics: Metrics, login: Login = STRANGER) -> None:
+    def __init__(self, node: NodePort, metrics: Metrics, login: Login = ANONYMOUS) -> None:
         self.node = node
         self.metrics = metrics
         self.login = login

@@ -32,7 +32,7 @@ async def await_addresses(node: Node, on_wait: Callable[[], None]) -> None:
     raft_log = node.raft.log
     others = {member.id: member for member in node.members().values() if member.id != node.member_id}
     # The first start of a restored node writes the first entry of its log.
-    is_restored = node.cluster_id and node.leadership.is_lone and raft_log.last_index == raft_log.base_index
+    is_restored = node.cluster_id and node.leadership.is_single_voter and raft_log.last_index == raft_log.base_index
     if not is_restored or any(member.incarnation for member in others.values()):
         return
     told = ""

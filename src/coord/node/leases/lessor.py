@@ -1,4 +1,4 @@
-"""The lease reaper counts time on the leader, and proposes expiries. A lease expires only through the log (S22).
+"""The lessor counts time on the leader, and proposes expiries. A lease expires only through the log (S22).
 
 Renewals are not log entries. But for a lease that missed a renewal, the leader writes a *checkpoint* into the log: the
 time that is left. The next leader counts from it (S23). If there is a checkpoint, applied or proposed, a renewal is
@@ -20,10 +20,10 @@ from attrs import define, field
 
 from coord.codec import encode
 from coord.limits import LEASES_CHECKPOINTED_PER_ENTRY, LEASES_EXPIRED_PER_ENTRY, LEASES_PER_TICK
-from coord.mvcc.apply_result import Applied
+from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.machine import StateMachine
 from coord.node.leases.stalls import Stalls
-from coord.node.leases.timer_wheel import Looks
+from coord.node.leases.timer_wheel import TimerWheel
 from coord.node.ports import Log
 from coord.protocol.entries import encode_entry
 from coord.protocol.ops import EntryKind
@@ -37,7 +37,7 @@ _CONFIRM_S = 5.0
 
 
 @define
-class LeaseReaper:
+class Lessor:
     """The deadline of each lease, in seconds of `clock`. Only the leader has them, in memory.
 
     Each lease waits in one of three places: for its next look, in `_ended` for a round that begins after its deadline,
@@ -61,7 +61,7 @@ class LeaseReaper:
     _stalls: Stalls = field(factory=Stalls)
     _stalls_before: dict[int, float] = field(factory=dict)
     """The total of stalls when each deadline was set."""
-    _looks: Looks = field(init=False)
+    _looks: TimerWheel = field(init=False)
     _ended: dict[int, float] = field(factory=dict)
     """Leases that were past their deadline at their last look, with its time. A renewal still saves them."""
     _expiring: set[int] = field(factory=set)
@@ -78,15 +78,15 @@ class LeaseReaper:
     _led_term: int = 0
 
     def __attrs_post_init__(self) -> None:
-        self._looks = Looks(self.interval_s)
+        self._looks = TimerWheel(self.interval_s)
 
-    def lead(self) -> None:
+    def promote(self) -> None:
         """Begin to count, or begin again. Every lease gets its full TTL from now, or what its checkpoint left it (S23).
 
         Everything that earlier leaders logged is applied. So a checkpoint is no older than the last acknowledged
         renewal. What it left, counted from now, ends no earlier than it would have for the leader that wrote it.
         """
-        self.unlead()
+        self.demote()
         self.is_leading = True
         self._led_term = self.term()
         self._last_tick = self.clock()
@@ -101,7 +101,7 @@ class LeaseReaper:
                 self._count(lease, now + ttl_s)
         self.log("lease.clock.started", leases=len(self._deadlines), checkpointed=len(self._with_checkpoint))
 
-    def unlead(self) -> None:
+    def demote(self) -> None:
         """Stop counting. Only the leader's clock says what expires."""
         self.is_leading = False
         self._deadlines.clear()
@@ -111,7 +111,7 @@ class LeaseReaper:
             leases.clear()
         self._confirming_until = 0.0
 
-    def on_applied(self, applied: Applied) -> None:
+    def on_applied(self, applied: ApplyResult) -> None:
         """Follow grants, revocations and checkpoints."""
         if not self.is_leading:
             return

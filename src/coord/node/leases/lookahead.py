@@ -17,7 +17,7 @@ from coord.codec import decode_trusted
 from coord.errors import ApiError
 from coord.limits import TURN_BUDGET_S
 from coord.mvcc.machine import StateMachine
-from coord.node.leases.lessor import LeaseReaper
+from coord.node.leases.lessor import Lessor
 from coord.protocol.bodies import check_body, is_run
 from coord.protocol.check import check_write
 from coord.protocol.entries import Frame, decode_entry, read_writes
@@ -51,19 +51,19 @@ _SEVERAL: Final = ""
 
 
 @define
-class Unapplied:
+class Lookahead:
     """Reads the leader's log ahead of apply, while renewals wait."""
 
     machine: StateMachine
     log: RaftLog
     clock: Callable[[], float]
     wake: Callable[[], None]
-    reaper: LeaseReaper
+    lessor: Lessor
     _seen: int = 0
     _effects: OrderedDict[tuple[_Effect, Any], tuple[int, str]] = field(factory=OrderedDict)
     """By effect and its subject: the last entry that has it, and the user behind all such entries. Oldest first."""
 
-    def look(self) -> int:
+    def scan(self) -> int:
         """Read committed entries for one turn. Return the index of the last one that is read or applied."""
         applied, effects = self.machine.applied_index, self._effects
         while effects and next(iter(effects.values()))[0] <= applied:
@@ -80,7 +80,7 @@ class Unapplied:
             self._read(term, data)
         return self._seen
 
-    def lets_renew(self, leases: Sequence[int], user: str, index: int) -> bool:
+    def can_renew(self, leases: Sequence[int], user: str, index: int) -> bool:
         """Return True if a renewal can be answered now, after a round that was confirmed at `index`. Call `look` first.
 
         The answer is then the one that it would get with `index` applied.
@@ -93,7 +93,7 @@ class Unapplied:
             return False
         if self.machine.applied_index >= index and not self.machine.is_applying:
             return True
-        if (_Effect.GRANTS_LEASE, None) in self._effects and not all(map(self.reaper.is_counted, living)):
+        if (_Effect.GRANTS_LEASE, None) in self._effects and not all(map(self.lessor.is_counted, living)):
             return False
         return self._keeps_rights(leases, user)
 
@@ -107,7 +107,7 @@ class Unapplied:
         auth, effects = self.machine.auth, self._effects
         if (_Effect.ENABLES_AUTH, None) in effects:
             return False
-        if not auth.is_on:
+        if not auth.is_enabled:
             return True
         try:
             auth.check(user, Method.LEASE_KEEP_ALIVE, [leases])
@@ -131,7 +131,7 @@ class Unapplied:
         elif kind == EntryKind.CHECKPOINT:
             proposed_in, seen_index, checkpoints = decode_trusted(body)
             if proposed_in == term:
-                self.reaper.on_committed(term, seen_index, checkpoints)
+                self.lessor.on_committed(term, seen_index, checkpoints)
         elif kind == EntryKind.IMPORT_STEP:
             self._note(_Effect.GRANTS_LEASE)
             self._note(_Effect.RESTRICTS_ALL)
@@ -157,7 +157,7 @@ class Unapplied:
                     self._note(_Effect.ATTACHES_KEY, lease, frame.principal)
 
     def _may_have_users(self) -> bool:
-        return self.machine.auth.is_on or any((one, None) in self._effects for one in _MAY_ENABLE_AUTH)
+        return self.machine.auth.is_enabled or any((one, None) in self._effects for one in _MAY_ENABLE_AUTH)
 
     def _note(self, effect: _Effect, subject: Any = None, user: str = _SEVERAL) -> None:
         _, before = self._effects.pop((effect, subject), (0, user))

@@ -12,7 +12,7 @@ from attrs import define, field
 
 
 @define
-class Looks:
+class TimerWheel:
     """Leases by the tick at which they are due. Ticks are multiples of `interval_s`, and no lease is due early."""
 
     interval_s: float

@@ -14,7 +14,7 @@ from attrs import define, evolve, field
 
 from coord.errors import ApiError, InvalidArgument, OutcomeUnknown, ResourceExhausted
 from coord.limits import MEMBER_CHANGES_PENDING_MAX
-from coord.mvcc.apply_result import Applied
+from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.machine import StateMachine
 from coord.node.members import conf_change as member_changes
 from coord.node.members.conf_change import Introduced, View
@@ -173,7 +173,7 @@ class Membership:
         pending = self._pending
         return member in self.machine.removed or (pending is not None and member in pending.leaving)
 
-    def on_applied(self, applied: Applied) -> None:
+    def on_applied(self, applied: ApplyResult) -> None:
         """Answer the request that waits for this entry. Call it after each entry that changed members."""
         pending = self._pending
         if pending is not None and applied.index == pending.index and self.machine.applied_term == pending.term:

@@ -89,7 +89,7 @@ class PeerSide:
         """See `PeerHandler`."""
         node = self.node
         if node.seams.memory.peers.get(member) != (incarnation, boot, nonce):
-            node.consensus.soon(node.raft.restarted, member)
+            node.consensus.enqueue(node.raft.restarted, member)
         node.seams.memory.remember_peer(member, incarnation, boot, nonce)
 
     def received(self, sender: int, messages: list[PeerMessage]) -> None:
@@ -111,22 +111,22 @@ class PeerSide:
         """See `PeerHandler`."""
         node = self.node
         if peer.knowledge is not None and peer.knowledge.is_away:
-            node.consensus.soon(node.returning.other_returns, peer.member, peer.incarnation)
+            node.consensus.enqueue(node.returning.other_returns, peer.member, peer.incarnation)
         node.meet(Member(peer.member, peer.name, peer.peer_urls, peer.client_urls))
         node.state_check.introduced(peer.member, peer.incarnation, peer.boot)
         node.membership.introduced(peer.member, peer.incarnation, peer.name, peer.client_urls)
         node.upgrade.introduced(peer.member, peer.release)
-        node.consensus.soon(node.upgrade.begin)
-        node.consensus.soon(node.forwarder.introduced, peer.member)
+        node.consensus.enqueue(node.upgrade.begin)
+        node.consensus.enqueue(node.forwarder.link_opened, peer.member)
 
     def informed(self, member: int, knowledge: Knowledge | None) -> None:
         """See `PeerHandler`."""
         node = self.node
-        node.consensus.soon(node.returning.heard, member, knowledge)
+        node.consensus.enqueue(node.returning.heard, member, knowledge)
 
     def turned_away(self, hello: Hello, refusal: Refusal) -> None:
         """See `PeerHandler`."""
-        soon, returning = self.node.consensus.soon, self.node.returning
+        soon, returning = self.node.consensus.enqueue, self.node.returning
         if refusal.code in GONE_BACK:
             soon(returning.other_gone_back, hello.member, hello.incarnation)
         elif refusal.code is RefusalCode.RETURNING:
@@ -137,16 +137,16 @@ class PeerSide:
     def out_of_reach(self, member: int) -> None:
         """See `PeerHandler`."""
         node = self.node
-        node.consensus.soon(node.returning.out_of_reach, member)
+        node.consensus.enqueue(node.returning.out_of_reach, member)
 
     def link_up(self, member: int) -> None:
         """See `PeerHandler`."""
         node = self.node
         node.refusals.let_in(member)
         # What was sent on an earlier link may not have arrived.
-        node.consensus.soon(node.forwarder.link_lost, member)
-        node.consensus.soon(node.raft.link_up, member)
-        node.consensus.soon(node.upgrade.begin)
+        node.consensus.enqueue(node.forwarder.link_lost, member)
+        node.consensus.enqueue(node.raft.link_up, member)
+        node.consensus.enqueue(node.upgrade.begin)
 
     def link_broken(self, member: int, is_refused: bool) -> None:
         """See `PeerHandler`."""
@@ -155,16 +155,16 @@ class PeerSide:
         if not node.peers.is_linked(member):
             # What was sent to the member may be lost. If only the other link ended, at most an answer is lost, and
             # apply tells the outcome.
-            node.consensus.soon(node.forwarder.link_lost, member)
-        node.consensus.soon(node.raft.link_broken, member, is_refused)
-        node.consensus.soon(node.returning.parted, member)
+            node.consensus.enqueue(node.forwarder.link_lost, member)
+        node.consensus.enqueue(node.raft.link_broken, member, is_refused)
+        node.consensus.enqueue(node.returning.parted, member)
 
     def told(self, welcome: Welcome) -> None:
         """See `PeerHandler`."""
         node = self.node
         for member in welcome.members:
             node.meet(member)
-        node.consensus.soon(node.publication.told, welcome)
+        node.consensus.enqueue(node.publication.told, welcome)
 
     def refused(self, member: int, refusal: Refusal) -> None:
         """See `PeerHandler`."""
@@ -172,7 +172,7 @@ class PeerSide:
             self.node.end_membership()
         elif refusal.code in GONE_BACK:
             returning = self.node.returning
-            self.node.consensus.soon(returning.gone_back, refusal.text, returning.incarnation)
+            self.node.consensus.enqueue(returning.gone_back, refusal.text, returning.incarnation)
         self.node.refusals.refused(member, refusal)
         self.node.loop.wake()
 
@@ -207,14 +207,14 @@ class PeerSide:
     def snapshot_received(self, message: SnapshotReceived, done: Callable[[bool], None]) -> None:
         """See `ReceivingNode`."""
         node = self.node
-        node.consensus.soon(node.installation.received, message, done)
+        node.consensus.enqueue(node.installation.received, message, done)
 
     def snapshot_sent(self, member: int, index: int) -> None:
         """See `SnapshotNode`."""
         node = self.node
-        node.consensus.soon(node.raft.snapshot_sent, member, index)
+        node.consensus.enqueue(node.raft.snapshot_sent, member, index)
 
     def snapshot_failed(self, member: int) -> None:
         """See `SnapshotNode`."""
         node = self.node
-        node.consensus.soon(node.raft.snapshot_failed, member)
+        node.consensus.enqueue(node.raft.snapshot_failed, member)

@@ -19,7 +19,7 @@ from coord.limits import (
     COMPACTION_TURN_S,
     OVERLAY_BYTES_MAX,
 )
-from coord.mvcc.auth.store import ITSELF
+from coord.mvcc.auth.store import SYSTEM
 from coord.mvcc.backend import Position
 from coord.mvcc.machine import StateMachine
 from coord.node.ports import Log
@@ -240,4 +240,4 @@ class AutoCompaction:
 
 def compact_frame(revision: int) -> Frame:
     """Return a frame that compacts at `revision`, like a client's."""
-    return Frame(0, 0, ITSELF.name, NOTHING, encode([[0, int(Op.COMPACT), None, [revision]]]))
+    return Frame(0, 0, SYSTEM.name, NOTHING, encode([[0, int(Op.COMPACT), None, [revision]]]))

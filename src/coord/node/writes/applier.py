@@ -16,7 +16,7 @@ from attrs import define, field
 
 from coord.codec import NULL
 from coord.limits import OVERLAY_BYTES_MAX, TURN_BUDGET_S
-from coord.mvcc.apply_result import Answer, Applied, PutRun
+from coord.mvcc.apply_result import Answer, ApplyResult, PutRun
 from coord.mvcc.machine import StateMachine, read_entry
 from coord.mvcc.slicing import Steps
 from coord.node.clients.outbox import Outbox
@@ -41,7 +41,7 @@ class Applier:
     member_id: int
     waiters: Waiters
     clock: Callable[[], float]
-    on_applied: Callable[[Applied], None]
+    on_applied: Callable[[ApplyResult], None]
     on_members: Callable[[], None]
     """Called when an entry changed the members, before Raft learns that the entry is applied (S12)."""
     hold_physical: Callable[[Callable[[], None]], None]
@@ -133,7 +133,7 @@ class Applier:
             self.on_members()
         self.on_applied(applied)
 
-    def _answer(self, applied: Applied, waiters: Sequence[Waiter]) -> None:
+    def _answer(self, applied: ApplyResult, waiters: Sequence[Waiter]) -> None:
         outcomes = applied.outcomes
         if len(outcomes) == 1 and isinstance(outcomes[0], PutRun):
             self._answer_puts(outcomes[0].first, waiters)

@@ -10,10 +10,10 @@ from attrs import define
 
 from coord.codec import decode_trusted
 from coord.errors import ApiError, Code, Unavailable
-from coord.mvcc.apply_result import Answer, Applied, Changes, RawEvent
-from coord.mvcc.auth.store import Login, is_about_login
+from coord.mvcc.apply_result import Answer, ApplyResult, Changes, RawEvent
+from coord.mvcc.auth.store import Login, is_auth_error
 from coord.mvcc.exactly_once import GONE_TEXT
-from coord.mvcc.slicing import Pace, Steps
+from coord.mvcc.slicing import SliceBudget, Steps
 from coord.node.clients.outbox import Outbox
 from coord.node.ports import Log, Sink
 from coord.node.writes.waiters import Waiter
@@ -59,14 +59,14 @@ class Audit:
         self.wake()
         return False
 
-    def applied(self, applied: Applied, data: bytes, waiters: Sequence[Waiter] | None) -> Steps[None]:
+    def applied(self, applied: ApplyResult, data: bytes, waiters: Sequence[Waiter] | None) -> Steps[None]:
         """Log what the writes of an entry did. `waiters` are this member's clients that made it, if they are known."""
-        pace = Pace()
+        budget = SliceBudget()
         for _ in self._lines(applied, data, waiters):
-            if pace.is_due(_LINE_WORK):
+            if budget.should_yield(_LINE_WORK):
                 yield
 
-    def _lines(self, applied: Applied, data: bytes, waiters: Sequence[Waiter] | None) -> Iterator[None]:
+    def _lines(self, applied: ApplyResult, data: bytes, waiters: Sequence[Waiter] | None) -> Iterator[None]:
         """Yield after each line. The end of a lease has a line for every few of its keys."""
         if waiters is not None:
             made: Iterable[tuple[Frame, str]] = [(waiter.frame, waiter.address) for waiter in waiters]
@@ -89,7 +89,7 @@ class Audit:
                 self.log("client.write.denied", peer=address, user=frame.principal, reason=error[1])
                 yield
 
-    def asked(self, login: Login, method: int, arguments: Sequence[Any]) -> None:
+    def admin_request(self, login: Login, method: int, arguments: Sequence[Any]) -> None:
         """Log an order that is no write of keys: to change the members, or to copy everything."""
         if self.is_full and login.address:
             told = [str(one) for one in arguments]
@@ -100,7 +100,7 @@ class Audit:
     def refused(self, login: Login, method: int, error: ApiError) -> None:
         """Log that a request which is no write was refused, if that is because of its user."""
         # Without an address, another member has passed the request on, and logs this itself. So do `Logins`.
-        if login.address and method != Method.AUTHENTICATE and is_about_login(error):
+        if login.address and method != Method.AUTHENTICATE and is_auth_error(error):
             shape = SHAPES.get(method)
             self.log(
                 "client.read.denied",

@@ -97,7 +97,7 @@ class Consensus:
     outbox: Outbox
     waiters: Waiters
     forwarder: Forwarder
-    settle_users: Callable[[int, list[Any]], tuple[Any, ...] | None] = lambda op, arguments: None
+    resolve_auth_change: Callable[[int, list[Any]], tuple[Any, ...] | None] = lambda op, arguments: None
     """Returns what is settled for a change of users, if anything."""
     why_not: Callable[[Feature, str], ApiError | None] = lambda feature, what: None
     """Returns the refusal for writes that need a feature which is not on yet."""
@@ -151,13 +151,13 @@ class Consensus:
         """Queue what another member sent."""
         kind = type(message)
         if kind is Propose:
-            self.soon(self.forwarder.propose_for, message)
+            self.enqueue(self.forwarder.propose_for, message)
         elif kind is Proposed:
-            self.soon(self.forwarder.proposed, message)
+            self.enqueue(self.forwarder.proposed, message)
         else:
-            self.soon(self.raft.step, message)
+            self.enqueue(self.raft.step, message)
 
-    def soon(self, step: Callable[..., object], *what: Any) -> None:
+    def enqueue(self, step: Callable[..., object], *what: Any) -> None:
         """Queue `step(*what)` after everything that other members have sent."""
         self._from_peers.append((step, what))
         self.wake()
@@ -193,7 +193,7 @@ class Consensus:
         self.hand_on()
         return not is_drained
 
-    def settle(self) -> bool:
+    def finish_log_writes(self) -> bool:
         """Hand on the results of a log write that finished within this pass."""
         if self._completions:
             self._take_completions()
@@ -352,6 +352,6 @@ class Consensus:
                 lease = arguments[1] if len(arguments) > 1 else 0
                 ttl_s = max(arguments[0], self.settings.lease_ttl_s_min)
                 settled[position] = (Settled.LEASE, lease or self.new_lease_id(), ttl_s)
-            elif write[1] in AUTH_CHANGES and (what := self.settle_users(write[1], write[3])) is not None:
+            elif write[1] in AUTH_CHANGES and (what := self.resolve_auth_change(write[1], write[3])) is not None:
                 settled[position] = what
         return settled, self._copies.judge(decoded, settled) if has_space and not is_run(decoded) else None

@@ -182,7 +182,7 @@ class Forwarder:
             results.append((number, *(place or (0, 0))))
         self.send([Proposed(self.raft.member_id, message.sender, results, self.raft.leader_id)])
 
-    def introduced(self, member: int) -> None:
+    def link_opened(self, member: int) -> None:
         """Learn that `member` has a new link. What it sent on the old one has arrived, or never will."""
         self._refusing.discard(member)
         # Those who waited for these were told that the outcome is unknown. As many again may come.

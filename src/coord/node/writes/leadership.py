@@ -43,7 +43,7 @@ class Leadership:
     """How long the write had taken when this leader last tried to hand over."""
 
     @property
-    def is_lone(self) -> bool:
+    def is_single_voter(self) -> bool:
         """True if this member is the only voter."""
         configuration = self.raft.configuration
         return configuration.all_voters == {self.raft.member_id} and self.raft.member_id not in configuration.blank
@@ -51,7 +51,7 @@ class Leadership:
     def turn(self) -> bool:
         """Follow Raft's role."""
         raft = self.raft
-        if raft.role is Role.FOLLOWER and not self.is_stopping and self.is_lone:
+        if raft.role is Role.FOLLOWER and not self.is_stopping and self.is_single_voter:
             self._campaign()
         if self.is_leading and (raft.role is not Role.LEADER or raft.term != self._led_term):
             self.is_leading = False
@@ -59,7 +59,7 @@ class Leadership:
         # An entry of this term is applied, and so is everything that former leaders committed.
         if raft.role is Role.LEADER and not self.is_leading and self.machine.applied_term == raft.term:
             self._begin()
-        if self.is_leading and not self.is_lone:
+        if self.is_leading and not self.is_single_voter:
             self._judge_disk()
         return False
 

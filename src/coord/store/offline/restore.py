@@ -19,7 +19,7 @@ from coord.disk import Disk
 from coord.errors import DataDirError
 from coord.mvcc.auth.rows import with_token_key
 from coord.mvcc.backend import Table
-from coord.mvcc.cluster import roster_rows
+from coord.mvcc.cluster import membership_rows
 from coord.mvcc.restore import JUMP, restored_lease, restored_meta
 from coord.protocol.entries import Member, Roster
 from coord.raft.types import HardState
@@ -108,7 +108,7 @@ class Renewal:
 
     def finish(self, roster: Roster, index: int, term: int) -> int:
         """Add the members, and end the store. Return its index, which follows from the one in the old cluster."""
-        self._put_rows(Table.MEMBERS, roster_rows(roster))
+        self._put_rows(Table.MEMBERS, membership_rows(roster))
         self.stage.finish(index + JUMP, term)
         return index + JUMP
 

@@ -110,7 +110,7 @@ class ReplayModel(Model):
         except Refused as refusal:
             return Answer(self.revision, False, refusal.args)
         if op == Op.REGISTER:
-            if self.users.is_on:
+            if self.users.is_enabled:
                 self._owners[self.index] = self.user
             return self.register(self.index)
         if op == Op.ALARM:
@@ -135,12 +135,12 @@ class ReplayModel(Model):
             users.change(op, arguments)
             return None
         require(not self.no_space, "space")
-        judged_by = self.user if users.is_on else "", users.is_on, users.changes
+        judged_by = self.user if users.is_enabled else "", users.is_enabled, users.changes
         if op == Op.IMPORT_COMMIT:
             return self.imports.commit(judged_by, *arguments)
         lease, _, puts, others = arguments
         require(lease in self.leases, "a lease")
-        is_root = not users.is_on or ROOT in users.roles_of[self.user]
+        is_root = not users.is_enabled or ROOT in users.roles_of[self.user]
         require(is_root or not (others or any(put[2] for put in puts)), "the role root")
         require(all(users.allows(self.user, Op.PUT, put) for put in puts), "rights")
         self.imports.add(judged_by, *arguments)

@@ -36,7 +36,7 @@ def require(is_met: object, what: str) -> None:
 class Users:
     """All users and roles."""
 
-    is_on: bool = False
+    is_enabled: bool = False
     changes: int = 0
     """Counts what an open import does not survive."""
     roles_of: dict[str, set[str]] = field(factory=dict)
@@ -48,11 +48,11 @@ class Users:
     @property
     def is_empty(self) -> bool:
         """True if a release without users would behave alike."""
-        return not (self.is_on or self.roles_of or self.permissions)
+        return not (self.is_enabled or self.roles_of or self.permissions)
 
     def allows(self, user: str, op: int, arguments: list[Any], attached: Attached = lambda lease: []) -> bool:
         """Return True if a user may make a write, or with `Op.RANGE` a read."""
-        if not self.is_on or ROOT in self.roles_of.get(user, ()):
+        if not self.is_enabled or ROOT in self.roles_of.get(user, ()):
             return True
         if user not in self.roles_of or op not in _OF_KEYS:
             return user in self.roles_of and op in _FOR_ALL_USERS
@@ -71,10 +71,10 @@ class Users:
         before = deepcopy(self)
         if op == Op.AUTH_ENABLE:
             require(ROOT in self.roles_of.get(ROOT, ()), "a user root with the role root")
-            self.is_on = True
+            self.is_enabled = True
             return
         if op == Op.AUTH_DISABLE:
-            self.is_on = False
+            self.is_enabled = False
         elif op < Op.ROLE_ADD:
             self._change_user(op, *arguments)
         else:
@@ -86,7 +86,7 @@ class Users:
         if op == Op.USER_ADD:
             self.roles_of[name], self.hashes_of[name] = set(), [rest[0]]
         elif op == Op.USER_DELETE:
-            require(not self.is_on or name != ROOT, "that root stays")
+            require(not self.is_enabled or name != ROOT, "that root stays")
             del self.roles_of[name], self.hashes_of[name]
         elif op == Op.USER_PASSWORD:
             self._change_password(name, *rest)
@@ -95,7 +95,7 @@ class Users:
             self.roles_of[name].add(rest[0])
         else:
             require(rest[0] in self.roles_of[name], "a granted role")
-            require(not self.is_on or not name == rest[0] == ROOT, "that root stays")
+            require(not self.is_enabled or not name == rest[0] == ROOT, "that root stays")
             self.roles_of[name].remove(rest[0])
 
     def _change_password(self, name: str, hashed: str, old: int = OldPassword.ENDS) -> None:
@@ -114,7 +114,7 @@ class Users:
         if op == Op.ROLE_ADD:
             self.permissions[name] = {}
         elif op == Op.ROLE_DELETE:
-            require(not self.is_on or name != ROOT, "that root stays")
+            require(not self.is_enabled or name != ROOT, "that root stays")
             del self.permissions[name]
             for roles in self.roles_of.values():
                 roles.discard(name)

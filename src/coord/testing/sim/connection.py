@@ -15,7 +15,7 @@ from attrs import define, field
 
 from coord.codec import decode
 from coord.errors import ApiError, CoordError
-from coord.mvcc.auth.store import STRANGER, Login
+from coord.mvcc.auth.store import ANONYMOUS, Login
 from coord.node.ports import NodePort
 from coord.protocol.bodies import encode_body
 from coord.protocol.ops import Method, Notification, Op
@@ -52,7 +52,7 @@ class Connection:
     """If True, its watches are fed from history."""
     is_lost: bool = False
     on_notice: Callable[[], None] = lambda: None
-    login: Login = STRANGER
+    login: Login = ANONYMOUS
     _answers: dict[int, list[Any] | None] = field(factory=dict)
     _waiting: dict[int, trio.Event] = field(factory=dict)
     _on_answer: dict[int, Callable[[list[Any]], None]] = field(factory=dict)

@@ -16,7 +16,7 @@ from attrs import Factory, define, field
 
 from coord.codec import decode
 from coord.errors import ApiError
-from coord.mvcc.auth.store import STRANGER, Login
+from coord.mvcc.auth.store import ANONYMOUS, Login
 from coord.mvcc.machine import StateMachine
 from coord.node.identity.clone_check import check_home
 from coord.node.members.bootstrap import Flags, arrive, forget_old_cluster, founders, is_settled, options_of
@@ -219,7 +219,7 @@ class SimHost:
                 # Clients wait in the backlog meanwhile.
                 clients = at.listen(name, client_url(name))
                 # A node that has decided nothing yet cannot be a copy.
-                is_lone = node.leadership.is_lone and node.raft.log.last_index > 0
+                is_lone = node.leadership.is_single_voter and node.raft.log.last_index > 0
                 await check_home(node.peers, node.peer_side.local_view(), is_lone=is_lone)
             nursery.start_soon(node.run)
             await node.ready.wait()
@@ -290,7 +290,7 @@ class SimClient:
     acknowledged: list[int] = field(factory=list)
     """The revisions of successful writes, in the order of their answers."""
     answered: Callable[[list[Any]], None] = lambda reply: None
-    login: Login = STRANGER
+    login: Login = ANONYMOUS
     _replies: dict[int, list[Any]] = field(factory=dict)
     _waiting: dict[int, trio.Event] = field(factory=dict)
     _last_id: int = 0

@@ -96,7 +96,7 @@ def compare_counts(client: BlockingClient, done: Done, origin: str, keys: int, l
 
 def tell_of_auth(client: BlockingClient, done: Done, auth: StoredAuth) -> None:
     """Warn in `done` if everybody can read here what only users could read there."""
-    if auth.is_on and not client.auth_status().enabled:
+    if auth.is_enabled and not client.auth_status().enabled:
         done.words.append("That etcd lets only users in. To do the same here: coord auth enable")
 
 
@@ -123,7 +123,7 @@ def compare(read: Read, path: Path) -> list[str]:
     engine = open_engine(RealDisk(), path / "store")
     try:
         auth = StoredAuth()
-        auth.take((key, row) for key, row in engine.rows(Table.AUTH).items())
+        auth.load((key, row) for key, row in engine.rows(Table.AUTH).items())
         changes = sum(1 for _ in engine.scan(0, 1 << 95))
         found = Counts(changes, len(engine.rows(Table.LEASES)), len(auth.users), len(auth.roles))
     finally:

@@ -65,7 +65,7 @@ def _ask_as_root(cluster: Cluster, path: str) -> Json:
 
 def _follow(mirror: WholeMirror, auth: StoredAuth) -> None:
     tell("To switch, stop the programs that write to the source, and repeat this with --finish.")
-    if auth.is_on:
+    if auth.is_enabled:
         tell("That etcd lets only users in. They come along then. Who may connect here can read the copies.")
     mirror.run()
 
