@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from simulators.mutants.hunt import Hunted, Mutant, Patch
 
 if TYPE_CHECKING:
-    from simulators.programs.once_sim import Plan
+    from simulators.programs.exactly_once_sim import Plan
 
 
 def _mutant(name: str, rule: str, *patches: tuple[str, str, str], seeds_max: int = 60, setting: str = "once") -> Mutant:
@@ -103,8 +103,8 @@ MUTANTS: Final = (
         "S20",
         (
             "coord.client.recipes.lease.keepalive",
-            "kept.tenure.acknowledged(sent_at, ttl_s)",
-            "kept.tenure.acknowledged(self.clock(), ttl_s)",
+            "lessee.lease_deadline.acknowledged(sent_at, ttl_s)",
+            "lessee.lease_deadline.acknowledged(self.clock(), ttl_s)",
         ),
         setting="an_acknowledgement_is_late",
         seeds_max=5,
@@ -263,7 +263,11 @@ OWNERS: Final = ("pause program", "cut off", "kill program", "drop all answers",
 def hunt(seed: int, setting: str) -> Hunted:
     """Run one seed of a simulator of programs, or a scene."""
     from simulators.nodes import scenes as cluster_scenes
-    from simulators.programs import once_scenes, once_sim, recipe_scenes, recipe_sim, watch_scenes
+    from simulators.programs import exactly_once_scenarios as once_scenes
+    from simulators.programs import exactly_once_sim as once_sim
+    from simulators.programs import recipe_scenarios as recipe_scenes
+    from simulators.programs import recipe_sim
+    from simulators.programs import watch_scenarios as watch_scenes
 
     report: once_sim.Report | recipe_sim.Report
     try:
@@ -283,7 +287,7 @@ def hunt(seed: int, setting: str) -> Hunted:
 
 
 def _plan(seed: int, setting: str) -> Plan:
-    from simulators.programs.once_sim import Plan
+    from simulators.programs.exactly_once_sim import Plan
 
     plan = Plan.of(seed)
     plan.size, plan.seconds, plan.timeout = 3, 4.0, min(plan.timeout, 3.0)

@@ -46,7 +46,7 @@ MUTANTS: Final = (
     _mutant(
         "keep sessions across a restore",
         "S38",
-        "tests/client/recipes/test_keeping_alive.py::test_a_restore_ends_sessions_and_cancels_their_locks",
+        "tests/client/recipes/lease/test_keepalive.py::test_a_restore_ends_sessions_and_cancels_their_locks",
         ("coord.client.reconnect", "            core.on_restored()\n", ""),
     ),
     _mutant(

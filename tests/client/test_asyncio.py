@@ -18,8 +18,8 @@ import coord
 from coord import Client
 from coord.errors import ClientClosed, LockLost, LockTimeout
 from tests.client.other_loops import ASYNCIO
+from tests.client.recipes.machine_node import MachineNode
 
-from .recipes.machine_node import MachineNode
 from .trio_fakes import Network
 
 ONE = "n1:1"

@@ -9,8 +9,8 @@ import pytest
 import trio
 
 import coord
+from tests.client.recipes.lock.test_locks import ONE, MachineNode, Network, told
 
-from .recipes.test_locks import ONE, MachineNode, Network, told
 from .trio_fakes import Client, a_client, a_network, run
 
 

@@ -7,8 +7,8 @@ from collections import Counter
 import pytest
 
 from simulators.nodes.scenes import play
-from simulators.programs.once_scenes import OPTIONS, SCENES
-from simulators.programs.once_sim import MUST_HAPPEN, PATIENT_S, SEEDS_TELLING, Plan, Report, run
+from simulators.programs.exactly_once_scenarios import OPTIONS, SCENES
+from simulators.programs.exactly_once_sim import MUST_HAPPEN, PATIENT_S, SEEDS_TELLING, Plan, Report, run
 from tests.long_runs import long_run
 from tests.simulation.conftest import Reports
 

@@ -12,7 +12,7 @@ from coord.client.client import Client
 from coord.errors import LockTimeout
 from coord.testing import Cluster
 from simulators.nodes.scenes import play
-from simulators.programs.recipe_scenes import SCENES
+from simulators.programs.recipe_scenarios import SCENES
 from simulators.programs.recipe_sim import KINDS, MUST_HAPPEN, ONE_BY_ONE, SEEDS_TELLING, Plan, Report, run
 from tests.long_runs import long_run
 from tests.simulation.conftest import Reports

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from simulators.nodes.scenes import play
-from simulators.programs.watch_scenes import SCENES
+from simulators.programs.watch_scenarios import SCENES
 
 
 @pytest.mark.parametrize("seed", range(2))

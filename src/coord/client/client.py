@@ -26,13 +26,13 @@ from coord.client.misuse import EnteredAsync
 from coord.client.pages import Bookmark, Pages, is_too_large, read_async, whole
 from coord.client.recipes.barrier.aio import Barrier
 from coord.client.recipes.discovery.aio import Discovery
-from coord.client.recipes.lease.keepalive import TTL_S_DEFAULT, Keeper
-from coord.client.recipes.lock.aio import Lookout
+from coord.client.recipes.lease.keepalive import TTL_S_DEFAULT, KeepAlive
+from coord.client.recipes.lock.aio import KeyWatchers
 from coord.client.recipes.observer.aio import Observation
 from coord.client.recipes.queue.aio import Queue
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.settings.aio import Settings
-from coord.client.recipes.settings.state import Made
+from coord.client.recipes.settings.state import Model
 from coord.client.reconnect import Dial, Keeping, dial_websocket
 from coord.client.requests import RangeOptions, Verb
 from coord.client.txn import Compare, Key, Operation, interval, key_bytes, value_bytes
@@ -156,8 +156,8 @@ class Client(ClusterVerbs):
         self._driver = driver
         self._core = driver.core
         self._nursery = nursery
-        self._keeper = Keeper(driver, nursery, clock)
-        self._lookout = Lookout(driver.loop, nursery)
+        self._keepalive = KeepAlive(driver, nursery, clock)
+        self._key_watchers = KeyWatchers(driver.loop, nursery)
         self._name = name
         self._dial = dial
         self.clock = clock
@@ -401,7 +401,7 @@ class Client(ClusterVerbs):
         With a short TTL, others take over sooner after a crash, but a short interruption can end the session. From 5 s
         on, a session survives the silent failure of the node that the client talks to.
         """
-        return Session(self._driver, self._nursery, self._keeper, self._lookout, self.clock, ttl)
+        return Session(self._driver, self._nursery, self._keepalive, self._key_watchers, self.clock, ttl)
 
     # -- watches
 
@@ -445,7 +445,7 @@ class Client(ClusterVerbs):
         """
         return Discovery(self, self._nursery, service, random or self._core.rotation.random, timeout)
 
-    def settings(self, name: Key, kind: type[Made], *, timeout: float | None = None) -> Settings[Made]:
+    def settings(self, name: Key, kind: type[Model], *, timeout: float | None = None) -> Settings[Model]:
         """Follow the settings below `name/`, as an object of the class `kind`. Use it with `async with`.
 
         `kind` is a dataclass, an attrs class or a model of pydantic. The key `name/rate` is its argument `rate`. A

@@ -8,8 +8,8 @@ import trio
 from coord.client.core.counters import Counters
 from coord.errors import no_leader
 from coord.protocol.ops import Notification
+from tests.client.recipes.lock.test_locks import ONE, MachineNode, told
 
-from .recipes.test_locks import ONE, MachineNode, told
 from .trio_fakes import Client, Network, a_client, a_network, run, settle
 
 NAMES = ("n1:1", "n2:2")

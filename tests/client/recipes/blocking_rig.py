@@ -11,9 +11,8 @@ from random import Random
 import coord
 from coord.client.clock import Clock
 from coord.client.sync.client import BlockingClient
+from tests.client.recipes.machine_node import MachineNode
 from tests.client.threaded_fakes import Listener, listening
-
-from .machine_node import MachineNode
 
 
 class HandClock:
@@ -26,11 +25,11 @@ class HandClock:
         return self.now
 
     def advance(self, client: BlockingClient, seconds: float) -> None:
-        """Move the clock and wake the client's keeper, which sleeps by the real clock."""
+        """Move the clock and wake the client's keepalive, which sleeps by the real clock."""
         self.now += seconds
         carrier = client._calls._carrier
         if carrier is not None:
-            carrier.post(lambda: carrier.keeper._news.set())
+            carrier.post(lambda: carrier.keepalive._news.set())
 
 
 def a_client(*listeners: Listener, seed: int = 1, timeout: float = 5.0, clock: Clock | None = None) -> BlockingClient:

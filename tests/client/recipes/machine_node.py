@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import Any
 
-from coord.client.recipes.runner.steps import Ask, AwaitChange, Reply
+from coord.client.recipes.runner.steps import AwaitChange, CallCluster, Reply
 from coord.client.responses import Header
 from coord.codec import decode, encode
 from coord.errors import ApiError
@@ -112,7 +112,7 @@ class Walker:
             assert not self.is_blocked
             self._advance(lambda: self.steps.send(None))
             return
-        assert isinstance(step, Ask)
+        assert isinstance(step, CallCluster)
         self.asked.append(step.verb)
         verb, node = step.verb, self.node
         try:

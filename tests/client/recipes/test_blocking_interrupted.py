@@ -18,9 +18,8 @@ import coord
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.sync.client import BlockingClient
 from coord.errors import LockTimeout
-
-from .blocking_rig import a_client, served
-from .machine_node import MachineNode
+from tests.client.recipes.blocking_rig import a_client, served
+from tests.client.recipes.machine_node import MachineNode
 
 # Python drops an interrupt that is raised while it closes a generator, and warns about it.
 pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")

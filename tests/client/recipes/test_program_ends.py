@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from .blocking_rig import served
+from tests.client.recipes.blocking_rig import served
 
 PROGRAM = """
 import atexit, sys, threading

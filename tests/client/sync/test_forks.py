@@ -19,9 +19,9 @@ import pytest
 
 import coord
 from coord.client.sync.client import BlockingClient
+from tests.client.recipes.blocking_rig import in_thread, served, wait_until
 
 from .fake_node import FakeNode
-from .recipes.blocking_rig import in_thread, served, wait_until
 from .threaded_fakes import listening
 
 # The children only make calls and exit, so the warning about forks with threads does not apply.

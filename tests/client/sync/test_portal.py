@@ -13,9 +13,9 @@ import coord
 from coord.client.sync.client import BlockingClient
 from coord.client.sync.portal import Carrier
 from coord.errors import ClientClosed
+from tests.client.recipes.blocking_rig import ended, in_thread, wait_until
 
 from .fake_node import FakeNode
-from .recipes.blocking_rig import ended, in_thread, wait_until
 from .threaded_fakes import listening
 
 

@@ -13,9 +13,9 @@ from coord.cli.output.printer import Printer
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import end_with_reader
 from coord.client import responses as r
-from coord.client.recipes.cache.sync import BlockingLiveRange
+from coord.client.recipes.cache.sync import BlockingRangeCache
 from coord.client.recipes.lock.steps import interval_of, is_contender
-from coord.client.recipes.runner.sync import LOOK_S
+from coord.client.recipes.runner.sync import POLL_S
 from coord.client.sync.client import BlockingClient
 from coord.tools.errors import CommandError, bad_arguments
 from coord.types import KeyValue
@@ -66,13 +66,13 @@ def _listen(name: bytes, settings: Settings) -> None:
 
 def _show_owners(client: BlockingClient, prefix: bytes, printer: Printer) -> None:
     shown: KeyValue | None = None
-    with BlockingLiveRange(client, *interval_of(prefix), None) as live:
+    with BlockingRangeCache(client, *interval_of(prefix), None) as live:
         while True:
             owner = _owner(prefix, live.kvs)
             if owner is not None and owner != shown:
                 shown = owner
                 show(printer.get(r.RangeResponse(live.header, [owner], False, 0)))
-            live.next(LOOK_S)
+            live.next(POLL_S)
 
 
 def _owner(prefix: bytes, kvs: Mapping[bytes, KeyValue]) -> KeyValue | None:

@@ -55,7 +55,7 @@ def _hold(client: BlockingClient, lock: BlockingLock, printer: Printer) -> None:
 
 def _run(command: Sequence[str], session: BlockingSession, lock: BlockingLock) -> None:
     environ = {**os.environ, "COORD_LOCK_KEY": os.fsdecode(lock.key), "COORD_LOCK_REV": str(lock.fence)}
-    guarded = Guarded(command, environ, lock, session.tenure)
+    guarded = Guarded(command, environ, lock, session.lease_deadline)
     with guarded.passing_on_signals(), guarded:
         ended = guarded.wait()
     if ended.was_terminated:

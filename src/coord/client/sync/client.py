@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from coord.client.recipes.observer.sync import BlockingObservation
     from coord.client.recipes.queue.sync import BlockingQueue
     from coord.client.recipes.session.sync import BlockingSession
-    from coord.client.recipes.settings.state import Made
+    from coord.client.recipes.settings.state import Model
     from coord.client.recipes.settings.sync import BlockingSettings
     from coord.transport.tls.context import Tls
 
@@ -426,7 +426,7 @@ class BlockingClient(BlockingClusterVerbs):
 
         return BlockingDiscovery(self, service, random or Random(), timeout)
 
-    def settings(self, name: Key, kind: type[Made], *, timeout: float | None = None) -> BlockingSettings[Made]:
+    def settings(self, name: Key, kind: type[Model], *, timeout: float | None = None) -> BlockingSettings[Model]:
         """Follow the settings below `name/`, as an object of the class `kind`. Use it with `with`.
 
         `kind` is a dataclass, an attrs class or a model of pydantic. The key `name/rate` is its argument `rate`. A

@@ -31,7 +31,7 @@ from coord.protocol.client_protocol import no_seconds
 from coord.types import Revision
 
 if TYPE_CHECKING:
-    from coord.client.recipes.lease.keepalive import Kept
+    from coord.client.recipes.lease.keepalive import Lessee
     from coord.transport.tls.context import Tls
 
 Answer = TypeVar("Answer")
@@ -201,15 +201,15 @@ class BlockingCalls(forks.OfOneProcess):
         carrier = self.carrier
         return carrier.begin(function, carrier.driver, *arguments)
 
-    def keep(self, kept: Kept) -> None:
+    def keep(self, kept: Lessee) -> None:
         """Keep the lease of a session alive."""
         carrier = self.carrier
-        carrier.post(lambda: carrier.keeper.add(kept))
+        carrier.post(lambda: carrier.keepalive.add(kept))
 
-    def discard(self, kept: Kept) -> None:
+    def discard(self, kept: Lessee) -> None:
         """Stop keeping a lease."""
         if (carrier := self._carrier) is not None:
-            carrier.post(lambda: carrier.keeper.discard(kept))
+            carrier.post(lambda: carrier.keepalive.discard(kept))
 
     def post(self, call: Callable[[], object]) -> None:
         """Have the client's thread call a function soon, if there is one."""

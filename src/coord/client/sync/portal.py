@@ -30,7 +30,7 @@ from coord.runtime.on_threads.scheduler import Scheduler, Task
 from coord.runtime.on_threads.scopes import Nursery, Scope
 
 if TYPE_CHECKING:
-    from coord.client.recipes.lease.keepalive import Keeper
+    from coord.client.recipes.lease.keepalive import KeepAlive
     from coord.client.recipes.session.aio import Session
 
 Outcome = TypeVar("Outcome")
@@ -83,7 +83,7 @@ class Carrier:
             self.nursery = Nursery(self._scheduler)
             """For tasks that end with the client."""
         self._clock = clock
-        self._keeper: Keeper | None = None
+        self._keepalive: KeepAlive | None = None
         self._thread = 0
         self._has_ended = threading.Event()
         self._failure: BaseException | None = None
@@ -203,22 +203,22 @@ class Carrier:
         return partial(self.post, scope.cancel)
 
     @property
-    def keeper(self) -> Keeper:
+    def keepalive(self) -> KeepAlive:
         """What keeps the leases of sessions alive. Only the client's thread uses it."""
         # Imported here, so that scripts that only put and get do not load it.
-        from coord.client.recipes.lease.keepalive import Keeper
+        from coord.client.recipes.lease.keepalive import KeepAlive
 
-        if self._keeper is None:
-            self._keeper = Keeper(self.driver, self.nursery, self._clock)
-        return self._keeper
+        if self._keepalive is None:
+            self._keepalive = KeepAlive(self.driver, self.nursery, self._clock)
+        return self._keepalive
 
     def session(self, ttl_s: int) -> Session:
         """Return a session for tasks of the client's thread, to be entered."""
-        from coord.client.recipes.lock.aio import Lookout
+        from coord.client.recipes.lock.aio import KeyWatchers
         from coord.client.recipes.session.aio import Session
 
-        lookout = Lookout(self._loop, self.nursery)
-        return Session(self.driver, self.nursery, self.keeper, lookout, self._clock, ttl_s)
+        key_watchers = KeyWatchers(self._loop, self.nursery)
+        return Session(self.driver, self.nursery, self.keepalive, key_watchers, self._clock, ttl_s)
 
     def close(self) -> None:
         """Say goodbye to the nodes, and end the thread. Waiting threads get `ClientClosed`."""

@@ -16,7 +16,7 @@ from typing import Final, Self
 
 from attrs import frozen
 
-from coord.client.recipes.lease.deadline import Tenure, margin_s
+from coord.client.recipes.lease.deadline import LeaseDeadline, margin_s
 from coord.client.recipes.lock.sync import BlockingLock
 from coord.tools.errors import CommandError
 from coord.tools.guardian import process as guardian
@@ -68,12 +68,14 @@ class Guarded:
     needs this process for nothing.
     """
 
-    def __init__(self, command: Sequence[str], environ: Mapping[str, str], lock: BlockingLock, tenure: Tenure) -> None:
+    def __init__(
+        self, command: Sequence[str], environ: Mapping[str, str], lock: BlockingLock, lease_deadline: LeaseDeadline
+    ) -> None:
         self._command = command
         self._environ = environ
         self._lock = lock
-        self._tenure = tenure
-        self._told = tenure.deadline
+        self._lease_deadline = lease_deadline
+        self._told = lease_deadline.expires_at
         self._guardians_end, self._control = os.pipe()
         self._group = 0
         self._ended: Ended | None = None
@@ -82,7 +84,7 @@ class Guarded:
 
     def __enter__(self) -> Self:
         self._report, report = os.pipe()
-        grace_s = margin_s(self._tenure.ttl_s) * _KILL_SHARE
+        grace_s = margin_s(self._lease_deadline.ttl_s) * _KILL_SHARE
         arguments = [self._guardians_end, report, self._told, grace_s]
         self._guardian = subprocess.Popen(
             [sys.executable, "-I", "-S", guardian.__file__, *map(str, arguments), *self._command],
@@ -147,9 +149,9 @@ class Guarded:
 
     def _feed(self) -> None:
         """Tell the guardian the deadlines, until the lock is lost or released."""
-        while not self._lock.lost.wait(self._tenure.ttl_s / _LOOK_SHARE):
-            if self._tenure.deadline != self._told:
-                self._told = self._tenure.deadline
+        while not self._lock.lost.wait(self._lease_deadline.ttl_s / _LOOK_SHARE):
+            if self._lease_deadline.expires_at != self._told:
+                self._told = self._lease_deadline.expires_at
                 self._tell(f"until {self._told}")
         self._tell("lost")
 

@@ -7,7 +7,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING
 
 from coord.client.driver import Driver
-from coord.client.recipes.barrier import steps as barriers
+from coord.client.recipes.barrier import steps
 from coord.client.recipes.barrier.steps import Party
 from coord.client.recipes.runner.aio import run
 from coord.client.txn import Key, integer, key_bytes, value_bytes
@@ -37,15 +37,15 @@ class Barrier:
         With the `lease` of a session, it comes down when the session ends. Otherwise it stays up until it is released.
         `value` is for people who look at the key.
         """
-        return await run(self._driver, barriers.hold(self._key, value_bytes(value), integer(lease)))
+        return await run(self._driver, steps.hold(self._key, value_bytes(value), integer(lease)))
 
     async def release(self) -> bool:
         """Take the barrier down, whoever put it up. Returns False if it was down already."""
-        return await run(self._driver, barriers.release(self._key))
+        return await run(self._driver, steps.release(self._key))
 
     async def wait(self) -> None:
         """Return once the barrier is down; it waits through any outage."""
-        await run(self._driver, barriers.await_release(self._key))
+        await run(self._driver, steps.await_release(self._key))
 
 
 class DoubleBarrier(AbstractAsyncContextManager["DoubleBarrier"]):
@@ -62,7 +62,7 @@ class DoubleBarrier(AbstractAsyncContextManager["DoubleBarrier"]):
     async def __aenter__(self) -> DoubleBarrier:
         session = self._session
         session.check()
-        party = self._party.again(session.tenure)
+        party = self._party.again(session.lease_deadline)
         # Two tasks of one session could never be in the barrier together, so the second one is refused.
         await session.claim(party, party)
         self._party, self._scope = party, session.driver.loop.scope()

@@ -18,9 +18,9 @@ from attrs import define, field
 from coord.client import op
 from coord.client import requests as verbs
 from coord.client.recipes.lease.claims import remove_key
-from coord.client.recipes.lease.deadline import Tenure
+from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.lock.steps import contender_key, is_contender
-from coord.client.recipes.runner.steps import AwaitChange, Steps, ask, ask_under, read_patiently
+from coord.client.recipes.runner.steps import AwaitChange, Steps, call, call_with_lease, read_with_retry
 from coord.client.txn import Key, create_revision, integer, key_bytes, mod_revision
 from coord.errors import NotFound, SessionLost
 from coord.types import KeyValue, Revision, prefix_end
@@ -32,20 +32,20 @@ _ROUND: Final = b"round"
 def hold(key: bytes, value: bytes, lease: int) -> Steps[bool]:
     """Put a barrier up; return False if it was up already."""
     put = op.put(key, value, lease=lease)
-    reply = yield from ask(verbs.txn([create_revision(key) == 0], [put], []))
+    reply = yield from call(verbs.txn([create_revision(key) == 0], [put], []))
     return reply.answer.succeeded
 
 
 def release(key: bytes) -> Steps[bool]:
     """Take a barrier down; return False if it was down already."""
-    reply = yield from ask(verbs.delete(key, False, None, False))
+    reply = yield from call(verbs.delete(key, False, None, False))
     return reply.answer.deleted > 0
 
 
 def await_release(key: bytes) -> Steps[None]:
     """Return once a barrier is down."""
     while True:
-        found = yield from read_patiently(verbs.range_(key, {"keys_only": True}, 0))
+        found = yield from read_with_retry(verbs.range_(key, {"keys_only": True}, 0))
         if not found.kvs:
             return
         yield AwaitChange(key, found.header.revision + 1, only_deletes=True)
@@ -55,7 +55,7 @@ def await_release(key: bytes) -> Steps[None]:
 class Party:
     """One of the parties that enter and leave together."""
 
-    tenure: Tenure
+    lease_deadline: LeaseDeadline
     name: str
     """Its kind and name, for messages."""
     prefix: bytes
@@ -66,27 +66,27 @@ class Party:
     """The keys of all parties of its round, with their create revisions."""
     remedy: ClassVar[str] = "a session is one party, so use a session for each task"
 
-    def again(self, tenure: Tenure) -> Party:
+    def again(self, lease_deadline: LeaseDeadline) -> Party:
         """Return a new party like this one, under the present lease of its session."""
-        return Party(tenure, self.name, self.prefix, self.parties)
+        return Party(lease_deadline, self.name, self.prefix, self.parties)
 
     @property
     def key(self) -> bytes:
         """Its key."""
-        return contender_key(self.prefix, self.tenure.lease)
+        return contender_key(self.prefix, self.lease_deadline.lease)
 
     def enter(self) -> Steps[None]:
         """Return once it is part of a full round. Raises `SessionLost`. In any case, `leave` removes the key."""
-        put = op.put(self.key, b"", lease=self.tenure.lease)
+        put = op.put(self.key, b"", lease=self.lease_deadline.lease)
         try:
-            yield from ask_under(self.tenure, verbs.txn([create_revision(self.key) == 0], [put], []))
+            yield from call_with_lease(self.lease_deadline, verbs.txn([create_revision(self.key) == 0], [put], []))
         except NotFound:
-            self.tenure.lose("the cluster has ended its lease")
-            self.tenure.check()
+            self.lease_deadline.lose("the cluster has ended its lease")
+            self.lease_deadline.check()
             raise
         while True:
-            revision, present, last_round = yield from self._look(self.tenure.check)
-            self.tenure.check()
+            revision, present, last_round = yield from self._look(self.lease_deadline.check)
+            self.lease_deadline.check()
             self.create_revision = self.create_revision or present.get(self.key, 0)
             # S20: the answer to the put may be a recorded one, and the key deleted since. Only the read shows who is
             # there.
@@ -106,7 +106,7 @@ class Party:
 
     def leave(self) -> Steps[None]:
         """Remove its key, without waiting for the others."""
-        if (yield from remove_key(self.key, self.tenure.lease)):
+        if (yield from remove_key(self.key, self.lease_deadline.lease)):
             _, present, last_round = yield from self._look()
             yield from self._clear(present, last_round)
 
@@ -123,20 +123,20 @@ class Party:
         """Remove a round that has no party left."""
         if last_round is not None and not _is_alive(_decode_round(self.prefix, last_round), present):
             is_same = mod_revision(last_round.key) == last_round.mod_revision
-            yield from ask(verbs.txn([is_same], [op.delete(last_round.key)], []))
+            yield from call(verbs.txn([is_same], [op.delete(last_round.key)], []))
 
     def _begin(self, chosen: dict[bytes, int], last_round: KeyValue | None) -> Steps[None]:
         key, start = self.prefix + _ROUND, len(self.prefix)
         text = json.dumps({party[start:].decode(): created for party, created in chosen.items()})
         before = 0 if last_round is None else last_round.mod_revision
         put = op.put(key, text.encode())
-        yield from ask_under(self.tenure, verbs.txn([mod_revision(key) == before], [put], []))
+        yield from call_with_lease(self.lease_deadline, verbs.txn([mod_revision(key) == before], [put], []))
 
     def _look(
         self, check: Callable[[], None] = lambda: None
     ) -> Steps[tuple[Revision, dict[bytes, int], KeyValue | None]]:
         """Read the revision, the parties that are there with their create revisions, and the last round."""
-        found = yield from read_patiently(verbs.range_(self.prefix, {"prefix": True}, 0), check)
+        found = yield from read_with_retry(verbs.range_(self.prefix, {"prefix": True}, 0), check)
         present = {kv.key: int(kv.create_revision) for kv in found.kvs if is_contender(self.prefix, kv)}
         rounds = [kv for kv in found.kvs if kv.key == self.prefix + _ROUND]
         return found.header.revision, present, rounds[0] if rounds else None
@@ -155,10 +155,10 @@ def _decode_round(prefix: bytes, kv: KeyValue | None) -> dict[bytes, int]:
     return {}
 
 
-def party_of(tenure: Tenure, name: Key, parties: int) -> Party:
+def party_of(lease_deadline: LeaseDeadline, name: Key, parties: int) -> Party:
     """Return a party of a double barrier."""
     if not 1 <= integer(parties) <= PARTIES_MAX:
         raise ValueError(f"a double barrier has 1 to {PARTIES_MAX} parties, not {parties}")
     barrier = key_bytes(name)
     shown = f"double barrier {barrier.decode('utf-8', 'backslashreplace')!r}"
-    return Party(tenure, shown, barrier + b"/party/", parties)
+    return Party(lease_deadline, shown, barrier + b"/party/", parties)

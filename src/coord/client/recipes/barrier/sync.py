@@ -7,9 +7,9 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from coord.client.clock import ends_at
-from coord.client.recipes.barrier import steps as barriers
+from coord.client.recipes.barrier import steps
 from coord.client.recipes.barrier.steps import Party
-from coord.client.recipes.runner.steps import TimeIsUp
+from coord.client.recipes.runner.steps import StepsTimeout
 from coord.client.recipes.runner.sync import Runner
 from coord.client.sync.driver import BlockingCalls
 from coord.client.txn import Key, integer, key_bytes, value_bytes
@@ -39,11 +39,11 @@ class BlockingBarrier:
         With the `lease` of a session, it comes down when the session ends. Otherwise it stays up until it is released.
         `value` is for people who look at the key.
         """
-        return self._runner.run(barriers.hold(self._key, value_bytes(value), integer(lease)))
+        return self._runner.run(steps.hold(self._key, value_bytes(value), integer(lease)))
 
     def release(self) -> bool:
         """Take the barrier down, whoever put it up. Returns False if it was down already."""
-        return self._runner.run(barriers.release(self._key))
+        return self._runner.run(steps.release(self._key))
 
     def wait(self, timeout: float | None = None) -> None:
         """Return once the barrier is down; it waits through any outage.
@@ -52,8 +52,8 @@ class BlockingBarrier:
         """
         until = ends_at(timeout)
         try:
-            self._runner.run(barriers.await_release(self._key), until)
-        except TimeIsUp:
+            self._runner.run(steps.await_release(self._key), until)
+        except StepsTimeout:
             raise TimeoutError(f"the barrier was not released within {timeout:g} s") from None
 
 
@@ -70,7 +70,7 @@ class BlockingDoubleBarrier(AbstractContextManager["BlockingDoubleBarrier"]):
     def __enter__(self) -> Self:
         session = self._session
         session.check()
-        party = self._party.again(session.tenure)
+        party = self._party.again(session.lease_deadline)
         try:
             # Two threads of one session could never be in the barrier together, so the second one is refused.
             session.claims.take(party, party)
@@ -79,7 +79,7 @@ class BlockingDoubleBarrier(AbstractContextManager["BlockingDoubleBarrier"]):
         except BaseException as error:
             # S26: leave no key behind, even after Ctrl-C.
             session.claims.leave(party)
-            if isinstance(error, TimeIsUp):
+            if isinstance(error, StepsTimeout):
                 session.check()
             raise
         return self
@@ -93,7 +93,7 @@ class BlockingDoubleBarrier(AbstractContextManager["BlockingDoubleBarrier"]):
             # S26: finish in the background what Ctrl-C interrupted.
             self._session.claims.left(self._party, False)
             raise
-        if kind is None and not self._party.tenure.is_inherited:
+        if kind is None and not self._party.lease_deadline.is_inherited:
             # A party that failed leaves at once, and does not wait for the others. A forked child is no party (S21): it
             # and its parent would wait for each other.
             Runner(self._session.calls).run(self._party.await_others())

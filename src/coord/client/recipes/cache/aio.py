@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
-from coord.client.recipes.cache.state import Mirror
+from coord.client.recipes.cache.state import CacheState
 from coord.client.watch import Watch
 from coord.errors import ClientClosed
 from coord.types import KeyValue, Revision
@@ -16,10 +16,10 @@ if TYPE_CHECKING:
 RELIST_PAUSE_S: Final = 0.5
 
 
-class LiveRange:
+class RangeCache:
     """The pairs of an interval, kept up to date by a read and a watch that starts after it.
 
-        async with LiveRange(client, b"api/", b"api0") as live:
+        async with RangeCache(client, b"api/", b"api0") as live:
             while not live.kvs:
                 await live.next()
 
@@ -33,7 +33,7 @@ class LiveRange:
         self._start = start
         self._end = end
         self._timeout = timeout
-        self._mirror = Mirror()
+        self._mirror = CacheState()
         self._watch: Watch | None = None
 
     async def __aenter__(self) -> Self:

@@ -11,7 +11,7 @@ from coord.types import FIRST_REVISION, EventType, KeyValue, Revision
 
 
 @define(eq=False)
-class Mirror:
+class CacheState:
     """The pairs as they were at `revision`.
 
     It never goes back: older reads and events change nothing.

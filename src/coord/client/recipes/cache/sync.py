@@ -14,8 +14,8 @@ from coord.client import requests as verbs
 from coord.client.clock import ends_at
 from coord.client.core.retry import Failed
 from coord.client.core.watch_state import WatchState
-from coord.client.recipes.cache.state import Mirror
-from coord.client.recipes.runner.sync import LOOK_S
+from coord.client.recipes.cache.state import CacheState
+from coord.client.recipes.runner.sync import POLL_S
 from coord.client.requests import RangeOptions
 from coord.client.responses import Header
 from coord.client.sync import threads as background
@@ -29,10 +29,10 @@ if TYPE_CHECKING:
 RELIST_PAUSE_S: Final = 0.5
 
 
-class BlockingLiveRange:
-    """The pairs of an interval, kept up to date as by `LiveRange`. Only one thread at a time may wait.
+class BlockingRangeCache:
+    """The pairs of an interval, kept up to date as by `RangeCache`. Only one thread at a time may wait.
 
-    with BlockingLiveRange(client, b"api/", b"api0", None) as live:
+    with BlockingRangeCache(client, b"api/", b"api0", None) as live:
         while not live.kvs:
             live.next(1.0)
     """
@@ -42,7 +42,7 @@ class BlockingLiveRange:
         self._start = start
         self._end = end
         self._timeout = timeout
-        self._mirror = Mirror()
+        self._mirror = CacheState()
         self._watch: BlockingWatch | None = None
         self._header = Header(0, 0, self._mirror.revision, 0)
         forks.renew_in_child(self)
@@ -139,7 +139,7 @@ class Following:
         take: Callable[[], bool],
         on_end: Callable[[], object] = bool,
     ) -> None:
-        self.live = BlockingLiveRange(client, prefix, prefix_end(prefix), timeout)
+        self.live = BlockingRangeCache(client, prefix, prefix_end(prefix), timeout)
         self.is_over = False
         self._calls = client._calls
         self._name = name
@@ -179,7 +179,7 @@ class Following:
                     raise TimeoutError(f"{late} within {timeout:g} s")
                 background.require_threads()
                 # A signal that comes right before a wait does not end it, and its handler runs only afterwards.
-                self.news.wait(min(left_s, LOOK_S))
+                self.news.wait(min(left_s, POLL_S))
 
     def end(self) -> None:
         """Stop following, and wake all threads."""
@@ -198,7 +198,7 @@ class Following:
             self._is_running = True
         try:
             while self._goes_on():
-                self.live.next(LOOK_S)
+                self.live.next(POLL_S)
                 with self.news:
                     if self._goes_on() and self._take():
                         self.news.notify_all()

@@ -7,7 +7,7 @@ from random import Random
 from types import TracebackType
 from typing import TYPE_CHECKING
 
-from coord.client.recipes.cache.aio import LiveRange
+from coord.client.recipes.cache.aio import RangeCache
 from coord.client.recipes.discovery.instances import Instance
 from coord.client.recipes.discovery.state import ServiceView
 from coord.client.txn import Key
@@ -37,7 +37,7 @@ class Discovery(ServiceView, AbstractAsyncContextManager["Discovery"]):
     def __init__(self, client: Client, nursery: Nursery, service: Key, random: Random, timeout: float | None) -> None:
         super().__init__(service, random, client.clock)
         self._how_to_enter = "async with client.discover(…) as view:"
-        self._live = LiveRange(client, self._prefix, prefix_end(self._prefix), timeout)
+        self._live = RangeCache(client, self._prefix, prefix_end(self._prefix), timeout)
         self._nursery = nursery
         self._driver = client._driver
         self._loop = self._driver.loop

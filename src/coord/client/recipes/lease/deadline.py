@@ -25,7 +25,7 @@ def margin_s(ttl_s: float) -> float:
 
 
 @define(eq=False)
-class Tenure:
+class LeaseDeadline:
     """A lease with its local deadline (S24).
 
     The cluster counts from the arrival of a grant or a renewal, and the client from the first sending, which is never
@@ -37,7 +37,7 @@ class Tenure:
     lease: LeaseId
     ttl_s: int = 0
     """The granted TTL, which may be more than requested."""
-    deadline: float = math.inf
+    expires_at: float = math.inf
     """A time on `clock`; after it the lease counts as lost."""
     why_lost: str = ""
     _forks: int = field(factory=forks.count)
@@ -52,7 +52,7 @@ class Tenure:
             return
         # S20: count from the first sending. A late acknowledgement must not shorten what a newer one gave.
         deadline = sent_at + ttl_s - margin_s(ttl_s)
-        self.deadline = max(self.deadline, deadline) if self.ttl_s else deadline
+        self.expires_at = max(self.expires_at, deadline) if self.ttl_s else deadline
         self.ttl_s = ttl_s
 
     def lose(self, why: str) -> None:
@@ -63,7 +63,7 @@ class Tenure:
     def is_lost(self) -> bool:
         """True once it is lost."""
         if not self.why_lost:
-            if self.clock() >= self.deadline:
+            if self.clock() >= self.expires_at:
                 self.why_lost = f"no renewal of its lease was acknowledged in time (TTL {self.ttl_s} s)"
             elif self.is_inherited:
                 # S21: the parent keeps it, and two processes must not both be the owner.
@@ -78,7 +78,7 @@ class Tenure:
     @property
     def remaining_s(self) -> float:
         """Seconds until it is lost if no further renewal is acknowledged; 0 once it is lost."""
-        return 0.0 if self.is_lost else self.deadline - self.clock()
+        return 0.0 if self.is_lost else self.expires_at - self.clock()
 
     def check(self) -> None:
         """Raise `SessionLost` if it is lost."""

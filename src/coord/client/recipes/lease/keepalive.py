@@ -12,9 +12,9 @@ from coord.client.clock import Clock
 from coord.client.core.counters import Counters
 from coord.client.driver import Driver
 from coord.client.log import LOG
-from coord.client.recipes.lease.deadline import Tenure
+from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.runner.aio import run
-from coord.client.recipes.runner.steps import ask
+from coord.client.recipes.runner.steps import call
 from coord.runtime.loop import Nursery
 
 TTL_S_DEFAULT: Final = 10
@@ -24,17 +24,17 @@ SHARING: Final = 12
 """A renewal takes along the leases that are due within this share of their TTL."""
 LEASES_PER_REQUEST: Final = 1_000
 RETRY_S_MIN: Final = 0.05
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 """The deadlines are checked at least this often (S24). While the machine is suspended, a program's timers may stand
 still, but the clock for leases goes on.
 """
 
 
-class Kept(Protocol):
+class Lessee(Protocol):
     """A session whose lease is kept alive."""
 
     @property
-    def tenure(self) -> Tenure:
+    def lease_deadline(self) -> LeaseDeadline:
         """The lease."""
 
     def end(self) -> None:
@@ -47,80 +47,84 @@ class Renewals:
 
     clock: Clock
     counters: Counters = field(factory=Counters)
-    _due: dict[Kept, float] = field(factory=dict)
+    _due: dict[Lessee, float] = field(factory=dict)
 
     def __bool__(self) -> bool:
         return bool(self._due)
 
-    def add(self, kept: Kept) -> None:
+    def add(self, lessee: Lessee) -> None:
         """Start to keep a lease that was just granted."""
-        self._due[kept] = self.clock() + kept.tenure.ttl_s / RENEWALS
+        self._due[lessee] = self.clock() + lessee.lease_deadline.ttl_s / RENEWALS
 
-    def discard(self, kept: Kept) -> None:
+    def discard(self, lessee: Lessee) -> None:
         """Stop keeping a lease."""
-        self._due.pop(kept, None)
+        self._due.pop(lessee, None)
 
-    def take_all(self) -> list[Kept]:
+    def take_all(self) -> list[Lessee]:
         """Stop keeping all leases, and return their sessions."""
-        kept, self._due = list(self._due), {}
+        lessee, self._due = list(self._due), {}
         return kept
 
     def lose_all(self, why: str) -> None:
         """Mark all leases as lost."""
-        for kept in self._due:
-            kept.tenure.lose(why)
+        for lessee in self._due:
+            lessee.lease_deadline.lose(why)
 
-    def lost(self) -> list[Kept]:
+    def lost(self) -> list[Lessee]:
         """Return the sessions that are lost; the caller tells them, and discards them."""
-        lost = [kept for kept in self._due if kept.tenure.is_lost]
-        for kept in lost:
+        lost = [lessee for lessee in self._due if lessee.lease_deadline.is_lost]
+        for lessee in lost:
             self.counters.sessions_lost += 1
-            LOG.warning("session %x is lost: %s", kept.tenure.lease, kept.tenure.why_lost)
+            LOG.warning("session %x is lost: %s", lessee.lease_deadline.lease, lessee.lease_deadline.why_lost)
         return lost
 
-    def take_due(self) -> list[list[Kept]]:
+    def take_due(self) -> list[list[Lessee]]:
         """Return the leases to renew now, in a list for each request."""
         now = self.clock()
         if not any(due <= now for due in self._due.values()):
             return []
-        sharing = [kept for kept, due in self._due.items() if due <= now + kept.tenure.ttl_s / SHARING]
-        for kept in sharing:
-            if kept.tenure.remaining_s < kept.tenure.ttl_s / 2:
+        sharing = [lessee for lessee, due in self._due.items() if due <= now + lessee.lease_deadline.ttl_s / SHARING]
+        for lessee in sharing:
+            if lessee.lease_deadline.remaining_s < lessee.lease_deadline.ttl_s / 2:
                 self.counters.sessions_in_danger += 1
-                LOG.warning("session %x is in danger: lost in %.1f s", kept.tenure.lease, kept.tenure.remaining_s)
+                LOG.warning(
+                    "session %x is in danger: lost in %.1f s",
+                    lessee.lease_deadline.lease,
+                    lessee.lease_deadline.remaining_s,
+                )
             # The next renewal is sent on time, even if this one gets stuck.
-            self._due[kept] = now + kept.tenure.ttl_s / RENEWALS
+            self._due[lessee] = now + lessee.lease_deadline.ttl_s / RENEWALS
         return [sharing[start : start + LEASES_PER_REQUEST] for start in range(0, len(sharing), LEASES_PER_REQUEST)]
 
-    def answered(self, some: Collection[Kept], sent_at: float, answer: Iterable[tuple[int, int]]) -> None:
+    def answered(self, some: Collection[Lessee], sent_at: float, answer: Iterable[tuple[int, int]]) -> None:
         """Take the answer to a renewal. Leases that are not in it are due again soon."""
         granted = dict(answer)
-        for kept in some:
-            if (ttl_s := granted.get(kept.tenure.lease)) is not None:
-                kept.tenure.acknowledged(sent_at, ttl_s)
-        if left := [kept for kept in some if kept.tenure.lease not in granted]:
+        for lessee in some:
+            if (ttl_s := granted.get(lessee.lease_deadline.lease)) is not None:
+                lessee.lease_deadline.acknowledged(sent_at, ttl_s)
+        if left := [lessee for lessee in some if lessee.lease_deadline.lease not in granted]:
             self.failed(left)
 
-    def failed(self, some: Collection[Kept]) -> None:
+    def failed(self, some: Collection[Lessee]) -> None:
         """Note that a request failed: its leases are due again soon."""
-        pause_s = min(kept.tenure.ttl_s for kept in some) / RENEWALS / SHARING
+        pause_s = min(lessee.lease_deadline.ttl_s for lessee in some) / RENEWALS / SHARING
         again = self.clock() + max(pause_s, RETRY_S_MIN)
-        for kept in some:
-            if kept in self._due:
-                self._due[kept] = min(self._due[kept], again)
+        for lessee in some:
+            if lessee in self._due:
+                self._due[lessee] = min(self._due[lessee], again)
 
     def remaining_s(self) -> float:
         """Seconds until the first lease would be lost."""
-        return min((kept.tenure.deadline for kept in self._due), default=0.0) - self.clock()
+        return min((lessee.lease_deadline.expires_at for lessee in self._due), default=0.0) - self.clock()
 
     def pause_s(self) -> float:
         """Seconds until there is something to do."""
-        first = min((min(due, kept.tenure.deadline) for kept, due in self._due.items()), default=0.0)
+        first = min((min(due, lessee.lease_deadline.expires_at) for lessee, due in self._due.items()), default=0.0)
         # At least a millisecond, so that rounding cannot cause a busy loop.
-        return min(max(first - self.clock(), 0.001), LOOK_S)
+        return min(max(first - self.clock(), 0.001), POLL_S)
 
 
-class Keeper:
+class KeepAlive:
     """Renews the leases of all sessions of a client. Renewals that are due at about the same time share a request.
 
     Its task runs while there are leases to keep. A body that never yields to other tasks learns of a loss only from its
@@ -137,17 +141,17 @@ class Keeper:
         self._is_running = False
         driver.core.on_restored = self._lose_all
 
-    def add(self, kept: Kept) -> None:
+    def add(self, lessee: Lessee) -> None:
         """Start to keep a lease that was just granted."""
-        self._renewals.add(kept)
+        self._renewals.add(lessee)
         self._news.set()
         if not self._is_running:
             self._nursery.start_soon(self._run)
             self._is_running = True
 
-    def discard(self, kept: Kept) -> None:
+    def discard(self, lessee: Lessee) -> None:
         """Stop keeping a lease."""
-        self._renewals.discard(kept)
+        self._renewals.discard(lessee)
         self._news.set()
 
     def _lose_all(self) -> None:
@@ -161,9 +165,9 @@ class Keeper:
             while self._renewals:
                 try:
                     self._news = self._loop.event()
-                    for kept in self._renewals.lost():
-                        kept.end()
-                        self._renewals.discard(kept)
+                    for lessee in self._renewals.lost():
+                        lessee.end()
+                        self._renewals.discard(lessee)
                     for some in self._renewals.take_due():
                         self._nursery.start_soon(self._renew, some, self._clock())
                     with self._loop.within(self._renewals.pause_s()):
@@ -174,15 +178,15 @@ class Keeper:
         finally:
             self._is_running = False
             # There are leases left only if the client was closed before its sessions.
-            for kept in self._renewals.take_all():
-                kept.tenure.lose("the client was closed")
-                kept.end()
+            for lessee in self._renewals.take_all():
+                lessee.lease_deadline.lose("the client was closed")
+                lessee.end()
 
-    async def _renew(self, some: Sequence[Kept], sent_at: float) -> None:
+    async def _renew(self, some: Sequence[Lessee], sent_at: float) -> None:
         try:
-            ttl_s = min(kept.tenure.ttl_s for kept in some)
-            verb = verbs.lease_keep_alives([kept.tenure.lease for kept in some], ttl_s)
-            reply = await run(self._driver, ask(verb, timeout=ttl_s))
+            ttl_s = min(lessee.lease_deadline.ttl_s for lessee in some)
+            verb = verbs.lease_keep_alives([lessee.lease_deadline.lease for lessee in some], ttl_s)
+            reply = await run(self._driver, call(verb, timeout=ttl_s))
             self._renewals.answered(some, sent_at, reply.answer)
         except Exception:
             # Without a valid answer, the leases live until their deadlines.

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 from coord.client import forks
 from coord.client.recipes.lease.claims import Claim, Claimant, Claims, why_late
-from coord.client.recipes.runner.steps import TimeIsUp
-from coord.client.recipes.runner.sync import GOODBYE_S, LOOK_S, Runner
+from coord.client.recipes.runner.steps import StepsTimeout
+from coord.client.recipes.runner.sync import GOODBYE_S, POLL_S, Runner
 from coord.client.sync import threads as background
 from coord.errors import ClientClosed, CoordError, LockTimeout
 
@@ -57,7 +57,7 @@ class BlockingClaims:
                 background.require_threads()
                 self._settle_what_is_left()
                 # A thread that comes just as the session ends may miss the news, so it also looks regularly.
-                news.wait(max(min(deadline - time.monotonic(), LOOK_S), 0.0))
+                news.wait(max(min(deadline - time.monotonic(), POLL_S), 0.0))
                 self._session.check()
                 with self.lock:
                     has_turn = self._claims.has_turn(claim)
@@ -77,7 +77,7 @@ class BlockingClaims:
         try:
             is_removed = self._session.is_lost  # the key is deleted with the lease
             if not is_removed:
-                with suppress(CoordError, TimeIsUp):
+                with suppress(CoordError, StepsTimeout):
                     Runner(self._session.calls).run(claimant.leave(), time.monotonic() + GOODBYE_S)
                     is_removed = True
         finally:

@@ -110,7 +110,7 @@ class Owning(Shareable, AbstractAsyncContextManager[Owned]):
         session, wait = self._session, self._wait
         session.check()
         deadline = math.inf if wait is None else session.driver.loop.now() + wait
-        contender = self._wish.again(session.tenure)
+        contender = self._wish.again(session.lease_deadline)
         await session.claim(contender, self, deadline)
         owned = self._kind(session, contender)
         tries_once = wait is not None and wait <= 0
@@ -119,7 +119,7 @@ class Owning(Shareable, AbstractAsyncContextManager[Owned]):
         try:
             if await _enter(owned, math.inf if tries_once else deadline, tries_once):
                 owned._why_over = ""
-                session.lookout.add(owned)
+                session.key_watchers.add(owned)
                 self._held = owned
                 return owned
         except BaseException as raised:
@@ -300,7 +300,7 @@ def is_in_async_generator() -> bool:
     return frame is not None
 
 
-class Lookout:
+class KeyWatchers:
     """Starts a watching task for each lock that is still held one scheduler turn later.
 
     Many blocks are over by then, and need no task. To wake this one task costs a lock a tenth of a task of its own.

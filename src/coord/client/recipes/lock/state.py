@@ -37,9 +37,9 @@ class Held:
     @property
     def is_lost(self) -> bool:
         """True once it is lost, or may be lost; also after its block has ended."""
-        tenure = self._contender.tenure
-        if not self._why_over and tenure.is_lost:
-            self._why_over = tenure.why_lost
+        lease_deadline = self._contender.lease_deadline
+        if not self._why_over and lease_deadline.is_lost:
+            self._why_over = lease_deadline.why_lost
         return bool(self._why_over)
 
     def check(self) -> None:

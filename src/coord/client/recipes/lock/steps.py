@@ -20,8 +20,8 @@ from attrs import define, field
 from coord.client import op
 from coord.client import requests as verbs
 from coord.client.recipes.lease.claims import remove_key
-from coord.client.recipes.lease.deadline import Tenure
-from coord.client.recipes.runner.steps import AwaitChange, Reply, Steps, ask_under
+from coord.client.recipes.lease.deadline import LeaseDeadline
+from coord.client.recipes.runner.steps import AwaitChange, Reply, Steps, call_with_lease
 from coord.client.requests import Answer, RangeOptions, Verb
 from coord.client.responses import PutResponse, RangeResponse, TxnResponse
 from coord.client.txn import Key, Operation, integer, key_bytes, value_bytes
@@ -55,7 +55,7 @@ def interval_of(prefix: bytes) -> tuple[bytes, bytes]:
 class Contender:
     """An attempt of a session to own a name."""
 
-    tenure: Tenure
+    lease_deadline: LeaseDeadline
     name: str
     """Its kind and name, for messages."""
     prefix: bytes
@@ -72,11 +72,11 @@ class Contender:
     remedy: ClassVar[str] = "let both enter one shared object, or use a session for each task"
 
     def __attrs_post_init__(self) -> None:
-        self.key = contender_key(self.prefix, self.tenure.lease)
+        self.key = contender_key(self.prefix, self.lease_deadline.lease)
 
-    def again(self, tenure: Tenure) -> Contender:
+    def again(self, lease_deadline: LeaseDeadline) -> Contender:
         """Return a new attempt like this one, under the present lease of its session."""
-        return Contender(tenure, self.name, self.prefix, self.rivals, self.value, self.permits, self.lost)
+        return Contender(lease_deadline, self.name, self.prefix, self.rivals, self.value, self.permits, self.lost)
 
     @property
     def _wanted(self) -> int:
@@ -121,7 +121,7 @@ class Contender:
 
     def leave(self) -> Steps[None]:
         """Remove the key. If its put is still under way, that is applied before this delete, or never."""
-        yield from remove_key(self.key, self.tenure.lease)
+        yield from remove_key(self.key, self.lease_deadline.lease)
 
     def watch_over(self) -> Steps[None]:
         """Return once the key of an owner is deleted or replaced (S25)."""
@@ -158,15 +158,15 @@ class Contender:
     def _queue(self, tries_once: bool) -> Steps[Reply[TxnResponse] | None]:
         # Usually nobody contends, and this takes one round trip without a scan. Otherwise the answer shows who is
         # ahead.
-        verb = verbs.queue(self.key, self.value, self.tenure.lease, map(interval_of, self.rivals), self._wanted)
+        verb = verbs.queue(self.key, self.value, self.lease_deadline.lease, map(interval_of, self.rivals), self._wanted)
         try:
             reply = yield from self._ask(verb, tries_once)
         except AnswerGone:
             # The write was repeated, and its answer was not kept because the name is longer than a kilobyte.
             return None
         except NotFound:
-            self.tenure.lose("the cluster has ended its lease")
-            self.tenure.check()
+            self.lease_deadline.lose("the cluster has ended its lease")
+            self.lease_deadline.check()
             raise
         own = reply.answer.responses[-1]
         assert isinstance(own, PutResponse)
@@ -245,10 +245,12 @@ class Contender:
 
     def _is_own(self, found: RangeResponse) -> bool:
         kvs = found.kvs
-        return bool(kvs) and kvs[0].create_revision == self.create_revision and kvs[0].lease == self.tenure.lease
+        return (
+            bool(kvs) and kvs[0].create_revision == self.create_revision and kvs[0].lease == self.lease_deadline.lease
+        )
 
     def _ask(self, verb: Verb[Answer], tries_once: bool = False) -> Steps[Reply[Answer]]:
-        return ask_under(self.tenure, verb, is_patient=not tries_once)
+        return call_with_lease(self.lease_deadline, verb, is_patient=not tries_once)
 
 
 def _by_creation(kv: KeyValue) -> int:
@@ -259,35 +261,37 @@ def _shown(name: Key) -> str:
     return repr(name if isinstance(name, str) else name.decode("utf-8", "backslashreplace"))
 
 
-def lock_of(tenure: Tenure, name: Key, value: bytes = b"") -> Contender:
+def lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") -> Contender:
     """A contender for a lock."""
     prefix = key_bytes(name) + b"/"
-    return Contender(tenure, f"lock {_shown(name)}", prefix, (prefix,), value_bytes(value))
+    return Contender(lease_deadline, f"lock {_shown(name)}", prefix, (prefix,), value_bytes(value))
 
 
-def election_of(tenure: Tenure, name: Key, value: bytes) -> Contender:
+def election_of(lease_deadline: LeaseDeadline, name: Key, value: bytes) -> Contender:
     """A candidate of an election."""
     prefix = key_bytes(name) + b"/"
     title = f"election {_shown(name)}"
-    return Contender(tenure, title, prefix, (prefix,), value_bytes(value), lost=LeadershipLost)
+    return Contender(lease_deadline, title, prefix, (prefix,), value_bytes(value), lost=LeadershipLost)
 
 
-def semaphore_of(tenure: Tenure, name: Key, permits: int, value: bytes = b"") -> Contender:
+def semaphore_of(lease_deadline: LeaseDeadline, name: Key, permits: int, value: bytes = b"") -> Contender:
     """A contender for one of the permits of a semaphore."""
     if integer(permits) < 1:
         raise ValueError(f"a semaphore has at least one permit, not {permits}")
     prefix = key_bytes(name) + b"/"
-    return Contender(tenure, f"semaphore {_shown(name)}", prefix, (prefix,), value_bytes(value), permits)
+    return Contender(lease_deadline, f"semaphore {_shown(name)}", prefix, (prefix,), value_bytes(value), permits)
 
 
-def read_lock_of(tenure: Tenure, name: Key, value: bytes = b"") -> Contender:
+def read_lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") -> Contender:
     """A contender for a share of a read-write lock."""
     prefix = key_bytes(name) + b"/"
-    return Contender(tenure, f"read lock {_shown(name)}", prefix + _READ, (prefix + _WRITE,), value_bytes(value))
+    return Contender(
+        lease_deadline, f"read lock {_shown(name)}", prefix + _READ, (prefix + _WRITE,), value_bytes(value)
+    )
 
 
-def write_lock_of(tenure: Tenure, name: Key, value: bytes = b"") -> Contender:
+def write_lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") -> Contender:
     """A contender for the whole of a read-write lock."""
     prefix = key_bytes(name) + b"/"
     rivals = (prefix + _READ, prefix + _WRITE)
-    return Contender(tenure, f"write lock {_shown(name)}", prefix + _WRITE, rivals, value_bytes(value))
+    return Contender(lease_deadline, f"write lock {_shown(name)}", prefix + _WRITE, rivals, value_bytes(value))

@@ -19,7 +19,7 @@ from coord.client.driver import Driver
 from coord.client.recipes.lock.state import Held, Shareable
 from coord.client.recipes.lock.steps import Contender
 from coord.client.recipes.runner.aio import run
-from coord.client.recipes.runner.steps import TimeIsUp
+from coord.client.recipes.runner.steps import StepsTimeout
 from coord.client.recipes.runner.sync import GOODBYE_S, Runner
 from coord.client.sync import threads as background
 from coord.errors import ClientClosed, CoordError, LockTimeout, OwnershipLost
@@ -166,13 +166,13 @@ class Owning(Shareable, AbstractContextManager[Owned], Generic[Owned]):
         session, wait = self._session, self._wait
         session.check()
         deadline = math.inf if wait is None else time.monotonic() + wait
-        contender = self._wish.again(session.tenure)
+        contender = self._wish.again(session.lease_deadline)
         owned = self._kind(session, contender)
         tries_once = wait is not None and wait <= 0
         is_owner = False
         try:
             session.claims.take(contender, self, deadline)
-            with suppress(TimeIsUp):
+            with suppress(StepsTimeout):
                 runner = Runner(session.calls, lambda: session.is_lost)
                 is_owner = runner.run(contender.enter(tries_once=tries_once), math.inf if tries_once else deadline)
             if is_owner:
@@ -241,7 +241,7 @@ def _explain(session: BlockingSession, contender: Contender, wait: float | None,
     text = f"{contender.name} was not acquired within {wait:g} s"
     owner = None
     if is_answering:
-        with suppress(CoordError, TimeIsUp):
+        with suppress(CoordError, StepsTimeout):
             owner = Runner(session.calls).run(contender.find_owner(), time.monotonic() + GOODBYE_S)
     if owner is None:
         return text

@@ -6,7 +6,7 @@ from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
-from coord.client.recipes.cache.aio import LiveRange
+from coord.client.recipes.cache.aio import RangeCache
 from coord.client.recipes.lock.steps import interval_of
 from coord.client.recipes.observer.state import Owner, owner_among
 from coord.client.txn import Key, key_bytes
@@ -35,7 +35,7 @@ class Observation(AbstractAsyncContextManager["Observation"]):
     def __init__(self, client: Client, name: Key, timeout: float | None) -> None:
         self._loop = client._driver.loop
         self._prefix = key_bytes(name) + b"/"
-        self._live = LiveRange(client, *interval_of(self._prefix), timeout)
+        self._live = RangeCache(client, *interval_of(self._prefix), timeout)
         self._is_entered = False
         self._told: Owner | None = None
         self._has_told = False

@@ -8,10 +8,10 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from coord.client.clock import ends_at
-from coord.client.recipes.cache.sync import BlockingLiveRange
+from coord.client.recipes.cache.sync import BlockingRangeCache
 from coord.client.recipes.lock.steps import interval_of
 from coord.client.recipes.observer.state import Owner, owner_among
-from coord.client.recipes.runner.sync import LOOK_S
+from coord.client.recipes.runner.sync import POLL_S
 from coord.client.txn import Key, key_bytes
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
 
     def __init__(self, client: BlockingClient, name: Key, timeout: float | None) -> None:
         self._prefix = key_bytes(name) + b"/"
-        self._live = BlockingLiveRange(client, *interval_of(self._prefix), timeout)
+        self._live = BlockingRangeCache(client, *interval_of(self._prefix), timeout)
         self._told: Owner | None = None
         self._has_told = False
 
@@ -82,4 +82,4 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
             left_s = until - time.monotonic()
             if left_s <= 0:
                 raise TimeoutError(f"no other owner within {timeout:g} s")
-            self._live.next(min(left_s, LOOK_S))
+            self._live.next(min(left_s, POLL_S))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 
 from coord.client.driver import Driver
-from coord.client.recipes.queue import steps as queues
+from coord.client.recipes.queue import steps
 from coord.client.recipes.runner.aio import run
 from coord.client.txn import Key, key_bytes, value_bytes
 
@@ -32,7 +32,7 @@ class Queue:
     async def put(self, value: bytes) -> None:
         """Add an item at the end. Raises `OutcomeUnknown` if it may have been added."""
         value = value_bytes(value)
-        while not await run(self._driver, queues.put(self._prefix, self._random.getrandbits(queues.ID_BITS), value)):
+        while not await run(self._driver, steps.put(self._prefix, self._random.getrandbits(steps.ID_BITS), value)):
             pass
 
     async def get(self) -> bytes:
@@ -44,11 +44,11 @@ class Queue:
         self._driver.require_own_run()
         async with self._turn:
             while True:
-                for item in await run(self._driver, queues.first_items(self._prefix)):
+                for item in await run(self._driver, steps.first_items(self._prefix)):
                     await self._driver.loop.checkpoint_if_cancelled()
                     # Cancelled between the request and its answer, it would lose the item.
                     with self._driver.loop.scope(shield=True):
-                        is_taken = await run(self._driver, queues.take(item))
+                        is_taken = await run(self._driver, steps.take(item))
                     if is_taken:
                         return item.value
                     if is_taken is None:

@@ -8,8 +8,8 @@ from contextlib import suppress
 
 from coord.client import forks
 from coord.client.clock import ends_at
-from coord.client.recipes.queue import steps as queues
-from coord.client.recipes.runner.steps import TimeIsUp
+from coord.client.recipes.queue import steps
+from coord.client.recipes.runner.steps import StepsTimeout
 from coord.client.recipes.runner.sync import GOODBYE_S, Runner
 from coord.client.sync.driver import BlockingCalls
 from coord.client.txn import Key, key_bytes, value_bytes
@@ -41,7 +41,7 @@ class BlockingQueue:
     def put(self, value: bytes) -> None:
         """Add an item at the end. Raises `OutcomeUnknown` if it may have been added."""
         value, random, runner = value_bytes(value), self._calls.rotation.random, Runner(self._calls)
-        while not runner.run(queues.put(self._prefix, random.getrandbits(queues.ID_BITS), value)):
+        while not runner.run(steps.put(self._prefix, random.getrandbits(steps.ID_BITS), value)):
             pass
 
     def get(self, timeout: float | None = None) -> bytes:
@@ -60,7 +60,7 @@ class BlockingQueue:
             has_turn = turn.acquire(timeout=patience_s)
             if has_turn:
                 return self._take_first(until)
-        except TimeIsUp:
+        except StepsTimeout:
             raise TimeoutError(f"no item within {timeout:g} s") from None
         finally:
             if has_turn:
@@ -74,10 +74,10 @@ class BlockingQueue:
     def _take_first(self, until: float) -> bytes:
         runner = Runner(self._calls)
         while True:
-            for item in runner.run(queues.first_items(self._prefix), until):
+            for item in runner.run(steps.first_items(self._prefix), until):
                 # Leave time for the answer even at the deadline. Without the answer, the item could be taken and lost.
                 left_s = max(until - time.monotonic(), GOODBYE_S)
-                is_taken = runner.run(queues.take(item, min(left_s, self._calls.timeout)))
+                is_taken = runner.run(steps.take(item, min(left_s, self._calls.timeout)))
                 if is_taken:
                     return item.value
                 if is_taken is None:

@@ -9,7 +9,7 @@ from contextlib import suppress
 from coord.client.core.calls import Subscription
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
-from coord.client.recipes.runner.steps import Ask, AwaitChange, Outcome, Reply, Steps, TimeIsUp
+from coord.client.recipes.runner.steps import AwaitChange, CallCluster, Outcome, Reply, Steps, StepsTimeout
 from coord.errors import ApiError, ConnectionFailed, CoordError
 
 
@@ -21,7 +21,7 @@ async def run(
 ) -> Outcome:
     """Run a recipe to its end, and return its outcome. Raises what the recipe raises.
 
-    With `shielded_s`, its calls go on even if the caller is cancelled, for this many seconds in all. Then `TimeIsUp` is
+    With `shielded_s`, its calls go on even if the caller is cancelled, for this many seconds in all. Then `StepsTimeout` is
     raised. This costs less than a cancel scope, and is only for steps that wait for no change. `when_sent` is called
     after the first call was sent, before the wait for its answer.
     """
@@ -31,14 +31,14 @@ async def run(
         while True:
             try:
                 brought = None
-                if isinstance(step, Ask):
+                if isinstance(step, CallCluster):
                     brought = await _ask(driver, step, deadline, when_sent)
                     when_sent = None
                 else:
                     await _await_change(driver, step)
             except CoordError as error:
                 if deadline != math.inf and driver.loop.now() >= deadline:
-                    raise TimeIsUp from error
+                    raise StepsTimeout from error
                 step = steps.throw(error)
             else:
                 step = steps.send(brought)
@@ -49,12 +49,14 @@ async def run(
         steps.close()
 
 
-async def _ask(driver: Driver, step: Ask, deadline: float, when_sent: Callable[[], object] | None) -> Reply[object]:
+async def _ask(
+    driver: Driver, step: CallCluster, deadline: float, when_sent: Callable[[], object] | None
+) -> Reply[object]:
     verb, timeout = step.verb, step.timeout
     if is_shielded := deadline != math.inf:
         timeout = deadline - driver.loop.now()
         if timeout <= 0:
-            raise TimeIsUp
+            raise StepsTimeout
     call = await driver.call(
         verb.is_write,
         verb.code,

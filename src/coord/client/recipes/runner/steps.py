@@ -12,7 +12,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from attrs import frozen
 
-from coord.client.recipes.lease.deadline import Tenure
+from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.requests import Verb
 from coord.errors import ConnectionFailed, CoordError, DeadlineExceeded, Unavailable
 
@@ -22,12 +22,12 @@ _BEYOND_S: Final = 1.0
 """A call may give up shortly before its timeout, because a node refuses it then."""
 
 
-class TimeIsUp(Exception):
+class StepsTimeout(Exception):
     """The steps did not end in time."""
 
 
 @frozen
-class Ask:
+class CallCluster:
     """Call the cluster. The step results in a `Reply`, or raises what the call raises."""
 
     verb: Verb[Any]
@@ -50,46 +50,48 @@ class AwaitChange:
 
 @frozen
 class Reply(Generic[Answer]):
-    """The answer to an `Ask`."""
+    """The answer to an `CallCluster`."""
 
     answer: Answer
     was_sent_once: bool
     """S20: if False, the answer may be a recorded one, which tells of the past."""
 
 
-Steps = Generator[Ask | AwaitChange, Any, Outcome]
+Steps = Generator[CallCluster | AwaitChange, Any, Outcome]
 
 
-def ask(verb: Verb[Answer], timeout: float | None = None) -> Steps[Reply[Answer]]:
-    """Call the cluster, and return an answer of the right type: `reply = yield from ask(verb)`."""
-    reply: Reply[Answer] = yield Ask(verb, timeout)
+def call(verb: Verb[Answer], timeout: float | None = None) -> Steps[Reply[Answer]]:
+    """Call the cluster, and return an answer of the right type: `reply = yield from call(verb)`."""
+    reply: Reply[Answer] = yield CallCluster(verb, timeout)
     return reply
 
 
-def ask_under(tenure: Tenure, verb: Verb[Answer], *, is_patient: bool = True) -> Steps[Reply[Answer]]:
+def call_with_lease(
+    lease_deadline: LeaseDeadline, verb: Verb[Answer], *, is_patient: bool = True
+) -> Steps[Reply[Answer]]:
     """Call the cluster for a session. With `is_patient`, wait until the session's end, even during an outage.
 
     Raises `SessionLost` once the session is lost, whatever the result of the call.
     """
     # S24: there is no await between this check and the sending. An answer that comes after the session's end is not
     # used.
-    remaining_s = tenure.remaining_s
+    remaining_s = lease_deadline.remaining_s
     if remaining_s <= 0:
-        tenure.check()
+        lease_deadline.check()
     try:
         # The timeout is longer than the session, so that a wait in vain ends with `SessionLost`.
-        reply = yield from ask(verb, remaining_s + _BEYOND_S if is_patient else None)
+        reply = yield from call(verb, remaining_s + _BEYOND_S if is_patient else None)
     except CoordError:
-        tenure.check()
+        lease_deadline.check()
         raise
-    tenure.check()
+    lease_deadline.check()
     return reply
 
 
-def read_patiently(verb: Verb[Answer], check: Callable[[], None] = lambda: None) -> Steps[Answer]:
+def read_with_retry(verb: Verb[Answer], check: Callable[[], None] = lambda: None) -> Steps[Answer]:
     """Read, and try again until the cluster can be reached. `check` is called before each try, and may raise."""
     while True:
         check()
         with suppress(Unavailable, DeadlineExceeded, ConnectionFailed):
-            reply = yield from ask(verb)
+            reply = yield from call(verb)
             return reply.answer

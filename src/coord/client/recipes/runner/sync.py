@@ -12,12 +12,12 @@ from attrs import frozen
 from coord.client.core.retry import Failed
 from coord.client.driver import Driver
 from coord.client.recipes.runner.aio import run
-from coord.client.recipes.runner.steps import Outcome, Steps, TimeIsUp
+from coord.client.recipes.runner.steps import Outcome, Steps, StepsTimeout
 from coord.client.sync.driver import BlockingCalls
 
 GOODBYE_S: Final = 1.0
 """How long the cleanup at the end of a block may take."""
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 """A thread cannot be cancelled. So while it waits, it looks this often whether it should go on."""
 
 
@@ -31,12 +31,12 @@ class Runner:
     def run(self, steps: Steps[Outcome], until: float = math.inf) -> Outcome:
         """Run a recipe to its end, and return its outcome.
 
-        Raises what the recipe raises. Raises `TimeIsUp` at `until` on the monotonic clock, or at most `LOOK_S` after
+        Raises what the recipe raises. Raises `StepsTimeout` at `until` on the monotonic clock, or at most `POLL_S` after
         `is_over`.
         """
         self._go_on()
         if time.monotonic() >= until:
-            raise TimeIsUp
+            raise StepsTimeout
         try:
             outcome: Outcome = self.calls.run(_run, steps, until, look=self._go_on)
             return outcome
@@ -45,10 +45,10 @@ class Runner:
 
     def _go_on(self) -> None:
         if self.is_over():
-            raise TimeIsUp
+            raise StepsTimeout
 
 
 async def _run(driver: Driver, steps: Steps[Outcome], until: float) -> Outcome:
     with driver.loop.scope(deadline=until):
         return await run(driver, steps)
-    raise TimeIsUp
+    raise StepsTimeout

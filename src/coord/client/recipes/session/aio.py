@@ -15,15 +15,15 @@ from coord.client.recipes.barrier.aio import DoubleBarrier
 from coord.client.recipes.barrier.steps import party_of
 from coord.client.recipes.election.aio import Leadership
 from coord.client.recipes.lease.claims import Claim, Claimant, Claims, Dependent, why_late
-from coord.client.recipes.lease.deadline import Tenure
-from coord.client.recipes.lease.keepalive import Keeper
-from coord.client.recipes.lock.aio import GOODBYE_S, RETRY_S, Lock, Lookout, Owning
+from coord.client.recipes.lease.deadline import LeaseDeadline
+from coord.client.recipes.lease.keepalive import KeepAlive
+from coord.client.recipes.lock.aio import GOODBYE_S, RETRY_S, KeyWatchers, Lock, Owning
 from coord.client.recipes.lock.steps import election_of, lock_of, read_lock_of, semaphore_of, write_lock_of
 from coord.client.recipes.registration.aio import Registration
 from coord.client.recipes.registration.checks import CheckFunction, Health, checking_of
 from coord.client.recipes.registration.steps import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER, Registrar
 from coord.client.recipes.runner.aio import run
-from coord.client.recipes.runner.steps import TimeIsUp, ask
+from coord.client.recipes.runner.steps import StepsTimeout, call
 from coord.client.txn import Key, integer
 from coord.errors import CoordError, LockTimeout, OutcomeUnknown
 from coord.runtime.loop import Nursery
@@ -49,19 +49,25 @@ class Session:
     """
 
     def __init__(
-        self, driver: Driver, nursery: Nursery, keeper: Keeper, lookout: Lookout, clock: Clock, ttl_s: int
+        self,
+        driver: Driver,
+        nursery: Nursery,
+        keepalive: KeepAlive,
+        key_watchers: KeyWatchers,
+        clock: Clock,
+        ttl_s: int,
     ) -> None:
         self.driver = driver
         self._loop = driver.loop
         self.nursery = nursery
-        self.lookout = lookout
+        self.key_watchers = key_watchers
         self.dependents: dict[Dependent, None] = {}
         """What ends with the session: locks, leaderships and waits."""
-        self._keeper = keeper
+        self._keepalive = keepalive
         self._clock = clock
         self._wanted_ttl_s = integer(ttl_s)
-        self.tenure: Tenure = Tenure(clock, LeaseId(0))
-        self.tenure.lose("it was not entered: write `async with client.session() as session:`")
+        self.lease_deadline: LeaseDeadline = LeaseDeadline(clock, LeaseId(0))
+        self.lease_deadline.lose("it was not entered: write `async with client.session() as session:`")
         self._was_entered = False
         self._is_closed = False
         self._end = self._loop.event()
@@ -74,18 +80,18 @@ class Session:
         self._was_entered = True
         # The client chooses the id. So a retry asks for the same lease, and a grant without an answer can be revoked.
         lease = LeaseId(self.driver.core.rotation.random.randint(1, LEASE_ID_MAX))
-        tenure = Tenure(self._clock, lease)
+        lease_deadline = LeaseDeadline(self._clock, lease)
         sent_at = self._clock()
         grant = verbs.lease_grant(self._wanted_ttl_s, lease)
         try:
-            reply = await run(self.driver, ask(grant))
-            tenure.acknowledged(sent_at, reply.answer.ttl_s)
-            self.tenure = tenure
-            self._keeper.add(self)
+            reply = await run(self.driver, call(grant))
+            lease_deadline.acknowledged(sent_at, reply.answer.ttl_s)
+            self.lease_deadline = lease_deadline
+            self._keepalive.add(self)
         except BaseException as error:
             # After a clear refusal there is no lease. After any other error there may be one.
             if isinstance(error, OutcomeUnknown) or not isinstance(error, CoordError):
-                self._keeper.discard(self)
+                self._keepalive.discard(self)
                 await self._revoke(lease)
             raise
         return self
@@ -106,43 +112,43 @@ class Session:
             return
         self.driver.require_own_run()
         self._is_closed = True
-        self._keeper.discard(self)
-        self.tenure.lose("it was closed")
+        self._keepalive.discard(self)
+        self.lease_deadline.lose("it was closed")
         self.end()
-        await self._revoke(self.tenure.lease)
+        await self._revoke(self.lease_deadline.lease)
 
     async def _revoke(self, lease: LeaseId) -> None:
         with self._loop.within(GOODBYE_S, shield=True), suppress(CoordError):
-            await run(self.driver, ask(verbs.lease_revoke(lease)))
+            await run(self.driver, call(verbs.lease_revoke(lease)))
 
     @property
     def lease(self) -> LeaseId:
         """The lease. A key that is put with `lease=session.lease` is deleted with the session."""
-        return self.tenure.lease
+        return self.lease_deadline.lease
 
     @property
     def ttl_s(self) -> int:
         """The TTL in seconds that the cluster granted, which may be more than requested."""
-        return self.tenure.ttl_s
+        return self.lease_deadline.ttl_s
 
     @property
     def is_lost(self) -> bool:
         """True once the lease has ended, or may have ended."""
-        return self.tenure.is_lost
+        return self.lease_deadline.is_lost
 
     @property
     def why_lost(self) -> str:
         """Why the session is lost; empty if it is not."""
-        return self.tenure.why_lost if self.tenure.is_lost else ""
+        return self.lease_deadline.why_lost if self.lease_deadline.is_lost else ""
 
     @property
     def remaining_s(self) -> float:
         """Seconds until the session is lost if no further renewal is acknowledged; 0 once it is lost."""
-        return self.tenure.remaining_s
+        return self.lease_deadline.remaining_s
 
     def check(self) -> None:
         """Raise `SessionLost` if the session is lost; never waits."""
-        self.tenure.check()
+        self.lease_deadline.check()
 
     async def wait_lost(self) -> None:
         """Return once the session is lost or closed."""
@@ -164,7 +170,7 @@ class Session:
         objects for one name of one session, the second task gets `ValueError`. Entering raises `SessionLost` if the
         session is lost.
         """
-        return Owning(self, Lock, lock_of(self.tenure, name, value), wait)
+        return Owning(self, Lock, lock_of(self.lease_deadline, name, value), wait)
 
     def read_lock(
         self, name: Key, *, wait: float | None = None, value: bytes = b""
@@ -174,13 +180,13 @@ class Session:
         Contenders are served in the order of their arrival: a reader waits only for the writers before it. A reader's
         fence is higher than that of every earlier writer. Readers at the same time are not ordered by their fences.
         """
-        return Owning(self, Lock, read_lock_of(self.tenure, name, value), wait)
+        return Owning(self, Lock, read_lock_of(self.lease_deadline, name, value), wait)
 
     def write_lock(
         self, name: Key, *, wait: float | None = None, value: bytes = b""
     ) -> AbstractAsyncContextManager[Lock]:
         """Hold the read-write lock `name` alone while the block runs; otherwise as `lock`."""
-        return Owning(self, Lock, write_lock_of(self.tenure, name, value), wait)
+        return Owning(self, Lock, write_lock_of(self.lease_deadline, name, value), wait)
 
     def semaphore(
         self, name: Key, permits: int, *, wait: float | None = None, value: bytes = b""
@@ -190,7 +196,7 @@ class Session:
         All users of the name must give the same number, because each client counts for itself. Holders at the same time
         are not ordered by their fences.
         """
-        return Owning(self, Lock, semaphore_of(self.tenure, name, permits, value), wait)
+        return Owning(self, Lock, semaphore_of(self.lease_deadline, name, permits, value), wait)
 
     # -- elections
 
@@ -204,7 +210,7 @@ class Session:
 
         If the leadership is lost, the block is cancelled, and raises `LeadershipLost`.
         """
-        return Owning(self, Leadership, election_of(self.tenure, name, value), wait)
+        return Owning(self, Leadership, election_of(self.lease_deadline, name, value), wait)
 
     def double_barrier(self, name: Key, parties: int) -> DoubleBarrier:
         """Enter and leave a block together with others: `async with session.double_barrier("step-1", 3): ...`.
@@ -215,7 +221,7 @@ class Session:
         A party whose block raises leaves at once, without waiting. One that crashes leaves when its lease expires.
         Entering raises `SessionLost` if the session is lost; a loss inside the block does not end it.
         """
-        return DoubleBarrier(self, party_of(self.tenure, name, parties))
+        return DoubleBarrier(self, party_of(self.lease_deadline, name, parties))
 
     # -- the registry
 
@@ -265,7 +271,7 @@ class Session:
 
     def again(self) -> Session:
         """Return a new session like this one, to be entered; it gets a lease of its own."""
-        return Session(self.driver, self.nursery, self._keeper, self.lookout, self._clock, self._wanted_ttl_s)
+        return Session(self.driver, self.nursery, self._keepalive, self.key_watchers, self._clock, self._wanted_ttl_s)
 
     def end(self) -> None:
         """Cancel what depends on the session, because its lease is lost."""
@@ -322,7 +328,7 @@ class Session:
         return is_removed
 
     async def _remove(self, contender: Claimant, when_sent: Callable[[], object] | None) -> bool:
-        with suppress(CoordError, TimeIsUp):
+        with suppress(CoordError, StepsTimeout):
             await run(self.driver, contender.leave(), GOODBYE_S, when_sent)
             return True
         return False

@@ -14,7 +14,7 @@ from coord.client.recipes.barrier.steps import party_of
 from coord.client.recipes.barrier.sync import BlockingDoubleBarrier
 from coord.client.recipes.election.sync import BlockingLeadership
 from coord.client.recipes.lease.claims import Dependent
-from coord.client.recipes.lease.deadline import Tenure
+from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.lease.sync import BlockingClaims
 from coord.client.recipes.lock.steps import election_of, lock_of, read_lock_of, semaphore_of, write_lock_of
 from coord.client.recipes.lock.sync import BlockingLock, Loss, Owning
@@ -51,8 +51,8 @@ class BlockingSession:
         self.dependents: set[Dependent] = set()
         """The locks and leaderships that end with the session."""
         self._wanted_ttl_s = integer(ttl_s)
-        self.tenure: Tenure = Tenure(calls.clock, LeaseId(0))
-        self.tenure.lose("it was not entered: write `with client.session() as session:`")
+        self.lease_deadline: LeaseDeadline = LeaseDeadline(calls.clock, LeaseId(0))
+        self.lease_deadline.lose("it was not entered: write `with client.session() as session:`")
         self._was_entered = False
         self._is_closed = False
         self._loss = Loss()
@@ -64,12 +64,12 @@ class BlockingSession:
         self._was_entered = True
         # The client chooses the id. So a retry asks for the same lease, and a grant without an answer can be revoked.
         lease = LeaseId(self.calls.rotation.random.randint(1, LEASE_ID_MAX))
-        tenure = Tenure(self.calls.clock, lease)
+        lease_deadline = LeaseDeadline(self.calls.clock, lease)
         sent_at = self.calls.clock()
         try:
             answer = self.calls.ask(verbs.lease_grant(self._wanted_ttl_s, lease), None)
-            tenure.acknowledged(sent_at, answer.ttl_s)
-            self.tenure = tenure
+            lease_deadline.acknowledged(sent_at, answer.ttl_s)
+            self.lease_deadline = lease_deadline
             self.calls.keep(self)
         except BaseException as error:
             self.calls.discard(self)
@@ -106,10 +106,10 @@ class BlockingSession:
         if self.is_lost and not self.was_ended:
             # There is nothing to revoke. After a fork, the lease belongs to the parent.
             return
-        self.tenure.lose(_CLOSED)
+        self.lease_deadline.lose(_CLOSED)
         self._tell()
         self.calls.discard(self)
-        self._revoke(self.tenure.lease)
+        self._revoke(self.lease_deadline.lease)
 
     def _revoke(self, lease: LeaseId) -> None:
         with suppress(Failed):
@@ -118,17 +118,17 @@ class BlockingSession:
     @property
     def lease(self) -> LeaseId:
         """The lease. A key that is put with `lease=session.lease` is deleted with the session."""
-        return self.tenure.lease
+        return self.lease_deadline.lease
 
     @property
     def ttl_s(self) -> int:
         """The TTL in seconds that the cluster granted, which may be more than requested."""
-        return self.tenure.ttl_s
+        return self.lease_deadline.ttl_s
 
     @property
     def is_lost(self) -> bool:
         """True once the lease has ended, or may have ended."""
-        return self.tenure.is_lost
+        return self.lease_deadline.is_lost
 
     @property
     def lost(self) -> threading.Event:
@@ -140,16 +140,16 @@ class BlockingSession:
     @property
     def why_lost(self) -> str:
         """Why the session is lost; empty if it is not."""
-        return self.tenure.why_lost if self.tenure.is_lost else ""
+        return self.lease_deadline.why_lost if self.lease_deadline.is_lost else ""
 
     @property
     def remaining_s(self) -> float:
         """Seconds until the session is lost if no further renewal is acknowledged; 0 once it is lost."""
-        return self.tenure.remaining_s
+        return self.lease_deadline.remaining_s
 
     def check(self) -> None:
         """Raise `SessionLost` if the session is lost; never waits."""
-        self.tenure.check()
+        self.lease_deadline.check()
 
     # -- locks
 
@@ -167,7 +167,7 @@ class BlockingSession:
         objects for one name of one session, the second thread gets `ValueError`. Entering raises `SessionLost` if the
         session is lost.
         """
-        return Owning(self, BlockingLock, lock_of(self.tenure, name, value), wait)
+        return Owning(self, BlockingLock, lock_of(self.lease_deadline, name, value), wait)
 
     def read_lock(
         self, name: Key, *, wait: float | None = None, value: bytes = b""
@@ -177,13 +177,13 @@ class BlockingSession:
         Contenders are served in the order of their arrival: a reader waits only for the writers before it. A reader's
         fence is higher than that of every earlier writer. Readers at the same time are not ordered by their fences.
         """
-        return Owning(self, BlockingLock, read_lock_of(self.tenure, name, value), wait)
+        return Owning(self, BlockingLock, read_lock_of(self.lease_deadline, name, value), wait)
 
     def write_lock(
         self, name: Key, *, wait: float | None = None, value: bytes = b""
     ) -> AbstractContextManager[BlockingLock]:
         """Hold the read-write lock `name` alone while the block runs; otherwise as `lock`."""
-        return Owning(self, BlockingLock, write_lock_of(self.tenure, name, value), wait)
+        return Owning(self, BlockingLock, write_lock_of(self.lease_deadline, name, value), wait)
 
     def semaphore(
         self, name: Key, permits: int, *, wait: float | None = None, value: bytes = b""
@@ -193,7 +193,7 @@ class BlockingSession:
         All users of the name must give the same number, because each client counts for itself. Holders at the same time
         are not ordered by their fences.
         """
-        return Owning(self, BlockingLock, semaphore_of(self.tenure, name, permits, value), wait)
+        return Owning(self, BlockingLock, semaphore_of(self.lease_deadline, name, permits, value), wait)
 
     def double_barrier(self, name: Key, parties: int) -> BlockingDoubleBarrier:
         """Enter and leave a block together with others: `with session.double_barrier("step-1", 3): ...`.
@@ -204,7 +204,7 @@ class BlockingSession:
         A party whose block raises leaves at once, without waiting. One that crashes leaves when its lease expires.
         Entering raises `SessionLost` if the session is lost; a loss inside the block does not end it.
         """
-        return BlockingDoubleBarrier(self, party_of(self.tenure, name, parties))
+        return BlockingDoubleBarrier(self, party_of(self.lease_deadline, name, parties))
 
     # -- elections
 
@@ -219,7 +219,7 @@ class BlockingSession:
         If the leadership is lost, `leadership.lost` is set. Calls that depend on it raise `LeadershipLost`, and so does
         the end of the block.
         """
-        return Owning(self, BlockingLeadership, election_of(self.tenure, name, value), wait)
+        return Owning(self, BlockingLeadership, election_of(self.lease_deadline, name, value), wait)
 
     # -- the registry
 
@@ -265,7 +265,7 @@ class BlockingSession:
     @property
     def was_ended(self) -> bool:
         """True if the program closed the session."""
-        return self.tenure.why_lost == _CLOSED
+        return self.lease_deadline.why_lost == _CLOSED
 
     def again(self) -> BlockingSession:
         """Return a new session like this one, to be entered; it gets a lease of its own."""

@@ -6,8 +6,8 @@ from contextlib import AbstractAsyncContextManager, suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
-from coord.client.recipes.cache.aio import LiveRange
-from coord.client.recipes.settings.state import Made, SettingsView
+from coord.client.recipes.cache.aio import RangeCache
+from coord.client.recipes.settings.state import Model, SettingsView
 from coord.client.txn import Key
 from coord.errors import ClientClosed
 from coord.runtime.loop import Nursery
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from coord.client.client import Client
 
 
-class Settings(SettingsView[Made], AbstractAsyncContextManager["Settings[Made]"]):
+class Settings(SettingsView[Model], AbstractAsyncContextManager["Settings[Model]"]):
     """The newest valid settings of a program, as an object of its own class; made by `Client.settings`.
 
         @dataclass(frozen=True)
@@ -36,9 +36,9 @@ class Settings(SettingsView[Made], AbstractAsyncContextManager["Settings[Made]"]
     Any number of tasks may use them, but they can be entered only once.
     """
 
-    def __init__(self, client: Client, nursery: Nursery, name: Key, kind: type[Made], timeout: float | None) -> None:
+    def __init__(self, client: Client, nursery: Nursery, name: Key, kind: type[Model], timeout: float | None) -> None:
         super().__init__(name, kind, "async with client.settings(…) as settings:")
-        self._live = LiveRange(client, self._prefix, prefix_end(self._prefix), timeout)
+        self._live = RangeCache(client, self._prefix, prefix_end(self._prefix), timeout)
         self._nursery = nursery
         self._driver = client._driver
         self._loop = self._driver.loop
@@ -65,7 +65,7 @@ class Settings(SettingsView[Made], AbstractAsyncContextManager["Settings[Made]"]
         with self._loop.scope(shield=True):
             await self._ended.wait()
 
-    async def changed(self, known: Made | None = None) -> Made:
+    async def changed(self, known: Model | None = None) -> Model:
         """Wait until the settings have changed, and return them; several changes may come as one.
 
         If the settings are others than `known`, it returns at once. So this loop misses no change, however long its

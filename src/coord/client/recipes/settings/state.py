@@ -20,16 +20,16 @@ from coord.client.log import LOG
 from coord.client.txn import Key, key_bytes
 from coord.types import KeyValue
 
-Made = TypeVar("Made")
+Model = TypeVar("Model")
 _OF_PYDANTIC: Final = "model_validate"
 """Only models of pydantic have this method. To import pydantic would make it a dependency."""
 _CONCRETE: Final[dict[Any, type]] = {Sequence: tuple, Mapping: dict, Set: frozenset}
 
 
-class Form(Generic[Made]):
+class Form(Generic[Model]):
     """The arguments that a class takes, each with its type in `hints`."""
 
-    def __init__(self, kind: type[Made]) -> None:
+    def __init__(self, kind: type[Model]) -> None:
         self._kind = kind
         self._checks_itself = hasattr(kind, _OF_PYDANTIC)
         self._parameters = {
@@ -43,7 +43,7 @@ class Form(Generic[Made]):
         known = {} if self._checks_itself else get_type_hints(kind.__init__, vars(sys.modules[kind.__module__]))
         self.hints = {name: known.get(name, one.annotation) for name, one in self._parameters.items()}
 
-    def fill(self, found: Mapping[str, Any]) -> Made:
+    def fill(self, found: Mapping[str, Any]) -> Model:
         """Return an object of the class. Raises `ValueError`, which names the argument.
 
         Further names in `found` do not matter: they may be for another release of the program.
@@ -118,12 +118,12 @@ def _reason(error: Exception) -> str:
     return str(error.args[0]) if error.args else type(error).__name__
 
 
-class SettingsView(Generic[Made]):
+class SettingsView(Generic[Model]):
     """The newest valid settings below `name/`."""
 
-    _current: Made
+    _current: Model
 
-    def __init__(self, name: Key, kind: type[Made], how_to_enter: str) -> None:
+    def __init__(self, name: Key, kind: type[Model], how_to_enter: str) -> None:
         self._prefix = key_bytes(name).rstrip(b"/") + b"/"
         self._form = Form(kind)
         self._how_to_enter = how_to_enter
@@ -132,7 +132,7 @@ class SettingsView(Generic[Made]):
         """Why the keys make no valid settings, as it was told; empty if they do."""
 
     @property
-    def current(self) -> Made:
+    def current(self) -> Model:
         """The newest valid settings. This never waits."""
         if self._how_to_enter:
             raise RuntimeError(f"the settings are not known until they are entered: write `{self._how_to_enter}`")
@@ -172,7 +172,7 @@ class SettingsView(Generic[Made]):
     def _shown(self) -> str:
         return self._prefix.decode(errors="backslashreplace")
 
-    def _read(self, kvs: Mapping[bytes, KeyValue]) -> Made:
+    def _read(self, kvs: Mapping[bytes, KeyValue]) -> Model:
         pairs = {name: kvs.get(self._prefix + name.encode()) for name in self._form.hints}
         return self._form.fill({name: _value(pair, self._form.hints[name]) for name, pair in pairs.items() if pair})
 

@@ -7,14 +7,14 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from coord.client.recipes.cache.sync import Following
-from coord.client.recipes.settings.state import Made, SettingsView
+from coord.client.recipes.settings.state import Model, SettingsView
 from coord.client.txn import Key
 
 if TYPE_CHECKING:
     from coord.client.sync.client import BlockingClient
 
 
-class BlockingSettings(SettingsView[Made], AbstractContextManager["BlockingSettings[Made]"]):
+class BlockingSettings(SettingsView[Model], AbstractContextManager["BlockingSettings[Model]"]):
     """The newest valid settings of a program, as an object of its own class; made by `BlockingClient.settings`.
 
         @dataclass(frozen=True)
@@ -33,7 +33,7 @@ class BlockingSettings(SettingsView[Made], AbstractContextManager["BlockingSetti
     Any number of threads may use them, but they can be entered only once.
     """
 
-    def __init__(self, client: BlockingClient, name: Key, kind: type[Made], timeout: float | None) -> None:
+    def __init__(self, client: BlockingClient, name: Key, kind: type[Model], timeout: float | None) -> None:
         super().__init__(name, kind, "with client.settings(…) as settings:")
         self._following = Following(client, self._prefix, timeout, f"coord settings {self._shown}", self._take)
 
@@ -53,7 +53,7 @@ class BlockingSettings(SettingsView[Made], AbstractContextManager["BlockingSetti
     ) -> None:
         self._following.end()
 
-    def changed(self, known: Made | None = None, *, timeout: float | None = None) -> Made:
+    def changed(self, known: Model | None = None, *, timeout: float | None = None) -> Model:
         """Wait until the settings have changed, and return them; several changes may come as one.
 
         If the settings are others than `known`, it returns at once. So this loop misses no change, however long its

@@ -1,0 +1,225 @@
+"""No single failure stops the renewals of a session: the lease lives on, or the loss is reported."""
+
+# ruff: noqa: SIM117  # nested blocks, as programs write them
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from random import Random
+from typing import Any
+
+import pytest
+import trio
+
+from coord.client import requests as verbs
+from coord.client.client import Client, connect
+from coord.client.sync import threads as background
+from coord.errors import LockLost, Unavailable
+from coord.protocol.cluster_ids import restored_id
+from coord.protocol.ops import Method
+from tests.client.recipes.blocking_rig import a_client, served, wait_until
+from tests.client.recipes.machine_node import MachineNode
+from tests.client.trio_fakes import Network, run
+
+SPOILED: dict[str, Callable[[Any], Any]] = {
+    "nothing": lambda _: None,
+    "an empty list": lambda _: [],
+    "a text": lambda _: "renewed",
+    "a lease without its TTL": lambda answer: [[one[0]] for one in answer],
+    "a TTL that is no number": lambda answer: [[one[0], "long"] for one in answer],
+    "another lease": lambda answer: [[one[0] + 1, one[1]] for one in answer],
+}
+
+
+class SpoilingNode(MachineNode):
+    """Spoils every second answer to a keep-alive."""
+
+    def __init__(self, spoil: Callable[[Any], Any]) -> None:
+        super().__init__()
+        self.spoil = spoil
+        self.is_spoiling = False
+        self.spoiled = 0
+
+    def ask(self, method: int, arguments: list[Any]) -> Any:
+        self.revision = self.rig.machine.revision
+        answer = super().ask(method, arguments)
+        if method == Method.LEASE_KEEP_ALIVE:
+            self.is_spoiling = not self.is_spoiling
+            if self.is_spoiling:
+                self.spoiled += 1
+                return self.spoil(answer)
+        return answer
+
+
+def spoil_the_header(node: SpoilingNode) -> Callable[[Any], Any]:
+    def spoil(answer: Any) -> Any:
+        node.revision = None  # type: ignore[assignment]  # a revision that no client can compare
+        return answer
+
+    return spoil
+
+
+def lives(node: MachineNode, work: Callable[[Client], Any]) -> None:
+    """Run `work` with a client of the node, in virtual time."""
+
+    async def test(nursery: trio.Nursery) -> None:
+        network = Network(nursery, {"n1:1": node})
+        async with connect(["n1:1"], random=Random(1), dial=network.dial, clock=trio.current_time) as client:
+            await work(client)
+            await client.put("alive", b"")
+
+    run(test)
+
+
+@pytest.mark.parametrize("spoil", [*SPOILED.values(), None], ids=[*SPOILED, "a header that is none"])
+def test_a_bad_answer_costs_nothing(spoil: Callable[[Any], Any] | None) -> None:
+    node = SpoilingNode(spoil or str)
+    if spoil is None:
+        node.spoil = spoil_the_header(node)
+
+    async def work(client: Client) -> None:
+        async with client.session(ttl=9) as session, session.lock("a") as lock:
+            await trio.sleep(60)
+            lock.check()
+            assert session.remaining_s > 4
+        assert node.spoiled > 5
+
+    lives(node, work)
+
+
+@contextmanager
+def failing_once(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str, error: Exception) -> Iterator[list[object]]:
+    """Make a function raise once. The list that is yielded has an item once it has raised."""
+    right, failed = getattr(owner, name), []
+
+    def fail(*arguments: Any, **options: Any) -> Any:
+        if not failed:
+            failed.append(error)
+            raise error
+        return right(*arguments, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(owner, name, fail)
+        yield failed
+
+
+@contextmanager
+def no_thread_once(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Make the client fail to start a thread, once. Connections and the fake node are not affected."""
+    right, failed = background.start, []
+
+    def start(*arguments: Any, **options: Any) -> None:
+        if not failed:
+            failed.append(True)
+            raise RuntimeError("can't start new thread")
+        right(*arguments, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(background, "start", start)
+        yield
+    assert failed
+
+
+FAILURES = [MemoryError("no room"), RuntimeError("can't start new thread"), OSError(24, "Too many open files")]
+
+
+@pytest.mark.parametrize("error", FAILURES, ids=lambda error: type(error).__name__)
+def test_a_renewal_that_fails_here_costs_nothing(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
+    async def work(client: Client) -> None:
+        async with client.session(ttl=9) as session:
+            for owner, name in ((verbs, "lease_keep_alives"), (client._keepalive._renewals, "take_due")):
+                if owner is not verbs:
+                    kind = type(owner)
+                    with failing_once(monkeypatch, kind, name, error) as failed:
+                        await trio.sleep(20)
+                else:
+                    with failing_once(monkeypatch, owner, name, error) as failed:
+                        await trio.sleep(20)
+                assert failed
+                session.check()
+
+    lives(MachineNode(), work)
+
+
+def test_a_session_whose_thread_cannot_be_started_leaves_no_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+    with served() as (node, listener), a_client(listener) as client:
+        with no_thread_once(monkeypatch), pytest.raises(RuntimeError):
+            client.session(ttl=9).__enter__()
+        assert node.leases_left == []
+        with client.session(ttl=9) as session, session.lock("a"):
+            pass
+
+
+def test_a_key_that_no_thread_could_remove_is_removed_for_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+    """S26: the session removes the key before it claims the name again."""
+    with served() as (node, listener), a_client(listener) as client, client.session(ttl=9) as session:
+        lock = session.lock("a").__enter__()
+        with no_thread_once(monkeypatch):
+            lock.end("it was given up")
+            session.claims.left(lock._contender, False)
+        assert node.keys_below(b"a/") == [lock.key]
+        with session.lock("a", wait=5) as again:
+            assert again.fence > lock.fence
+
+
+class Check:
+    """A program's health check that raises an unsuitable exception once."""
+
+    def __init__(self, error: BaseException) -> None:
+        self.error = error
+        self.calls = 0
+
+    def __call__(self) -> None:
+        self.calls += 1
+        if self.calls == 2:
+            raise self.error
+
+
+class Mute(Exception):
+    """An exception whose text cannot be read."""
+
+    def __str__(self) -> str:
+        raise Unavailable("no text")
+
+
+@pytest.mark.parametrize("error", [SystemExit(3), ValueError(), MemoryError(), Mute()], ids=lambda e: type(e).__name__)
+def test_a_check_that_raises_anything_has_failed_and_is_done_again(error: BaseException) -> None:
+    check = Check(error)
+
+    async def work(client: Client) -> None:
+        async with client.session() as session, session.register("a", "b:80", check=check, fail_after=1) as service:
+            await service.wait_registered()
+            await trio.sleep(2.5)
+            assert type(error).__name__ in service.why_not
+            await trio.sleep(2.5)
+            assert service.is_registered
+
+    lives(MachineNode(), work)
+    check.calls = 0
+    with served() as (_, listener), a_client(listener) as client, client.session() as session:
+        with session.register("a", "b:80", check=check, check_interval=0.05, fail_after=1) as registration:
+            wait_until(lambda: check.calls >= 4)
+            registration.wait_registered(5)
+
+
+def test_a_restore_ends_sessions_and_cancels_their_locks() -> None:
+    """The restored cluster still knows the lease, and would renew it (S38)."""
+
+    async def test(nursery: trio.Nursery) -> None:
+        node = MachineNode()
+        network = Network(nursery, {"n1:1": node})
+        async with connect("n1:1", random=Random(1), dial=network.dial, clock=trio.current_time) as client:
+
+            async def hold() -> None:
+                async with client.session(ttl=60) as session, session.lock("job"):
+                    node.cluster_id = restored_id(node.cluster_id, 1)
+                    network.cut("n1:1", is_down=False)
+                    await trio.sleep(5)
+
+            with pytest.raises(LockLost, match="the cluster was restored from a backup"):
+                await hold()
+            async with client.session() as session, session.lock("job", wait=0):
+                assert not session.is_lost
+
+    run(test)

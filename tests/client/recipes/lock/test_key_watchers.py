@@ -1,0 +1,100 @@
+"""Locks and leaderships are watched only if they are held for more than a moment."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from coord.client.client import Client
+from coord.client.recipes.lock.aio import KeyWatchers
+from coord.client.recipes.session.aio import Session
+from coord.errors import LockLost
+from coord.runtime.current import current_loop
+from tests.client.recipes.lock.test_locks import told
+from tests.client.recipes.machine_node import MachineNode
+from tests.client.trio_fakes import Network, run, settle
+
+
+class Owned:
+    """An ownership, which may be lost already."""
+
+    def __init__(self, *, is_lost: bool = False) -> None:
+        self.is_lost = is_lost
+        self.is_watched = False
+
+    async def watch_over(self) -> None:
+        self.is_watched = True
+
+
+def test_all_that_lasts_is_watched_by_whichever_turn_it_came() -> None:
+    async def test(nursery: trio.Nursery) -> None:
+        key_watchers = KeyWatchers(current_loop(), nursery)
+        for _ in range(3):
+            lasting, over = [Owned(), Owned()], Owned(is_lost=True)
+            for owned in (lasting[0], over, lasting[1]):
+                key_watchers.add(owned)
+            await settle()
+            assert [owned.is_watched for owned in lasting] == [True, True]
+            assert not over.is_watched
+
+    run(test)
+
+
+def test_what_is_got_while_the_client_ends_wakes_nobody() -> None:
+    async def test(nursery: trio.Nursery) -> None:
+        async with trio.open_nursery() as ending:
+            key_watchers, owned = KeyWatchers(current_loop(), ending), Owned()
+            key_watchers.add(owned)
+            await settle()
+            ending.cancel_scope.cancel()
+        late = Owned()
+        key_watchers.add(late)
+        await settle()
+        assert owned.is_watched
+        assert not late.is_watched
+
+    run(test)
+
+
+def test_each_of_several_locks_in_turn_is_watched_over() -> None:
+    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        async def lose_a_lock(session: Session) -> None:
+            async with session.lock("a") as lock:
+                await opened[1].delete(lock.key)
+                await trio.sleep(1)
+
+        async with opened[0].session(ttl=9) as session:
+            for _ in range(2):
+                with pytest.raises(LockLost, match="deleted"):
+                    await lose_a_lock(session)
+
+    told(story, count=2)
+
+
+def test_what_is_over_before_its_watching_begins_is_not_watched() -> None:
+    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        async with opened[0].session(ttl=9) as session, session.lock("a") as lock:
+            pass
+        with trio.fail_after(1):
+            await lock.watch_over()
+
+    told(story)
+
+
+def test_a_block_of_a_few_turns_leaves_no_watch() -> None:
+    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        client = opened[0]
+        async with client.session(ttl=9) as session:
+            async with session.lock("a"):
+                pass
+            tasks = client._nursery.child_tasks
+            # Trio runs the tasks of one pass in random order, so the end of the block can fall between any two steps.
+            for number in range(60):
+                async with session.lock("a"):
+                    for _ in range(number % 4):
+                        await trio.lowlevel.checkpoint()
+                await settle()
+                assert client._nursery.child_tasks == tasks
+                assert not node.sessions[0].watches
+
+    told(story)
