@@ -19,8 +19,7 @@ from hpack import Encoder
 
 from coord.codec import NULL, encode
 from coord.etcd.connection import EtcdConnection
-from coord.etcd.encoding.base import Protobuf
-from coord.etcd.encoding.protobuf import read, write
+from coord.etcd.encoding.protobuf import ProtobufEncoding, read, write
 from coord.node.clients.replies import reply_ok
 from coord.observe.metrics import Metrics
 from coord.protocol.id_run import IdRun, reply_run
@@ -104,7 +103,7 @@ def a_door(data: list[bytes]) -> Callable[[], object]:
     """Return a function that passes all arriving data to a new connection."""
     node: Any = Node()
     link: Any = Link()
-    connection = EtcdConnection(link, node, Http2Server(), Protobuf(node), Metrics())
+    connection = EtcdConnection(link, node, Http2Server(), ProtobufEncoding(node), Metrics())
     connection._take([PREFACE + WIDE_WINDOWS])
 
     def run() -> None:

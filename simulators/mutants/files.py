@@ -19,7 +19,7 @@ MUTANTS: Final = (
     _mutant("drop a second transaction", "S42", "txn_input:try_surplus",
             "cli.commands.txn", "    _check_end(source)\n", ""),
     _mutant("keep the last permission of an interval", "S42", "etcd_files:try_permissions",
-            "etcd.files.rights", "permit(role, (key, range_end), kind)", "role[key, range_end] = kind"),
+            "etcd.files.auth", "permit(role, (key, range_end), kind)", "role[key, range_end] = kind"),
     _mutant("end a level with one child", "etcd", "etcd_files:try_tree",
             "etcd.files.bolt_writer", "len(level.children) - _CHILDREN_MIN)", "len(level.children) - 1)"),
     _mutant("trust a watch after a compaction", "etcd", "mirrors:try_compactions",

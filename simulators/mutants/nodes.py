@@ -253,8 +253,8 @@ MUTANTS: Final = (
         "S22",
         (
             "coord.node.dispatch",
-            "        if self.calls.is_here:\n            self.reader.linearizable(read)",
-            "        if self.calls.is_here:\n            self.reader.serializable(read)",
+            "        if self.leader_proxy.is_leader:\n            self.reader.linearizable(read)",
+            "        if self.leader_proxy.is_leader:\n            self.reader.serializable(read)",
         ),
         setting="stale leaders",
         seeds_max=400,

@@ -34,7 +34,7 @@ MUTANTS: Final = (
         "let renewals wait for apply",
         "S22",
         "a_revoke_is_committed_but_not_applied",
-        "reads.requests",
+        "dispatch",
         "        if self.leases.is_leading:\n            return self.lookahead",
         "        if False:\n            return self.lookahead",
     ),

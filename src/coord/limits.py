@@ -226,7 +226,7 @@ WATCH_MATCHES_MAX: Final = 50_000
 record."""
 WATCH_SLICE_RECORDS: Final = 512
 """The records that one piece is made of. That takes some 5 ms."""
-WATCH_PIECES_KEPT_BYTES: Final = 16 * MIB
+WATCH_FRAGMENT_CACHE_BYTES: Final = 16 * MIB
 WATCH_HOLD_IDLE_S: Final = 5.0
 WATCH_HOLD_S_MAX: Final = 120.0
 """History is not removed under a client that has read a piece within the first time, for at most the second."""

@@ -12,9 +12,8 @@ from h2.events import DataReceived
 from h2.events import Event as H2Event
 
 from coord.etcd.connection import EtcdConnection, JsonConnection
-from coord.etcd.encoding.base import Protobuf
-from coord.etcd.encoding.json import Json
-from coord.etcd.encoding.protobuf import read, write
+from coord.etcd.encoding.json import JsonEncoding
+from coord.etcd.encoding.protobuf import ProtobufEncoding, read, write
 from coord.etcd.json_server import JsonServer
 from coord.limits import MIB
 from coord.node.node import Node
@@ -76,7 +75,7 @@ class GrpcClient(Client):
         self.socket: Any = Socket()
         self.unread: set[int] = set()
         super().__init__(reads=False)
-        self.connection = EtcdConnection(self.socket, node, self.server, Protobuf(node), Metrics())
+        self.connection = EtcdConnection(self.socket, node, self.server, ProtobufEncoding(node), Metrics())
         self.machine.increment_flow_control_window(2**30)
         trio.lowlevel.spawn_system_task(self.connection.serve)
 
@@ -127,7 +126,7 @@ class JsonClient:
         self.socket: Any = Socket()
         self.body = bytearray()
         self._http = h11.Connection(h11.CLIENT)
-        connection = JsonConnection(self.socket, node, JsonServer(MIB, lambda _: None), Json(node), Metrics())
+        connection = JsonConnection(self.socket, node, JsonServer(MIB, lambda _: None), JsonEncoding(node), Metrics())
         trio.lowlevel.spawn_system_task(connection.serve)
 
     async def post(self, path: str, *messages: Any) -> None:

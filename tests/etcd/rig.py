@@ -8,7 +8,7 @@ from typing import Any
 
 from coord.errors import ApiError
 from coord.etcd.connection import JsonConnection
-from coord.etcd.encoding.json import Json
+from coord.etcd.encoding.json import JsonEncoding
 from coord.etcd.json_paths import PATHS
 from coord.etcd.json_server import JsonServer
 from coord.limits import FRAME_BYTES_MAX
@@ -60,7 +60,9 @@ class Rig:
         self.sent: list[bytes] = []
         link: Any = SimpleNamespace(buffered_bytes=0, closed=None, send_many=self.sent.extend)
         node: Any = self.node
-        self.connection = JsonConnection(link, node, JsonServer(FRAME_BYTES_MAX, lambda _: None), Json(node), Metrics())
+        self.connection = JsonConnection(
+            link, node, JsonServer(FRAME_BYTES_MAX, lambda _: None), JsonEncoding(node), Metrics()
+        )
 
     @property
     def answer(self) -> str:

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coord.errors import DecodeError
-from coord.etcd.encoding.json import Json, Pieces
+from coord.etcd.encoding.json import JsonEncoding, Pieces
 from coord.etcd.encoding.schema import MESSAGES
 from coord.etcd.json_server import JsonServer
 from coord.transport.http2.events import Called, Event, HalfClosed, Message
@@ -77,11 +77,11 @@ ANYTHING = st.recursive(
 @given(st.sampled_from(sorted(MESSAGES)), ANYTHING)
 def test_any_json_is_a_message_or_is_told_why_not(name: str, value: object) -> None:
     with suppress(DecodeError):
-        assert len(Json(FakeNode()).read(name, json.dumps(value).encode())) == len(MESSAGES[name])
+        assert len(JsonEncoding(FakeNode()).read(name, json.dumps(value).encode())) == len(MESSAGES[name])
 
 
 def test_a_message_is_read_as_it_was_written() -> None:
-    form = Json(FakeNode())
+    form = JsonEncoding(FakeNode())
     values = [
         [[0, 1, b"k", 2, None, None, None, None, b""]],
         [[None, [b"k", b"\xff\xfe", 3, True, False, False], None, None]],
@@ -93,7 +93,7 @@ def test_a_message_is_read_as_it_was_written() -> None:
 def test_transactions_nest_only_so_deep() -> None:
     deep = '{"success":[{"request_txn":' * 40 + "{}" + "}]}" * 40
     with pytest.raises(DecodeError, match="messages deep"):
-        Json(FakeNode()).read("TxnRequest", deep.encode())
+        JsonEncoding(FakeNode()).read("TxnRequest", deep.encode())
 
 
 def test_half_a_head_waits_for_its_rest() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from coord.errors import ApiError
-from coord.etcd.requester import Asker
+from coord.etcd.requester import Requester
 from coord.limits import REQUESTS_OPEN_PER_CONNECTION
 from coord.node.ports import Sink
 from coord.observe.metrics import Metrics
@@ -37,11 +37,11 @@ class CountingNode(FakeNode):
 
 def test_writes_that_came_together_reach_the_node_together() -> None:
     node = CountingNode()
-    asker = Asker(node, Metrics(), Nowhere())
+    asker = Requester(node, Metrics(), Nowhere())
     for key in (b"a", b"b"):
-        asker.ask(Op.PUT, [key, b""], lambda *_: None)
+        asker.request(Op.PUT, [key, b""], lambda *_: None)
     assert not node.frames
-    asker.send()
+    asker.send_writes()
     assert node.frames == [2]
     assert not asker.open
 
@@ -49,13 +49,13 @@ def test_writes_that_came_together_reach_the_node_together() -> None:
 def test_one_request_too_many_is_refused_and_the_others_are_not() -> None:
     node = FakeNode()
     node.is_lazy = True
-    asker = Asker(node, Metrics(), Nowhere())
+    asker = Requester(node, Metrics(), Nowhere())
     told: list[Any] = []
 
     def answered(revision: int, result: Any, error: ApiError | None) -> None:
         told.append(str(error))
 
     for _ in range(REQUESTS_OPEN_PER_CONNECTION + 1):
-        asker.ask(Method.RANGE, [b"a"], answered)
+        asker.request(Method.RANGE, [b"a"], answered)
     assert len(node.waiting) == REQUESTS_OPEN_PER_CONNECTION
     assert told == ["etcdserver: too many requests"]

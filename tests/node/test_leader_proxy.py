@@ -13,7 +13,7 @@ from coord.errors import ApiError, OutcomeUnknown, Unavailable, Unimplemented, n
 from coord.mvcc.auth.store import Login
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_value
-from coord.node.leader_proxy import Calls
+from coord.node.leader_proxy import LeaderProxy
 from coord.node.ports import Sink
 from coord.protocol.ops import Method
 from coord.protocol.peer.messages import Call, CallReply, PeerMessage
@@ -57,10 +57,10 @@ class Rig:
     sent: list[Any] = field(factory=list)
     served: list[tuple[Sink, int, int, list[Any]]] = field(factory=list)
     numbers: int = 1000
-    calls: Calls = field(init=False)
+    leader_proxy: LeaderProxy = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.calls = Calls(
+        self.leader_proxy = LeaderProxy(
             member_id=1,
             leader_id=lambda: self.leader,
             is_linked=lambda member: member in self.linked,
@@ -85,13 +85,13 @@ class Rig:
 
     def ask(self, method: int, request_id: int = 7) -> Client:
         client = Client()
-        self.calls.forward(client, request_id, self.now + 5, method, [[11]])
-        self.calls.turn()
+        self.leader_proxy.forward(client, request_id, self.now + 5, method, [[11]])
+        self.leader_proxy.turn()
         return client
 
     def answer(self, call: Call, **what: Any) -> None:
-        self.calls.take(CallReply(call.to, call.sender, call.id, **{"result": None, **what}))
-        self.calls.turn()
+        self.leader_proxy.receive(CallReply(call.to, call.sender, call.id, **{"result": None, **what}))
+        self.leader_proxy.turn()
 
 
 def test_the_leaders_answer_reaches_the_client_under_its_own_id() -> None:
@@ -107,33 +107,33 @@ def test_the_leaders_answer_reaches_the_client_under_its_own_id() -> None:
 
 def test_a_change_that_was_sent_is_waited_for_and_nothing_else() -> None:
     rig = Rig()
-    assert rig.calls.is_idle
+    assert rig.leader_proxy.is_idle
     rig.ask(KEEP_ALIVE)
-    assert rig.calls.is_idle
+    assert rig.leader_proxy.is_idle
     client = rig.ask(REMOVE)
-    assert not rig.calls.is_idle
+    assert not rig.leader_proxy.is_idle
     _, call = rig.sent
     rig.answer(call, result=reply_value(call.id, 1, []))
-    assert rig.calls.is_idle
+    assert rig.leader_proxy.is_idle
     assert client.replies == [[7, 1, []]]
     rig.leader = 0
     rig.ask(REMOVE)
-    assert rig.calls.is_idle, "nobody has been asked, so it can be refused"
+    assert rig.leader_proxy.is_idle, "nobody has been asked, so it can be refused"
 
 
 def test_a_call_waits_for_a_leader_and_for_a_link_and_names_the_reason_at_its_end() -> None:
     rig = Rig(leader=0)
     client, other = rig.ask(KEEP_ALIVE), rig.ask(REMOVE)
     rig.leader, rig.linked = 2, {3}
-    rig.calls.turn()
+    rig.leader_proxy.turn()
     assert rig.sent == []
     rig.leader = 0
     rig.now += 5
-    rig.calls.expire()
+    rig.leader_proxy.expire()
     for one in (client, other):
         assert type(one.error) is Unavailable
         assert one.error.text == REASON
-    assert rig.calls.open_count == 0
+    assert rig.leader_proxy.open_count == 0
 
 
 @pytest.mark.parametrize("how", ["the link breaks", "another leads"])
@@ -143,8 +143,8 @@ def test_what_may_be_asked_twice_is_asked_again(how: str) -> None:
     first = rig.sent.pop()
     rig.leader = 3
     if how == "the link breaks":
-        rig.calls.link_broken(2)
-    rig.calls.turn()
+        rig.leader_proxy.link_broken(2)
+    rig.leader_proxy.turn()
     (second,) = rig.sent
     assert second.to == 3
     assert second.id != first.id
@@ -159,21 +159,21 @@ def test_a_change_that_was_sent_is_not_sent_again_and_its_outcome_is_unknown() -
     rig = Rig()
     lost = rig.ask(REMOVE)
     rig.leader = 3
-    rig.calls.turn()
+    rig.leader_proxy.turn()
     assert len(rig.sent) == 1, "another leader changes nothing"
-    rig.calls.link_broken(3)
+    rig.leader_proxy.link_broken(3)
     assert lost.replies == []
-    rig.calls.link_broken(2)
+    rig.leader_proxy.link_broken(2)
     assert type(lost.error) is OutcomeUnknown
     assert len(rig.sent) == 1
 
     late = rig.ask(REMOVE)
     rig.leader = 2
     rig.now += 5
-    rig.calls.expire()
+    rig.leader_proxy.expire()
     assert type(late.error) is OutcomeUnknown
     stopped, read = rig.ask(REMOVE), rig.ask(KEEP_ALIVE)
-    rig.calls.fail_all(server_stopped())
+    rig.leader_proxy.fail_all(server_stopped())
     assert type(stopped.error) is OutcomeUnknown
     assert read.error.text == server_stopped().text
 
@@ -185,11 +185,11 @@ def test_what_was_not_handled_is_asked_again_but_not_in_a_loop() -> None:
         call = rig.sent.pop()
         rig.answer(call, error=no_leader().to_wire(), is_unhandled=True)
         assert rig.sent == [], "the same member is asked again only after a tick"
-        rig.calls.expire()
-        rig.calls.turn()
+        rig.leader_proxy.expire()
+        rig.leader_proxy.turn()
     rig.answer(rig.sent.pop(), error=no_leader().to_wire(), is_unhandled=True)
     rig.leader = 3
-    rig.calls.turn()
+    rig.leader_proxy.turn()
     (call,) = rig.sent
     assert call.to == 3
     rig.answer(call, result=reply_value(call.id, 9, [[]]))
@@ -200,16 +200,16 @@ def test_a_member_that_comes_to_lead_serves_its_own_calls() -> None:
     rig = Rig(leader=0)
     client = rig.ask(KEEP_ALIVE)
     rig.leader = 1
-    rig.calls.turn()
+    rig.leader_proxy.turn()
     assert rig.served == [(client, 7, KEEP_ALIVE, [[11]])]
     assert rig.sent == []
 
 
 def test_the_leader_serves_what_it_is_called_for_and_nothing_else() -> None:
     rig = Rig(leader=1)
-    rig.calls.take(Call(2, 1, 31, KEEP_ALIVE, 5000, [[11]]))
-    rig.calls.take(Call(3, 1, 32, int(Method.RANGE), 5000, [b"k"]))
-    rig.calls.turn()
+    rig.leader_proxy.receive(Call(2, 1, 31, KEEP_ALIVE, 5000, [[11]]))
+    rig.leader_proxy.receive(Call(3, 1, 32, int(Method.RANGE), 5000, [b"k"]))
+    rig.leader_proxy.turn()
     ((caller, call_id, method, arguments),) = rig.served
     assert (call_id, method, arguments) == (31, KEEP_ALIVE, [[11]])
     (refused,) = rig.sent
@@ -218,15 +218,15 @@ def test_the_leader_serves_what_it_is_called_for_and_nothing_else() -> None:
     caller.reply(reply_value(31, 8, [[11, 5]]))
     assert rig.sent[1] == CallReply(1, 2, 31, reply_value(31, 8, [[11, 5]]))
     # S9: it is deposed while the round is under way.
-    rig.calls.forward(caller, 31, rig.now + 1, KEEP_ALIVE, [[11]])
+    rig.leader_proxy.forward(caller, 31, rig.now + 1, KEEP_ALIVE, [[11]])
     assert rig.sent[2].is_unhandled
-    assert rig.calls.open_count == 0
+    assert rig.leader_proxy.open_count == 0
 
 
 def test_a_member_that_does_not_lead_says_that_it_did_nothing() -> None:
     rig = Rig(leader=3)
-    rig.calls.take(Call(2, 1, 31, REMOVE, 5000, [[11]]))
-    rig.calls.turn()
+    rig.leader_proxy.receive(Call(2, 1, 31, REMOVE, 5000, [[11]]))
+    rig.leader_proxy.turn()
     assert rig.served == []
     assert rig.sent == [CallReply(1, 2, 31, None, no_leader().to_wire(), is_unhandled=True)]
 
@@ -234,13 +234,13 @@ def test_a_member_that_does_not_lead_says_that_it_did_nothing() -> None:
 def test_calls_of_those_who_left_and_canceled_are_dropped() -> None:
     rig = Rig()
     gone, canceled, change = rig.ask(KEEP_ALIVE), rig.ask(KEEP_ALIVE), rig.ask(REMOVE)
-    rig.calls.forget(gone)
-    rig.calls.cancel(canceled, 7)
-    rig.calls.cancel(change, 7)
+    rig.leader_proxy.forget(gone)
+    rig.leader_proxy.cancel(canceled, 7)
+    rig.leader_proxy.cancel(change, 7)
     assert gone.replies == []
     assert canceled.error.code == "Canceled"
     assert change.replies == [], "it may have been done"
-    assert rig.calls.open_count == 1
+    assert rig.leader_proxy.open_count == 1
 
 
 def test_calls_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -256,7 +256,7 @@ def test_ten_thousand_calls_time_out_in_no_time() -> None:
     rig = Rig(leader=0)
     clients = [rig.ask(KEEP_ALIVE) for _ in range(10_000)]
     rig.leader = 2
-    rig.calls.turn()
+    rig.leader_proxy.turn()
     rig.now += 6
-    rig.calls.expire()
+    rig.leader_proxy.expire()
     assert all(client.replies for client in clients)

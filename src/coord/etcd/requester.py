@@ -51,8 +51,8 @@ class ThenInSlices(ABC):
         """Take a view or an encoded reply. Return False if the reply is to be decoded after all."""
 
 
-class Asker(Conversation, SlicedSink):
-    """Collects writes, and sends them together. Call `send` after the last `ask`.
+class Requester(Conversation, SlicedSink):
+    """Collects writes, and sends them together. Call `send_writes` after the last `request`.
 
     `notified` gets the notifications of watches that were created here.
     """
@@ -74,7 +74,7 @@ class Asker(Conversation, SlicedSink):
         self._writes: list[tuple[int, Write]] = []
         self._last_id = 0
 
-    def ask(self, code: int, arguments: list[Any], then: Then) -> int:
+    def request(self, code: int, arguments: list[Any], then: Then) -> int:
         """Send the request for an `Op` or a `Method`, and return its id. `then` is called with the answer."""
         self._last_id = request_id = self._last_id + 1
         self._waiting[request_id] = then
@@ -88,7 +88,7 @@ class Asker(Conversation, SlicedSink):
         """Tell the node that nobody waits for an answer any more. It still gives one, perhaps an error."""
         self.take_requests([(0, int(Method.CANCEL), 0, [request_id])])
 
-    def send(self) -> None:
+    def send_writes(self) -> None:
         """Pass the collected writes to the node. They share one entry of the log."""
         if self._writes:
             writes, self._writes = self._writes, []

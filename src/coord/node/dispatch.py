@@ -2,7 +2,7 @@
 
 A read's `serve` runs once a round confirms that the state here is current. Renewals of leases (S22) wait for a round
 too, and so do watches without a start revision. A watch with one is created at once, as long as there is a leader
-(S30). Requests that depend on the leader's clock, or that change the members, go to the leader (`Calls`).
+(S30). Requests that depend on the leader's clock, or that change the members, go to the leader (`LeaderProxy`).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from coord.mvcc.slicing import SliceBudget
 from coord.node.clients.logins import Logins
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_value
-from coord.node.leader_proxy import Caller, Calls
+from coord.node.leader_proxy import Caller, LeaderProxy
 from coord.node.leases.lessor import Lessor
 from coord.node.leases.lookahead import Lookahead
 from coord.node.members.change_requests import Changes
@@ -35,7 +35,7 @@ from coord.node.reads.users import SHOWING, show
 from coord.node.reads.views import SlicedSink
 from coord.node.snapshots.backups import Backups
 from coord.node.watches.broadcaster import Broadcaster
-from coord.node.watches.delivery import Life, Watch
+from coord.node.watches.watcher import Life, Watch
 from coord.node.writes.audit import Audit
 from coord.protocol.ops import CLUSTER_CHANGES, Method
 from coord.protocol.ranges import RangeRequest, parse_range
@@ -50,7 +50,7 @@ _CHECKED_BY_THEMSELVES: Final = frozenset((Method.RANGE, Method.TXN, Method.CANC
 
 
 @define
-class Requests:
+class Dispatcher:
     """Gives each request to the actor that serves it. `status` returns the result of `Method.STATUS`.
 
     `alarms` returns those that are on, as `(member, alarm)`.
@@ -66,7 +66,7 @@ class Requests:
     max_txn_ops: int
     status: Callable[[], list[Any]]
     alarms: Callable[[], list[tuple[int, int]]]
-    calls: Calls
+    leader_proxy: LeaderProxy
     changes: Changes
     backups: Backups
     logins: Logins
@@ -102,7 +102,7 @@ class Requests:
         for method in CLUSTER_CHANGES:
             self._handlers[method] = partial(self._change, method)
 
-    def take(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
+    def dispatch(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
         """Handle one request. If it is wrong, the reply says so."""
         handler = self._handlers.get(method)
         timeout_s = min(timeout_ms, REQUEST_TIMEOUT_MS_MAX) / 1000 if timeout_ms else self.request_timeout_s
@@ -227,14 +227,14 @@ class Requests:
 
     def _on_leader(self, read: Read, arguments: list[Any]) -> None:
         """Serve a read on the leader, because only the leader counts the time of leases."""
-        if self.calls.is_here:
+        if self.leader_proxy.is_leader:
             self.reader.linearizable(read)
         else:
-            self.calls.forward(read.sink, read.request_id, read.deadline, read.method, arguments)
+            self.leader_proxy.forward(read.sink, read.request_id, read.deadline, read.method, arguments)
 
     def _elsewhere(self, sink: Sink, request_id: int, deadline: float, method: Method, arguments: list[Any]) -> None:
         # S9: this member led when it took the request, but no longer does. What it knows of its leases is void.
-        self.calls.forward(sink, request_id, deadline, method, arguments)
+        self.leader_proxy.forward(sink, request_id, deadline, method, arguments)
 
     def _renew(self, read: Read, arguments: list[Any]) -> bytes | None:
         if not self.leases.is_leading:
@@ -258,7 +258,7 @@ class Requests:
             return encode([watch.id, start])
 
         read = Read(sink, request_id, deadline, serve, method=Method.WATCH_CREATE, arguments=arguments)
-        if watch.next_revision > 0 and self.reader.is_led:
+        if watch.next_revision > 0 and self.reader.can_read_index:
             self.reader.serializable(read)
         else:
             self.reader.linearizable(read)
@@ -276,22 +276,22 @@ class Requests:
                 reply = reply_value(request_id, self.machine.revision, revision)
             self.outbox.reply(sink, reply)
 
-        self.watches.when_current(sink, deadline, answer)
+        self.watches.when_synced(sink, deadline, answer)
 
     def _cancel(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
         # A cancel has no reply. A write cannot be cancelled, and is answered as usual.
         if arguments and type(arguments[0]) is int:
             self.reader.cancel(sink, arguments[0])
-            self.calls.cancel(sink, arguments[0])
+            self.leader_proxy.cancel(sink, arguments[0])
 
     def _change(self, method: Method, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
         self.audit.admin_request(sink.login, method, arguments)
-        if self.calls.is_here:
+        if self.leader_proxy.is_leader:
             if self.machine.auth.is_enabled:
                 self.machine.auth.check(sink.login.name, method, arguments)
             self.changes.take(sink, request_id, deadline, method, arguments)
         else:
-            self.calls.forward(sink, request_id, deadline, method, arguments)
+            self.leader_proxy.forward(sink, request_id, deadline, method, arguments)
 
     def _status(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
         self.outbox.reply(sink, reply_value(request_id, self.machine.revision, self.status()))

@@ -30,11 +30,11 @@ async def end_in_order(node: Node) -> None:
     with trio.move_on_after(2 * node.options.election_s):
         # A removed member may have asked for that itself, and its entry may come before the answer. So wait for the
         # answer.
-        while not node.consensus.is_idle or node.applier.lag or not node.calls.is_idle:
+        while not node.consensus.is_idle or node.applier.lag or not node.leader_proxy.is_idle:
             await _pass(node)
     while not node.log_writer.is_idle or not node.installation.is_idle:
         await _pass(node)
-    node.calls.fail_all(errors.server_stopped())
+    node.leader_proxy.fail_all(errors.server_stopped())
     node.reader.fail_all(errors.server_stopped())
     synced = trio.Event()
     node.keeper.sync(synced.set)

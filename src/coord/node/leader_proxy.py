@@ -40,7 +40,7 @@ Serve = Callable[[Sink, int, int, int, list[Any]], None]
 class Caller:
     """A member that sent a call. To the leader's actors, it is like a client's connection."""
 
-    calls: Calls
+    leader_proxy: LeaderProxy
     member: int
     call_id: int
     login: Login
@@ -48,7 +48,7 @@ class Caller:
 
     def reply(self, reply: bytes) -> None:
         """Send the answer to the member that called."""
-        self.calls.send((CallReply(self.calls.member_id, self.member, self.call_id, reply),))
+        self.leader_proxy.send((CallReply(self.leader_proxy.member_id, self.member, self.call_id, reply),))
 
     def notify(self, notification: bytes) -> None:
         """Do nothing: no call leads to notifications."""
@@ -76,7 +76,7 @@ class _Pending:
 
 
 @define
-class Calls:
+class LeaderProxy:
     """Owns the calls of this member's clients. `new_id` makes ids that this member never uses twice."""
 
     member_id: int
@@ -95,7 +95,7 @@ class Calls:
     _inbox: list[Call | CallReply] = field(factory=list)
 
     @property
-    def is_here(self) -> bool:
+    def is_leader(self) -> bool:
         """True if this member leads, and so answers these requests itself."""
         return self.leader_id() == self.member_id
 
@@ -121,11 +121,11 @@ class Calls:
             raise errors.too_many_requests()
         check_call(arguments)
         # If this member is the leader, it has only just begun or is about to stop. So wait for the next tick.
-        turned_away_by = self.member_id if self.is_here else 0
+        turned_away_by = self.member_id if self.is_leader else 0
         self._waiting.append(_Pending(sink, request_id, deadline, method, arguments, 0, turned_away_by))
         self.wake()
 
-    def take(self, message: Call | CallReply) -> None:
+    def receive(self, message: Call | CallReply) -> None:
         """Queue a message from another member."""
         self._inbox.append(message)
         self.wake()
@@ -191,7 +191,7 @@ class Calls:
 
     def _take_call(self, call: Call) -> None:
         caller = Caller(self, call.sender, call.id, Login(call.user))
-        if not self.is_here:
+        if not self.is_leader:
             self._turn_away(caller)
         elif call.method not in REPEATABLE and call.method not in CLUSTER_CHANGES:
             self.outbox.reply(caller, reply_error(call.id, 0, Unimplemented(f"no member calls method {call.method}")))

@@ -13,8 +13,8 @@ from attrs import define, field
 from coord import __version__, errors
 from coord.config import Url
 from coord.etcd.connection import EtcdConnection, JsonConnection
-from coord.etcd.encoding.base import Protobuf
-from coord.etcd.encoding.json import Json
+from coord.etcd.encoding.json import JsonEncoding
+from coord.etcd.encoding.protobuf import ProtobufEncoding
 from coord.etcd.json_paths import is_api
 from coord.etcd.json_server import JsonServer
 from coord.etcd.link import ByteLink, JsonLink
@@ -78,7 +78,7 @@ class Gateway:
     guests: Guests = field(factory=lambda: Guests(trio.current_time))
     """Learns who is connected."""
     _heads: FrameHeads = field(init=False)
-    _protobuf: Protobuf = field(init=False)
+    _protobuf: ProtobufEncoding = field(init=False)
     _listeners: Listeners = field(factory=Listeners)
     _connections: dict[Connection | EtcdConnection, None] = field(factory=dict)
     _pending: int = 0
@@ -89,7 +89,7 @@ class Gateway:
 
     def __attrs_post_init__(self) -> None:
         self._heads = FrameHeads(self.node.member_id)
-        self._protobuf = Protobuf(self.node)
+        self._protobuf = ProtobufEncoding(self.node)
 
     @property
     def connections(self) -> int:
@@ -278,7 +278,7 @@ class Gateway:
         login = Login(link.common_name if self.is_certificate_a_user else "", address=link.peer.rpartition(":")[0])
         if isinstance(link, JsonLink):
             speaker = JsonServer(message_bytes_max, link.plain)
-            return JsonConnection(link, node, speaker, Json(node), metrics, login)
+            return JsonConnection(link, node, speaker, JsonEncoding(node), metrics, login)
         if isinstance(link, ByteLink):
             return EtcdConnection(link, node, Http2Server(message_bytes_max), self._protobuf, metrics, login)
         link.send(

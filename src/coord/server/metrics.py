@@ -56,7 +56,7 @@ def collect(metrics: Metrics, node: Node, log: Log) -> None:
     metrics.mvcc_range_total = node.reader.ranges_served
     metrics.mvcc_events_total = node.watches.events_sent
     metrics.mvcc_watcher_total = node.watches.watch_count
-    metrics.mvcc_slow_watcher_total = node.watches.late_count
+    metrics.mvcc_slow_watcher_total = node.watches.unsynced_count
     metrics.mvcc_db_compaction_keys_total = node.compactor.removed
     metrics.mvcc_overlay_bytes = store.overlay_bytes
     metrics.lease_granted_total = machine.applied_by_op[Op.LEASE_GRANT]

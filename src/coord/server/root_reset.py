@@ -12,7 +12,7 @@ from typing import Any, Final
 import trio
 
 from coord.errors import ApiError
-from coord.etcd.requester import Asker
+from coord.etcd.requester import Requester
 from coord.mvcc.auth.store import ROOT, SYSTEM
 from coord.node.ports import NodePort
 from coord.observe.log import Log
@@ -70,12 +70,12 @@ async def _set_password(hashed: str, node: NodePort, metrics: Metrics) -> str:
         if op is Op.USER_GRANT:
             is_done.set()
 
-    asker = Asker(node, metrics, _Nowhere(), login=SYSTEM)
+    requester = Requester(node, metrics, _Nowhere(), login=SYSTEM)
     # The first one fails if there is a root, which is the usual case.
     for op, second in ((Op.USER_ADD, hashed), (Op.USER_PASSWORD, hashed), (Op.USER_GRANT, ROOT)):
-        asker.ask(int(op), [ROOT, second], partial(take, op))
-    asker.send()
+        requester.request(int(op), [ROOT, second], partial(take, op))
+    requester.send_writes()
     with trio.move_on_after(_ANSWER_S):
         await is_done.wait()
-    asker.end()
+    requester.end()
     return refusals.get(Op.USER_PASSWORD, "the cluster does not answer")

@@ -11,9 +11,8 @@ import pytest
 
 from coord.errors import ApiError, DecodeError
 from coord.etcd.encoding import request_limits as decoding
-from coord.etcd.encoding.base import Protobuf
-from coord.etcd.encoding.json import Json
-from coord.etcd.encoding.protobuf import write
+from coord.etcd.encoding.json import JsonEncoding
+from coord.etcd.encoding.protobuf import ProtobufEncoding, write
 from coord.etcd.encoding.request_limits import FIELDS_AT_ONCE, TXN_LEVELS_MAX
 from coord.limits import SHORT_MESSAGE_BYTES
 from coord.mvcc.auth.store import user_empty
@@ -24,7 +23,7 @@ from .conftest import Ask
 from .rig import Rig, posted
 
 NO_NODE: Any = None
-PROTOBUF, JSON = Protobuf(NO_NODE), Json(NO_NODE)
+PROTOBUF, JSON = ProtobufEncoding(NO_NODE), JsonEncoding(NO_NODE)
 
 
 @pytest.mark.parametrize("path", ["kv/txn", "watch", "lease/keepalive", "lock/lock", "auth/authenticate"])

@@ -12,10 +12,8 @@ from coord.disk import RealDisk
 from coord.errors import DamageError, DataDirError
 from coord.etcd.encoding.protobuf import read, write
 from coord.etcd.files.bolt_reader import Pair, open_bolt
-from coord.etcd.files.counts import Counts
-from coord.etcd.files.from_etcd import EtcdSnapshot, EtcdView
+from coord.etcd.files.from_etcd import Counts, EtcdSnapshot, EtcdView, live_keys
 from coord.etcd.files.key_values import row_key
-from coord.etcd.files.living import living
 from coord.etcd.files.to_etcd import write_etcd
 from coord.mvcc.records import decode_record
 from coord.mvcc.restore import JUMP
@@ -79,7 +77,7 @@ def test_the_way_back_gives_the_same_rows(file: Path, tmp_path: Path) -> None:
 
 
 def test_only_the_last_values_of_living_keys_are_imported(file: Path) -> None:
-    found = {key: (value, lease) for key, value, lease in living(opened(file))}
+    found = {key: (value, lease) for key, value, lease in live_keys(opened(file))}
     assert len(found) == 503
     assert found[b"app/color"] == (b"green", 0)
     assert found[b"leased"][1]
@@ -93,7 +91,7 @@ def test_keys_with_a_lease_are_imported_last(tmp_path: Path) -> None:
         for revision, key, lease in ((2, b"leased", 7), (3, b"free", 0))
     ]
     file = made(tmp_path / "file", {b"key": rows, b"meta": []})
-    assert list(living(opened(file))) == [(b"free", b"", 0), (b"leased", b"", 7)]
+    assert list(live_keys(opened(file))) == [(b"free", b"", 0), (b"leased", b"", 7)]
 
 
 def etcd_file(path: Path, **buckets: list[Pair]) -> Path:

@@ -12,10 +12,10 @@ import grpc
 import pytest
 
 from coord.codec import encode
-from coord.etcd.encoding.base import Form, Protobuf
+from coord.etcd.encoding.base import Form
 from coord.etcd.encoding.chunked import Encoder, of_reply
-from coord.etcd.encoding.json import Json
-from coord.etcd.encoding.protobuf import read, write
+from coord.etcd.encoding.json import JsonEncoding
+from coord.etcd.encoding.protobuf import ProtobufEncoding, read, write
 from coord.etcd.services.unary import CALLS
 from coord.limits import MIB, REPLY_BYTES_MAX
 from coord.protocol.ops import Op
@@ -38,7 +38,7 @@ COUNT = REPLY_BYTES_MAX // MIB + 6
 RANGE = [b"big/", b"big0", 0, 0, 0, 0, False, False, False, 0, 0, 0, 0]
 
 
-@pytest.mark.parametrize("form", [Protobuf(FakeNode()), Json(FakeNode())], ids=["gRPC", "JSON"])
+@pytest.mark.parametrize("form", [ProtobufEncoding(FakeNode()), JsonEncoding(FakeNode())], ids=["gRPC", "JSON"])
 @pytest.mark.parametrize(
     ("method", "result"),
     [

@@ -8,7 +8,7 @@ import pytest
 import trio
 import trio.testing
 
-from coord.etcd.encoding.base import Protobuf
+from coord.etcd.encoding.protobuf import ProtobufEncoding
 from coord.etcd.services.large_response import LargeAnswer
 from coord.limits import LARGE_ANSWER_STALL_S
 from coord.node.reads.views import Views
@@ -26,7 +26,7 @@ class Connection:
 
     def __init__(self) -> None:
         self.node = FakeNode()
-        self.form = Protobuf(self.node)
+        self.form = ProtobufEncoding(self.node)
         self.statuses: dict[int, int] = {}
 
     def begin_message(self, stream: int, size_bytes: int) -> None: ...

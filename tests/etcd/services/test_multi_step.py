@@ -10,8 +10,7 @@ import pytest
 
 from coord.codec import encode
 from coord.errors import NotFound
-from coord.etcd.encoding.base import Protobuf
-from coord.etcd.encoding.protobuf import read, write
+from coord.etcd.encoding.protobuf import ProtobufEncoding, read, write
 from coord.etcd.services.concurrency import Lock, Observe
 from coord.mvcc.auth.store import ANONYMOUS
 from coord.node.clients.replies import reply_error, reply_value
@@ -60,7 +59,7 @@ class Connection:
     """The part of a connection that a call uses."""
 
     def __init__(self, node: FakeNode) -> None:
-        self.node, self.metrics, self.form = node, Metrics(), Protobuf(node)
+        self.node, self.metrics, self.form = node, Metrics(), ProtobufEncoding(node)
         self.told: list[Any] = []
         self.call: Any = None
         self.login = ANONYMOUS

@@ -113,8 +113,8 @@ async def removed_by_itself(trial: Trial) -> AsyncIterator[tuple[Node, Node, lis
     Yields both nodes, the client's replies, and a function that releases the answer.
     """
     leading, gone = trial.nodes[await trial.leader()], trial.nodes.pop(trial.followers()[0])
-    send, held, answers = leading.calls.send, list[PeerMessage](), list[Any]()
-    leading.calls.send = held.extend
+    send, held, answers = leading.leader_proxy.send, list[PeerMessage](), list[Any]()
+    leading.leader_proxy.send = held.extend
 
     async def ask() -> None:
         try:

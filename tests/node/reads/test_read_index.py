@@ -70,26 +70,26 @@ class Rig:
 def test_a_read_that_arrives_during_a_round_waits_for_the_next() -> None:
     rig = Rig()
     rig.ask(1)
-    first = rig.reader.wants_round()
+    first = rig.reader.start_read_index()
     rig.ask(2)
-    assert rig.reader.wants_round() == 0
+    assert rig.reader.start_read_index() == 0
     rig.confirm(first)
     assert set(rig.answers) == {1}
-    rig.confirm(rig.reader.wants_round())
+    rig.confirm(rig.reader.start_read_index())
     assert set(rig.answers) == {1, 2}
 
 
 def test_a_lost_round_gives_its_reads_back_in_their_order_and_paces_the_next() -> None:
     rig = Rig()
     rig.ask(1, 2)
-    first = rig.reader.wants_round()
+    first = rig.reader.start_read_index()
     rig.ask(3)
     rig.reader.lost([first, 99])
     assert [read.request_id for read in rig.reader.waiting] == [1, 2, 3]
-    assert rig.reader.wants_round() == 0, "not before a tick, lest a leader that cannot confirm is asked in a loop"
+    assert rig.reader.start_read_index() == 0, "not before a tick, lest a leader that cannot confirm is asked in a loop"
     assert not rig.reader.turn()
     rig.tick()
-    second = rig.reader.wants_round()
+    second = rig.reader.start_read_index()
     assert second not in (0, first)
     rig.confirm(first)
     assert rig.answers == {}, "the round that was lost confirms nothing"
@@ -101,11 +101,11 @@ def test_a_round_that_nobody_answers_is_started_anew() -> None:
     """The message that asked for it, or its answer, may have been lost."""
     rig = Rig()
     rig.ask(1)
-    first = rig.reader.wants_round()
+    first = rig.reader.start_read_index()
     rig.tick(0.3)
-    assert rig.reader.wants_round() == 0
+    assert rig.reader.start_read_index() == 0
     rig.tick(0.3)
-    second = rig.reader.wants_round()
+    second = rig.reader.start_read_index()
     assert second not in (0, first)
     rig.confirm(second)
     assert rig.answers == {1: "served"}
@@ -114,9 +114,9 @@ def test_a_round_that_nobody_answers_is_started_anew() -> None:
 def test_a_confirmed_round_that_waits_for_apply_is_not_started_anew() -> None:
     rig = Rig()
     rig.ask(1)
-    rig.confirm(rig.reader.wants_round(), index=7)
+    rig.confirm(rig.reader.start_read_index(), index=7)
     rig.tick(3)
-    assert rig.reader.wants_round() == 0
+    assert rig.reader.start_read_index() == 0
     assert rig.answers == {}
 
 
@@ -124,12 +124,12 @@ def test_without_a_leader_reads_wait_and_end_with_the_reason() -> None:
     rig = Rig(has_leader=False)
     rig.ask(1, within_s=2.0)
     rig.ask(2, within_s=9.0)
-    assert rig.reader.wants_round() == 0
+    assert rig.reader.start_read_index() == 0
     assert not rig.reader.turn()
     rig.tick(3)
     assert rig.answers == {1: "etcdserver: no leader: n1 waits for n2"}
     rig.has_leader = True
-    rig.confirm(rig.reader.wants_round())
+    rig.confirm(rig.reader.start_read_index())
     assert rig.answers[2] == "served"
 
 
@@ -138,26 +138,26 @@ def test_a_member_without_a_leader_refuses_what_has_waited_for_an_election_timeo
     rig = Rig(has_leader=False)
     own: list[int] = []
     rig.reader.linearizable(Read(NOBODY, 0, float("inf"), lambda: own.append(1)))
-    rig.reader.leaderless(rig.now, 1.0)
+    rig.reader.fail_leaderless(rig.now, 1.0)
     rig.ask(1)
     for _ in range(20):
         rig.tick(0.05)
-        rig.reader.leaderless(rig.now, 1.0)
+        rig.reader.fail_leaderless(rig.now, 1.0)
     assert rig.answers == {}
     rig.ask(2)
     for _ in range(21):
         rig.tick(0.05)
-        rig.reader.leaderless(rig.now, 1.0)
+        rig.reader.fail_leaderless(rig.now, 1.0)
     assert rig.answers == {1: "etcdserver: no leader: n1 waits for n2"}
     rig.has_leader = True
-    rig.confirm(rig.reader.wants_round())
+    rig.confirm(rig.reader.start_read_index())
     assert own == [1]
     assert rig.answers[2] == "served"
     # The next time without a leader starts a new timeout.
     rig.has_leader = False
     rig.ask(3)
     rig.now += 100
-    rig.reader.leaderless(rig.now, 1.0)
+    rig.reader.fail_leaderless(rig.now, 1.0)
     assert 3 not in rig.answers
 
 
@@ -175,13 +175,13 @@ def test_a_reader_on_hold_looks_at_nothing_and_serves_what_was_begun_anew() -> N
 
     client_read = Read(NOBODY, 5, rig.now + 60, slices)
     rig.reader.linearizable(client_read)
-    rig.confirm(rig.reader.wants_round())
+    rig.confirm(rig.reader.start_read_index())
     assert runs == ["begun"]
-    rig.reader.hold()
+    rig.reader.pause()
     rig.ask(1)
     assert not rig.reader.turn()
     assert runs == ["begun"]
-    rig.reader.go_on()
+    rig.reader.resume()
     while "ended" not in runs:
         rig.reader.turn()
     assert runs == ["begun", "begun", "ended"]

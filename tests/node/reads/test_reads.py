@@ -247,7 +247,7 @@ def test_rounds_of_the_nodes_own_find_room_when_clients_fill_the_queue(monkeypat
         for request_id in range(1, 9):
             node.request(client, request_id, Method.RANGE, 0, [b"a"])
         served: list[int] = []
-        node.after_round(lambda: served.append(1))
+        node.after_read_index(lambda: served.append(1))
         release()
         await trio.testing.wait_all_tasks_blocked()
         assert served == [1]

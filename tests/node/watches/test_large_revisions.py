@@ -29,7 +29,7 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
         "delivery.WATCH_MATCHES_MAX": 30,
         "delivery.WATCH_FRAGMENT_BYTES": 5_000,
         "pieces.WATCH_SLICE_RECORDS": 8,
-        "pieces.WATCH_PIECES_KEPT_BYTES": 12_000,
+        "pieces.WATCH_FRAGMENT_CACHE_BYTES": 12_000,
         "transfers.WATCH_SLICE_RECORDS": 8,
         "late.WATCH_SLICE_RECORDS": 8,
         "spans._STEP": 16,
@@ -94,7 +94,7 @@ def test_a_large_delete_comes_as_fast_as_the_client_reads(is_past: bool, count: 
             deleted(revision, keys, size) + later for keys in (KEYS[:count], KEYS[:count], KEYS[:10])
         ]
         assert reader.most_bytes < reader.room_bytes + 25_000
-        assert node.watches.late_count == 0
+        assert node.watches.unsynced_count == 0
 
     play(scenario)
 
@@ -133,7 +133,7 @@ def test_a_client_that_does_not_read_holds_up_no_other() -> None:
         await trio.sleep(1)
         assert (len(received(other, same)), len(received(other, apart))) == (300, 1)
         node.forget(stuck)
-        assert node.watches.late_count == 0
+        assert node.watches.unsynced_count == 0
         assert not node.watches.late.transfers._queues
 
     play(scenario)
@@ -258,7 +258,7 @@ def test_random_watches_get_exactly_what_happened(seed: int) -> None:
         for client, watch_id, key, end, start in watches:
             wanted = [one for one in happened if one[0] >= start and key <= one[2] < (end or key + b"\0")]
             assert [event[:3] for event in received(client, watch_id)] == wanted
-        assert node.watches.late_count == 0
+        assert node.watches.unsynced_count == 0
 
     async def act(node: Node, client: SimClient, watches: list[Any]) -> None:
         draw = chance.random()
@@ -273,7 +273,7 @@ def test_random_watches_get_exactly_what_happened(seed: int) -> None:
             client, watch_id, *_ = watches.pop(chance.randrange(len(watches)))
             await client.request(Method.WATCH_CANCEL, [watch_id])
         elif draw < 0.12:
-            node.watches.hold()
+            node.watches.pause()
             node.watches.after_install(node.revision)
         await trio.sleep(chance.choice([0, 0, 0, 0, 0.0005]))
 

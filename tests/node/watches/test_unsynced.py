@@ -54,7 +54,7 @@ def test_catching_up_stops_when_the_client_has_enough() -> None:
         assert reader.most_bytes < 80_000
         assert revisions(reader, one) == list(range(2, 102))
         assert revisions(reader, two) == list(range(50, 102))
-        assert node.watches.late_count == 0
+        assert node.watches.unsynced_count == 0
 
     play(scenario)
 
@@ -80,7 +80,7 @@ def test_more_late_watches_than_one_scan_takes_all_get_everything(monkeypatch: p
         for client, watch_id, start, key in found:
             wanted = [revision for revision in range(2, 62) if (revision - 2) % 3 == key and revision >= start]
             assert revisions(client, watch_id) == wanted + [62] * (key == 0)
-        assert node.watches.late_count == 1
+        assert node.watches.unsynced_count == 1
 
     play(scenario)
 
@@ -108,14 +108,14 @@ def test_a_connection_with_many_watches_leaves_in_slices() -> None:
         node.forget(goes)
         node.forget(late)
         assert node.watches.watch_count == 1
-        assert node.watches.late_count == 0
+        assert node.watches.unsynced_count == 0
         await stays.put(b"k1999", b"v")
         await stays.put(b"k", b"v")
         assert node.loop.passes - passes > 5
         await trio.sleep(1)
         assert revisions(stays, one) == [2, 4]
         assert goes.notifications == []
-        assert node.watches.late_count == 0
+        assert node.watches.unsynced_count == 0
         assert list(node.watches.current._index.match(b"k7")) == []
 
     play(scenario)

@@ -220,7 +220,7 @@ def test_a_watch_from_a_compacted_start_is_made_and_then_ended_with_the_revision
             await trio.testing.wait_all_tasks_blocked()
             assert client.notifications == [[2, [5], 8, ""]]
             client.notifications.clear()
-            assert node.watches.watch_count == node.watches.late_count == 0
+            assert node.watches.watch_count == node.watches.unsynced_count == 0
             assert await client.request(Method.WATCH_CANCEL, [5]) is False
         _, start = await watch(client, b"k", b"", 8)
         assert start == 8
@@ -236,11 +236,11 @@ def test_a_slow_client_falls_back_to_history_and_misses_nothing() -> None:
         for number in range(30):
             await client.put(b"k", b"%d" % number)
         assert events(client, one) == []
-        assert node.watches.late_count == 1
+        assert node.watches.unsynced_count == 1
         client.slow = False
         await trio.sleep(1)
         assert [value for *_, value in events(client, one)] == [b"%d" % number for number in range(30)]
-        assert node.watches.late_count == 0
+        assert node.watches.unsynced_count == 0
 
     play(scenario)
 
@@ -292,8 +292,8 @@ def test_progress_says_no_less_than_the_events_before_it() -> None:
             answered.append(max(revision for _, _, revision, *_ in client.notifications))
             answered.append(revision)
 
-        node.watches.when_current(client, node.seams.clock() + 5, answer)
-        node.watches.hold()
+        node.watches.when_synced(client, node.seams.clock() + 5, answer)
+        node.watches.pause()
         for number in range(3):
             await client.put(b"k", b"%d" % number)
         node.watches.after_install(1)
@@ -449,7 +449,7 @@ def test_a_client_that_leaves_when_its_watch_is_refused_costs_no_other_its_event
         await watch(leaving, b"a")
         await watch(leaving, b"b")
         watch_id, _ = await watch(staying, b"a")
-        node.watches.judge(lambda watch: "no right" if watch.sink is leaving else "")
+        node.watches.cancel_denied(lambda watch: "no right" if watch.sink is leaving else "")
         assert node.watches.watch_count == 1
         await staying.put(b"a", b"x")
         assert events(staying, watch_id) == [(2, 0, b"a", b"x")]

@@ -7,7 +7,7 @@ from typing import Any
 import trio
 
 from coord.node.node import Node
-from coord.node.watches.delivery import Life, Watch
+from coord.node.watches.watcher import Life, Watch
 from coord.protocol.ops import Method, Op
 from coord.testing.sim.node import SimClient, SimHost
 from tests.node.conftest import play
@@ -26,7 +26,7 @@ async def jump(node: Node, writer: SimClient, puts: int, compact: int = 0) -> No
     """Change the state without sending events to watches, as a snapshot does."""
     await trio.testing.wait_all_tasks_blocked()
     before = node.revision
-    node.watches.hold()
+    node.watches.pause()
     for number in range(puts):
         await writer.put(b"k%d" % (number % 2), b"v")
     if compact:
@@ -47,7 +47,7 @@ def test_each_watch_goes_on_from_its_own_last_revision() -> None:
         past = await watch(client, b"k", b"l", 2)
         await client.put(b"k0", b"v")
         await jump(node, client, 4)
-        assert node.watches.late_count == 0
+        assert node.watches.unsynced_count == 0
         await client.put(b"k0", b"v")
         assert revisions(client, one) == [3, 4, 6, 8]
         assert revisions(client, both) == [3, 4, 5, 6, 7, 8]
@@ -63,7 +63,7 @@ def test_what_was_applied_and_not_yet_given_out_is_not_lost() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         one = await watch(client, b"k", b"l")
-        node.watches.hold()
+        node.watches.pause()
         for _ in range(3):
             await client.put(b"k", b"v")
         assert revisions(client, one) == []

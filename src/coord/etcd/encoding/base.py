@@ -5,13 +5,9 @@ from __future__ import annotations
 from collections.abc import Generator, Iterator, Sequence
 from typing import Any, ClassVar, Protocol
 
-from attrs import define
-
 from coord.errors import DecodeError
-from coord.etcd.encoding.protobuf import Message, read, reading, varint, write, write_found
-from coord.etcd.encoding.schema import MESSAGES, Field
-from coord.etcd.status import INTERNAL
-from coord.node.ports import NodePort
+from coord.etcd.encoding.protobuf import Message
+from coord.etcd.encoding.schema import Field
 
 
 class Form(Protocol):
@@ -61,77 +57,3 @@ class Form(Protocol):
 
     def events(self, revision: int, watches: Sequence[int], events: Message) -> Iterator[bytes]:
         """Yield a `WatchResponse` for each watch that gets the same events."""
-
-
-@define
-class Protobuf:
-    """The encoding for gRPC. Most of a header is encoded only when it changes."""
-
-    node: NodePort
-    _context: tuple[int, int, int] = (-1, -1, -1)
-    _before: bytes = b""
-    _behind: bytes = b""
-    _revision: int = -1
-    _header: bytes = b""
-    """The last header. Answers that are sent together share it."""
-
-    separator: ClassVar[bytes] = b""
-    read = staticmethod(read)
-    reading = staticmethod(reading)
-    write = staticmethod(write)
-
-    def unreadable(self, error: DecodeError) -> tuple[int, str]:
-        """See `Form`. The text is that of Go's servers."""
-        return INTERNAL, f"grpc: error unmarshalling request: {error}"
-
-    def header(self, revision: int) -> bytes:
-        """See `Form`."""
-        context = self.node.context
-        if context == self._context and revision == self._revision:
-            return self._header
-        if context != self._context:
-            self._context = cluster, term, _ = context
-            self._before = write("ResponseHeader", [cluster, self.node.member_id])
-            self._behind = write("ResponseHeader", [0, 0, 0, term])
-        stated = b"\x18" + varint(revision) if revision else b""
-        self._revision, self._header = revision, b"".join((self._before, stated, self._behind))
-        return self._header
-
-    def only_header(self, revision: int) -> bytes:
-        """See `Form`."""
-        header = self.header(revision)
-        return b"\x0a" + varint(len(header)) + header
-
-    def only_key(self, data: bytes) -> bytes:
-        """See `Form`."""
-        size = len(data) - 2
-        return data[2:] if 0 < size < 0x80 and data[0] == 0x0A and data[1] == size else b""
-
-    def found(self, revision: int, record: Message) -> bytes:
-        """See `Form`."""
-        return write_found(self.header(revision), record)
-
-    def field(self, name: str, place: int, value: Any) -> bytes:
-        """See `Form`."""
-        values: Message = [None] * len(MESSAGES[name])
-        values[place] = value
-        return write(name, values)
-
-    def items(self, name: str, place: int, items: Sequence[Any]) -> bytes:
-        """See `Form`. Encoded parts of a message can simply be joined."""
-        return self.field(name, place, items)
-
-    def around_items(self, field: Field) -> tuple[bytes, bytes]:
-        """See `Form`."""
-        return b"", b""
-
-    def around_message(self, field: Field | None, size_bytes: int) -> tuple[bytes, bytes]:
-        """See `Form`."""
-        return b"" if field is None else varint(field.number << 3 | 2) + varint(size_bytes), b""
-
-    def events(self, revision: int, watches: Sequence[int], events: Message) -> Iterator[bytes]:
-        """See `Form`. The events are encoded once."""
-        tail = write("WatchResponse", [None, 0, False, False, 0, "", False, events])
-        header = self.only_header(revision)
-        for watch_id in watches:
-            yield b"%b\x10%b%b" % (header, varint(watch_id), tail) if watch_id else header + tail

@@ -36,7 +36,7 @@ _BLANKS: Final = b" \t\r\n"
 
 
 @define
-class Json:
+class JsonEncoding:
     """The encoding of the JSON gateway: see `Form`."""
 
     node: NodePort

@@ -13,8 +13,7 @@ from coord.errors import DamageError, DataDirError, DecodeError
 from coord.etcd.encoding.protobuf import read
 from coord.etcd.files.auth import permissions_of
 from coord.etcd.files.bolt_reader import Bolt, Pair
-from coord.etcd.files.counts import Counts
-from coord.etcd.files.key_values import read_row_key, record_of
+from coord.etcd.files.key_values import read_key_value, read_row_key, record_of
 from coord.limits import LEASE_TTL_S_MAX, USER_NAME_BYTES_MAX
 from coord.mvcc.auth.rows import StoredAuth, User
 from coord.mvcc.backend import Table
@@ -29,6 +28,19 @@ from coord.store.snapshot.file import Packing, Read, no_rest
 FINISHED: Final = b"finishedCompactRev"
 _GRANTED: Final = 1
 """The index at which all leases count as granted. It is that of the view."""
+
+
+@define
+class Counts:
+    """How many rows of each kind there are. `changes` are those of keys, with all that history has."""
+
+    changes: int = 0
+    leases: int = 0
+    users: int = 0
+    roles: int = 0
+
+    def __str__(self) -> str:
+        return f"{self.changes} changes, {self.leases} leases, {self.users} users, {self.roles} roles"
 
 
 @define
@@ -176,3 +188,38 @@ def joined(pieces: Iterable[bytes]) -> Read:
         return data[:length]
 
     return take
+
+
+def live_keys(bolt: Bolt) -> Iterator[tuple[bytes, bytes, int]]:
+    """Yield `(key, value, lease)` of each key that exists.
+
+    Keys with a lease come last, because nobody renews their leases before a long import has ended. The file is read up
+    to three times. In between, only the place of each key's last change is in memory.
+    """
+    bucket = bolt.buckets().get(b"key", b"")
+    newest: dict[int, int] = {}
+    place = 0
+    try:
+        for rows in bolt.pairs(bucket):
+            for _, value in rows:
+                # A hash is enough to tell keys apart, and is small. The keys could be large.
+                newest[hash(read_key_value(value)[0])] = place
+                place += 1
+        has_leased = False
+        for is_leased in (False, True):
+            if is_leased and not has_leased:
+                break
+            place = 0
+            for rows in bolt.pairs(bucket):
+                for _, value in rows:
+                    key, _, version, lease, content = read_key_value(value)
+                    # The row of a delete has no version.
+                    if version and newest[hash(key)] == place:
+                        has_leased |= bool(lease)
+                        if bool(lease) == is_leased:
+                            yield key, content, lease
+                    place += 1
+    except DecodeError as error:
+        raise DamageError(
+            f"{bolt.name} is damaged in row {place} of its keys: {error}; take the snapshot again"
+        ) from error

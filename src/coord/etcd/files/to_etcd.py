@@ -13,8 +13,7 @@ from coord.disk import File
 from coord.etcd.encoding.protobuf import write
 from coord.etcd.files.auth import notes_for_etcd, role_rows, user_rows
 from coord.etcd.files.bolt_writer import BoltWriter
-from coord.etcd.files.counts import Counts
-from coord.etcd.files.from_etcd import FINISHED
+from coord.etcd.files.from_etcd import FINISHED, Counts
 from coord.etcd.files.key_values import row_key, rows_of
 from coord.mvcc.auth.rows import StoredAuth
 from coord.mvcc.backend import Table

@@ -69,7 +69,7 @@ class KeepAlive(CallStream):
     def asked(self, request: list[Any]) -> None:
         """See `CallStream`."""
         self._waiting += 1
-        self._asker.ask(int(Method.LEASE_KEEP_ALIVE), [request], self._answered)
+        self._asker.request(int(Method.LEASE_KEEP_ALIVE), [request], self._answered)
 
     def _answered(self, revision: int, result: Any, error: ApiError | None) -> None:
         self._waiting -= 1

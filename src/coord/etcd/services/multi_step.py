@@ -15,7 +15,7 @@ from attrs import frozen
 
 from coord.codec import decode_trusted
 from coord.errors import ApiError, Unavailable
-from coord.etcd.requester import Asker
+from coord.etcd.requester import Requester
 from coord.etcd.services.handler import CallStream
 from coord.etcd.status import UNAVAILABLE, UNKNOWN, status_of
 from coord.protocol.ops import Method, Notification
@@ -72,8 +72,8 @@ class Program(CallStream):
     def __init__(self, connection: EtcdConnection, stream: int, metadata: Mapping[str, str]) -> None:
         super().__init__(connection, stream, metadata)
         self._login = connection.asker_of(metadata).login if self.needs_login else connection.login
-        self._asker = Asker(connection.node, connection.metrics, self, login=self._login)
-        self._watching: Asker | None = None
+        self._asker = Requester(connection.node, connection.metrics, self, login=self._login)
+        self._watching: Requester | None = None
         """For the watch of an `AwaitChange`. It ends with the watch."""
         self._steps: Steps[None] | None = None
         self._come: tuple[Any, Exception | None] | None = None
@@ -149,18 +149,18 @@ class Program(CallStream):
 
     def _take(self, step: Ask | AwaitChange | Pause) -> None:
         if isinstance(step, Ask):
-            self._asker.ask(step.code, step.arguments, self._answered)
-            self._asker.send()
+            self._asker.request(step.code, step.arguments, self._answered)
+            self._asker.send_writes()
         elif isinstance(step, Pause):
             trio.lowlevel.spawn_system_task(self._sleep, step.seconds, name="coord.etcd.pause")
         elif self.is_gone:
             self._come = None, Gone()
         else:
             connection = self.connection
-            self._watching = Asker(connection.node, connection.metrics, self, self._notified, self._login)
+            self._watching = Requester(connection.node, connection.metrics, self, self._notified, self._login)
             # With `fragment`, a revision of any size is no more than its first piece here.
             arguments = [step.key, step.range_end, step.since, 0, step.only_deletes, False, False, False, True]
-            self._watching.ask(Method.WATCH_CREATE, arguments, self._created)
+            self._watching.request(Method.WATCH_CREATE, arguments, self._created)
 
     async def _sleep(self, seconds: float) -> None:
         await trio.sleep(seconds)

@@ -11,15 +11,15 @@ from coord.codec import array_head, decode_trusted
 from coord.errors import ApiError, Code, InvalidArgument, PermissionDenied, Unauthenticated, too_many_requests
 from coord.etcd.encoding.protobuf import Message
 from coord.etcd.encoding.schema import MESSAGES
-from coord.etcd.requester import Asker
+from coord.etcd.requester import Requester
 from coord.etcd.services.handler import CallStream
 from coord.etcd.services.unary import key_value
 from coord.etcd.status import UNAVAILABLE, status_of
 from coord.limits import KIB, MIB, REQUESTS_OPEN_PER_CONNECTION, WATCHES_PER_CONNECTION
 from coord.mvcc.auth.store import user_empty
-from coord.node.watches.delivery import Watch
 from coord.node.watches.fragments import Piece
 from coord.node.watches.large_revisions import Steps, WriteRevision, with_last
+from coord.node.watches.watcher import Watch
 from coord.protocol.ops import Method, Notification
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ _ENDED: Final = ("etcdserver: permission denied", "etcdserver: invalid auth toke
 _CUT: Final = "coord: a watch ended in the middle of a large revision: watch again"
 
 
-class _Watcher(Asker):
+class _Watcher(Requester):
     """A `Sink` that writes large revisions itself."""
 
     __slots__ = ("write_revision",)
@@ -47,7 +47,7 @@ class _Watcher(Asker):
 
 
 class WatchStream(CallStream):
-    """The watches of one stream. Each stream has its own watch ids, so it needs its own `Asker`.
+    """The watches of one stream. Each stream has its own watch ids, so it needs its own `Requester`.
 
     Each watch has messages of its own. They are made only when the stream has room, because one event for 100 000
     watches could take all memory.
@@ -99,11 +99,11 @@ class WatchStream(CallStream):
                 return
             no_put, no_delete = 0 in filters, 1 in filters
             arguments = [key, range_end, start, watch_id, no_put, no_delete, prev_kv, progress_notify, fragment]
-            self._asker.ask(Method.WATCH_CREATE, arguments, partial(self._created, start))
+            self._asker.request(Method.WATCH_CREATE, arguments, partial(self._created, start))
         elif cancel is not None:
-            self._asker.ask(Method.WATCH_CANCEL, cancel, partial(self._left, cancel[0]))
+            self._asker.request(Method.WATCH_CANCEL, cancel, partial(self._left, cancel[0]))
         elif progress is not None:
-            self._asker.ask(Method.WATCH_PROGRESS, [], self._told)
+            self._asker.request(Method.WATCH_PROGRESS, [], self._told)
 
     def _respond(self, revision: int, ids: Iterable[int], *rest: Any) -> None:
         self._tell_events()

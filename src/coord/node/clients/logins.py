@@ -28,7 +28,7 @@ from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_ok, reply_value
 from coord.node.ports import Log, Sink, Worker
 from coord.node.reads.reader import Read, Reader, Serve
-from coord.node.watches.delivery import Watch
+from coord.node.watches.watcher import Watch
 from coord.protocol.id_run import Ids
 from coord.protocol.ops import Method, Op, Settled
 from coord.protocol.passwords import NOBODYS, SALT_BYTES, hash_password, is_password
@@ -138,7 +138,7 @@ class Logins:
         # A crowd needs no read rounds. If its password has just changed, these logins end as their tokens would. But a
         # right password must not overtake the guesses before it, or they would not count.
         is_quick = is_known and self._lines.get(name, (0, 0.0))[1] < self.clock()
-        if self.reader.is_led and not is_quick:
+        if self.reader.can_read_index and not is_quick:
             self.reader.linearizable(read)
         else:
             # Whoever looks after a cluster without a leader must be able to log in.

@@ -97,7 +97,7 @@ class PeerSide:
         node = self.node
         for message in messages:
             if isinstance(message, (Call, CallReply)):
-                node.calls.take(message)
+                node.leader_proxy.receive(message)
             elif isinstance(message, SpaceReport):
                 node.space.take(message)
             elif isinstance(message, StateReport):
@@ -151,7 +151,7 @@ class PeerSide:
     def link_broken(self, member: int, is_refused: bool) -> None:
         """See `PeerHandler`."""
         node = self.node
-        node.calls.link_broken(member)
+        node.leader_proxy.link_broken(member)
         if not node.peers.is_linked(member):
             # What was sent to the member may be lost. If only the other link ended, at most an answer is lost, and
             # apply tells the outcome.

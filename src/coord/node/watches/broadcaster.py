@@ -33,11 +33,12 @@ from coord.mvcc.apply_result import RawEvent
 from coord.mvcc.machine import StateMachine
 from coord.node.clients.outbox import Outbox
 from coord.node.ports import Log, Sink
-from coord.node.watches.delivery import Audience, Delivery, Life, Watch
+from coord.node.watches.delivery import Delivery
 from coord.node.watches.progress import Asked, Progress
 from coord.node.watches.spans import WHOLE, Span, find_spans
 from coord.node.watches.synced import CurrentWatches
 from coord.node.watches.unsynced import LateWatches
+from coord.node.watches.watcher import Audience, Life, Watch
 
 _DETACHED_PER_LOOK = 256
 _LATE_PER_LOOK = 4096
@@ -82,7 +83,7 @@ class Broadcaster:
         self.progress = Progress(self._lives, self.late, self.delivery, self.clock, self.progress_interval_s)
 
     @property
-    def late_count(self) -> int:
+    def unsynced_count(self) -> int:
         """How many watches are fed from history."""
         return self.late.count
 
@@ -169,7 +170,7 @@ class Broadcaster:
         self._next_ids.pop(sink, None)
         self.progress.forget(sink)
 
-    def when_current(self, sink: Sink, deadline: float, answer: Callable[[int | None], None]) -> None:
+    def when_synced(self, sink: Sink, deadline: float, answer: Callable[[int | None], None]) -> None:
         """Call `answer(revision)` after every event up to `revision` on all watches of `sink` (S30).
 
         If a watch still lags at the deadline, or the member is still behind the start of all, call `answer(None)`.
@@ -177,7 +178,7 @@ class Broadcaster:
         self.progress.asked.append(Asked(sink, self.machine.revision, deadline, answer))
         self.wake()
 
-    def tell_all(self) -> None:
+    def notify_progress(self) -> None:
         """Tell every client how far its watches have come, even if they get no events. Call it at a compaction.
 
         S30: otherwise a watch on something that seldom changes would resume from its last event, below the compacted
@@ -207,7 +208,7 @@ class Broadcaster:
         self._is_behind = bool(self._inbox or self._unsent)
         return goes_on or was_full or self._is_behind or bool(self._leaving or self.progress.untold)
 
-    def sweep(self) -> None:
+    def notify_idle(self) -> None:
         """Tell idle watches that asked for it how far they have come. Call it about once a second."""
         if not self.is_held and self._is_level:
             self.progress.sweep(self._given)
@@ -228,7 +229,7 @@ class Broadcaster:
             self._leave(sink)
         self.wake()
 
-    def judge(self, why_not: Callable[[Watch], str]) -> None:
+    def cancel_denied(self, why_not: Callable[[Watch], str]) -> None:
         """End the watches that are no longer allowed. `why_not` returns the reason, or an empty string."""
         for sink, life in list(self._lives.items()):
             for watch in list(life.watches.values()):
@@ -255,7 +256,7 @@ class Broadcaster:
         self.late.transfers.end_below(revision)
         return True
 
-    def hold(self) -> None:
+    def pause(self) -> None:
         """Stop looking at the state until `after_install`, because it is being replaced."""
         self.is_held = True
 

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from attrs import define, field
 
-from coord.limits import WATCH_PIECES_KEPT_BYTES, WATCH_SLICE_RECORDS
+from coord.limits import WATCH_FRAGMENT_CACHE_BYTES, WATCH_SLICE_RECORDS
 from coord.mvcc.history import events_of, read_slice
 from coord.node.watches.delivery import Delivery
 from coord.node.watches.spans import Keys, Span, key_of
@@ -90,7 +90,7 @@ class Pieces:
     def _keep(self, query: Query, sub: int, piece: Piece) -> None:
         self._kept[query, sub] = piece
         self._kept_bytes += len(piece.events()) + _OVERHEAD_BYTES
-        while self._kept_bytes > WATCH_PIECES_KEPT_BYTES and len(self._kept) > 1:
+        while self._kept_bytes > WATCH_FRAGMENT_CACHE_BYTES and len(self._kept) > 1:
             oldest = self._kept.pop(next(iter(self._kept)))
             self._kept_bytes -= len(oldest.events()) + _OVERHEAD_BYTES
             oldest.kept = None

@@ -13,9 +13,10 @@ from attrs import define, field
 
 from coord.limits import MIB, REPLY_BYTES_MAX, WATCH_HOLD_IDLE_S, WATCH_HOLD_S_MAX, WATCH_SLICE_RECORDS
 from coord.node.ports import Sink
-from coord.node.watches.delivery import Delivery, Watch
+from coord.node.watches.delivery import Delivery
 from coord.node.watches.fragments import Piece, Pieces, Query
 from coord.node.watches.spans import Span
+from coord.node.watches.watcher import Watch
 
 Steps = Generator[bool, None, str | None]
 """Yields True after each step, and False while the client has to read first. Returns a reason if it gives up."""

@@ -11,8 +11,9 @@ from itertools import islice
 from attrs import define, field, frozen
 
 from coord.node.ports import Sink
-from coord.node.watches.delivery import Delivery, Life
+from coord.node.watches.delivery import Delivery
 from coord.node.watches.unsynced import LateWatches
+from coord.node.watches.watcher import Life
 
 _TOLD_PER_TURN = 256
 _TELL_INTERVAL_S = 30.0

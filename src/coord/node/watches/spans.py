@@ -10,7 +10,7 @@ from coord.limits import WATCH_SLICE_RECORDS
 from coord.mvcc.backend import Backend, Position
 from coord.mvcc.history import read_slice
 from coord.mvcc.watch_index import WatchIndex
-from coord.node.watches.delivery import Watch
+from coord.node.watches.watcher import Watch
 
 Keys = tuple[bytes, bytes]
 """The key and the `range_end` of a watch."""

@@ -15,7 +15,8 @@ from attrs import define, field
 from coord.mvcc.apply_result import RawEvent
 from coord.mvcc.watch_index import WatchIndex
 from coord.node.ports import Sink
-from coord.node.watches.delivery import Audience, Watch, receivers_of
+from coord.node.watches.delivery import receivers_of
+from coord.node.watches.watcher import Audience, Watch
 
 
 @define

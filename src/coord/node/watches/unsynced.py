@@ -20,9 +20,10 @@ from coord.limits import (
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.watch_index import WatchIndex
 from coord.node.ports import Sink
-from coord.node.watches.delivery import Delivery, Watch, receivers_of
+from coord.node.watches.delivery import Delivery, receivers_of
 from coord.node.watches.large_revisions import Transfers
 from coord.node.watches.spans import WHOLE, find_spans
+from coord.node.watches.watcher import Watch
 
 
 @define

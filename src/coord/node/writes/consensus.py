@@ -90,7 +90,7 @@ class Consensus:
     log: Log
     wake: Callable[[], None]
     outlets: Outlets
-    wants_round: Callable[[], int]
+    start_read_index: Callable[[], int]
     """Returns the id of a new round if reads wait for one, else 0."""
     has_space: Callable[[int], bool]
     """Tells whether the store may grow by so many bytes. Called only for frames that do that."""
@@ -188,7 +188,7 @@ class Consensus:
         if self._inbox:
             self._take_all()
         self.forwarder.turn()
-        if round_id := self.wants_round():
+        if round_id := self.start_read_index():
             raft.read_index(round_id)
         self.hand_on()
         return not is_drained

@@ -20,9 +20,7 @@ from coord.client.sync.client import BlockingClient
 from coord.disk import RealDisk, RealFile
 from coord.errors import DamageError, NodeError
 from coord.etcd.files.bolt_reader import open_bolt
-from coord.etcd.files.counts import Counts
-from coord.etcd.files.from_etcd import EtcdSnapshot, EtcdView, joined
-from coord.etcd.files.living import living
+from coord.etcd.files.from_etcd import Counts, EtcdSnapshot, EtcdView, joined, live_keys
 from coord.etcd.files.to_etcd import write_etcd
 from coord.mvcc.auth.rows import StoredAuth
 from coord.mvcc.backend import Table
@@ -71,7 +69,7 @@ def import_etcd(name: str, settings: Settings, is_trial: bool) -> Done:
         with settings.client(exactly_once=True) as client:
             with batch(client) as changes:
                 missing = Leases(changes, leases.__getitem__, set(client.leases() if leases else ()))
-                done = bring(client, changes, living(bolt), is_trial, missing, existing_keys(client))
+                done = bring(client, changes, live_keys(bolt), is_trial, missing, existing_keys(client))
                 # Also those without keys. A session that holds no lock at the moment has such a lease.
                 for lease in () if is_trial else leases:
                     missing.need(lease)
