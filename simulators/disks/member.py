@@ -1,7 +1,7 @@
 """One member of the model, and the product's own pure code, applied to it.
 
-`raft.caution` decides whether a member waits, and for which log it votes. `node.peers.hello` judges its hellos. The
-rest of `node.members.returning` is written down again here. All values are immutable, so results are cached.
+`raft.vote_guard` decides whether a member waits, and for which log it votes. `node.peers.hello` judges its hellos. The
+rest of `node.members.rejoin` is written down again here. All values are immutable, so results are cached.
 """
 
 from __future__ import annotations
@@ -13,18 +13,18 @@ from typing import Any, Final, NamedTuple
 
 from attrs import evolve, frozen
 
-from coord.node.identity.hello_check import LocalView, Resident, judge, life_of, rejudge
+from coord.node.identity.hello_check import LocalView, Responder, boot_id_of, judge, rejudge
 from coord.protocol.entries import Member as Row
 from coord.protocol.peer.hello import Hello, Refusal, RefusalCode
-from coord.protocol.peer.knowledge import Knowledge, Place
+from coord.protocol.peer.knowledge import EntryId, Knowledge
 from coord.raft.log import RaftLog
 from coord.raft.options import RaftOptions
 from coord.raft.state import State
 from coord.raft.types import Configuration, HardState
-from coord.raft.vote_guard import Caution
+from coord.raft.vote_guard import VoteGuard
 
 IDS: Final = (1, 2, 3)
-NOWHERE: Final[Place] = (0, 0)
+NOWHERE: Final[EntryId] = (0, 0)
 _OPTIONS: Final = RaftOptions()
 _LISTEN_TICKS: Final = 75
 
@@ -61,17 +61,17 @@ class Disk(NamedTuple):
     commit: int = 0
     incarnation: int = 1
     former: tuple[int, ...] = ()
-    told_committed: Place = NOWHERE
-    acknowledged: frozenset[tuple[int, int, Place]] = frozenset()
-    gone_back: frozenset[tuple[int, int]] = frozenset()
+    told_committed: EntryId = NOWHERE
+    acknowledged: frozenset[tuple[int, int, EntryId]] = frozenset()
+    rolled_back: frozenset[tuple[int, int]] = frozenset()
     """`(member, incarnation)` of the disks that are known to have gone back in time."""
 
     @property
-    def last(self) -> Place:
+    def last(self) -> EntryId:
         """Where the log ends."""
         return self.place(len(self.log))
 
-    def place(self, index: int) -> Place:
+    def place(self, index: int) -> EntryId:
         """Return the place of an entry of the log."""
         return (self.log[index - 1].term, index) if index else NOWHERE
 
@@ -89,13 +89,13 @@ class Member:
     leads: bool = False
     matched: frozenset[int] = frozenset()
     """On a leader: the followers that it believes to have its whole log."""
-    ends: tuple[Place | None, ...] = (NOWHERE,) * len(IDS)
+    ends: tuple[EntryId | None, ...] = (NOWHERE,) * len(IDS)
     """For each member: the lowest end of its log since this start, or None before its first answer."""
     silent: frozenset[int] = frozenset()
     """The members that have answered, and now fail to. Only an election looks at that, so no state keeps it."""
     called_voters: frozenset[int] = frozenset()
     has_waited: bool = True
-    do_all_count: bool = False
+    counts_rolled_back: bool = False
     is_published: bool = False
     """Another member has said that it applied this one's incarnation."""
     has_old_boot: bool = False
@@ -109,35 +109,35 @@ class View(NamedTuple):
 
     rows: Mapping[int, int]
     """The incarnation of each voter, as applied."""
-    gone_back: frozenset[int]
-    is_away: bool
+    rolled_back: frozenset[int]
+    is_rejoining: bool
     configuration: Configuration
-    in_reach: frozenset[int]
+    reachable: frozenset[int]
     knowledge: Knowledge
 
 
 @cache
 def view(member: Member) -> View:
-    """Return what `Returning` computes."""
+    """Return what `Rejoin` computes."""
     disk = member.disk
     rows = {entry.member: entry.incarnation for entry in disk.log[: disk.commit] if entry.member}
-    is_away = bool(disk.former) and rows.get(member.id) != disk.incarnation and not member.is_published
-    gone = frozenset(other for other, incarnation in disk.gone_back if rows.get(other) == incarnation)
-    gone |= {member.id} if is_away else set()
-    configuration = Configuration(frozenset(rows), blank=frozenset() if member.do_all_count else gone)
+    is_rejoining = bool(disk.former) and rows.get(member.id) != disk.incarnation and not member.is_published
+    gone = frozenset(other for other, incarnation in disk.rolled_back if rows.get(other) == incarnation)
+    gone |= {member.id} if is_rejoining else set()
+    configuration = Configuration(frozenset(rows), blank=frozenset() if member.counts_rolled_back else gone)
     heard = frozenset(other for other, end in zip(IDS, member.ends, strict=True) if end is not None)
     held = disk.place(disk.commit)
     knowledge = Knowledge(
         committed=max(held, disk.told_committed),
         last=disk.last,
-        is_away=is_away,
+        is_rejoining=is_rejoining,
         former=disk.former,
         acknowledged=tuple(sorted(disk.acknowledged)),
         term=disk.term,
         is_voter=member.id in rows,
         held=held,
     )
-    return View(rows, gone, is_away, configuration, heard - member.silent - {member.id}, knowledge)
+    return View(rows, gone, is_rejoining, configuration, heard - member.silent - {member.id}, knowledge)
 
 
 def _log_of(disk: Disk) -> RaftLog:
@@ -147,17 +147,17 @@ def _log_of(disk: Disk) -> RaftLog:
 
 
 @cache
-def caution(member: Member, fault: Fault) -> Caution:
-    """Return the product's `Caution` after it was told what this member was told. Do not change it."""
+def caution(member: Member, fault: Fault) -> VoteGuard:
+    """Return the product's `VoteGuard` after it was told what this member was told. Do not change it."""
     disk, ticks = member.disk, _LISTEN_TICKS if member.has_waited else 0
     state = State(member.id, _OPTIONS, _log_of(disk), HardState(), view(member).configuration, int, 0, ticks=ticks)
-    found = Caution(state)
-    found.await_others(0 if fault is Fault.DOES_NOT_LISTEN else _LISTEN_TICKS)
-    found.told(0, Knowledge(disk.told_committed))
+    found = VoteGuard(state)
+    found.await_peers(0 if fault is Fault.DOES_NOT_LISTEN else _LISTEN_TICKS)
+    found.on_knowledge(0, Knowledge(disk.told_committed))
     for other, end in zip(IDS, member.ends, strict=True):
         if end is not None and other != member.id:
-            found.told(other, Knowledge(last=end, is_voter=other in member.called_voters))
-    found.in_reach -= member.silent
+            found.on_knowledge(other, Knowledge(last=end, is_voter=other in member.called_voters))
+    found.reachable -= member.silent
     return found
 
 
@@ -165,11 +165,11 @@ def caution(member: Member, fault: Fault) -> Caution:
 def hear(member: Member, other: int, knowledge: Knowledge) -> Member:
     """Return a member after it has taken what another one said at a hello."""
     disk, rows, end = member.disk, view(member).rows, member.ends[other - 1]
-    asked = Caution(caution(member, Fault.NONE)._state, disk.told_committed)
-    asked.await_others(0)
+    asked = VoteGuard(vote_guard(member, Fault.NONE)._state, disk.told_committed)
+    asked.await_peers(0)
     if end is not None:
-        asked.told(other, Knowledge(last=end))
-    term = max(disk.term, asked.told(other, knowledge))
+        asked.on_knowledge(other, Knowledge(last=end))
+    term = max(disk.term, asked.on_knowledge(other, knowledge))
     for about, incarnation, place in knowledge.acknowledged:
         if about != member.id and rows.get(about) == incarnation:
             disk = with_acknowledged(disk, about, incarnation, place)
@@ -184,7 +184,7 @@ def hear(member: Member, other: int, knowledge: Knowledge) -> Member:
     )
 
 
-def with_acknowledged(disk: Disk, about: int, incarnation: int, place: Place) -> Disk:
+def with_acknowledged(disk: Disk, about: int, incarnation: int, place: EntryId) -> Disk:
     """Return a disk that remembers what a member has acknowledged."""
     mine = {row for row in disk.acknowledged if row[0] == about}
     place = max([place, *(known for _, under, known in mine if under == incarnation)])
@@ -216,14 +216,14 @@ def _settled(member: Member) -> Member:
         disk=disk._replace(
             told_committed=disk.told_committed if disk.told_committed > disk.last else NOWHERE,
             acknowledged=frozenset(row for row in disk.acknowledged if seen.rows.get(row[0]) == row[1]),
-            gone_back=disk.gone_back | replaced,
+            rolled_back=disk.rolled_back | replaced,
         ),
         leads=leads,
         matched=member.matched if leads else frozenset(),
         ends=ends,
         called_voters=member.called_voters & longer,
         has_waited=member.has_waited or (None not in ends and len(seen.rows) == len(IDS)),
-        do_all_count=member.do_all_count and bool(seen.gone_back),
+        counts_rolled_back=member.counts_rolled_back and bool(seen.rolled_back),
         is_published=member.is_published and seen.rows.get(member.id) != disk.incarnation,
     )
 
@@ -241,7 +241,7 @@ def verdict(local: Member, sender: Member, before: Member | None, fault: Fault) 
     if before is None and fault is Fault.STALE_EVIDENCE:
         answer = judge(hello, now)
     else:
-        resident = None if before is None else Resident("", life_of(hello), knowledge)
+        resident = None if before is None else Responder("", boot_id_of(hello), knowledge)
         answer = rejudge(hello, _local_view(before or local, fault), now, resident)
     return answer.code if isinstance(answer, Refusal) else None
 
@@ -263,10 +263,10 @@ def _local_view(member: Member, fault: Fault) -> LocalView:
         peers={other: (under, 2, 1) for other, under in seen.rows.items()},
         leader_id=0,
         acknowledged={other: place for other, _, place in disk.acknowledged},
-        gone_back={other: tuple(under for one, under in disk.gone_back if one == other) for other in IDS},
+        rolled_back={other: tuple(under for one, under in disk.rolled_back if one == other) for other in IDS},
         went_on_without=_log_of(disk).went_on_without,
-        can_do_without=lambda other: 2 * len((seen.gone_back | {other}) & voters) < len(voters),
-        do_all_count=member.do_all_count,
+        can_do_without=lambda other: 2 * len((seen.rolled_back | {other}) & voters) < len(voters),
+        counts_rolled_back=member.counts_rolled_back,
         applied_index=disk.commit,
     )
     if fault is Fault.INDEX_ALONE:

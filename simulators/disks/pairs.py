@@ -9,10 +9,10 @@ from __future__ import annotations
 from functools import cache
 from typing import Final
 
-from coord.node.identity.hello_check import ABOUT_A_LIFE
-from coord.node.peers.handler import GONE_BACK
+from coord.node.identity.hello_check import ROLLBACK_CODES
+from coord.node.peers.handler import ROLLBACK_DETECTED
 from coord.protocol.peer.hello import RefusalCode
-from simulators.disks.member import Entry, Fault, Member, caution, changed, hear, verdict, view, with_acknowledged
+from simulators.disks.member import Entry, Fault, Member, changed, hear, verdict, view, vote_guard, with_acknowledged
 
 _INCARNATIONS_MAX: Final = 4
 """The first one, and more than one for each of two rollbacks."""
@@ -39,16 +39,16 @@ def judged(sender: Member, local: Member, said: Member, code: RefusalCode | None
     """Return sender and receiver after the verdict on a hello. `said` is the sender as that hello describes it."""
     if code is not None and code.is_final and sender.is_intact:
         raise Violation(f"n{local.id} convicts n{sender.id}, whose disk is intact")
-    if code is not None and code not in ABOUT_A_LIFE:
+    if code is not None and code not in ROLLBACK_CODES:
         return sender, local
     local, row = hear(local, said.id, view(said).knowledge), view(local).rows.get(said.id)
-    gone = row if view(said).is_away and row != said.disk.incarnation else None
-    gone = said.disk.incarnation if code in GONE_BACK else gone
+    gone = row if view(said).is_rejoining and row != said.disk.incarnation else None
+    gone = said.disk.incarnation if code in ROLLBACK_DETECTED else gone
     if gone is not None:
-        local = changed(local, disk=local.disk._replace(gone_back=local.disk.gone_back | {(said.id, gone)}))
-    if code is None and row == sender.disk.incarnation and view(sender).is_away:
+        local = changed(local, disk=local.disk._replace(rolled_back=local.disk.rolled_back | {(said.id, gone)}))
+    if code is None and row == sender.disk.incarnation and view(sender).is_rejoining:
         sender = changed(sender, is_published=True)
-    if code in GONE_BACK:
+    if code in ROLLBACK_DETECTED:
         new = sender.incarnations + 1
         if new > _INCARNATIONS_MAX:
             raise Violation(f"n{sender.id} is convicted again and again")
@@ -60,12 +60,12 @@ def judged(sender: Member, local: Member, said: Member, code: RefusalCode | None
 @cache
 def elect(candidate: Member, voter: Member, fault: Fault) -> tuple[Member, Member] | None:
     """Return voter and leader, or None if the candidate does not win with this vote. A lone voter elects itself."""
-    configuration, last, careful = view(candidate).configuration, candidate.disk.last, caution(voter, fault)
+    configuration, last, careful = view(candidate).configuration, candidate.disk.last, vote_guard(voter, fault)
     if candidate.leads or caution(candidate, fault).obstacle():
         return None
     if candidate.id not in configuration.voters - configuration.blank:
         return None
-    if careful.is_asking or voter.id in view(voter).configuration.blank:
+    if careful.is_awaiting_peers or voter.id in view(voter).configuration.blank:
         return None
     if last < voter.disk.last or careful.refusal(last) or not configuration.has_quorum({candidate.id, voter.id}):
         return None
@@ -84,7 +84,7 @@ def append(leader: Member, member: int = 0, incarnation: int = 0) -> Member:
 @cache
 def answers(follower: Member, fault: Fault) -> bool:
     """Tell whether a member answers a leader."""
-    return fault is Fault.CONFIRMS_AT_ONCE or not caution(follower, fault).is_asking
+    return fault is Fault.CONFIRMS_AT_ONCE or not caution(follower, fault).is_awaiting_peers
 
 
 @cache

@@ -117,7 +117,7 @@ def _without_quorum(world: World) -> Iterator[Step]:
 def _is_whole(world: World) -> bool:
     members = [member for member in world.members if member.disk.log]
     return any(member.leads for member in members) and all(
-        member.disk.log == world.acknowledged and not view(member).gone_back for member in members
+        member.disk.log == world.acknowledged and not view(member).rolled_back for member in members
     )
 
 

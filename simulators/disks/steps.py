@@ -194,7 +194,7 @@ class Protocol:
         """A leader publishes the new incarnation of a member that went back in time."""
         for leader in _able_to_change(world):
             for other in world.members:
-                if other.id in view(leader).gone_back and view(other).is_away:
+                if other.id in view(leader).rolled_back and view(other).is_rejoining:
                     published = append(leader, other.id, other.disk.incarnation)
                     yield f"n{leader.id} publishes n{other.id}", world.having(published)
 
@@ -204,9 +204,13 @@ class Protocol:
         """A member lets all count (S35). In the model, it does not wait whether the others elect a leader."""
         for member in world.members if self.fault is not Fault.ENDLESS_CAUTION else ():
             seen = view(member)
-            is_possible = seen.gone_back and seen.rows.keys() - {member.id} <= seen.in_reach
-            if is_possible and not member.do_all_count and not any(has_quorum(world, one) for one in world.members):
-                yield f"n{member.id} lets all count", world.having(changed(member, do_all_count=True))
+            is_possible = seen.rolled_back and seen.rows.keys() - {member.id} <= seen.reachable
+            if (
+                is_possible
+                and not member.counts_rolled_back
+                and not any(has_quorum(world, one) for one in world.members)
+            ):
+                yield f"n{member.id} lets all count", world.having(changed(member, counts_rolled_back=True))
 
     def timeouts(self, world: World) -> Iterator[Step]:
         """A restarted member stops waiting for answers."""
@@ -278,14 +282,14 @@ def _able_to_change(world: World) -> Iterator[Member]:
 
 def _without(world: World, member: Member, absent: frozenset[int]) -> Member:
     """Return a member to which others have stopped answering, as far as the guarantee allows that."""
-    after = changed(member, silent=absent, do_all_count=False)
+    after = changed(member, silent=absent, counts_rolled_back=False)
     return after if _is_promised(world, after) else member
 
 
 def _started(member: Member) -> dict[str, object]:
     """Return what a new process has in its memory."""
     ends = tuple(NOWHERE if other == member.id else None for other in IDS)
-    cleared = dict.fromkeys(("leads", "has_waited", "do_all_count", "is_published"), False)
+    cleared = dict.fromkeys(("leads", "has_waited", "counts_rolled_back", "is_published"), False)
     return {**cleared, "ends": ends}
 
 
@@ -302,8 +306,8 @@ def _is_promised(world: World, member: Member) -> bool:
 
     They must have told it of what it has forgotten: the acknowledged writes, and the terms. Anybody else may be silent.
     """
-    if member.is_intact or len(view(member).in_reach) == len(IDS) - 1:
+    if member.is_intact or len(view(member).reachable) == len(IDS) - 1:
         return True
-    told = max([member.disk.last, *(member.ends[other - 1] or NOWHERE for other in view(member).in_reach)])
+    told = max([member.disk.last, *(member.ends[other - 1] or NOWHERE for other in view(member).reachable)])
     knows_terms = member.disk.term >= max(other.disk.term for other in world.members)
     return knows_terms and told >= (world.acknowledged[-1].term, len(world.acknowledged))

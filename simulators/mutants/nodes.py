@@ -32,12 +32,12 @@ MUTANTS: Final = (
         "S1",
         (
             "coord.node.identity.hello_check",
-            "    if resident is not None and resident.life != life and (is_away",
-            "    if False and (is_away",
+            "    if resident is not None and resident.life != life and (is_rejoining",
+            "    if False and (is_rejoining",
         ),
         (
             "coord.node.peers.links",
-            "if isinstance(answer, Welcome) and resident is not None and resident.life == life_of(hello)",
+            "if isinstance(answer, Welcome) and resident is not None and resident.life == boot_id_of(hello)",
             "if isinstance(answer, Welcome) and hello.member",
         ),
         setting="a_copy_of_a_member_starts_elsewhere",

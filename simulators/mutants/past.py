@@ -32,12 +32,12 @@ MUTANTS: Final = (
         (
             Patch(
                 "coord.node.identity.rejoin",
-                "return frozenset(gone | {self.member_id} if self.is_away else gone)",
+                "return frozenset(gone | {self.member_id} if self.is_rejoining else gone)",
                 "return frozenset(gone)",
             ),
             Patch(
                 "coord.node.identity.hello_check",
-                "    if knowledge is not None and knowledge.is_away and",
+                "    if knowledge is not None and knowledge.is_rejoining and",
                 "    if False and",
             ),
         ),
@@ -74,7 +74,11 @@ MUTANTS: Final = (
     Mutant(
         "take an earlier return for another directory's",
         "S1",
-        (Patch("coord.node.members.membership", "return has_gone_back or row.incarnation", "return row.incarnation"),),
+        (
+            Patch(
+                "coord.node.members.membership", "return has_rolled_back or row.incarnation", "return row.incarnation"
+            ),
+        ),
         SEEDS_MAX,
         setting="a_member_forgets_that_it_came_back",
     ),
@@ -115,8 +119,8 @@ MUTANTS: Final = (
         (
             Patch(
                 "coord.raft.vote_guard",
-                "        if not self.is_asking:\n",
-                "        if not self.is_asking or not isinstance(message, VoteRequest):\n",
+                "        if not self.is_awaiting_peers:\n",
+                "        if not self.is_awaiting_peers or not isinstance(message, VoteRequest):\n",
             ),
         ),
         SEEDS_MAX,
@@ -128,8 +132,8 @@ MUTANTS: Final = (
         (
             Patch(
                 "coord.node.identity.rejoin",
-                "        self.raft.out_of_reach(member)\n",
-                "        self.raft.told(member, Knowledge())\n        self.raft.out_of_reach(member)\n",
+                "        self.raft.report_unreachable(member)\n",
+                "        self.raft.on_knowledge(member, Knowledge())\n        self.raft.report_unreachable(member)\n",
             ),
         ),
         SEEDS_MAX,
@@ -138,7 +142,7 @@ MUTANTS: Final = (
     Mutant(
         "lead at once as the only voter",
         "S34",
-        (Patch("coord.node.identity.rejoin", "await_others(round(LISTEN_S / options.tick_s))", "await_others()"),),
+        (Patch("coord.node.identity.rejoin", "await_peers(round(LISTEN_S / options.tick_s))", "await_peers()"),),
         SEEDS_MAX,
         setting="a_copy_is_from_when_the_member_was_alone",
     ),
@@ -155,7 +159,7 @@ MUTANTS: Final = (
         (
             Patch(
                 "coord.node.identity.rejoin",
-                "        if self.do_all_count and self.is_away:\n",
+                "        if self.counts_rolled_back and self.is_rejoining:\n",
                 "        if False:\n",
             ),
         ),

@@ -91,7 +91,7 @@ MUTANTS: Final = (
         "campaign before a configuration is applied",
         "S12",
         (_ELECTION, "if state.log.applied < state.log.committed:", "if False:"),
-        (_ROLES, "if state.log.applied < state.log.committed and not self.stands_back:", "if False:"),
+        (_ROLES, "if state.log.applied < state.log.committed and not self.is_stopping:", "if False:"),
     ),
     # redpanda #17675.
     _mutant(

@@ -255,7 +255,7 @@ async def _current(cluster: Cluster, name: str) -> None:
     committed = max(cluster.node(other).raft.log.committed for other in cluster.names)
     with trio.move_on_after(_BACK_WITHIN_S):
         node = cluster.node(name)
-        while node.returning.is_away or node.machine.applied_index < committed:  # noqa: ASYNC110  # virtual time
+        while node.rejoin.is_rejoining or node.machine.applied_index < committed:  # noqa: ASYNC110  # virtual time
             await trio.sleep(0.05)
 
 

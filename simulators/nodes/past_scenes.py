@@ -73,7 +73,7 @@ async def a_leader_forgets(cluster: Cluster) -> None:
         cluster.slow(follower, name, 0.3)
     await _start_all(cluster, absent, leader)
     await _must_be_whole(cluster)
-    assert cluster.node(follower).returning.why == "", "the member that kept everything was taken for another"
+    assert cluster.node(follower).rejoin.why == "", "the member that kept everything was taken for another"
 
 
 async def a_leader_forgets_and_its_follower_dies(cluster: Cluster) -> None:
@@ -347,7 +347,7 @@ async def _until_back(cluster: Cluster, name: str) -> None:
 
 def _is_back(cluster: Cluster, name: str, leader: str) -> bool:
     node = cluster.node(name)
-    return not node.returning.is_away and node.machine.applied_index >= cluster.node(leader).raft.log.committed
+    return not node.rejoin.is_rejoining and node.machine.applied_index >= cluster.node(leader).raft.log.committed
 
 
 async def _start_all(cluster: Cluster, *names: str) -> None:
@@ -371,7 +371,7 @@ async def _must_be_whole(cluster: Cluster) -> None:
             assert found == b"yes", f"what was acknowledged is {found!r} for {name} now"
     for name in cluster.names:
         node = cluster.node(name)
-        assert not node.returning.is_away, f"{name} did not come back"
+        assert not node.rejoin.is_rejoining, f"{name} did not come back"
         assert not node.removed.is_set(), f"{name} takes itself for removed"
 
 

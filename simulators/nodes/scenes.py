@@ -105,7 +105,7 @@ async def a_member_speaks_for_another(cluster: Cluster) -> None:
     await cluster.connection(leader).put(b"k", b"v")
     await cluster.advance(1.0)
     node = cluster.node(leader)
-    hello = cluster.node(liar).peer_side.hello(node.member_id, Purpose.MESSAGES)
+    hello = cluster.node(liar).peers.handler.hello(node.member_id, Purpose.MESSAGES)
     slandered = cluster.node(dead).member_id
     for name in (liar, dead):
         await cluster.kill(name)

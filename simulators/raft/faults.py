@@ -102,7 +102,7 @@ class Faults:
         if host is None or host.raft is None or host.is_stopping:
             return False
         host.is_stopping = True
-        host.raft.stand_back()
+        host.raft.stop_campaigning()
         if host.raft.role is Role.LEADER and host.raft.transfer():
             self.cluster.ledger.count("transfer begun")
         host.pump()

@@ -383,7 +383,7 @@ def not_joined() -> ApiError:
     return _etcd(Unavailable, "this member's vote does not count yet: the cluster has not accepted it")
 
 
-def gone_back(name: str, missing: Sequence[str]) -> ApiError:
+def rolled_back(name: str, missing: Sequence[str]) -> ApiError:
     """A member refuses requests that need current data, because its disk was put back to an older copy (S1).
 
     `missing` are the members that it cannot reach.

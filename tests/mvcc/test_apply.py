@@ -21,7 +21,7 @@ from coord.protocol.entries import (
     NOTHING,
     Frame,
     Member,
-    Roster,
+    Membership,
     decode_entry,
     encode_cluster,
     encode_entry,
@@ -284,7 +284,7 @@ def test_meta_rows_come_back() -> None:
     rig = Rig(max_clients=5)
     rig.apply(encode_version(3))
     member = Member(8, "n2", ("http://n2:7380",), (), True, 5, True)
-    rig.apply(encode_members(Roster((member,), frozenset({7, 8}), frozenset({7, 4}))))
+    rig.apply(encode_members(Membership((member,), frozenset({7, 8}), frozenset({7, 4}))))
     assert rig.last.members_changed
     rig.apply(encode_entry(EntryKind.NOOP, None, b""))
     rig.term = 4
@@ -301,11 +301,11 @@ def test_members_change_as_a_whole() -> None:
     """S15: a change replaces the whole list, so that it gives the same result on every member."""
     rig = Rig()
     old, new = Member(8, "n2", ("http://n2:7380",), ()), Member(9, "", ("http://n3:7380",), (), True)
-    for roster in (Roster((old, new), frozenset({7}), frozenset({7})), Roster((new,))):
-        rig.apply(encode_members(roster))
+    for membership in (Membership((old, new), frozenset({7}), frozenset({7})), Membership((new,))):
+        rig.apply(encode_members(membership))
         for _ in range(2):
-            assert tuple(rig.machine.members.values()) == roster.members
-            assert (rig.machine.outgoing, rig.machine.removed) == (roster.outgoing, roster.removed)
+            assert tuple(rig.machine.members.values()) == membership.members
+            assert (rig.machine.outgoing, rig.machine.removed) == (membership.outgoing, membership.removed)
             rig.reload()
 
 

@@ -27,7 +27,7 @@ class Reaping:
             clock=lambda: self.now,
             log=RecordingLog(),
             propose=self.propose,
-            start_round=self.rounds.append,
+            start_read_index=self.rounds.append,
             term=lambda: self.term,
             interval_s=0.1,
         )

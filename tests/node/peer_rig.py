@@ -11,7 +11,7 @@ from attrs import define, field
 from trio.testing import MockClock
 
 from coord.limits import PEER_PING_GIVE_UP_S, PEER_PING_IDLE_S
-from coord.node.identity.hello_check import Introduction, LocalView, Triple
+from coord.node.identity.hello_check import BootId, Introduction, LocalView
 from coord.node.peers.links import Peers
 from coord.observe.log import RecordingLog
 from coord.protocol.entries import Member
@@ -74,7 +74,7 @@ class Rig:
     cluster_id: int = CLUSTER
     bootstrap_id: int = 0xB0
     removed: frozenset[int] = frozenset()
-    known: Mapping[int, Triple] = field(factory=dict)
+    known: Mapping[int, BootId] = field(factory=dict)
     told_id: int = 0
     joins: bool = False
     log: RecordingLog = field(factory=RecordingLog)
@@ -180,19 +180,19 @@ class Rig:
     def link_broken(self, member: int, is_refused: bool) -> None:
         self._note("broken", member, is_refused)
 
-    def told(self, welcome: Welcome) -> None:
+    def on_welcome(self, welcome: Welcome) -> None:
         self._note("told", welcome.cluster_id, welcome.your_member)
 
     def refused(self, member: int, refusal: Refusal) -> None:
         self._note("refused", member, str(refusal.code))
 
-    def informed(self, member: int, knowledge: Knowledge | None) -> None:
+    def on_knowledge(self, member: int, knowledge: Knowledge | None) -> None:
         self.informed_by[member] = knowledge
 
-    def turned_away(self, hello: Hello, refusal: Refusal) -> None:
+    def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
         self._note("turned away", hello.member, str(refusal.code))
 
-    def out_of_reach(self, member: int) -> None:
+    def report_unreachable(self, member: int) -> None:
         """Do nothing: there is no Raft core that needs to know."""
 
 

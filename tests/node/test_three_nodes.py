@@ -222,7 +222,7 @@ def test_cut_off_follower_is_given_a_snapshot_while_it_lives() -> None:
         away = trial.followers()[0]
         watcher = trial.client(away)
         # Normally its clients would go to another member. This client stays.
-        trial.nodes[away].standing.on_leaderless = lambda reason: None
+        trial.nodes[away].readiness.on_leaderless = lambda reason: None
         await watcher.request(Method.WATCH_CREATE, [b"k", b"l"])
         others = [name for name in NAMES if name != away]
         for other in others:
@@ -289,7 +289,7 @@ def test_one_member_alone_keeps_its_term_and_leads_when_another_comes() -> None:
         await trio.sleep(60)
         assert alone.raft_term <= 1
         assert not alone.machine.cluster_id
-        assert alone.standing.missing() == ["n2", "n3"]
+        assert alone.readiness.missing() == ["n2", "n3"]
         began = trio.current_time()
         await trial.start("n2")
         await trial.leader()

@@ -368,7 +368,7 @@ class Stage:
         host.pump()
 
     def do_stop(self, member: str) -> None:
-        self._tell(member, lambda raft: raft.stand_back())
+        self._tell(member, lambda raft: raft.stop_campaigning())
 
     def do_read(self, member: str) -> None:
         self.host(member).read()

@@ -324,7 +324,7 @@ def test_a_restarted_member_keeps_its_vote() -> None:
 def test_who_stops_does_not_campaign_but_votes() -> None:
     rig = Rig.make(terms=[1])
     rig.tick(10)
-    rig.raft.stand_back()
+    rig.raft.stop_campaigning()
 
     rig.tick(50)
     assert rig.role is Role.FOLLOWER

@@ -119,7 +119,7 @@ def test_who_is_told_first_applies_what_is_committed() -> None:
 def test_who_stops_says_so_and_another_is_told() -> None:
     """S12: the leader does not know by itself which members are stopping."""
     stopping = Rig.make(terms=[1], member=3)
-    stopping.raft.stand_back()
+    stopping.raft.stop_campaigning()
     stopping.step(CampaignNow(1, 3, 1))
     refusal = stopping.take(VoteReply)[0]
     assert refusal.refusal == "the node is stopping"

@@ -15,7 +15,7 @@ from coord.protocol.peer.messages import (
     VoteReply,
     VoteRequest,
 )
-from coord.raft.vote_guard import Caution
+from coord.raft.vote_guard import VoteGuard
 from coord.types import Role
 from tests.raft.rig import OPTIONS, Rig, voters
 
@@ -31,8 +31,8 @@ def ask(rig: Rig, sender: int, *, last_index: int, last_term: int, term: int = 2
 def test_it_helps_nobody_that_lacks_what_is_committed() -> None:
     rig = Rig.make(terms=(1, 1))
     assert ask(rig, 2, last_index=2, last_term=1) == VOTE_GRANTED
-    rig.raft.told(3, Knowledge((1, 5), (1, 6)))
-    rig.raft.out_of_reach(3)
+    rig.raft.on_knowledge(3, Knowledge((1, 5), (1, 6)))
+    rig.raft.report_unreachable(3)
     refusal = ask(rig, 2, last_index=4, last_term=1)
     assert refusal == "that log lacks entry 5 of term 1, which is committed"
     for _ in range(3 * OPTIONS.election_ticks):
@@ -43,7 +43,7 @@ def test_it_helps_nobody_that_lacks_what_is_committed() -> None:
 
 def test_it_does_not_stand_for_election_without_what_is_committed() -> None:
     rig = Rig.make(terms=(1, 1))
-    rig.raft.told(3, Knowledge((1, 5), (1, 5)))
+    rig.raft.on_knowledge(3, Knowledge((1, 5), (1, 5)))
     rig.raft.campaign("test")
     assert rig.role is Role.FOLLOWER
 
@@ -51,8 +51,8 @@ def test_it_does_not_stand_for_election_without_what_is_committed() -> None:
 def test_it_has_no_vote_in_a_term_that_had_a_leader() -> None:
     """Its disk may have forgotten a vote. A second leader in that term would write different entries."""
     rig = Rig.make(terms=(1, 1))
-    rig.raft.told(3, Knowledge((1, 2), (4, 3)))
-    rig.raft.out_of_reach(3)
+    rig.raft.on_knowledge(3, Knowledge((1, 2), (4, 3)))
+    rig.raft.report_unreachable(3)
     rig.take(VoteReply)
     rig.step(VoteRequest(2, 1, 4, 9, 1, False, False))
     assert [reply.refusal for reply in rig.take(VoteReply)] == ["it voted for 1 in this term"]
@@ -61,59 +61,59 @@ def test_it_has_no_vote_in_a_term_that_had_a_leader() -> None:
 
 def test_a_leader_without_what_is_committed_gives_up() -> None:
     rig = Rig.make().lead(2, 3)
-    rig.raft.told(3, Knowledge((rig.term, 1), (rig.term, 1)))
+    rig.raft.on_knowledge(3, Knowledge((rig.term, 1), (rig.term, 1)))
     assert rig.role is Role.LEADER, "it has that entry"
-    rig.raft.told(3, Knowledge((rig.term, 50), (rig.term, 50)))
+    rig.raft.on_knowledge(3, Knowledge((rig.term, 50), (rig.term, 50)))
     assert rig.role is Role.FOLLOWER
 
 
 def test_it_prefers_the_longest_log_in_reach() -> None:
     """The member with the longest log may not know what is committed. But a dead member must not block an election."""
     rig = Rig.make(terms=(1, 1))
-    rig.raft.told(3, Knowledge((0, 0), (1, 6)))
+    rig.raft.on_knowledge(3, Knowledge((0, 0), (1, 6)))
     assert ask(rig, 2, last_index=4, last_term=1) == "a voter in reach has a longer log: it ends with entry 6 of term 1"
-    rig.raft.out_of_reach(3)
+    rig.raft.report_unreachable(3)
     assert ask(rig, 2, last_index=4, last_term=1) == VOTE_GRANTED
 
 
 def test_the_preference_lasts_while_that_voter_answers() -> None:
     """It may be slow to campaign, and still be the only one with an acknowledged write."""
     rig = Rig.make(terms=(1, 1))
-    rig.raft.told(3, Knowledge(last=(1, 6)))
+    rig.raft.on_knowledge(3, Knowledge(last=(1, 6)))
     rig.tick(5 * OPTIONS.election_ticks)
-    rig.raft.out_of_reach(3)
-    rig.raft.told(3, Knowledge(last=(1, 6)))
+    rig.raft.report_unreachable(3)
+    rig.raft.on_knowledge(3, Knowledge(last=(1, 6)))
     assert ask(rig, 2, last_index=4, last_term=1)
 
 
 def test_the_preference_is_for_no_more_than_the_voter_had_at_first_and_still_has() -> None:
     rig = Rig.make(terms=(1, 1))
-    rig.raft.told(3, Knowledge(last=(1, 6)))
-    rig.raft.told(3, Knowledge(last=(1, 9)))
+    rig.raft.on_knowledge(3, Knowledge(last=(1, 6)))
+    rig.raft.on_knowledge(3, Knowledge(last=(1, 9)))
     assert ask(rig, 2, last_index=6, last_term=1) == VOTE_GRANTED
     assert ask(rig, 3, last_index=3, last_term=1) == VOTE_GRANTED, "a leader has cut its log since"
 
 
 def test_it_prefers_a_voter_that_its_old_configuration_does_not_count() -> None:
     rig = Rig.make(voters(1, 2, 3, learners=(4,)), terms=(1, 1))
-    rig.raft.told(4, Knowledge(last=(1, 6), is_voter=True))
+    rig.raft.on_knowledge(4, Knowledge(last=(1, 6), is_voter=True))
     assert ask(rig, 2, last_index=4, last_term=1)
 
 
 @pytest.mark.parametrize("how", ["told", "time"])
 def test_it_confirms_nothing_before_it_has_heard_the_others(how: str) -> None:
     rig = Rig.make(terms=(1, 1))
-    rig.raft.await_others()
+    rig.raft.await_peers()
     rig.raft.read_index(7)
     rig.step(VoteRequest(2, 1, 2, 2, 1, True, False), Heartbeat(2, 1, 1, 0, 5), Append(2, 1, 1, 2, 1, 0, [(3, 1, b"")]))
     rig.raft.campaign("test")
-    rig.raft.told(2, Knowledge(last=(1, 2)))
-    rig.raft.out_of_reach(3)
+    rig.raft.on_knowledge(2, Knowledge(last=(1, 2)))
+    rig.raft.report_unreachable(3)
     rig.tick(OPTIONS.election_ticks - 1)
     rig.sync()
     assert not rig.sent, "member 3 has not answered, and may be starting too"
     if how == "told":
-        rig.raft.told(3, Knowledge(last=(1, 2)))
+        rig.raft.on_knowledge(3, Knowledge(last=(1, 2)))
     else:
         rig.tick()
     rig.sync()
@@ -123,10 +123,10 @@ def test_it_confirms_nothing_before_it_has_heard_the_others(how: str) -> None:
 
 def test_a_leader_that_was_replaced_is_told_so_instead_of_confirmed() -> None:
     rig = Rig.make(terms=(1, 1))
-    rig.raft.await_others()
+    rig.raft.await_peers()
     rig.step(Heartbeat(2, 1, 1, 0, 5))
-    rig.raft.told(2, Knowledge(last=(1, 2), term=1))
-    rig.raft.told(3, Knowledge(last=(1, 2), term=2))
+    rig.raft.on_knowledge(2, Knowledge(last=(1, 2), term=1))
+    rig.raft.on_knowledge(3, Knowledge(last=(1, 2), term=2))
     rig.drain()
     assert rig.sent == [AppendReply(1, 2, 2, 0, is_rejected=True)]
     assert rig.raft.hard_state.vote == 1, "member 3 may still count a vote that this one has forgotten"
@@ -135,8 +135,8 @@ def test_a_leader_that_was_replaced_is_told_so_instead_of_confirmed() -> None:
 @pytest.mark.parametrize("members", [(1,), (1, 2)])
 def test_one_of_few_voters_listens_for_members_that_it_has_forgotten(members: tuple[int, ...]) -> None:
     rig = Rig.make(voters(*members), terms=(1, 1))
-    rig.raft.await_others(listen_ticks=12)
-    rig.raft.told(2, Knowledge(last=(1, 2)))
+    rig.raft.await_peers(listen_ticks=12)
+    rig.raft.on_knowledge(2, Knowledge(last=(1, 2)))
     for tick in range(13):
         rig.raft.campaign("test")
         assert (rig.role is Role.FOLLOWER) == (tick < 12)
@@ -159,7 +159,7 @@ def test_a_leader_finds_out_anew_what_a_restarted_follower_holds() -> None:
 
 def test_a_lone_voter_waits_for_nobody() -> None:
     rig = Rig.make(voters(1, learners=(2,)))
-    rig.raft.await_others()
+    rig.raft.await_peers()
     rig.raft.campaign("test")
     rig.sync()
     assert rig.role is Role.LEADER
@@ -168,7 +168,7 @@ def test_a_lone_voter_waits_for_nobody() -> None:
 def test_learners_and_blank_members_cannot_lead_and_are_not_waited_for() -> None:
     rig = Rig.make(voters(1, 2, 3, learners=(4,), blank=(3,)), terms=(1, 1))
     for member in (3, 4):
-        rig.raft.told(member, Knowledge((0, 0), (1, 9)))
+        rig.raft.on_knowledge(member, Knowledge((0, 0), (1, 9)))
     assert ask(rig, 2, last_index=2, last_term=1) == VOTE_GRANTED
 
 
@@ -184,6 +184,6 @@ def test_a_forgotten_member_is_asked_anew_where_its_log_ends() -> None:
 
 
 def test_planted_vote_without_caution(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Caution, "refusal", lambda self, last: "")
+    monkeypatch.setattr(VoteGuard, "refusal", lambda self, last: "")
     with pytest.raises(AssertionError):
         test_it_helps_nobody_that_lacks_what_is_committed()

@@ -18,7 +18,7 @@ def test_it_is_fed_unless_one_write_takes_seconds(writing_s: float, is_fed: bool
     fed: list[float] = []
     now_s = 1000.0
     node: Any = SimpleNamespace(
-        seams=SimpleNamespace(clock=lambda: now_s),
+        env=SimpleNamespace(clock=lambda: now_s),
         log_writer=SimpleNamespace(writing_for_s=lambda now: now - (now_s - writing_s)),
     )
     notifier: Any = SimpleNamespace(watchdog_interval_s=1.0, watchdog=lambda: fed.append(trio.current_time()))

@@ -28,8 +28,8 @@ def test_what_is_no_news_changes_nothing() -> None:
     assert PAST.with_acknowledged(2, 22, (2, 17)) is PAST
     assert PAST.with_acknowledged(2, 22, (1, 3)) is PAST
     assert PAST.with_acknowledged(2, 99, (1, 1)).acknowledged[2] == (99, (1, 1)), "another data directory begins anew"
-    assert PAST.with_gone_back(2, 21) is PAST
-    assert PAST.with_gone_back(2, 22).gone_back[2] == (21, 22)
+    assert PAST.with_rolled_back(2, 21) is PAST
+    assert PAST.with_rolled_back(2, 22).rolled_back[2] == (21, 22)
 
 
 def test_a_row_of_release_0_2_has_no_term() -> None:

@@ -9,7 +9,7 @@ from attrs import define, field
 
 from coord.codec import decode_trusted, encode
 from coord.mvcc.backend import Backend, Table
-from coord.protocol.entries import Member, Roster
+from coord.protocol.entries import Member, Membership
 from coord.protocol.ops import AlarmAction
 from coord.types import NEVER_COMPACTED, AlarmType
 
@@ -43,13 +43,13 @@ class ClusterState:
         """Return the compacted revision."""
         return self.compact_revision
 
-    def set_membership(self, roster: Roster, backend: Backend) -> None:
+    def set_membership(self, membership: Membership, backend: Backend) -> None:
         """Replace all members."""
-        for gone in sorted(self.members.keys() - {member.id for member in roster.members}):
+        for gone in sorted(self.members.keys() - {member.id for member in membership.members}):
             backend.put_row(Table.MEMBERS, ID_KEY.pack(gone), None)
-        self.members = {member.id: member for member in roster.members}
-        self.outgoing, self.removed = roster.outgoing, roster.removed
-        for key, row in membership_rows(roster):
+        self.members = {member.id: member for member in membership.members}
+        self.outgoing, self.removed = membership.outgoing, membership.removed
+        for key, row in membership_rows(membership):
             backend.put_row(Table.MEMBERS, key, row)
 
     def change_alarm(self, backend: Backend, action: int, member: int, alarm: int) -> list[Alarm]:
@@ -88,8 +88,8 @@ class ClusterState:
         self.corrupt = AlarmType.CORRUPT in kinds
 
 
-def membership_rows(roster: Roster) -> list[tuple[bytes, bytes]]:
+def membership_rows(membership: Membership) -> list[tuple[bytes, bytes]]:
     """Return the rows of all members, in key order."""
-    _, *ids = roster.to_wire()
-    members = [(ID_KEY.pack(member.id), encode(member.to_wire())) for member in roster.members]
+    _, *ids = membership.to_wire()
+    members = [(ID_KEY.pack(member.id), encode(member.to_wire())) for member in membership.members]
     return sorted([(_IDS_KEY, encode(ids)), *members])

@@ -26,7 +26,7 @@ from coord.node.clients.replies import reply_error, reply_value
 from coord.node.leader_proxy import Caller, LeaderProxy
 from coord.node.leases.lessor import Lessor
 from coord.node.leases.lookahead import Lookahead
-from coord.node.members.change_requests import Changes
+from coord.node.members.change_requests import ChangeRequests
 from coord.node.ports import Sink
 from coord.node.reads.long_reads import SMALL_RESULT_BYTES, Steps
 from coord.node.reads.reader import Read, Reader
@@ -67,7 +67,7 @@ class Dispatcher:
     status: Callable[[], list[Any]]
     alarms: Callable[[], list[tuple[int, int]]]
     leader_proxy: LeaderProxy
-    changes: Changes
+    changes: ChangeRequests
     backups: Backups
     logins: Logins
     audit: Audit

@@ -21,7 +21,7 @@ async def end_in_order(node: Node) -> None:
     The caller bounds the time. A restart recovers from the log what is not finished.
     """
     node.leadership.is_stopping = True
-    node.raft.stand_back()
+    node.raft.stop_campaigning()
     await _hand_over(node)
     node.consensus.is_stopping = node.reader.is_stopping = True
     node.watches.cancel_all("etcdserver: server stopped")

@@ -113,8 +113,8 @@ class Options:
 
 
 @frozen
-class Seams:
-    """What a node takes from outside (law 10): clock, chance, threads, log and measurements."""
+class Environment:
+    """What a node takes from outside (law 10): clock, randomness, threads, log and measurements."""
 
     clock: Callable[[], float]
     new_id: Callable[[], int]
@@ -129,17 +129,17 @@ class Seams:
     disk: Disk
     snapshots: Path
     """The directory for snapshot files."""
-    chance: random.Random
+    randomness: random.Random
     """For pauses between tries. What must not be guessed comes from `new_id`."""
     observe_sync: Callable[[float], None] = lambda took_s: None
     observe_commit: Callable[[float], None] = lambda took_s: None
-    login_worker: Worker = field(default=Factory(lambda seams: seams.snapshot_worker, takes_self=True))
+    login_worker: Worker = field(default=Factory(lambda env: env.snapshot_worker, takes_self=True))
     """Hashes passwords."""
-    archive_worker: Worker = field(default=Factory(lambda seams: seams.snapshot_worker, takes_self=True))
+    archive_worker: Worker = field(default=Factory(lambda env: env.snapshot_worker, takes_self=True))
     """Writes the archive. Its disk may hang, so it should do nothing else."""
     write_for_etcd: Translate | None = None
     """Makes backups that etcd can restore."""
-    backup_worker: Worker = field(default=Factory(lambda seams: seams.snapshot_worker, takes_self=True))
+    backup_worker: Worker = field(default=Factory(lambda env: env.snapshot_worker, takes_self=True))
     """Writes backups by schedule, perhaps to a slow or dead network disk."""
     is_log_stuck: Callable[[], bool] = lambda: False
     wall_clock: Callable[[], float] = time

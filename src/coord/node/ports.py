@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from coord.errors import ApiError
     from coord.mvcc.auth.store import Login
-    from coord.node.identity.hello_check import Introduction, LocalView, Resident, Triple
+    from coord.node.identity.hello_check import BootId, Introduction, LocalView, Responder
     from coord.node.storage.worker import Done, Job
     from coord.protocol.id_run import Ids
     from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome
@@ -244,28 +244,28 @@ class PeerHandler(Protocol):
         comes after one with False.
         """
 
-    def told(self, welcome: Welcome) -> None:
+    def on_welcome(self, welcome: Welcome) -> None:
         """Learn that a member of a cluster let this node in, and which members it knows (S1)."""
 
     def refused(self, member: int, refusal: Refusal) -> None:
         """Learn that a member does not let this node in. Called at every try."""
 
-    def informed(self, member: int, knowledge: Knowledge | None) -> None:
+    def on_knowledge(self, member: int, knowledge: Knowledge | None) -> None:
         """Take what a member's hello said of logs that a disk may have forgotten (S1)."""
 
-    def turned_away(self, hello: Hello, refusal: Refusal) -> None:
+    def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
         """Learn that this node refused a member, though that is the process at the member's registered address."""
 
-    def out_of_reach(self, member: int) -> None:
+    def report_unreachable(self, member: int) -> None:
         """Learn that a member was dialled, and cannot be asked now."""
 
 
-class Switchboard(Protocol):
-    """What a dialler needs from `Peers`."""
+class DialerOwner(Protocol):
+    """What a dialer needs from `Peers`."""
 
     log: Log
     clock: Callable[[], float]
-    chance: random.Random
+    randomness: random.Random
 
     async def open(self, member: int, urls: Sequence[str], purpose: Purpose) -> tuple[Link, Welcome, str]:
         """Return a new link to `member`, its welcome and the URL. Raises `LinkFailed`."""
@@ -279,14 +279,14 @@ class Switchboard(Protocol):
     def refused(self, member: int, refusal: Refusal) -> None:
         """Learn that `member` does not let this node in."""
 
-    def out_of_reach(self, member: int) -> None:
+    def report_unreachable(self, member: int) -> None:
         """Learn that `member` was dialled without success."""
 
 
-class ResidentFinder(Protocol):
+class ResponderFinder(Protocol):
     """Finds the process that is a member. `Peers` does this."""
 
-    async def who_lives_at(self, member: int) -> Resident | None:
+    async def find_responder(self, member: int) -> Responder | None:
         """Return the process that answers as `member` at its registered peer URLs, or None."""
 
 
@@ -294,7 +294,7 @@ class Prober(Protocol):
     """Asks URLs who answers there. `Peers` does this."""
 
     async def probe(self, urls: Sequence[str], timeout_s: float) -> list[Welcome | Refusal]:
-        """Ask every URL, and return the answers. Welcomes also go to `PeerHandler.told`."""
+        """Ask every URL, and return the answers. Welcomes also go to `PeerHandler.on_welcome`."""
 
 
 class Directory(Protocol):
@@ -303,7 +303,7 @@ class Directory(Protocol):
     identity: Identity
 
     @property
-    def peers(self) -> Mapping[int, Triple]:
+    def peers(self) -> Mapping[int, BootId]:
         """The incarnation, boot and nonce of each other member."""
 
     def decide(self, life: Life) -> None:
@@ -341,7 +341,7 @@ class PeerMemory(PastKeeper, VersionKeeper, Protocol):
     """What the data directory remembers of the members (S1)."""
 
     @property
-    def peers(self) -> Mapping[int, Triple]:
+    def peers(self) -> Mapping[int, BootId]:
         """The incarnation, boot and nonce of each other member."""
 
     def remember_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:

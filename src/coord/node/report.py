@@ -52,24 +52,24 @@ def _is_joined(node: Node) -> bool:
 
 
 def _why_not_ready(node: Node) -> ApiError | None:
-    if node.returning.is_away:
-        return errors.gone_back(node.name, node.standing.missing())
-    if (why := node.standing.why_not_ready()) is not None:
+    if node.rejoin.is_rejoining:
+        return errors.rolled_back(node.name, node.readiness.missing())
+    if (why := node.readiness.why_not_ready()) is not None:
         return why
     if node.log_writer.is_write_full and not node.leadership.is_leading:
         # This member cannot write new entries, and will soon be behind. Clients do better with one that has room.
         return errors.no_space()
     # A write that has taken this long has kept every client waiting beyond its timeout.
-    is_stuck = node.log_writer.writing_for_s(node.seams.clock()) > node.options.request_timeout_s
+    is_stuck = node.log_writer.writing_for_s(node.env.clock()) > node.options.request_timeout_s
     return errors.request_timed_out() if is_stuck else None
 
 
 def _errors(node: Node) -> list[str]:
     found = []
-    if node.returning.is_away:
-        found.append(errors.gone_back(node.name, node.standing.missing()).text)
+    if node.rejoin.is_rejoining:
+        found.append(errors.rolled_back(node.name, node.readiness.missing()).text)
     elif not node.raft.leader_id:
-        found.append(node.standing.no_leader().text)
+        found.append(node.readiness.no_leader().text)
     elif not _is_joined(node):
         found.append(errors.not_joined().text)
     found.extend(f"memberID:{member:x} alarm:{AlarmType(kind).name} " for member, kind in node.space.alarms())

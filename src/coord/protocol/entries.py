@@ -64,7 +64,7 @@ class Member:
 
 
 @frozen
-class Roster:
+class Membership:
     """Who belongs to the cluster. It changes only as a whole (S15).
 
     `outgoing` holds the old voters while two configurations are joint (thesis §4.3). `removed` holds ids that are never
@@ -81,9 +81,9 @@ class Roster:
         return [[member.to_wire() for member in members], sorted(self.outgoing), sorted(self.removed)]
 
     @staticmethod
-    def from_wire(wire: Sequence[Any]) -> Roster:
+    def from_wire(wire: Sequence[Any]) -> Membership:
         """Read coord.cddl's `members-body`."""
-        return Roster(tuple(Member.from_wire(member) for member in wire[0]), frozenset(wire[1]), frozenset(wire[2]))
+        return Membership(tuple(Member.from_wire(member) for member in wire[0]), frozenset(wire[1]), frozenset(wire[2]))
 
 
 @frozen
@@ -155,9 +155,9 @@ def encode_writes(header: WritesHeader, frames: Sequence[Frame]) -> bytes:
     return b"".join(parts)
 
 
-def encode_members(roster: Roster) -> bytes:
+def encode_members(membership: Membership) -> bytes:
     """Return the entry that sets the members."""
-    return encode_entry(EntryKind.MEMBERS, None, encode(roster.to_wire()))
+    return encode_entry(EntryKind.MEMBERS, None, encode(membership.to_wire()))
 
 
 def encode_cluster(cluster_id: int, max_client_records: int, members: Sequence[Member]) -> bytes:

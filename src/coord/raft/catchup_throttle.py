@@ -16,7 +16,7 @@ another loss would have cost the quorum, and others waited hardly less."""
 
 
 @define(eq=False)
-class CatchingUp:
+class CatchupThrottle:
     """How much each follower may still be sent in this tick. Entries that are new in this tick do not count."""
 
     _state: State

@@ -18,7 +18,7 @@ _PRE_VOTES_REPEATED_MAX: Final = 2
 
 
 @define(eq=False)
-class Prompt:
+class FastElection:
     """The next prompt campaign, if there is one."""
 
     _state: State

@@ -13,7 +13,7 @@ from coord.raft.types import Entry
 
 
 @define(eq=False)
-class Following:
+class Follower:
     """Takes the leader's entries. One answer covers all entries before it, so there is at most one a turn."""
 
     _state: State

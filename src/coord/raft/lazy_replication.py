@@ -25,7 +25,7 @@ _IN_TIME_PART: Final = 4
 
 
 @define(eq=False)
-class Spares:
+class LazyReplication:
     """Chooses the spared members, once a tick."""
 
     _state: State
@@ -41,7 +41,7 @@ class Spares:
     _last_index: int = 0
     """The end of the log at the last tick."""
 
-    def spare_nobody(self) -> None:
+    def suspend(self) -> None:
         """Send everything to all members for two heartbeats: the leader is new, or a needed member failed."""
         self._watch(2 * self._state.options.heartbeat_ticks)
 
@@ -49,7 +49,7 @@ class Spares:
         """Choose again."""
         state, log = self._state, self._state.log
         if log.committed < self._last_index:
-            self.spare_nobody()
+            self.suspend()
         elif state.ticks >= self._none_until:
             self._judge()
             if state.ticks % state.options.election_ticks:

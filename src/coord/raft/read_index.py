@@ -33,7 +33,7 @@ class _Round:
 
 
 @define(eq=False)
-class ReadRounds:
+class ReadIndex:
     """The rounds of this member, and those of other members while it leads."""
 
     _state: State

@@ -56,7 +56,7 @@ class State:
         return self.member_id in configuration.all_voters and self.member_id not in configuration.blank
 
     @property
-    def is_lone(self) -> bool:
+    def is_single_voter(self) -> bool:
         """True if this member is a quorum by itself."""
         return self.configuration.has_quorum({self.member_id})
 

@@ -13,7 +13,7 @@ from typing import Final
 
 from attrs import define, field
 
-from coord.protocol.peer.knowledge import Knowledge, Place
+from coord.protocol.peer.knowledge import EntryId, Knowledge
 from coord.protocol.peer.messages import RaftMessage, VoteRequest
 from coord.raft.state import State
 
@@ -22,18 +22,18 @@ _FEW_VOTERS: Final = 2
 
 
 @define(eq=False)
-class Caution:
-    """What the other members said. It waits for none of them unless the node calls `await_others`."""
+class VoteGuard:
+    """What the other members said. It waits for none of them unless the node calls `await_peers`."""
 
     _state: State
-    committed: Place = (0, 0)
+    committed: EntryId = (0, 0)
     """The highest entry that a member knows to be committed."""
-    in_reach: set[int] = field(factory=set)
+    reachable: set[int] = field(factory=set)
     """The members that have answered, and have not failed to since."""
     until: int = 0
     """The tick at which all waiting ends."""
     _listen_ticks: int = 0
-    _ends: dict[int, Place] = field(factory=dict)
+    _ends: dict[int, EntryId] = field(factory=dict)
     """For each member that has answered: the lowest end of its log since this start. What this member acknowledged
     before the start is not above it."""
     _voters: set[int] = field(factory=set)
@@ -41,7 +41,7 @@ class Caution:
     _held: dict[tuple[int, type], RaftMessage] = field(factory=dict)
     """The last message of each sender and kind that came too early. Raft sends the others again."""
 
-    def await_others(self, listen_ticks: int) -> None:
+    def await_peers(self, listen_ticks: int) -> None:
         """Handle no message until each other voter has answered, or an election timeout has passed.
 
         S34: members that were added since an old disk was copied cannot be asked. One of few voters gives them
@@ -50,7 +50,7 @@ class Caution:
         self.until, self._listen_ticks = max(self._state.options.election_ticks, listen_ticks), listen_ticks
 
     @property
-    def is_asking(self) -> bool:
+    def is_awaiting_peers(self) -> bool:
         """True while this member confirms nothing, because it has not heard the others yet."""
         state = self._state
         if state.ticks >= self.until or state.leader_id:
@@ -61,7 +61,7 @@ class Caution:
         # A refused connection is no answer: that member may be starting too.
         return state.ticks < state.options.election_ticks and bool(voters - {state.member_id} - self._ends.keys())
 
-    def told(self, member: int, knowledge: Knowledge) -> int:
+    def on_knowledge(self, member: int, knowledge: Knowledge) -> int:
         """Take what `member` knows. Return the last term in which this member may have voted and forgotten it."""
         log = self._state.log
         term, index = knowledge.committed
@@ -70,7 +70,7 @@ class Caution:
         # A candidate may still count a vote from before this start. Later it campaigns for new ones.
         campaigned = knowledge.term if self.until and member not in self._ends else 0
         self._ends[member] = min(self._ends.get(member, knowledge.last), knowledge.last)
-        self.in_reach.add(member)
+        self.reachable.add(member)
         if knowledge.is_voter:
             self._voters.add(member)
         return max(term, knowledge.last[0], campaigned)
@@ -82,26 +82,26 @@ class Caution:
 
     def holds_back(self, message: RaftMessage) -> bool:
         """Return True if it is too early for a message. `let_go` returns it later."""
-        if not self.is_asking:
+        if not self.is_awaiting_peers:
             return False
         self._held[message.sender, type(message)] = message
         return True
 
     def let_go(self) -> list[RaftMessage]:
         """Return the messages that can be handled now."""
-        if not self._held or self.is_asking:
+        if not self._held or self.is_awaiting_peers:
             return []
         held, self._held = self._held, {}
         return list(held.values())
 
     def obstacle(self) -> str:
         """Return why this member must not campaign, or an empty string."""
-        if self.is_asking:
+        if self.is_awaiting_peers:
             return "it has just started, and first asks the others what they know"
         log = self._state.log
         return self.refusal((log.last_term, log.last_index))
 
-    def refusal(self, last: Place) -> str:
+    def refusal(self, last: EntryId) -> str:
         """Return why a log that ends at `last` must not lead, or an empty string."""
         if last < self.committed:
             term, index = self.committed
@@ -109,7 +109,7 @@ class Caution:
         # A voter may hold an acknowledged write and not know it: only the leader knew, and that was this member. But
         # the tail of a dead one must not block an election, nor that of a member that cannot lead.
         configuration = self._state.configuration
-        able = (configuration.all_voters - configuration.blank | self._voters) & self.in_reach
+        able = (configuration.all_voters - configuration.blank | self._voters) & self.reachable
         longest = max((self._ends[member] for member in able), default=last)
         if last < longest:
             return f"a voter in reach has a longer log: it ends with entry {longest[1]} of term {longest[0]}"

@@ -44,7 +44,7 @@ class Watchdog:
 
     def _feed(self) -> None:
         # This uses the node's clock, because Trio's differs from it by a random number of days.
-        stuck_s = self.node.log_writer.writing_for_s(self.node.seams.clock())
+        stuck_s = self.node.log_writer.writing_for_s(self.node.env.clock())
         if stuck_s > _DISK_STUCK_S:
             self.log("loop.watchdog.withheld", reason=f"the log has been writing for {stuck_s:.1f} s")
         else:
@@ -54,6 +54,6 @@ class Watchdog:
         """Return one line for `systemctl status`: what this member does, and which members it misses."""
         node = self.node
         role = node.raft.role.name.lower() if node.leader_id else "no leader"
-        missing = node.standing.missing()
+        missing = node.readiness.missing()
         misses = f" misses={','.join(missing)}" if missing else ""
         return f"{role} term={node.raft_term} commit={node.raft.log.committed} revision={node.revision}{misses}"

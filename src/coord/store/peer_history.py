@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from attrs import evolve, field, frozen
 
-from coord.protocol.peer.knowledge import Place
+from coord.protocol.peer.knowledge import EntryId
 
 PAST_FORMAT: Final = 1
 _FORMER_MAX: Final = 100
@@ -24,20 +24,20 @@ class Past:
 
     `former` are the incarnations that this directory had before it went back in time. `committed` is the `(term,
     index)` of the highest committed entry that others named and that was missing in this member's log. `acknowledged`
-    holds, for each other member, its incarnation and the last committed entry that it acknowledged. `gone_back` holds,
+    holds, for each other member, its incarnation and the last committed entry that it acknowledged. `rolled_back` holds,
     for each other member, the incarnations whose disks went back in time.
     """
 
     former: tuple[int, ...] = ()
-    committed: Place = (0, 0)
-    acknowledged: Mapping[int, tuple[int, Place]] = field(factory=dict)
-    gone_back: Mapping[int, tuple[int, ...]] = field(factory=dict)
+    committed: EntryId = (0, 0)
+    acknowledged: Mapping[int, tuple[int, EntryId]] = field(factory=dict)
+    rolled_back: Mapping[int, tuple[int, ...]] = field(factory=dict)
 
     def leave_behind(self, incarnation: int) -> Past:
         """Return the past with `incarnation` as a former one, for a directory that gets a new one."""
         return evolve(self, former=_with(self.former, incarnation))
 
-    def with_acknowledged(self, member: int, incarnation: int, place: Place) -> Past:
+    def with_acknowledged(self, member: int, incarnation: int, place: EntryId) -> Past:
         """Return the past with what a member acknowledged, or this object if nothing is new."""
         known, (term, index) = self.acknowledged.get(member, (0, (0, 0)))
         if known == incarnation:
@@ -47,12 +47,12 @@ class Past:
                 return self
         return evolve(self, acknowledged={**self.acknowledged, member: (incarnation, place)})
 
-    def with_gone_back(self, member: int, incarnation: int) -> Past:
+    def with_rolled_back(self, member: int, incarnation: int) -> Past:
         """Return the past with a member that went back in time, or this object if that is known."""
-        known = self.gone_back.get(member, ())
+        known = self.rolled_back.get(member, ())
         if incarnation in known:
             return self
-        return evolve(self, gone_back={**self.gone_back, member: _with(known, incarnation)})
+        return evolve(self, rolled_back={**self.rolled_back, member: _with(known, incarnation)})
 
     def to_items(self) -> list[Any]:
         """Return the items of the file."""
@@ -60,18 +60,18 @@ class Past:
             list(self.former),
             list(self.committed),
             [[member, known, index, term] for member, (known, (term, index)) in sorted(self.acknowledged.items())],
-            [[member, list(self.gone_back[member])] for member in sorted(self.gone_back)],
+            [[member, list(self.rolled_back[member])] for member in sorted(self.rolled_back)],
         ]
 
     @classmethod
     def from_items(cls, items: list[Any]) -> Past:
         """Read the result of `to_items`. Later releases may add items."""
-        former, (term, index), acknowledged, gone_back, *_ = items
+        former, (term, index), acknowledged, rolled_back, *_ = items
         return cls(
             tuple(former),
             (term, index),
             {member: (known, (later[0] if later else 0, at)) for member, known, at, *later in acknowledged},
-            {member: tuple(incarnations) for member, incarnations, *_ in gone_back},
+            {member: tuple(incarnations) for member, incarnations, *_ in rolled_back},
         )
 
 

@@ -9,11 +9,11 @@ from attrs import evolve
 
 from coord.node.identity.hello_check import (
     LocalView,
-    Resident,
+    Responder,
+    boot_id_of,
     bootstrap_id,
     check_welcome,
     judge,
-    life_of,
     rejudge,
     renewed,
 )
@@ -118,7 +118,7 @@ REFUSED = [
     pytest.param({"nonce": 34}, {}, RefusalCode.OLD_BOOT, "its start 3 has been seen before", id="an old copy too"),
     pytest.param({"last_index": 99}, {}, RefusalCode.LOST_ENTRIES, "ends at 99, below what it ack", id="lost entries"),
     pytest.param(
-        {"incarnation": 112, "knowledge": Knowledge(is_away=True, former=(102,))},
+        {"incarnation": 112, "knowledge": Knowledge(is_rejoining=True, former=(102,))},
         {},
         RefusalCode.RETURNING,
         "once the other members have a leader",
@@ -126,7 +126,7 @@ REFUSED = [
     ),
     pytest.param(
         {},
-        {"members": {N2: member(N2, 112)}, "gone_back": {N2: (102,)}},
+        {"members": {N2: member(N2, 112)}, "rolled_back": {N2: (102,)}},
         RefusalCode.OLD_BOOT,
         "put back to an older copy",
         id="a copy from before it came back",
@@ -227,7 +227,7 @@ def test_who_came_back_twice_may_have_forgotten_by_what_it_is_known() -> None:
         "all of that is applied here": evolve(published, committed=(2, 50)),
         "its log lacks that entry": evolve(published, last=(2, 59)),
         "it never went back": evolve(published, former=()),
-        "it is not published yet": evolve(published, is_away=True),
+        "it is not published yet": evolve(published, is_rejoining=True),
     }.items():
         assert isinstance(judge(evolve(back, knowledge=knowledge), local), Refusal), untrue
 
@@ -258,19 +258,21 @@ def test_a_log_of_an_earlier_term_has_lost_entries_however_long_it_is() -> None:
 )
 def test_only_a_fresh_answer_convicts(before: LocalView, answer: Knowledge | None, code: RefusalCode | None) -> None:
     hello = evolve(HELLO, last_index=90, knowledge=Knowledge(last=(3, 90)))
-    resident = None if answer is None else Resident("http://n2:7380", life_of(hello), answer)
+    resident = None if answer is None else Responder("http://n2:7380", boot_id_of(hello), answer)
     assert code_of(rejudge(renewed(hello, resident), before, KNOWING, resident)) is code
 
 
 def test_a_verdict_stands_until_the_member_has_taken_it() -> None:
-    local = evolve(LOCAL, gone_back={N2: (102,)}, can_do_without=lambda member: False)
+    local = evolve(LOCAL, rolled_back={N2: (102,)}, can_do_without=lambda member: False)
     assert code_of(judge(HELLO, local)) is RefusalCode.OLD_BOOT
 
 
 def test_when_all_count_a_member_that_went_back_is_let_in_but_no_copy_of_it() -> None:
     """It still lacks what it had acknowledged, and is not convicted of that again."""
-    hello = evolve(HELLO, incarnation=112, last_index=9, knowledge=Knowledge(last=(3, 9), is_away=True, former=(102,)))
-    local, resident = evolve(LOCAL, do_all_count=True), Resident("http://n2:7380", life_of(hello))
+    hello = evolve(
+        HELLO, incarnation=112, last_index=9, knowledge=Knowledge(last=(3, 9), is_rejoining=True, former=(102,))
+    )
+    local, resident = evolve(LOCAL, counts_rolled_back=True), Responder("http://n2:7380", boot_id_of(hello))
     assert code_of(rejudge(hello, local, local, resident)) is None
     assert code_of(rejudge(hello, local, local, None)) is RefusalCode.NOT_READY
 
@@ -281,7 +283,7 @@ def test_a_member_with_another_history_is_refused_whatever_it_was_told_since() -
     assert code_of(judge(evolve(HELLO, knowledge=told), local)) is RefusalCode.OTHER_INCARNATION
 
 
-# ---- the dialler's side
+# ---- the dialer's side
 
 
 WELCOME = Welcome(CLUSTER, N2, N1, (), 102, 3, 33, N3)

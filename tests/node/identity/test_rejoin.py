@@ -30,7 +30,7 @@ def test_it_comes_back_by_itself() -> None:
         await go_back(trial, "n3")
         await trial.start("n3")
         node = trial.nodes["n3"]
-        await until(lambda: bool(node.seams.memory.past.former) and not node.returning.is_away)
+        await until(lambda: bool(node.env.memory.past.former) and not node.rejoin.is_rejoining)
         await until(lambda: not node.publication.is_blank)
         await trial.kill("n1")
         await trial.leader()
@@ -45,10 +45,10 @@ def test_all_say_so_at_once_and_it_begins_anew_once() -> None:
 
     async def story(trial: Trial) -> None:
         await trial.leader()
-        returning = trial.nodes["n3"].returning
+        returning = trial.nodes["n3"].rejoin
         about = returning.incarnation
         for _ in range(2):
-            returning.gone_back("told by each of the others", about)
+            returning.rolled_back("told by each of the others", about)
         assert returning.memory.past.former == (about,)
 
     play_three(story)
@@ -129,14 +129,14 @@ def test_a_hello_that_is_overtaken_by_acknowledgements_is_no_sign_of_a_lost_disk
         slow, judge = trial.followers()
         trial.network.reset(slow, judge)
         trial.network.slow(slow, judge, 0.15)
-        before = trial.nodes[slow].returning.incarnation
+        before = trial.nodes[slow].rejoin.incarnation
         for number in range(100):
             await trial.client(leader).put(b"k", b"%d" % number)
-            trial.nodes[judge].returning.heard(trial.nodes[leader].member_id, trial.nodes[leader].returning.knowledge())
+            trial.nodes[judge].rejoin.heard(trial.nodes[leader].member_id, trial.nodes[leader].rejoin.knowledge())
             await trio.sleep(0.02)
         await until(lambda: trial.nodes[slow].peers.is_linked(trial.nodes[judge].member_id))
         assert not trial.hosts[slow].log.of("node.past.lost")
-        assert trial.nodes[slow].returning.incarnation == before
-        assert not trial.nodes[judge].returning.blank()
+        assert trial.nodes[slow].rejoin.incarnation == before
+        assert not trial.nodes[judge].rejoin.blank()
 
     play_three(story)

@@ -219,7 +219,7 @@ def test_a_node_that_starts_late_in_its_machines_life_tells_of_no_stall() -> Non
         clock=lambda: 5_000_000.0,
         log=(log := RecordingLog()),
         propose=lambda entry: True,
-        start_round=lambda resume: None,
+        start_read_index=lambda resume: None,
         term=lambda: 1,
         interval_s=0.1,
     )

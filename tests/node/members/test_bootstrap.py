@@ -10,7 +10,7 @@ import trio
 
 from coord.errors import DataDirError
 from coord.node.identity.publication import Publication
-from coord.node.members.bootstrap import arrive
+from coord.node.members.bootstrap import found_or_join
 from coord.protocol.ops import Method
 from coord.protocol.peer.hello import Refusal, Welcome
 from coord.store.data_directory import Life
@@ -27,7 +27,7 @@ async def settle(host: SimHost) -> None:
     """Run the steps of a start that come before the node is built."""
     host.open_directory()
     flags, network = host.settings.flags, host._network()
-    await arrive(host.directory, flags, network, host.log, random.Random(1), trio.current_time, 1.0)
+    await found_or_join(host.directory, flags, network, host.log, random.Random(1), trio.current_time, 1.0)
 
 
 def test_members_of_a_new_cluster_found_it_by_their_flags() -> None:
@@ -111,7 +111,7 @@ def test_blank_member_learns_of_its_publication_though_the_leader_died_before_it
 
         def keep_back(link: MemoryLink, message: bytes) -> None:
             # The leader's link may be up before the link of the third member. Nothing may arrive on it.
-            if link is peers._diallers[late].link:
+            if link is peers._dialers[late].link:
                 link.is_held = True
 
         trial.network.on_send = keep_back
@@ -143,7 +143,7 @@ def test_another_incarnation_than_the_published_one_stays_blank() -> None:
     publication = Publication(raft, 77, _Nobody(), list, lambda: told.append(True), 1.0)
     for incarnation, is_taken in ((0, False), (78, False), (77, True), (77, True)):
         rows = (member_row(1, incarnation), member_row(2, 77))
-        publication.told(Welcome(1, 2, 1, rows, 5, 1, 1, 0))
+        publication.on_welcome(Welcome(1, 2, 1, rows, 5, 1, 1, 0))
         assert publication.is_known is bool(told) is is_taken
     assert len(told) == 1
 

@@ -12,9 +12,9 @@ from coord.errors import ApiError, OutcomeUnknown
 from coord.limits import LEARNERS_MAX, MEMBER_CHANGES_PENDING_MAX
 from coord.mvcc.machine import StateMachine
 from coord.node.members.conf_change import NotLeader
-from coord.node.members.membership import Membership, configuration_of, initial_members, is_member
+from coord.node.members.membership import MembershipManager, configuration_of, initial_members, is_member
 from coord.observe.events import check_event
-from coord.protocol.entries import Member, Roster, encode_cluster, encode_entry, encode_members, initial_member_id
+from coord.protocol.entries import Member, Membership, encode_cluster, encode_entry, encode_members, initial_member_id
 from coord.protocol.ops import EntryKind, Method
 from coord.raft.types import Configuration
 from coord.types import Role
@@ -86,7 +86,7 @@ class Rig:
         self.answers: list[Any] = []
         self.apply(encode_cluster(99, 10, members or [member(N1), member(N2), member(N3)]))
         own = self.machine.members[N1]
-        self.membership = Membership(
+        self.membership = MembershipManager(
             N1, (101, own.name, own.client_urls), self.machine, self.raft, lambda: self.now, self.log, lambda: None,
             lambda: next(self.ids), 1.0,
         )  # fmt: skip
@@ -127,14 +127,14 @@ class Rig:
         return answer
 
     def refused(self, method: Method, *arguments: Any) -> str:
-        before = self.roster()
+        before = self.membership()
         answer = self.change(method, *arguments)
         assert isinstance(answer, ApiError), answer
-        assert self.roster() == before
+        assert self.membership() == before
         return f"{answer.code}: {answer.text}"
 
-    def roster(self) -> Roster:
-        return Roster(tuple(self.machine.members.values()), self.machine.outgoing, self.machine.removed)
+    def membership(self) -> Membership:
+        return Membership(tuple(self.machine.members.values()), self.machine.outgoing, self.machine.removed)
 
     def configuration(self) -> Configuration:
         return configuration_of(self.machine, None, N1)
@@ -171,8 +171,10 @@ def test_planted_counting_a_blank_member_is_seen() -> None:
 
 def test_who_is_leaving_votes_among_the_outgoing_alone() -> None:
     rig = Rig()
-    roster = Roster((member(N1), member(N2), member(N3), member(N4, is_learner=True)), ids(N1, N2, N3), ids(N2, N3))
-    rig.apply(encode_members(roster))
+    membership = Membership(
+        (member(N1), member(N2), member(N3), member(N4, is_learner=True)), ids(N1, N2, N3), ids(N2, N3)
+    )
+    rig.apply(encode_members(membership))
     assert rig.configuration() == Configuration(ids(N1), ids(N4), ids(N1, N2, N3))
 
 
@@ -185,20 +187,20 @@ def test_a_lone_voter_of_before_there_were_incarnations_is_not_blank() -> None:
 
 def test_who_belongs_to_the_cluster() -> None:
     rig = Rig(member(N1), member(N2, 0))
-    rig.apply(encode_members(Roster((member(N1), member(N2, 0), member(N3)), ids(N1, N2, N3), ids(N3, N5))))
+    rig.apply(encode_members(Membership((member(N1), member(N2, 0), member(N3)), ids(N1, N2, N3), ids(N3, N5))))
 
-    def belongs(member_id: int, incarnation: int, *, has_gone_back: bool = False) -> bool:
-        return is_member(rig.machine, member_id, incarnation, has_gone_back=has_gone_back)
+    def belongs(member_id: int, incarnation: int, *, has_rolled_back: bool = False) -> bool:
+        return is_member(rig.machine, member_id, incarnation, has_rolled_back=has_rolled_back)
 
     assert belongs(N1, 101)
     assert not belongs(N1, 102), "another directory was let in under this id"
-    assert belongs(N1, 102, has_gone_back=True), "it may have come back before, and forgotten that"
+    assert belongs(N1, 102, has_rolled_back=True), "it may have come back before, and forgotten that"
     assert belongs(N2, 7)
     assert belongs(N3, 103), "it still votes among the outgoing"
     assert belongs(N4, 7), "what was added may not be applied yet"
     assert not belongs(N5, 105)
-    assert not belongs(N5, 105, has_gone_back=True)
-    assert is_member(StateMachine(MemoryBackend()), N5, 105, has_gone_back=False)
+    assert not belongs(N5, 105, has_rolled_back=True)
+    assert is_member(StateMachine(MemoryBackend()), N5, 105, has_rolled_back=False)
 
 
 def test_initial_members_are_those_of_the_flags() -> None:
@@ -413,7 +415,7 @@ def test_promote_is_refused_for_whom_nobody_hears_or_knows() -> None:
 def test_remove() -> None:
     rig = Rig()
     assert [row[0] for row in rig.change(REMOVE, [N3])] == [N1, N2]
-    assert rig.roster() == Roster((member(N1), member(N2)), frozenset(), ids(N3))
+    assert rig.membership() == Membership((member(N1), member(N2)), frozenset(), ids(N3))
     assert rig.told("removed") == [{"member": N3, "name": "n3"}]
 
 
@@ -444,9 +446,9 @@ def test_who_leaves_is_known_from_the_proposal_on() -> None:
 
 def test_a_new_leader_leaves_the_joint_configuration_that_it_finds() -> None:
     rig = Rig()
-    rig.apply(encode_members(Roster((member(N1), member(N2), member(N3)), ids(N1, N2, N3), ids(N2, N3))))
+    rig.apply(encode_members(Membership((member(N1), member(N2), member(N3)), ids(N1, N2, N3), ids(N2, N3))))
     rig.turn()
-    assert rig.roster() == Roster((member(N1),), frozenset(), ids(N2, N3))
+    assert rig.membership() == Membership((member(N1),), frozenset(), ids(N2, N3))
 
 
 NOT_ENOUGH = "FailedPrecondition: etcdserver: re-configuration failed due to not enough started members"
@@ -621,7 +623,7 @@ def test_an_overwritten_change_has_an_unknown_outcome(is_longer: bool) -> None:
     rig.turn(is_applying=False)
     rig.raft.proposed.clear()
     rig.raft.role, rig.raft.term = Role.FOLLOWER, 3
-    rig.apply(encode_members(Roster((member(N1), member(N2)))))
+    rig.apply(encode_members(Membership((member(N1), member(N2)))))
     assert not rig.answers
     rig.turn()
     assert isinstance(rig.answers.pop(), OutcomeUnknown)
@@ -652,9 +654,9 @@ def test_every_node_tells_of_every_change() -> None:
     """This includes followers, and members that install a snapshot."""
     rig = Rig()
     rig.raft.role = Role.FOLLOWER
-    rig.apply(encode_members(Roster((evolve(member(N2), is_learner=True), member(N4)), frozenset(), ids(N1, N3))))
+    rig.apply(encode_members(Membership((evolve(member(N2), is_learner=True), member(N4)), frozenset(), ids(N1, N3))))
     rig.turn()
-    rig.apply(encode_members(Roster((member(N2), evolve(member(N4), peer_urls=("http://x:1",))))))
+    rig.apply(encode_members(Membership((member(N2), evolve(member(N4), peer_urls=("http://x:1",))))))
     rig.turn()
     assert [event.rpartition(".")[2] for event, _ in rig.events] == [
         "removed", "removed", "added", "published", "promoted", "updated",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import define, field
 
-from coord.node.members.readiness import Standing
+from coord.node.members.readiness import Readiness
 from coord.observe.log import RecordingLog
 
 
@@ -18,10 +18,10 @@ class Rig:
     now: float = 50.0
     log: RecordingLog = field(factory=RecordingLog)
     told: list[str] = field(factory=list)
-    standing: Standing = field(init=False)
+    standing: Readiness = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.standing = Standing(
+        self.readiness = Readiness(
             name="n1",
             leader_id=lambda: self.leader,
             others=lambda: self.others,
@@ -31,42 +31,42 @@ class Rig:
             election_s=1.0,
             on_leaderless=self.told.append,
         )
-        self.standing.start()
+        self.readiness.start()
 
     def tick(self, seconds: float) -> None:
         for _ in range(round(seconds * 10)):
             self.now += 0.1
-            self.standing.tick()
+            self.readiness.tick()
 
 
 def test_the_error_names_whom_a_member_without_a_quorum_waits_for() -> None:
     rig = Rig()
-    assert rig.standing.no_leader().text == "etcdserver: no leader: n1 waits for n2, n3"
+    assert rig.readiness.no_leader().text == "etcdserver: no leader: n1 waits for n2, n3"
     rig.linked = {2}
-    assert rig.standing.no_leader().text == "etcdserver: no leader: an election is under way, n1 does not reach n3"
+    assert rig.readiness.no_leader().text == "etcdserver: no leader: an election is under way, n1 does not reach n3"
     rig.linked = {2, 3}
-    assert rig.standing.no_leader().text == "etcdserver: no leader: an election is under way"
+    assert rig.readiness.no_leader().text == "etcdserver: no leader: an election is under way"
     rig.others = {}
-    assert rig.standing.no_leader().text == "etcdserver: no leader: an election is under way"
+    assert rig.readiness.no_leader().text == "etcdserver: no leader: an election is under way"
 
 
 def test_two_of_four_are_no_quorum_and_a_member_without_a_name_has_its_id() -> None:
     rig = Rig(others={2: "n2", 3: "n3", 0xBEEF: ""}, linked={2})
-    assert rig.standing.no_leader().text == "etcdserver: no leader: n1 waits for beef, n3"
+    assert rig.readiness.no_leader().text == "etcdserver: no leader: n1 waits for beef, n3"
 
 
 def test_a_member_is_ready_once_it_has_caught_up_and_while_it_has_a_leader() -> None:
     """S29."""
     rig = Rig()
-    assert "no leader" in str(rig.standing.why_not_ready())
+    assert "no leader" in str(rig.readiness.why_not_ready())
     rig.leader = 2
-    assert "n1 has not caught up" in str(rig.standing.why_not_ready())
-    rig.standing.caught_up()
-    assert rig.standing.why_not_ready() is None
+    assert "n1 has not caught up" in str(rig.readiness.why_not_ready())
+    rig.readiness.caught_up()
+    assert rig.readiness.why_not_ready() is None
     rig.leader = 0
-    assert "no leader" in str(rig.standing.why_not_ready())
+    assert "no leader" in str(rig.readiness.why_not_ready())
     rig.leader = 3
-    assert rig.standing.why_not_ready() is None
+    assert rig.readiness.why_not_ready() is None
 
 
 def test_no_leader_for_an_election_timeout_is_told_at_every_tick_and_logged_now_and_then() -> None:
@@ -91,8 +91,8 @@ def test_no_leader_for_an_election_timeout_is_told_at_every_tick_and_logged_now_
 def test_a_member_that_went_back_in_time_makes_no_quorum_and_is_named() -> None:
     """S1: otherwise an operator sees two of three up, and no reason why they have no leader."""
     rig = Rig(linked={3})
-    rig.standing.gone_back = lambda: {1, 3}
-    assert rig.standing.no_leader().text == (
+    rig.readiness.rolled_back = lambda: {1, 3}
+    assert rig.readiness.no_leader().text == (
         "etcdserver: no leader: n1 waits for n2: n3 counts in no quorum, because its disk was put back to an older copy"
     )
 
@@ -100,15 +100,17 @@ def test_a_member_that_went_back_in_time_makes_no_quorum_and_is_named() -> None:
 def test_a_member_that_nobody_calls_is_told_why() -> None:
     """It may have moved: the others answer its calls, but send their own messages to its old address."""
     rig = Rig()
-    rig.standing.why_unheard = lambda: "the others do not reach n1"
-    assert rig.standing.no_leader().text == "etcdserver: no leader: n1 waits for n2, n3"
+    rig.readiness.why_unheard = lambda: "the others do not reach n1"
+    assert rig.readiness.no_leader().text == "etcdserver: no leader: n1 waits for n2, n3"
     rig.linked = {2, 3}
-    assert rig.standing.no_leader().text == "etcdserver: no leader: the others do not reach n1"
+    assert rig.readiness.no_leader().text == "etcdserver: no leader: the others do not reach n1"
     rig.tick(2)
     assert [event["reason"] for event in rig.log.of("cluster.leader.missing")] == ["the others do not reach n1"]
 
 
 def test_members_that_lack_what_is_committed_wait_for_who_has_it() -> None:
     rig = Rig(linked={3})
-    rig.standing.is_outdated = lambda: True
-    assert rig.standing.no_leader().text == "etcdserver: no leader: n1 waits for n2: committed entries are missing here"
+    rig.readiness.is_outdated = lambda: True
+    assert (
+        rig.readiness.no_leader().text == "etcdserver: no leader: n1 waits for n2: committed entries are missing here"
+    )

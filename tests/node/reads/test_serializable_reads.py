@@ -10,7 +10,7 @@ import trio
 from attrs import frozen
 
 from coord.node.node import Node
-from coord.node.peers.handler import PeerSide
+from coord.node.peers.handler import NodePeerHandler
 from coord.protocol.ops import Method
 from coord.protocol.peer.frames import PeerMessage
 from coord.protocol.peer.messages import HeartbeatReply, ReadRequest, SpaceReport
@@ -66,14 +66,14 @@ async def cost_of(ask: Ask, each: int, client: SimClient, leader: Node, heard: C
 def test_a_leader_does_not_notice_reads_of_what_a_follower_has(monkeypatch: pytest.MonkeyPatch) -> None:
     heard: Counter[type] = Counter()
     leaders: list[Node] = []
-    received = PeerSide.received
+    received = NodePeerHandler.received
 
-    def count(self: PeerSide, sender: int, messages: list[PeerMessage]) -> None:
+    def count(self: NodePeerHandler, sender: int, messages: list[PeerMessage]) -> None:
         if self.node in leaders:
             heard.update(map(type, messages))
         received(self, sender, messages)
 
-    monkeypatch.setattr(PeerSide, "received", count)
+    monkeypatch.setattr(NodePeerHandler, "received", count)
 
     async def story(trial: Trial) -> None:
         name = await trial.leader()

@@ -58,7 +58,7 @@ async def until(is_so: Callable[[], bool], within_s: float) -> None:
 
 
 def with_directory(_: str, node: Node) -> None:
-    node.seams.disk.make_directory(DIRECTORY)
+    node.env.disk.make_directory(DIRECTORY)
 
 
 def play(story: Callable[[Trial], Awaitable[None]], **settings: Any) -> Trial:
@@ -196,7 +196,7 @@ def test_a_missing_directory_is_not_made_because_its_disk_may_be_missing() -> No
             f"there is no backup: {DIRECTORY} does not exist: mount or create it, and let this node's user write there"
         ]
         assert node.status()["backupAgeSeconds"] == -1
-        node.seams.disk.make_directory(DIRECTORY)
+        node.env.disk.make_directory(DIRECTORY)
         await until(lambda: not node.schedule.is_missed and node.schedule.age_s >= 0, 2 * INTERVAL_S)
 
     play(story, on_node=lambda name, node: None)

@@ -292,7 +292,7 @@ def test_progress_says_no_less_than_the_events_before_it() -> None:
             answered.append(max(revision for _, _, revision, *_ in client.notifications))
             answered.append(revision)
 
-        node.watches.when_synced(client, node.seams.clock() + 5, answer)
+        node.watches.when_synced(client, node.env.clock() + 5, answer)
         node.watches.pause()
         for number in range(3):
             await client.put(b"k", b"%d" % number)

@@ -12,7 +12,7 @@ from attrs import define
 from coord.disk import RealDisk
 from coord.limits import KIB
 from coord.mvcc.machine import StateMachine
-from coord.protocol.entries import Member, Roster, encode_members
+from coord.protocol.entries import Member, Membership, encode_members
 from coord.raft.types import HardState
 from coord.store.data_directory import LOG_NAME, DataDirectory, Life, open_data_directory
 from coord.store.offline.reader import open_survivor
@@ -49,7 +49,7 @@ def make_directory(
     committed. `more` entries are added at the end.
     """
     rig = Rig()
-    rig.apply(encode_members(Roster(members)))
+    rig.apply(encode_members(Membership(members)))
     rig.write(GRANT, 60, 5)
     rig.put(b"leased", b"1", 5)
     rig.register()

@@ -9,7 +9,7 @@ import pytest
 
 from coord.disk import RealDisk
 from coord.mvcc.machine import StateMachine
-from coord.protocol.entries import Roster, encode_import_step, encode_members, encode_version
+from coord.protocol.entries import Membership, encode_import_step, encode_members, encode_version
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import Op
 from coord.raft.types import Entry, HardState
@@ -37,7 +37,7 @@ OPEN, COMMITTED, BEGUN = -4, -2, -1
 def history() -> History:
     history = History()
     history.apply(encode_version(NEWEST))
-    history.apply(encode_members(Roster((OWN, *OTHERS))))
+    history.apply(encode_members(Membership((OWN, *OTHERS))))
     history.put(b"a")
     history.put(b"b")
     history.write(GRANT, 10, LEASE)

@@ -14,14 +14,14 @@ import trio
 
 from coord.errors import DataDirError, DecodeError
 from coord.limits import PEER_DIAL_TIMEOUT_S
-from coord.node.identity.hello_check import LocalView, Resident, copied
-from coord.node.ports import ResidentFinder
+from coord.node.identity.hello_check import LocalView, Responder, copied
+from coord.node.ports import ResponderFinder
 from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Hello, Welcome, decode_answer, encode_hello
 from coord.transport.link import Link, LinkClosed, LinkFailed
 
 ASK_TIMEOUT_S: Final = PEER_DIAL_TIMEOUT_S / 2
-"""Shorter than `PEER_DIAL_TIMEOUT_S`, after which the waiting dialler is given up."""
+"""Shorter than `PEER_DIAL_TIMEOUT_S`, after which the waiting dialer is given up."""
 
 
 Dial = Callable[[str], Awaitable[Link]]
@@ -36,14 +36,14 @@ def unheard(member: Member) -> str:
     )
 
 
-async def who_answers(dial: Dial, urls: Sequence[str], hello: Hello) -> Resident | None:
+async def who_answers(dial: Dial, urls: Sequence[str], hello: Hello) -> Responder | None:
     """Say `hello` at all `urls` at once. Return the first process that answers as `hello.to`, or None."""
-    found: list[Resident] = []
+    found: list[Responder] = []
 
     async def look(url: str) -> None:
         welcome = await ask(dial, url, hello)
         if welcome is not None and welcome.member == hello.to:
-            found.append(Resident(url, (welcome.incarnation, welcome.boot, welcome.nonce), welcome.knowledge))
+            found.append(Responder(url, (welcome.incarnation, welcome.boot, welcome.nonce), welcome.knowledge))
             nursery.cancel_scope.cancel()
 
     with trio.move_on_after(ASK_TIMEOUT_S):
@@ -68,15 +68,15 @@ async def ask(dial: Dial, url: str, hello: Hello) -> Welcome | None:
     return answer if isinstance(answer, Welcome) else None
 
 
-async def check_home(peers: ResidentFinder, local: LocalView, *, is_lone: bool) -> None:
+async def check_not_a_clone(peers: ResponderFinder, local: LocalView, *, is_single_voter: bool) -> None:
     """Raise `DataDirError` if this is a copy of the only member of a cluster, and that member runs.
 
     In a larger cluster, the others tell a copy so. A copy of a lone member would serve, and clients would write to
     both.
     """
-    if not is_lone:
+    if not is_single_voter:
         return
     own_life = local.incarnation, local.boot, local.nonce
-    resident = await peers.who_lives_at(local.member_id)
+    resident = await peers.find_responder(local.member_id)
     if resident is not None and resident.life != own_life and resident.life[0] == local.incarnation:
         raise DataDirError(copied(local.member_id, resident))

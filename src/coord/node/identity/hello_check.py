@@ -14,14 +14,14 @@ from attrs import evolve, field, frozen
 from coord.protocol.entries import Member
 from coord.protocol.features import RELEASES
 from coord.protocol.peer.hello import Claimant, Hello, Purpose, Refusal, RefusalCode, Welcome
-from coord.protocol.peer.knowledge import Knowledge, Place
+from coord.protocol.peer.knowledge import EntryId, Knowledge
 from coord.protocol.release import FIRST, Release
 
-Triple = tuple[int, int, int]
+BootId = tuple[int, int, int]
 """`(incarnation, boot, nonce)`: one start of one data directory."""
 
-ABOUT_A_LIFE = {RefusalCode.OLD_BOOT, RefusalCode.LOST_ENTRIES, RefusalCode.RETURNING}
-_ABOUT_A_DISK = {*ABOUT_A_LIFE, RefusalCode.OTHER_INCARNATION}
+ROLLBACK_CODES = {RefusalCode.OLD_BOOT, RefusalCode.LOST_ENTRIES, RefusalCode.RETURNING}
+_ABOUT_A_DISK = {*ROLLBACK_CODES, RefusalCode.OTHER_INCARNATION}
 _REMEDY = "remove it with 'coord member remove {0:x}', empty its --data-dir, and add it anew with 'coord member add'"
 _RETURN = "it recovers by itself once the other members have a leader"
 _NO_RETURN = (
@@ -47,12 +47,12 @@ class LocalView:
     members: Mapping[int, Member]
     outgoing: frozenset[int]
     removed: frozenset[int]
-    peers: Mapping[int, Triple]
+    peers: Mapping[int, BootId]
     leader_id: int
-    acknowledged: Mapping[int, Place] = field(factory=dict)
+    acknowledged: Mapping[int, EntryId] = field(factory=dict)
     """By member: the last committed entry that it was known to have acknowledged when this view was made."""
     knowledge: Knowledge | None = None
-    gone_back: Mapping[int, tuple[int, ...]] = field(factory=dict)
+    rolled_back: Mapping[int, tuple[int, ...]] = field(factory=dict)
     """By member: the incarnations whose disks are known to have gone back in time."""
     went_on_without: Callable[[int, int], bool] = lambda term, index: False
     """Tells whether the log here has later terms, but not the entry `(term, index)`."""
@@ -60,7 +60,7 @@ class LocalView:
     release: Release = FIRST
     can_do_without: Callable[[int], bool] = lambda member: True
     """False if the cluster could never publish that member anew, because too few others remember what was decided."""
-    do_all_count: bool = False
+    counts_rolled_back: bool = False
     """True if members that went back in time are let in before they are published anew (S35)."""
     applied_index: int = 0
     """The last applied entry, which `members` already reflect."""
@@ -82,15 +82,15 @@ class Introduction:
 
 
 @frozen
-class Resident:
+class Responder:
     """The process that answers at a member's registered peer URLs."""
 
     url: str
-    life: Triple
+    life: BootId
     knowledge: Knowledge | None = None
 
 
-def life_of(hello: Hello) -> Triple:
+def boot_id_of(hello: Hello) -> BootId:
     """Return which start of which data directory says hello."""
     return hello.incarnation, hello.boot, hello.nonce
 
@@ -116,10 +116,10 @@ def bootstrap_id(token: str, initial_cluster: Sequence[tuple[str, Sequence[str]]
     return int.from_bytes(digest.digest()[:8], "big") or 1
 
 
-def judge(hello: Hello, local: LocalView, resident: Resident | None = None) -> Welcome | Refusal:
-    """Return the answer to a hello. `resident` is who answers at the dialler's registered address, if that was asked.
+def judge(hello: Hello, local: LocalView, resident: Responder | None = None) -> Welcome | Refusal:
+    """Return the answer to a hello. `resident` is who answers at the dialer's registered address, if that was asked.
 
-    If the dialler is that resident, the caller makes its identity durable before it sends a welcome (S1).
+    If the dialer is that resident, the caller makes its identity durable before it sends a welcome (S1).
     """
     your_member = hello.member
     refusal = _judge_cluster(hello.cluster_id, hello.bootstrap_id, local) or _judge_receiver(hello.to, local)
@@ -154,7 +154,7 @@ def judge(hello: Hello, local: LocalView, resident: Resident | None = None) -> W
 
 
 def is_in_question(hello: Hello, answer: Welcome | Refusal, local: LocalView) -> bool:
-    """Tell whether this answer must wait until it is known who answers at the dialler's registered address (S1).
+    """Tell whether this answer must wait until it is known who answers at the dialer's registered address (S1).
 
     A copy of a member's data directory has the same boot number as the member, or a newer one. A node that believed the
     copy would take the member itself for the copy, and end it. The sender of a probe is not checked like this: two
@@ -162,12 +162,12 @@ def is_in_question(hello: Hello, answer: Welcome | Refusal, local: LocalView) ->
     """
     if not hello.member or hello.purpose is Purpose.PROBE:
         return False
-    if life_of(hello) == local.peers.get(hello.member):
+    if boot_id_of(hello) == local.peers.get(hello.member):
         return _has_lost_entries(answer)
-    return isinstance(answer, Welcome) or answer.code in ABOUT_A_LIFE
+    return isinstance(answer, Welcome) or answer.code in ROLLBACK_CODES
 
 
-def has_forgotten(acknowledged: Place | None, last_index: int, knowledge: Knowledge | None) -> bool:
+def has_forgotten(acknowledged: EntryId | None, last_index: int, knowledge: Knowledge | None) -> bool:
     """Tell whether a log lacks a committed entry that its member has acknowledged.
 
     S31: an old log can be as long, with entries that were never committed. The first release does not tell its term.
@@ -176,28 +176,28 @@ def has_forgotten(acknowledged: Place | None, last_index: int, knowledge: Knowle
     return last_index < index or (knowledge is not None and knowledge.last[0] < term)
 
 
-def renewed(hello: Hello, resident: Resident | None) -> Hello:
+def renewed(hello: Hello, resident: Responder | None) -> Hello:
     """Return the hello with what its sender has told since, as the resident."""
-    if resident is None or resident.life != life_of(hello) or resident.knowledge is None:
+    if resident is None or resident.life != boot_id_of(hello) or resident.knowledge is None:
         return hello
     return evolve(hello, last_index=resident.knowledge.last[1], knowledge=resident.knowledge)
 
 
-def rejudge(hello: Hello, before: LocalView, local: LocalView, resident: Resident | None) -> Welcome | Refusal:
+def rejudge(hello: Hello, before: LocalView, local: LocalView, resident: Responder | None) -> Welcome | Refusal:
     """Return the answer to a `renewed` hello. `before` is what this node knew before it asked for the resident.
 
     S32: a member goes on taking entries while its words are under way. So only its answer to this question proves a
     loss, and only of what was known before. A member that is wrongly told so leaves the quorum.
     """
     answer = judge(hello, local, resident)
-    is_answered = resident is not None and resident.life == life_of(hello)
+    is_answered = resident is not None and resident.life == boot_id_of(hello)
     if _has_lost_entries(answer):
         is_fresh = is_answered and hello.knowledge is not None
         if not is_fresh or not has_forgotten(before.acknowledged.get(hello.member), hello.last_index, hello.knowledge):
             way_back = "" if hello.knowledge else f". If its disk was put back, {_way_back(hello.member, None)}"
             why = f"this hello is older than the member's last acknowledgement: try again{way_back}"
             return Refusal(RefusalCode.NOT_READY, why, local.knowledge)
-    if isinstance(answer, Welcome) and local.do_all_count and not is_answered:
+    if isinstance(answer, Welcome) and local.counts_rolled_back and not is_answered:
         # The caller would be published, and it may be a copy.
         return Refusal(RefusalCode.NOT_READY, "the member does not answer at its peer URLs: try again", local.knowledge)
     return answer
@@ -212,10 +212,10 @@ def claimant_of(hello: Hello, peer: str) -> Claimant:
     where = [f"listens at {', '.join(hello.listen_urls)}"] if hello.listen_urls else []
     if hello.client_urls:
         where.append(f"serves clients at {', '.join(hello.client_urls)}")
-    return Claimant(*life_of(hello), f"{peer} ({', '.join(where)})" if where else peer)
+    return Claimant(*boot_id_of(hello), f"{peer} ({', '.join(where)})" if where else peer)
 
 
-def copied(member: int, resident: Resident) -> str:
+def copied(member: int, resident: Responder) -> str:
     """Return the error for a process that runs on a copy of a running member's data directory."""
     return (
         f"member {member:x} lives at {resident.url}, and this process runs on a copy of its data directory: stop it; "
@@ -225,9 +225,9 @@ def copied(member: int, resident: Resident) -> str:
 
 
 def check_welcome(welcome: Welcome, to: int, local: LocalView) -> Refusal | None:
-    """Return why the dialler must hang up, or None. `to` is the member that it called, 0 if it did not know."""
+    """Return why the dialer must hang up, or None. `to` is the member that it called, 0 if it did not know."""
     if to and welcome.member != to:
-        # S2: a dialler that reached another member than it called hangs up.
+        # S2: a dialer that reached another member than it called hangs up.
         return Refusal(
             RefusalCode.OTHER_NAME,
             f"member {to:x} was called, but member {welcome.member:x} answered: its peer URLs lead to another "
@@ -284,7 +284,7 @@ def _judge_receiver(to: int, local: LocalView) -> Refusal | None:
     )
 
 
-def _judge_sender(hello: Hello, local: LocalView, resident: Resident | None) -> Refusal | None:
+def _judge_sender(hello: Hello, local: LocalView, resident: Responder | None) -> Refusal | None:
     member = hello.member
     if not member:
         return None
@@ -297,7 +297,7 @@ def _judge_sender(hello: Hello, local: LocalView, resident: Resident | None) -> 
             "again, empty its --data-dir and add it with 'coord member add'",
         )
     # A member that lags does not know the members that were added since, and one of them may be its leader. The
-    # cluster's id rules out a mistake. Only certificates keep strangers out: see `judge_names`.
+    # cluster's id rules out a mistake. Only certificates keep strangers out: see `check_certificate_names`.
     is_vouched_for = bool(hello.cluster_id and hello.cluster_id == local.cluster_id)
     if local.members and member not in local.members and not is_vouched_for:
         return Refusal(
@@ -305,9 +305,9 @@ def _judge_sender(hello: Hello, local: LocalView, resident: Resident | None) -> 
             f"member {member:x} is not known here: add it with 'coord member add' and start it with an empty "
             "--data-dir and --initial-cluster-state existing",
         )
-    life = life_of(hello)
-    is_away = hello.knowledge is not None and hello.knowledge.is_away
-    if resident is not None and resident.life != life and (is_away or resident.life[0] == life[0]):
+    life = boot_id_of(hello)
+    is_rejoining = hello.knowledge is not None and hello.knowledge.is_rejoining
+    if resident is not None and resident.life != life and (is_rejoining or resident.life[0] == life[0]):
         # S1: the member is whoever answers at its registered address.
         return Refusal(RefusalCode.COPIED, copied(member, resident))
     if refusal := _judge_past(member, life, hello.knowledge, local):
@@ -325,7 +325,7 @@ def _judge_sender(hello: Hello, local: LocalView, resident: Resident | None) -> 
     return None
 
 
-def _judge_past(member: int, life: Triple, knowledge: Knowledge | None, local: LocalView) -> Refusal | None:
+def _judge_past(member: int, life: BootId, knowledge: Knowledge | None, local: LocalView) -> Refusal | None:
     if knowledge is not None and local.went_on_without(*knowledge.held):
         # S1: two histories must not be mixed unnoticed. It would answer with writes that the others do not have.
         term, index = knowledge.held
@@ -335,19 +335,19 @@ def _judge_past(member: int, life: Triple, knowledge: Knowledge | None, local: L
             "disks were put back to older copies, and no member that knew of the entry was up. Keep a copy of its "
             f"--data-dir, because nothing else has the lost writes; then {_REMEDY.format(member)}",
         )
-    if life[0] in local.gone_back.get(member, ()):
+    if life[0] in local.rolled_back.get(member, ()):
         # A verdict stands until the member has taken it. Otherwise it would count nowhere, and never learn why.
         return Refusal(
             RefusalCode.OLD_BOOT,
             f"the data directory of member {member:x} was put back to an older copy; {_way_back(member, knowledge)}",
         )
     row = local.members.get(member)
-    if knowledge is not None and knowledge.is_away and row is not None and row.incarnation not in (0, life[0]):
+    if knowledge is not None and knowledge.is_rejoining and row is not None and row.incarnation not in (0, life[0]):
         # S33, S35: it is let in once the cluster has published its new incarnation, or cannot do so without it.
-        return None if local.do_all_count else _returning(member)
+        return None if local.counts_rolled_back else _returning(member)
     refusal = _judge_life(member, life, knowledge, local)
     if refusal is not None and refusal.code is RefusalCode.OLD_BOOT and not local.can_do_without(member):
-        # Its vote is still bound by what the others know: see `raft.caution`.
+        # Its vote is still bound by what the others know: see `raft.vote_guard`.
         return None
     return refusal
 
@@ -360,7 +360,7 @@ def _returning(member: int) -> Refusal:
     )
 
 
-def _judge_life(member: int, life: Triple, knowledge: Knowledge | None, local: LocalView) -> Refusal | None:
+def _judge_life(member: int, life: BootId, knowledge: Knowledge | None, local: LocalView) -> Refusal | None:
     """S1: a member keeps its incarnation, its boots rise, and each boot has one nonce."""
     row = local.members.get(member)
     known = local.peers.get(member, (0, 0, 0))
@@ -397,7 +397,7 @@ def _was_published_since(knowledge: Knowledge | None, local: LocalView) -> bool:
 
     If it went back twice, it may have forgotten the incarnation by which it is known here.
     """
-    if knowledge is None or not knowledge.former or knowledge.is_away:
+    if knowledge is None or not knowledge.former or knowledge.is_rejoining:
         return False
     return knowledge.committed <= knowledge.last and knowledge.committed[1] > local.applied_index
 

@@ -37,11 +37,11 @@ class Publication:
         """True while this member's vote counts nowhere."""
         return self.raft.member_id in self.raft.configuration.blank
 
-    def begin_anew(self, incarnation: int) -> None:
+    def new_incarnation(self, incarnation: int) -> None:
         """Wait until another incarnation is published."""
         self.incarnation, self.is_known = incarnation, False
 
-    def told(self, welcome: Welcome) -> None:
+    def on_welcome(self, welcome: Welcome) -> None:
         """Learn which members the sender of a welcome knows.
 
         S1: the others have committed that this data directory is the member, and no other one can be it any more. So

@@ -9,7 +9,7 @@ member. So a majority without it holds everything that was committed before, and
 it could still help. From then on it is a voter like the others.
 
 If every voter answers and yet nobody leads, the others need such a member. Then all count again (S35). That is safe,
-because each has heard all the others: see `raft.caution`. docs/internals/disk_rollback.md has the whole protocol.
+because each has heard all the others: see `raft.vote_guard`. docs/internals/disk_rollback.md has the whole protocol.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from coord.mvcc.machine import StateMachine
 from coord.node.options import Options
 from coord.node.ports import Log, PastKeeper
 from coord.protocol.entries import Member
-from coord.protocol.peer.knowledge import Knowledge, Place
+from coord.protocol.peer.knowledge import EntryId, Knowledge
 from coord.raft.core import Raft
 from coord.store.peer_history import Past
 
@@ -36,7 +36,7 @@ _LEADERLESS_TIMEOUTS: Final = 2
 
 
 @define(eq=False)
-class Returning:
+class Rejoin:
     """Follows who went back in time. Called in the node's turns, like Raft. `incarnation` is this member's own."""
 
     member_id: int
@@ -46,7 +46,7 @@ class Returning:
     memory: PastKeeper
     log: Log
     new_incarnation: Callable[[], int]
-    on_gone_back: Callable[[], None]
+    on_rolled_back: Callable[[], None]
     """Called when this member's disk went back in time. It then counts in no quorum, and its links must begin anew."""
     on_others: Callable[[], None]
     """Called when `blank` has changed."""
@@ -54,7 +54,7 @@ class Returning:
     """Called when the others should be told what this member has learned."""
     is_published: Callable[[], bool]
     """Tells whether another member has applied this member's incarnation."""
-    do_all_count: bool = False
+    counts_rolled_back: bool = False
     """True while members that went back in time count all the same (S35)."""
     why: str = ""
     """What the others said of this member's past. Empty once it has come back."""
@@ -69,22 +69,22 @@ class Returning:
 
     def __attrs_post_init__(self) -> None:
         self._members = self.machine.members
-        self.raft.told(0, Knowledge(self.memory.past.committed))
-        if self.is_away:
+        self.raft.on_knowledge(0, Knowledge(self.memory.past.committed))
+        if self.is_rejoining:
             self.why = "its disk was put back to an older copy before this start"
 
     @property
-    def is_away(self) -> bool:
+    def is_rejoining(self) -> bool:
         """True from when this member is told of its past until the cluster has published its new incarnation."""
-        has_gone_back = bool(self.memory.past.former) and self._incarnation_of(self.member_id) != self.incarnation
-        return self._is_unwritten or (has_gone_back and not self.is_published())
+        has_rolled_back = bool(self.memory.past.former) and self._incarnation_of(self.member_id) != self.incarnation
+        return self._is_unwritten or (has_rolled_back and not self.is_published())
 
     def start(self, options: Options, readmit: Callable[[int, int, int], None]) -> None:
         """Begin. `readmit(member, former, incarnation)` has a new incarnation published when this member leads."""
         self._readmit, self._election_s = readmit, options.election_s
         # S33: after a restart, hear the others first. The first start of a data directory has nothing to forget.
         if options.boot > 1:
-            self.raft.await_others(round(LISTEN_S / options.tick_s))
+            self.raft.await_peers(round(LISTEN_S / options.tick_s))
 
     # What is told and heard at a hello.
 
@@ -94,9 +94,9 @@ class Returning:
         past = self._past()
         rows = tuple((member, *known) for member, known in sorted(past.acknowledged.items()))
         return Knowledge(
-            committed=self.raft.committed_place,
+            committed=self.raft.known_committed,
             last=(log.last_term, log.last_index),
-            is_away=self.is_away,
+            is_rejoining=self.is_rejoining,
             former=past.former,
             acknowledged=rows,
             term=self.raft.term,
@@ -105,7 +105,7 @@ class Returning:
             held=(log.term_at(log.committed), log.committed),
         )
 
-    def acknowledged(self) -> dict[int, Place]:
+    def acknowledged(self) -> dict[int, EntryId]:
         """Return the last committed entry that each member is known to have acknowledged."""
         rows = self._past().acknowledged.items()
         return {member: place for member, (incarnation, place) in rows if incarnation == self._incarnation_of(member)}
@@ -117,16 +117,16 @@ class Returning:
         for about, incarnation, place in knowledge.acknowledged:
             if about != self.member_id and self._incarnation_of(about) == incarnation:
                 past = past.with_acknowledged(about, incarnation, place)
-        before = self.raft.committed_place
-        self.raft.told(member, knowledge)
-        if self.raft.committed_place > before:
-            past = evolve(past, committed=self.raft.committed_place)
+        before = self.raft.known_committed
+        self.raft.on_knowledge(member, knowledge)
+        if self.raft.known_committed > before:
+            past = evolve(past, committed=self.raft.known_committed)
         self._remember(past)
 
-    def out_of_reach(self, member: int) -> None:
+    def report_unreachable(self, member: int) -> None:
         """Learn that a member does not answer. It may be the only one that has what another has forgotten."""
-        self.raft.out_of_reach(member)
-        if not self.raft.are_all_in_reach:
+        self.raft.report_unreachable(member)
+        if not self.raft.are_all_voters_reachable:
             self._stuck_since = None
             self._count_all(False)
 
@@ -139,7 +139,7 @@ class Returning:
 
     # Who went back in time.
 
-    def gone_back(self, why: str, about: int) -> None:
+    def rolled_back(self, why: str, about: int) -> None:
         """Learn that this member's own disk went back in time. `about` is the incarnation under which it did."""
         if about != self.incarnation:
             # Several members say so at once, but this one begins anew once. Otherwise the others would learn of two
@@ -155,11 +155,11 @@ class Returning:
         else:
             self._is_unwritten, self.incarnation = False, incarnation
         self.log("node.past.lost", reason=why, former=former, incarnation=self.incarnation)
-        self.on_gone_back()
+        self.on_rolled_back()
 
-    def other_gone_back(self, member: int, incarnation: int) -> None:
+    def other_rolled_back(self, member: int, incarnation: int) -> None:
         """Learn that the disk of another member went back in time. The member was known by this incarnation."""
-        past = self.memory.past.with_gone_back(member, incarnation)
+        past = self.memory.past.with_rolled_back(member, incarnation)
         if past is not self.memory.past:
             self._remember(past)
             self.on_others()
@@ -169,12 +169,12 @@ class Returning:
         former = self._incarnation_of(member)
         if former not in (0, incarnation):
             if member != self.member_id:
-                self.other_gone_back(member, former)
+                self.other_rolled_back(member, former)
             self._readmit(member, former, incarnation)
 
     def blank(self) -> frozenset[int]:
         """Return the members that count in no quorum because their disks went back in time."""
-        return frozenset() if self.do_all_count else self._gone_back()
+        return frozenset() if self.counts_rolled_back else self._rolled_back()
 
     def can_do_without(self, member: int) -> bool:
         """Tell whether a majority of the voters is left without this member.
@@ -183,17 +183,17 @@ class Returning:
         to count all the same, and a member of 0.2 never does so again by itself.
         """
         voters = self.raft.configuration.all_voters
-        return 2 * len((self._gone_back() | {member}) & voters) < len(voters)
+        return 2 * len((self._rolled_back() | {member}) & voters) < len(voters)
 
     def check(self, now: float) -> None:
         """Let all members count if nobody leads for long, although every voter answers (S35). Call it each second."""
-        if self.raft.leader_id or not self.raft.are_all_in_reach or not self._gone_back():
+        if self.raft.leader_id or not self.raft.are_all_voters_reachable or not self._rolled_back():
             self._stuck_since = None
         elif self._stuck_since is None:
             self._stuck_since = now
         elif now - self._stuck_since >= _LEADERLESS_TIMEOUTS * self._election_s:
             self._count_all(True)
-        if self.do_all_count and self.is_away:
+        if self.counts_rolled_back and self.is_rejoining:
             # This member may have the longest log, and then has to publish itself.
             self.other_returns(self.member_id, self.incarnation)
 
@@ -206,28 +206,28 @@ class Returning:
                 self.raft.forget(member)
                 if member != self.member_id and row.incarnation:
                     # The same copy may be put back again. It must not be taken for another member's directory.
-                    past = past.with_gone_back(member, before[member].incarnation)
+                    past = past.with_rolled_back(member, before[member].incarnation)
         self._remember(past)
-        if not self._gone_back():
-            self.do_all_count = False
-        if self.why and not self.is_away:
+        if not self._rolled_back():
+            self.counts_rolled_back = False
+        if self.why and not self.is_rejoining:
             self.log("node.past.regained", incarnation=self.incarnation)
             self.why = ""
 
-    def _gone_back(self) -> frozenset[int]:
+    def _rolled_back(self) -> frozenset[int]:
         """Return the members whose disks went back in time, and that are not published anew."""
         gone = {
             member
-            for member, incarnations in self.memory.past.gone_back.items()
+            for member, incarnations in self.memory.past.rolled_back.items()
             if self._incarnation_of(member) in incarnations
         }
-        return frozenset(gone | {self.member_id} if self.is_away else gone)
+        return frozenset(gone | {self.member_id} if self.is_rejoining else gone)
 
-    def _count_all(self, do_all_count: bool) -> None:
-        if do_all_count != self.do_all_count:
-            self.do_all_count = do_all_count
-            if do_all_count:
-                self.log("node.past.needed", members=sorted(self._gone_back()))
+    def _count_all(self, counts_rolled_back: bool) -> None:
+        if counts_rolled_back != self.counts_rolled_back:
+            self.counts_rolled_back = counts_rolled_back
+            if counts_rolled_back:
+                self.log("node.past.needed", members=sorted(self._rolled_back()))
             self.on_others()
 
     def _past(self) -> Past:

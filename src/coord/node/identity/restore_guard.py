@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 RETRY_S = 1.0
 
 
-async def await_addresses(node: Node, on_wait: Callable[[], None]) -> None:
+async def wait_for_free_addresses(node: Node, on_wait: Callable[[], None]) -> None:
     """Wait until no other cluster has the addresses of this one's members. This concerns its first start only.
 
     `on_wait` is called before each new try.
@@ -39,7 +39,7 @@ async def await_addresses(node: Node, on_wait: Callable[[], None]) -> None:
     while found := await _find_clusters(node, others):
         why = why_waiting(node.cluster_id, {others[member].name: welcome for member, welcome in found.items()})
         if why != told:
-            node.seams.log("node.addresses.taken", reason=why)
+            node.env.log("node.addresses.taken", reason=why)
             told = why
         on_wait()
         await trio.sleep(RETRY_S)
@@ -51,9 +51,9 @@ async def _find_clusters(node: Node, others: Mapping[int, Member]) -> dict[int, 
 
     async def look(member: Member) -> None:
         # A process that belongs to another cluster answers only a question that names none.
-        hello = evolve(node.peer_side.hello(member.id, Purpose.PROBE), cluster_id=0, bootstrap_id=0)
+        hello = evolve(node.peers.handler.hello(member.id, Purpose.PROBE), cluster_id=0, bootstrap_id=0)
         for url in member.peer_urls:
-            welcome = await ask(node.seams.network.dial, url, hello)
+            welcome = await ask(node.env.network.dial, url, hello)
             if welcome is not None and welcome.cluster_id not in (0, node.cluster_id):
                 found[member.id] = welcome
 

@@ -48,7 +48,7 @@ class Lessor:
     clock: Callable[[], float]
     log: Log
     propose: Callable[[bytes], bool]
-    start_round: Callable[[Callable[[], None]], None]
+    start_read_index: Callable[[Callable[[], None]], None]
     """Calls back after a read round that starts from now on is confirmed."""
     term: Callable[[], int]
     interval_s: float
@@ -157,7 +157,7 @@ class Lessor:
             # S22: the round begins after the deadlines. Every keep-alive that arrives before it is confirmed is handled
             # first, because both share the reader's queue. Leases that end during the round wait for the next.
             self._confirming_until = now + _CONFIRM_S
-            self.start_round(partial(self._expire, self._led_term, now))
+            self.start_read_index(partial(self._expire, self._led_term, now))
 
     def turn(self) -> bool:
         """Clear the checkpoints that renewals of this pass wait for, in as few entries as possible."""

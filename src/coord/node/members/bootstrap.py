@@ -190,35 +190,35 @@ class _Stranger:
     def link_broken(self, member: int, is_refused: bool) -> None:
         """Not called."""
 
-    def told(self, welcome: Welcome) -> None:
-        """Not needed: `arrive` looks at the answers."""
+    def on_welcome(self, welcome: Welcome) -> None:
+        """Not needed: `found_or_join` looks at the answers."""
 
     def refused(self, member: int, refusal: Refusal) -> None:
-        """Not needed: `arrive` looks at the answers."""
+        """Not needed: `found_or_join` looks at the answers."""
 
-    def informed(self, member: int, knowledge: Knowledge | None) -> None:
+    def on_knowledge(self, member: int, knowledge: Knowledge | None) -> None:
         """Not needed: there is no past yet."""
 
-    def turned_away(self, hello: Hello, refusal: Refusal) -> None:
+    def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
         """Not called."""
 
-    def out_of_reach(self, member: int) -> None:
+    def report_unreachable(self, member: int) -> None:
         """Not called."""
 
 
-def is_settled(directory: Directory, flags: Flags) -> bool:
+def try_decide_alone(directory: Directory, flags: Flags) -> bool:
     """Tell whether nobody has to be asked. A node whose flags name no other member founds its cluster at once."""
     if directory.identity.life is Life.UNDECIDED and not flags.is_existing and not flags.other_urls:
         directory.decide(Life.BOOTSTRAPPED)
     return directory.identity.life is not Life.UNDECIDED
 
 
-async def arrive(
+async def found_or_join(
     directory: Directory,
     flags: Flags,
     network: Network,
     log: Log,
-    chance: random.Random,
+    randomness: random.Random,
     clock: Callable[[], float],
     patience_s: float,
     on_wait: Callable[[], None] = lambda: None,
@@ -229,9 +229,9 @@ async def arrive(
     The others have `patience_s` to answer. A member that joins an existing cluster asks until one does, and calls
     `on_wait` before each new try. Raises `DataDirError` with the remedy if this data directory is refused.
     """
-    if is_settled(directory, flags):
+    if try_decide_alone(directory, flags):
         return
-    peers = Peers(network, _Stranger(flags, directory, release), log, clock, chance)
+    peers = Peers(network, _Stranger(flags, directory, release), log, clock, randomness)
     is_told = False
     while True:
         answers = await peers.probe(flags.other_urls, patience_s)

@@ -23,7 +23,7 @@ _LATE = OutcomeUnknown("etcdserver: request timed out: the change may still happ
 
 
 @define
-class Changes:
+class ChangeRequests:
     """Remembers who asked for which change.
 
     `change(method, arguments, done)` makes the change. `forward(sink, request_id, deadline, method, arguments)` asks

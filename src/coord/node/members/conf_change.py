@@ -1,6 +1,6 @@
 """Checks a change of members, and returns what it leads to. The checks and texts are etcd's. Pure.
 
-Every function takes the roster that the leader has applied, with no change under way. It returns the next one, or
+Every function takes the membership that the leader has applied, with no change under way. It returns the next one, or
 raises an `ApiError`.
 """
 
@@ -14,7 +14,7 @@ from attrs import evolve, frozen
 from coord.config.addresses import parse_url
 from coord.errors import ApiError, Code, FailedPrecondition, InvalidArgument, NotFound, Unavailable
 from coord.limits import LEARNER_LAG_ENTRIES_MAX, LEARNERS_MAX, PEER_URLS_MAX
-from coord.protocol.entries import Member, Roster
+from coord.protocol.entries import Member, Membership
 
 Introduced = tuple[int, str, tuple[str, ...]]
 """`(incarnation, name, client URLs)`, from a member's hello."""
@@ -61,7 +61,7 @@ class View:
     is known to agree with the leader's, which ends at `last_index`.
     """
 
-    roster: Roster
+    membership: Membership
     active: frozenset[int]
     match: Mapping[int, int]
     last_index: int
@@ -69,12 +69,12 @@ class View:
     @property
     def voters(self) -> list[Member]:
         """The members that vote once a joint configuration has ended."""
-        return voters_of(self.roster)
+        return voters_of(self.membership)
 
     def get(self, member_id: int) -> Member:
         """Return a member that stays. Raises `NotFound`."""
-        for member in self.roster.members:
-            if member.id == member_id and member_id not in self.roster.removed:
+        for member in self.membership.members:
+            if member.id == member_id and member_id not in self.membership.removed:
                 return member
         raise _not_found()
 
@@ -84,36 +84,36 @@ class View:
         return member_id in self.active and match * 100 >= self.last_index * _IN_SYNC_PERCENT
 
 
-def voters_of(roster: Roster) -> list[Member]:
+def voters_of(membership: Membership) -> list[Member]:
     """Return the members that vote and are not about to leave."""
-    return [member for member in roster.members if not member.is_learner and member.id not in roster.removed]
+    return [member for member in membership.members if not member.is_learner and member.id not in membership.removed]
 
 
-def add(view: View, peer_urls: Sequence[Any], is_learner: bool, new_id: Callable[[], int]) -> tuple[Roster, Member]:
-    """Return the roster with a new member, and that member. It always begins as a learner.
+def add(view: View, peer_urls: Sequence[Any], is_learner: bool, new_id: Callable[[], int]) -> tuple[Membership, Member]:
+    """Return the membership with a new member, and that member. It always begins as a learner.
 
     A voter without data could hold up every commit. So a member that is to vote is promoted once it has caught up.
     """
-    roster = view.roster
+    membership = view.membership
     urls = _checked_urls(peer_urls)
     if not is_learner:
         _check_started(view.voters, more=1)
     if missing := [voter for voter in view.voters if voter.id not in view.active]:
         raise unhealthy(f"{_names(missing)} cannot be reached; remove a dead member before adding another")
-    _check_unused(roster, urls, 0)
-    if sum(member.is_learner for member in roster.members) >= LEARNERS_MAX:
+    _check_unused(membership, urls, 0)
+    if sum(member.is_learner for member in membership.members) >= LEARNERS_MAX:
         raise FailedPrecondition("etcdserver: too many learner members in cluster")
     # S1: an id is never used again, because messages under it may still be on their way.
-    taken = {member.id for member in roster.members} | roster.removed
+    taken = {member.id for member in membership.members} | membership.removed
     while (member_id := new_id()) in taken:
         pass
     member = Member(member_id, "", urls, (), is_learner=True, becomes_voter=not is_learner)
-    return evolve(roster, members=(*roster.members, member)), member
+    return evolve(membership, members=(*membership.members, member)), member
 
 
-def remove(view: View, ids: Sequence[int]) -> Roster:
-    """Return the roster without these members. It is a joint one if more than one voter leaves (thesis §4.3)."""
-    roster = view.roster
+def remove(view: View, ids: Sequence[int]) -> Membership:
+    """Return the membership without these members. It is a joint one if more than one voter leaves (thesis §4.3)."""
+    membership = view.membership
     leaving = {view.get(member_id).id for member_id in ids}
     staying = [voter for voter in view.voters if voter.id not in leaving]
     leaving_voters = [voter for voter in view.voters if voter.id in leaving]
@@ -124,29 +124,29 @@ def remove(view: View, ids: Sequence[int]) -> Roster:
             raise unhealthy(f"of the {len(staying)} voters that would stay only {heard} can be reached")
     is_joint = len(leaving_voters) > 1
     gone = leaving - {voter.id for voter in leaving_voters} if is_joint else leaving
-    return Roster(
-        tuple(member for member in roster.members if member.id not in gone),
+    return Membership(
+        tuple(member for member in membership.members if member.id not in gone),
         frozenset(voter.id for voter in view.voters) if is_joint else frozenset(),
-        roster.removed | leaving,
+        membership.removed | leaving,
     )
 
 
-def leave_joint(roster: Roster) -> Roster:
-    """Return the roster that follows a joint one. It has only the new configuration (thesis §4.3)."""
-    staying = tuple(member for member in roster.members if member.id not in roster.removed)
-    return Roster(staying, frozenset(), roster.removed)
+def leave_joint(membership: Membership) -> Membership:
+    """Return the membership that follows a joint one. It has only the new configuration (thesis §4.3)."""
+    staying = tuple(member for member in membership.members if member.id not in membership.removed)
+    return Membership(staying, frozenset(), membership.removed)
 
 
-def update(view: View, member_id: int, peer_urls: Sequence[Any]) -> Roster:
-    """Return the roster with other peer URLs for a member."""
+def update(view: View, member_id: int, peer_urls: Sequence[Any]) -> Membership:
+    """Return the membership with other peer URLs for a member."""
     member = view.get(member_id)
     urls = _checked_urls(peer_urls)
-    _check_unused(view.roster, urls, member_id)
-    return _replaced(view.roster, evolve(member, peer_urls=urls))
+    _check_unused(view.membership, urls, member_id)
+    return _replaced(view.membership, evolve(member, peer_urls=urls))
 
 
-def promote(view: View, member_id: int) -> Roster:
-    """Return the roster in which a learner has become a voter."""
+def promote(view: View, member_id: int) -> Membership:
+    """Return the membership in which a learner has become a voter."""
     member = view.get(member_id)
     if not member.is_learner:
         raise FailedPrecondition("etcdserver: can only promote a learner member")
@@ -154,12 +154,12 @@ def promote(view: View, member_id: int) -> Roster:
     if not member.incarnation or not view.is_in_sync(member_id):
         raise FailedPrecondition("etcdserver: can only promote a learner member which is in sync with leader")
     _check_started([*view.voters, member])
-    return _replaced(view.roster, evolve(member, is_learner=False, becomes_voter=False))
+    return _replaced(view.membership, evolve(member, is_learner=False, becomes_voter=False))
 
 
-def next_voter(view: View) -> Roster | None:
-    """Return the roster in which the next learner that was added as a voter votes, or None if none has caught up."""
-    for member in view.roster.members:
+def next_voter(view: View) -> Membership | None:
+    """Return the membership in which the next learner that was added as a voter votes, or None if none has caught up."""
+    for member in view.membership.members:
         is_close = view.last_index - view.match.get(member.id, 0) <= LEARNER_LAG_ENTRIES_MAX
         if member.becomes_voter and is_close:
             try:
@@ -169,32 +169,32 @@ def next_voter(view: View) -> Roster | None:
     return None
 
 
-def publish(roster: Roster, introduced: Mapping[int, Introduced]) -> Roster | None:
-    """Return the roster with what members said of themselves, or None if nothing is new (S1).
+def publish(membership: Membership, introduced: Mapping[int, Introduced]) -> Membership | None:
+    """Return the membership with what members said of themselves, or None if nothing is new (S1).
 
     An incarnation is published once. Another one under the same id is refused at its hello.
     """
-    changed = roster
-    for member in roster.members:
+    changed = membership
+    for member in membership.members:
         incarnation, name, client_urls = introduced.get(member.id, (0, "", ()))
         if not incarnation or member.incarnation not in (0, incarnation):
             continue
         told = evolve(member, incarnation=incarnation, name=name, client_urls=client_urls)
         if told != member:
             changed = _replaced(changed, told)
-    return changed if changed is not roster else None
+    return changed if changed is not membership else None
 
 
-def readmit(roster: Roster, returning: Mapping[int, tuple[int, int]]) -> Roster | None:
-    """Return the roster with the new incarnation of a member that went back in time, or None (S1).
+def readmit(membership: Membership, returning: Mapping[int, tuple[int, int]]) -> Membership | None:
+    """Return the membership with the new incarnation of a member that went back in time, or None (S1).
 
     `returning` has the published and the new incarnation of each such member. It counts from this entry on, which is
     committed without it.
     """
-    for member in roster.members:
+    for member in membership.members:
         former, incarnation = returning.get(member.id, (0, 0))
         if former and member.incarnation == former:
-            return _replaced(roster, evolve(member, incarnation=incarnation))
+            return _replaced(membership, evolve(member, incarnation=incarnation))
     return None
 
 
@@ -209,8 +209,8 @@ def _check_started(voters: Sequence[Member], more: int = 0) -> None:
         raise _not_enough_started()
 
 
-def _check_unused(roster: Roster, urls: tuple[str, ...], member_id: int) -> None:
-    for member in roster.members:
+def _check_unused(membership: Membership, urls: tuple[str, ...], member_id: int) -> None:
+    for member in membership.members:
         if member.id != member_id and set(urls).intersection(member.peer_urls):
             raise FailedPrecondition("etcdserver: Peer URLs already exists")
 
@@ -225,9 +225,9 @@ def _checked_urls(peer_urls: Sequence[Any]) -> tuple[str, ...]:
     return urls
 
 
-def _replaced(roster: Roster, changed: Member) -> Roster:
-    members = tuple(changed if member.id == changed.id else member for member in roster.members)
-    return evolve(roster, members=members)
+def _replaced(membership: Membership, changed: Member) -> Membership:
+    members = tuple(changed if member.id == changed.id else member for member in membership.members)
+    return evolve(membership, members=members)
 
 
 def _names(members: Sequence[Member]) -> str:

@@ -19,7 +19,7 @@ from coord.mvcc.machine import StateMachine
 from coord.node.members import conf_change as member_changes
 from coord.node.members.conf_change import Introduced, View
 from coord.node.ports import Log, RaftPort
-from coord.protocol.entries import Member, Roster, encode_members, initial_member_id
+from coord.protocol.entries import Member, Membership, encode_members, initial_member_id
 from coord.protocol.ops import Method
 from coord.protocol.requests import check_request
 from coord.raft.types import Configuration
@@ -47,19 +47,19 @@ def configuration_of(machine: StateMachine, initial: Configuration | None, membe
     """
     if not machine.cluster_id:
         return initial or Configuration(blank=frozenset((member_id,)))
-    roster = _roster_of(machine)
-    voters = frozenset(member.id for member in member_changes.voters_of(roster))
-    blank = frozenset(member.id for member in roster.members if not member.incarnation)
+    membership = _membership_of(machine)
+    voters = frozenset(member.id for member in member_changes.voters_of(membership))
+    blank = frozenset(member.id for member in membership.members if not member.incarnation)
     return Configuration(
         voters=voters,
-        learners=frozenset(member.id for member in roster.members if member.is_learner),
-        outgoing=roster.outgoing,
+        learners=frozenset(member.id for member in membership.members if member.is_learner),
+        outgoing=membership.outgoing,
         # A lone voter needs no other vote, so it is never blank. Rows from before there were incarnations rely on that.
-        blank=blank - voters if len(voters) == 1 and not roster.outgoing else blank,
+        blank=blank - voters if len(voters) == 1 and not membership.outgoing else blank,
     )
 
 
-def is_member(machine: StateMachine, member_id: int, incarnation: int, *, has_gone_back: bool) -> bool:
+def is_member(machine: StateMachine, member_id: int, incarnation: int, *, has_rolled_back: bool) -> bool:
     """Tell whether this data directory, known by its incarnation, is the member or may become it.
 
     False once the cluster has removed the member, or has let in another data directory under its id.
@@ -71,11 +71,11 @@ def is_member(machine: StateMachine, member_id: int, incarnation: int, *, has_go
         return member_id not in machine.removed
     # S1: a member that went back in time may have come back before, and forgotten its later incarnation. The others
     # tell it whether it is still the member.
-    return has_gone_back or row.incarnation in (0, incarnation)
+    return has_rolled_back or row.incarnation in (0, incarnation)
 
 
-def _roster_of(machine: StateMachine) -> Roster:
-    return Roster(tuple(machine.members.values()), machine.outgoing, machine.removed)
+def _membership_of(machine: StateMachine) -> Membership:
+    return Membership(tuple(machine.members.values()), machine.outgoing, machine.removed)
 
 
 @define
@@ -98,7 +98,7 @@ class _Transfer:
 
 
 @define(eq=False)
-class Membership:
+class MembershipManager:
     """Owned by the node's loop. `own` is what this member says of itself. `new_id` draws from 1 … 2⁶³−1."""
 
     member_id: int
@@ -134,7 +134,7 @@ class Membership:
             self._is_dirty = True
             self.wake()
 
-    def begin_anew(self, incarnation: int) -> None:
+    def new_incarnation(self, incarnation: int) -> None:
         """Take a new incarnation for this member (S1)."""
         _, name, client_urls = self.own
         self.own = self._introduced[self.member_id] = (incarnation, name, client_urls)
@@ -148,8 +148,8 @@ class Membership:
 
     def founders(self, members: Sequence[Member]) -> list[Member]:
         """Return the first members of a new cluster, as the flags name them. Those that said hello have joined (S1)."""
-        roster = Roster(tuple(members))
-        return list((member_changes.publish(roster, self._introduced) or roster).members)
+        membership = Membership(tuple(members))
+        return list((member_changes.publish(membership, self._introduced) or membership).members)
 
     def change(self, method: int, arguments: list[Any], done: Done) -> None:
         """Queue a request to change the members or to move the lead.
@@ -206,30 +206,30 @@ class Membership:
 
     def _step(self) -> None:
         """Propose one change. Requests wait until the last change is complete and members are published."""
-        roster = _roster_of(self.machine)
-        if roster.outgoing:
-            self._propose(member_changes.leave_joint(roster))
-        elif (published := member_changes.publish(roster, self._introduced)) is not None:
+        membership = _membership_of(self.machine)
+        if membership.outgoing:
+            self._propose(member_changes.leave_joint(membership))
+        elif (published := member_changes.publish(membership, self._introduced)) is not None:
             self._propose(published)
-        elif (readmitted := member_changes.readmit(roster, self._returning)) is not None:
+        elif (readmitted := member_changes.readmit(membership, self._returning)) is not None:
             self._propose(readmitted)
         elif self._queue:
-            self._serve(roster)
-        elif (promoted := member_changes.next_voter(self._view(roster))) is not None:
+            self._serve(membership)
+        elif (promoted := member_changes.next_voter(self._view(membership))) is not None:
             self._propose(promoted)
         else:
             self._is_dirty = False
-            is_waiting = any(member.becomes_voter for member in roster.members)
+            is_waiting = any(member.becomes_voter for member in membership.members)
             self._look_again_at = self.clock() + self.election_s / _LOOKS_PER_ELECTION_TIMEOUT if is_waiting else None
 
-    def _serve(self, roster: Roster) -> None:
+    def _serve(self, membership: Membership) -> None:
         method, arguments, done = self._queue[0]
         try:
             if method == Method.MOVE_LEADER:
                 self._queue.popleft()
-                self._move(self._view(roster), arguments[0], done)
+                self._move(self._view(membership), arguments[0], done)
                 return
-            changed, answer = self._changed(self._view(roster), method, arguments)
+            changed, answer = self._changed(self._view(membership), method, arguments)
         except ApiError as error:
             self._refuse(method, error, done)
             return
@@ -239,8 +239,8 @@ class Membership:
         elif self._propose(changed, done, answer):
             self._queue.popleft()
 
-    def _changed(self, view: View, method: int, arguments: list[Any]) -> tuple[Roster, Callable[[], Any]]:
-        """Return the next roster, and what makes the answer once it is applied."""
+    def _changed(self, view: View, method: int, arguments: list[Any]) -> tuple[Membership, Callable[[], Any]]:
+        """Return the next membership, and what makes the answer once it is applied."""
         if method == Method.MEMBER_ADD:
             is_learner = len(arguments) > 1 and arguments[1]
             changed, member = member_changes.add(view, arguments[0], is_learner, self.new_id)
@@ -267,7 +267,7 @@ class Membership:
         if not self._hand_over(to, ended):
             raise member_changes.bad_transferee()
 
-    def _step_aside(self, changed: Roster, done: Done) -> None:
+    def _step_aside(self, changed: Membership, done: Done) -> None:
         """Hand the lead to a voter that stays. That one then makes the change.
 
         A leader that removed itself would leave the others without a leader until they notice.
@@ -305,12 +305,12 @@ class Membership:
                 self._transfer = None
                 transfer.ended(leader_id)
 
-    def _propose(self, roster: Roster, done: Done | None = None, answer: Callable[[], Any] = list) -> bool:
-        proposal = self.raft.propose_configuration(encode_members(roster))
+    def _propose(self, membership: Membership, done: Done | None = None, answer: Callable[[], Any] = list) -> bool:
+        proposal = self.raft.propose_configuration(encode_members(membership))
         if proposal is None:
             self._is_dirty = True
             return False
-        self._pending = _Pending(*proposal, roster.removed, done, answer)
+        self._pending = _Pending(*proposal, membership.removed, done, answer)
         return True
 
     def _refuse(self, method: int, error: ApiError, done: Done) -> None:
@@ -319,10 +319,10 @@ class Membership:
             self._queue.popleft()
         done(error)
 
-    def _view(self, roster: Roster) -> View:
+    def _view(self, membership: Membership) -> View:
         progress = self.raft.progress()
         return View(
-            roster,
+            membership,
             frozenset((self.member_id, *(member for member, (_, is_active, _) in progress.items() if is_active))),
             {member: match for member, (match, _, _) in progress.items()},
             self.raft.log.last_index,

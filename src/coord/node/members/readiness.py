@@ -20,7 +20,7 @@ _ROUND_INTERVAL_S_MIN = 1.0
 
 
 @define
-class Standing:
+class Readiness:
     """Checks at every tick who leads. `clock` is in seconds.
 
     `others` are the names of the other voters by id. Before there is a cluster, they come from the flags.
@@ -35,13 +35,13 @@ class Standing:
     election_s: float
     on_leaderless: Callable[[str], None]
     """Called with the reason at every tick, once this member has been cut off for an election timeout (S30, S41)."""
-    gone_back: Callable[[], Collection[int]] = frozenset
+    rolled_back: Callable[[], Collection[int]] = frozenset
     """Returns the members that count in no quorum, because their disks went back in time (S1)."""
     is_outdated: Callable[[], bool] = lambda: False
     """Tells whether this member's log lacks an entry that others know to be committed."""
     why_unheard: Callable[[], str] = str
     """Returns why no other member dials this one, though they may answer it. Empty if one does."""
-    start_round: Callable[[], None] = lambda: None
+    start_read_index: Callable[[], None] = lambda: None
     """Starts a read round unless one is under way. `confirmed` reports its success."""
     has_caught_up: bool = False
     """A leader has confirmed, since this start, that everything applied here was current (S29)."""
@@ -93,7 +93,7 @@ class Standing:
         if not missing:
             return "an election is under way"
         names = ", ".join(missing)
-        forgetful = reached.intersection(self.gone_back())
+        forgetful = reached.intersection(self.rolled_back())
         quorum = (len(others) + 1) // 2 + 1
         if len(reached) + 1 < quorum:
             return f"{self.name} waits for {names}"
@@ -130,7 +130,7 @@ class Standing:
             self._leaderless_since = None
             self._unconfirmed_s += passed_s
             if now - self._confirmed_at >= self._round_interval_s:
-                self.start_round()
+                self.start_read_index()
             if self.is_cut_off:
                 self._tell(now, now - self._confirmed_at)
             else:

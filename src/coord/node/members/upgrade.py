@@ -76,7 +76,7 @@ class Upgrade:
         """Learn which release a member runs that said hello."""
         self._others[member] = release, self.clock() - release.up_s
 
-    def told(self) -> Release:
+    def own_release(self) -> Release:
         """Return what a hello says of this member's release."""
         return Release(self.release.name, self.release.knows, int(self.clock() - self._started_at))
 

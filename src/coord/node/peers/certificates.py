@@ -10,7 +10,9 @@ from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Hello, Refusal, RefusalCode
 
 
-def judge_names(names: Collection[str] | None, hello: Hello, members: Mapping[int, Member]) -> Refusal | None:
+def check_certificate_names(
+    names: Collection[str] | None, hello: Hello, members: Mapping[int, Member]
+) -> Refusal | None:
     """Return why a link is refused whose certificate has these names. A link without TLS has none.
 
     One of the names must be a host of the member's peer URLs. So the certificate of one member does not pass for

@@ -21,8 +21,8 @@ from coord.limits import (
     PEER_REDIAL_S_MIN,
     PEER_SEND_BUFFER_HIGH_BYTES,
 )
-from coord.node.identity.hello_check import ABOUT_A_LIFE
-from coord.node.ports import Switchboard
+from coord.node.identity.hello_check import ROLLBACK_CODES
+from coord.node.ports import DialerOwner
 from coord.protocol.peer.frames import encode_frame
 from coord.protocol.peer.hello import Purpose, Refusal, RefusalCode
 from coord.protocol.peer.messages import Append, Call, PeerMessage, Propose
@@ -52,7 +52,7 @@ class HelloRefused(LinkFailed):
         super().__init__(f"{url}: {refusal.text}")
         self.refusal = refusal
         self.is_theirs = is_theirs
-        self.is_answer = refusal.code in ABOUT_A_LIFE or refusal.knowledge is not None
+        self.is_answer = refusal.code in ROLLBACK_CODES or refusal.knowledge is not None
 
 
 @define
@@ -80,13 +80,13 @@ class Failures:
 
 
 @define(eq=False)
-class Dialler:
+class Dialer:
     """The link to one member, and the messages for it."""
 
     member: int
     urls: tuple[str, ...]
     name: str
-    _board: Switchboard
+    _owner: DialerOwner
     link: Link | None = None
     incarnation: int = 0
     boot: int = 0
@@ -121,7 +121,7 @@ class Dialler:
             kept: list[PeerMessage] = [message for message in messages if not isinstance(message, Append)]
             dropped = len(messages) - len(kept)
             if dropped:
-                self._board.log(
+                self._owner.log(
                     "peer.link.congested",
                     member=self.member,
                     name=self.name,
@@ -138,7 +138,7 @@ class Dialler:
         """Dial now if there is no link. `has_broken` is true if the link that the member dialled broke (S10)."""
         if not self._is_checking():
             if has_broken:
-                self._broke_at = self._board.clock()
+                self._broke_at = self._owner.clock()
             self._wake.set()
 
     def drop(self) -> None:
@@ -158,14 +158,14 @@ class Dialler:
                 except NodeError:
                     raise
                 except Exception as error:
-                    self._board.log("peer.task.failed", member=self.member, name=self.name, error=error)
+                    self._owner.log("peer.task.failed", member=self.member, name=self.name, error=error)
         if self.scope.cancelled_caught:
-            self._board.out_of_reach(self.member)
-            self._board.link_broken(self.member, False)
+            self._owner.report_unreachable(self.member)
+            self._owner.link_broken(self.member, False)
 
     def _is_checking(self) -> bool:
         """Tell whether dials now show if the process has died (S10)."""
-        return not self._is_gone and self._board.clock() - self._broke_at <= BREAK_CHECK_S
+        return not self._is_gone and self._owner.clock() - self._broke_at <= BREAK_CHECK_S
 
     async def _pause(self) -> None:
         """S10: dial at once after a link that lasted. Each further dial waits longer, with jitter.
@@ -177,23 +177,23 @@ class Dialler:
             least_s = CHECK_S_MIN if self._is_checking() else PEER_REDIAL_S_MIN
             pause_s = min(least_s * 2.0 ** min(self._attempts - 1, 16), PEER_REDIAL_S_MAX)
             # S34: a dial that hung has waited already. A member that starts listens only so long.
-            left_s = self._dialled_at + PEER_REDIAL_S_MAX - self._board.clock()
-            with trio.move_on_after(max(0.0, min(pause_s * self._board.chance.uniform(0.5, 1.0), left_s))):
+            left_s = self._dialled_at + PEER_REDIAL_S_MAX - self._owner.clock()
+            with trio.move_on_after(max(0.0, min(pause_s * self._owner.randomness.uniform(0.5, 1.0), left_s))):
                 await self._wake.wait()
-            await trio.sleep(max(0.0, self._dialled_at + least_s / 2 - self._board.clock()))
+            await trio.sleep(max(0.0, self._dialled_at + least_s / 2 - self._owner.clock()))
         self._wake = trio.Event()
         self._attempts += 1
-        self._dialled_at = self._board.clock()
+        self._dialled_at = self._owner.clock()
 
     async def _dial_and_serve(self) -> None:
-        link, welcome, url = await self._board.open(self.member, self.urls, Purpose.MESSAGES)
-        opened_at = self._board.clock()
+        link, welcome, url = await self._owner.open(self.member, self.urls, Purpose.MESSAGES)
+        opened_at = self._owner.clock()
         try:
             self.link, self.incarnation, self.boot = link, welcome.incarnation, welcome.boot
             self._failures = Failures()
             self._is_gone, self.refused_with = False, None
-            self._board.log("peer.link.opened", member=self.member, name=self.name, url=url, boot=welcome.boot)
-            self._board.link_up(self.member)
+            self._owner.log("peer.link.opened", member=self.member, name=self.name, url=url, boot=welcome.boot)
+            self._owner.link_up(self.member)
             end = await _end_of(link)
         finally:
             self.link = None
@@ -201,32 +201,32 @@ class Dialler:
             # Do not wait until the rest is sent: the next dial tells whether the process lives (S10).
             link.close(CLOSE_GOING_AWAY)
             link.abort()
-        now = self._board.clock()
+        now = self._owner.clock()
         if now - opened_at >= STOOD_S:
             self._attempts = 0
         if end.end is not LinkEnd.SILENT:
             # Silence is not a break: a process that is paused or cut off may still lead (S10).
             self._broke_at = now
-        self._board.log(
+        self._owner.log(
             "peer.link.lost", member=self.member, name=self.name, direction="out", end=end.end.value, reason=end.reason
         )
-        self._board.link_broken(self.member, False)
+        self._owner.link_broken(self.member, False)
 
     def _note_failure(self, error: LinkFailed) -> None:
-        now = self._board.clock()
+        now = self._owner.clock()
         if not isinstance(error, HelloRefused) or not error.is_answer:
-            self._board.out_of_reach(self.member)
+            self._owner.report_unreachable(self.member)
         if error.is_refused and self._is_checking():
             self._is_gone = True
-            self._board.log("peer.process.gone", member=self.member, name=self.name, error=str(error))
-            self._board.link_broken(self.member, True)
+            self._owner.log("peer.process.gone", member=self.member, name=self.name, error=str(error))
+            self._owner.link_broken(self.member, True)
         is_told = self._failures.note(now)
         self.refused_with = error.refusal.code if isinstance(error, HelloRefused) else None
         if isinstance(error, HelloRefused):
             if error.is_theirs:
-                self._board.refused(self.member, error.refusal)
+                self._owner.refused(self.member, error.refusal)
             if is_told:
-                self._board.log(
+                self._owner.log(
                     "peer.link.refused",
                     member=self.member,
                     name=self.name,
@@ -234,7 +234,7 @@ class Dialler:
                     reason=str(error),
                 )
         elif is_told:
-            self._board.log(
+            self._owner.log(
                 "peer.link.failed",
                 member=self.member,
                 name=self.name,

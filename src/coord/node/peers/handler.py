@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from attrs import define
 
 from coord.node.identity.clone_check import unheard
-from coord.node.identity.hello_check import ABOUT_A_LIFE, Introduction, LocalView
+from coord.node.identity.hello_check import ROLLBACK_CODES, Introduction, LocalView
 from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
 from coord.protocol.peer.knowledge import Knowledge
@@ -25,12 +25,12 @@ from coord.protocol.peer.messages import (
 if TYPE_CHECKING:
     from coord.node.node import Node
 
-GONE_BACK = (RefusalCode.LOST_ENTRIES, RefusalCode.OLD_BOOT)
+ROLLBACK_DETECTED = (RefusalCode.LOST_ENTRIES, RefusalCode.OLD_BOOT)
 """The refusals for a data directory that is this member's own, but older than what the member said before."""
 
 
 @define(eq=False)
-class PeerSide:
+class NodePeerHandler:
     """Implements `PeerHandler` and `SnapshotNode` with plain functions that fill inboxes and wake the loop."""
 
     node: Node
@@ -49,16 +49,16 @@ class PeerSide:
             members=node.members(),
             outgoing=machine.outgoing,
             removed=machine.removed,
-            peers=node.seams.memory.peers,
+            peers=node.env.memory.peers,
             leader_id=node.raft.leader_id,
-            acknowledged=node.returning.acknowledged(),
-            knowledge=node.returning.knowledge(),
-            gone_back=node.seams.memory.past.gone_back,
+            acknowledged=node.rejoin.acknowledged(),
+            knowledge=node.rejoin.knowledge(),
+            rolled_back=node.env.memory.past.rolled_back,
             went_on_without=node.raft.log.went_on_without,
             cluster_version=max(machine.version, node.upgrade.needs),  # S36: the log may still hold newer entries
-            release=node.upgrade.told(),
-            can_do_without=node.returning.can_do_without,
-            do_all_count=node.returning.do_all_count,
+            release=node.upgrade.own_release(),
+            can_do_without=node.rejoin.can_do_without,
+            counts_rolled_back=node.rejoin.counts_rolled_back,
             applied_index=machine.applied_index,
         )
 
@@ -79,18 +79,18 @@ class PeerSide:
             name=options.name,
             client_urls=options.client_urls,
             last_index=node.raft.log.last_index,
-            knowledge=node.returning.knowledge(),
+            knowledge=node.rejoin.knowledge(),
             purpose=purpose,
             listen_urls=options.listen_urls,
-            release=node.upgrade.told(),
+            release=node.upgrade.own_release(),
         )
 
     def remember_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
         """See `PeerHandler`."""
         node = self.node
-        if node.seams.memory.peers.get(member) != (incarnation, boot, nonce):
+        if node.env.memory.peers.get(member) != (incarnation, boot, nonce):
             node.consensus.enqueue(node.raft.restarted, member)
-        node.seams.memory.remember_peer(member, incarnation, boot, nonce)
+        node.env.memory.remember_peer(member, incarnation, boot, nonce)
 
     def received(self, sender: int, messages: list[PeerMessage]) -> None:
         """See `PeerHandler`."""
@@ -110,8 +110,8 @@ class PeerSide:
     def introduced(self, peer: Introduction) -> None:
         """See `PeerHandler`."""
         node = self.node
-        if peer.knowledge is not None and peer.knowledge.is_away:
-            node.consensus.enqueue(node.returning.other_returns, peer.member, peer.incarnation)
+        if peer.knowledge is not None and peer.knowledge.is_rejoining:
+            node.consensus.enqueue(node.rejoin.other_returns, peer.member, peer.incarnation)
         node.meet(Member(peer.member, peer.name, peer.peer_urls, peer.client_urls))
         node.state_check.introduced(peer.member, peer.incarnation, peer.boot)
         node.membership.introduced(peer.member, peer.incarnation, peer.name, peer.client_urls)
@@ -119,25 +119,25 @@ class PeerSide:
         node.consensus.enqueue(node.upgrade.begin)
         node.consensus.enqueue(node.forwarder.link_opened, peer.member)
 
-    def informed(self, member: int, knowledge: Knowledge | None) -> None:
+    def on_knowledge(self, member: int, knowledge: Knowledge | None) -> None:
         """See `PeerHandler`."""
         node = self.node
-        node.consensus.enqueue(node.returning.heard, member, knowledge)
+        node.consensus.enqueue(node.rejoin.heard, member, knowledge)
 
-    def turned_away(self, hello: Hello, refusal: Refusal) -> None:
+    def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
         """See `PeerHandler`."""
-        soon, returning = self.node.consensus.enqueue, self.node.returning
-        if refusal.code in GONE_BACK:
-            soon(returning.other_gone_back, hello.member, hello.incarnation)
+        soon, rejoin = self.node.consensus.enqueue, self.node.rejoin
+        if refusal.code in ROLLBACK_DETECTED:
+            soon(rejoin.other_rolled_back, hello.member, hello.incarnation)
         elif refusal.code is RefusalCode.RETURNING:
-            soon(returning.other_returns, hello.member, hello.incarnation)
-        if refusal.code in ABOUT_A_LIFE:
-            self.informed(hello.member, hello.knowledge)
+            soon(rejoin.other_returns, hello.member, hello.incarnation)
+        if refusal.code in ROLLBACK_CODES:
+            self.on_knowledge(hello.member, hello.knowledge)
 
-    def out_of_reach(self, member: int) -> None:
+    def report_unreachable(self, member: int) -> None:
         """See `PeerHandler`."""
         node = self.node
-        node.consensus.enqueue(node.returning.out_of_reach, member)
+        node.consensus.enqueue(node.rejoin.report_unreachable, member)
 
     def link_up(self, member: int) -> None:
         """See `PeerHandler`."""
@@ -157,22 +157,22 @@ class PeerSide:
             # apply tells the outcome.
             node.consensus.enqueue(node.forwarder.link_lost, member)
         node.consensus.enqueue(node.raft.link_broken, member, is_refused)
-        node.consensus.enqueue(node.returning.parted, member)
+        node.consensus.enqueue(node.rejoin.parted, member)
 
-    def told(self, welcome: Welcome) -> None:
+    def on_welcome(self, welcome: Welcome) -> None:
         """See `PeerHandler`."""
         node = self.node
         for member in welcome.members:
             node.meet(member)
-        node.consensus.enqueue(node.publication.told, welcome)
+        node.consensus.enqueue(node.publication.on_welcome, welcome)
 
     def refused(self, member: int, refusal: Refusal) -> None:
         """See `PeerHandler`."""
         if refusal.code is RefusalCode.REMOVED:
             self.node.end_membership()
-        elif refusal.code in GONE_BACK:
-            returning = self.node.returning
-            self.node.consensus.enqueue(returning.gone_back, refusal.text, returning.incarnation)
+        elif refusal.code in ROLLBACK_DETECTED:
+            rejoin = self.node.rejoin
+            self.node.consensus.enqueue(rejoin.rolled_back, refusal.text, rejoin.incarnation)
         self.node.refusals.refused(member, refusal)
         self.node.loop.wake()
 

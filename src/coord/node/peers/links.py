@@ -1,4 +1,4 @@
-"""Links between members (S2). Each member dials every other member, and a link carries only its dialler's messages.
+"""Links between members (S2). Each member dials every other member, and a link carries only its dialer's messages.
 
 Nothing here waits for another member. A message that cannot be sent is dropped, and Raft sends it again. For messages
 that need an answer, `link_broken` says that the answer may never come.
@@ -18,20 +18,20 @@ from coord.errors import DecodeError, DiskFullError, NodeError, ProtocolViolatio
 from coord.limits import PEER_DIAL_TIMEOUT_S, PEER_HELLO_BYTES_MAX
 from coord.node.identity.clone_check import who_answers
 from coord.node.identity.hello_check import (
-    ABOUT_A_LIFE,
-    Resident,
-    Triple,
+    ROLLBACK_CODES,
+    BootId,
+    Responder,
+    boot_id_of,
     check_welcome,
     claimant_of,
     introduction_of,
     is_in_question,
     judge,
-    life_of,
     rejudge,
     renewed,
 )
-from coord.node.peers.certificates import judge_names
-from coord.node.peers.dialer import Dialler, HelloRefused
+from coord.node.peers.certificates import check_certificate_names
+from coord.node.peers.dialer import Dialer, HelloRefused
 from coord.node.ports import Log, Network, PeerHandler, SnapshotTaker
 from coord.protocol.entries import Mark
 from coord.protocol.peer.frames import decode_frame
@@ -67,7 +67,7 @@ class _Inbound:
     """A link that another member dialled, and which boot of which data directory did."""
 
     link: Link
-    life: Triple
+    life: BootId
     own_id: int
 
 
@@ -79,11 +79,11 @@ class Peers:
     handler: PeerHandler
     log: Log
     clock: Callable[[], float]
-    chance: random.Random
+    randomness: random.Random
     snapshots: SnapshotTaker | None = None
-    _diallers: dict[int, Dialler] = field(factory=dict)
+    _dialers: dict[int, Dialer] = field(factory=dict)
     _inbound: dict[int, _Inbound] = field(factory=dict)
-    _touched: dict[Dialler, None] = field(factory=dict)
+    _touched: dict[Dialer, None] = field(factory=dict)
     _nursery: trio.Nursery | None = None
     _received_bytes: Counter[int] = field(factory=Counter)
 
@@ -102,27 +102,27 @@ class Peers:
         names = names or {}
         for member, incarnation in (incarnations or {}).items():
             self._part_with_others(member, incarnation)
-        for gone in self._diallers.keys() - members.keys():
-            self._diallers.pop(gone).scope.cancel()
+        for gone in self._dialers.keys() - members.keys():
+            self._dialers.pop(gone).scope.cancel()
             self._hang_up(gone, "no longer a member")
             del self._received_bytes[gone]
         for member, urls in members.items():
-            dialler = self._diallers.get(member)
-            if dialler is None:
-                dialler = self._diallers[member] = Dialler(member, tuple(urls), names.get(member, ""), self)
+            dialer = self._dialers.get(member)
+            if dialer is None:
+                dialer = self._dialers[member] = Dialer(member, tuple(urls), names.get(member, ""), self)
                 if self._nursery is not None:
-                    self._nursery.start_soon(dialler.run)
-            elif dialler.urls != tuple(urls):
-                dialler.urls = tuple(urls)
-                dialler.redial()
-            dialler.name = names.get(member) or dialler.name
+                    self._nursery.start_soon(dialer.run)
+            elif dialer.urls != tuple(urls):
+                dialer.urls = tuple(urls)
+                dialer.redial()
+            dialer.name = names.get(member) or dialer.name
 
     def _part_with_others(self, member: int, incarnation: int) -> None:
         # S1: a link was checked only when it began. Two data directories of a member that never joined may each have
         # been let in. Once one is published, only that one counts, and acknowledgements of the other are void.
-        dialler, inbound = self._diallers.get(member), self._inbound.get(member)
-        if dialler is not None and dialler.link is not None and dialler.incarnation != incarnation:
-            dialler.drop()
+        dialer, inbound = self._dialers.get(member), self._inbound.get(member)
+        if dialer is not None and dialer.link is not None and dialer.incarnation != incarnation:
+            dialer.drop()
         if inbound is not None and inbound.life[0] != incarnation:
             self._hang_up(member, "the member is known with another data directory")
 
@@ -132,74 +132,72 @@ class Peers:
         if inbound is not None:
             inbound.link.close(CLOSE_POLICY, reason)
 
-    def begin_anew(self) -> None:
+    def new_incarnation(self) -> None:
         """End all links and dial again, because this member has a new incarnation."""
         for member in tuple(self._inbound):
             self._hang_up(member, "this member has taken a new incarnation")
-        for dialler in self._diallers.values():
-            dialler.drop()
-            dialler.redial()
+        for dialer in self._dialers.values():
+            dialer.drop()
+            dialer.redial()
 
-    def tell_others(self) -> None:
+    def broadcast_hello(self) -> None:
         """Say hello to all others, to pass on what it contains."""
         if self._nursery is not None:
-            urls = [url for dialler in self._diallers.values() for url in dialler.urls]
+            urls = [url for dialer in self._dialers.values() for url in dialer.urls]
             self._nursery.start_soon(self.probe, urls, PEER_DIAL_TIMEOUT_S)
 
     def send(self, messages: Sequence[PeerMessage]) -> None:
         """Send each message to its `to` in the next `turn`. Without a link it is dropped."""
         for message in messages:
-            dialler = self._diallers.get(message.to)
-            if dialler is not None:
-                dialler.post(message)
-                self._touched[dialler] = None
+            dialer = self._dialers.get(message.to)
+            if dialer is not None:
+                dialer.post(message)
+                self._touched[dialer] = None
 
     def turn(self) -> bool:
         """Send what was given since the last turn, as one frame for each member."""
         if self._touched:
             touched, self._touched = self._touched, {}
-            for dialler in touched:
-                dialler.flush()
+            for dialer in touched:
+                dialer.flush()
         return False
 
     def is_linked(self, member: int) -> bool:
         """Tell whether this node's link to `member` is up."""
-        dialler = self._diallers.get(member)
-        return dialler is not None and dialler.link is not None
+        dialer = self._dialers.get(member)
+        return dialer is not None and dialer.link is not None
 
     def is_linked_to(self, mark: Mark) -> bool:
         """Tell whether this node's link goes to exactly the process that a mark names."""
-        dialler = self._diallers.get(mark.member)
-        if dialler is None or dialler.link is None:
+        dialer = self._dialers.get(mark.member)
+        if dialer is None or dialer.link is None:
             return False
-        return (dialler.incarnation, dialler.boot) == (mark.incarnation, mark.boot)
+        return (dialer.incarnation, dialer.boot) == (mark.incarnation, mark.boot)
 
-    def is_met(self, member: int) -> bool:
+    def is_reachable(self, member: int) -> bool:
         """Tell whether `member` answers, even if it refuses a link because a disk went back in time."""
-        dialler = self._diallers.get(member)
-        return dialler is not None and (dialler.link is not None or dialler.refused_with in ABOUT_A_LIFE)
+        dialer = self._dialers.get(member)
+        return dialer is not None and (dialer.link is not None or dialer.refused_with in ROLLBACK_CODES)
 
     @property
     def is_unheard(self) -> bool:
         """True if other members answer this one, but none of them dials it."""
-        return not self._inbound and any(dialler.link is not None for dialler in self._diallers.values())
+        return not self._inbound and any(dialer.link is not None for dialer in self._dialers.values())
 
     def missing(self) -> list[int]:
         """Return the members to which there is no link."""
-        return [member for member, dialler in self._diallers.items() if dialler.link is None]
+        return [member for member, dialer in self._dialers.items() if dialer.link is None]
 
     def traffic(self) -> dict[int, tuple[int, int]]:
         """Return how many bytes of messages were sent to each other member, and received."""
-        return {
-            member: (dialler.sent_bytes, self._received_bytes[member]) for member, dialler in self._diallers.items()
-        }
+        return {member: (dialer.sent_bytes, self._received_bytes[member]) for member, dialer in self._dialers.items()}
 
     async def run(self) -> None:
         """Keep a link to every member up, until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            for dialler in self._diallers.values():
-                nursery.start_soon(dialler.run)
+            for dialer in self._dialers.values():
+                nursery.start_soon(dialer.run)
             await trio.sleep_forever()
 
     # ---- links that this node dials
@@ -226,7 +224,7 @@ class Peers:
                     nursery.start_soon(ask, url)
         return answers
 
-    async def who_lives_at(self, member: int, claimants: tuple[Claimant, ...] = ()) -> Resident | None:
+    async def find_responder(self, member: int, claimants: tuple[Claimant, ...] = ()) -> Responder | None:
         """Return the process that answers as `member` at its registered peer URLs, or None (S1).
 
         The question carries `claimants`, so that the member can log who else claims to be it.
@@ -239,10 +237,10 @@ class Peers:
 
     async def open_snapshot_link(self, member: int) -> Link:
         """Return a separate link for a snapshot to `member`. Raises `LinkFailed`."""
-        dialler = self._diallers.get(member)
-        if dialler is None:
+        dialer = self._dialers.get(member)
+        if dialer is None:
             raise LinkFailed(f"{member:x} is not a member that this node dials")
-        link, _, _ = await self.open(member, dialler.urls, Purpose.SNAPSHOT)
+        link, _, _ = await self.open(member, dialer.urls, Purpose.SNAPSHOT)
         return link
 
     async def open(self, member: int, urls: Sequence[str], purpose: Purpose) -> tuple[Link, Welcome, str]:
@@ -281,12 +279,12 @@ class Peers:
         # S33: what a member knows counts even if no link comes of it.
         if isinstance(answer, Refusal):
             if member and answer.knowledge is not None:
-                self.handler.informed(member, answer.knowledge)
+                self.handler.on_knowledge(member, answer.knowledge)
             raise HelloRefused(url, answer, is_theirs=True)
         refusal = check_welcome(answer, member, self.handler.local_view())
         if refusal is not None:
-            if refusal.code in ABOUT_A_LIFE:
-                self.handler.informed(answer.member, answer.knowledge)
+            if refusal.code in ROLLBACK_CODES:
+                self.handler.on_knowledge(answer.member, answer.knowledge)
             raise HelloRefused(url, refusal, is_theirs=False)
         return self._take_welcome(answer)
 
@@ -300,9 +298,9 @@ class Peers:
         if inbound is not None and inbound.life != (welcome.incarnation, welcome.boot, welcome.nonce):
             # S31: what another process has still on its way must not count for this one.
             inbound.link.abort()
-        self.handler.informed(welcome.member, welcome.knowledge)
+        self.handler.on_knowledge(welcome.member, welcome.knowledge)
         if welcome.cluster_id:
-            self.handler.told(welcome)
+            self.handler.on_welcome(welcome)
         return welcome
 
     # ---- links that others dial
@@ -328,7 +326,7 @@ class Peers:
             with trio.move_on_after(PEER_DIAL_TIMEOUT_S):
                 hello = decode_hello(await link.recv_short(PEER_HELLO_BYTES_MAX))
         except LinkClosed as error:
-            # A port check, a scan, or a dialler that was cut off. These are frequent, and nobody was refused.
+            # A port check, a scan, or a dialer that was cut off. These are frequent, and nobody was refused.
             self.log("peer.hello.missing", peer=link.peer, reason=str(error))
             return None
         except DecodeError as error:
@@ -340,12 +338,12 @@ class Peers:
         self._look_at_claimants(link, hello)
         answer, resident = judge(hello, view := self.handler.local_view()), None
         if is_in_question(hello, answer, view):
-            resident = await self.who_lives_at(hello.member, (claimant_of(hello, link.peer),))
+            resident = await self.find_responder(hello.member, (claimant_of(hello, link.peer),))
             hello = renewed(hello, resident)
             answer = rejudge(hello, view, self.handler.local_view(), resident)
         if isinstance(answer, Welcome):
-            answer = judge_names(link.names, hello, self.handler.local_view().members) or answer
-        if isinstance(answer, Welcome) and resident is not None and resident.life == life_of(hello):
+            answer = check_certificate_names(link.names, hello, self.handler.local_view().members) or answer
+        if isinstance(answer, Welcome) and resident is not None and resident.life == boot_id_of(hello):
             # S1: the identity of a resident is durable here before the answer. If nobody answers at the registered
             # address, which may be outdated here, the sender is let in but not remembered. It gets no messages, and
             # whoever answers there later is the member.
@@ -356,14 +354,14 @@ class Peers:
                 answer = Refusal(RefusalCode.NOT_READY, f"{_FULL}: {error}")
         if isinstance(answer, Refusal):
             self._turn_away(link, hello, answer)
-            if resident is not None and resident.life == life_of(hello):
-                self.handler.turned_away(hello, answer)
-                if dialler := self._diallers.get(hello.member):
-                    dialler.redial()
+            if resident is not None and resident.life == boot_id_of(hello):
+                self.handler.on_hello_refused(hello, answer)
+                if dialer := self._dialers.get(hello.member):
+                    dialer.redial()
             return None
         link.send(encode_answer(answer))
         if hello.member:
-            self.handler.informed(hello.member, hello.knowledge)
+            self.handler.on_knowledge(hello.member, hello.knowledge)
         return hello
 
     def _look_at_claimants(self, link: Link, hello: Hello) -> None:
@@ -398,7 +396,7 @@ class Peers:
 
     async def _take_messages(self, link: Link, hello: Hello) -> None:
         member = hello.member
-        inbound = _Inbound(link, life_of(hello), self.handler.local_view().member_id)
+        inbound = _Inbound(link, boot_id_of(hello), self.handler.local_view().member_id)
         self._replace(member, inbound)
         self.log("peer.link.accepted", member=member, name=hello.name, peer=link.peer, boot=hello.boot)
         self.handler.introduced(introduction_of(hello))
@@ -416,9 +414,9 @@ class Peers:
             reason=end.reason,
         )
         self.handler.link_broken(member, False)
-        dialler = self._diallers.get(member)
-        if dialler is not None and end.end in (LinkEnd.BROKEN, LinkEnd.PEER):
-            dialler.redial(has_broken=True)
+        dialer = self._dialers.get(member)
+        if dialer is not None and end.end in (LinkEnd.BROKEN, LinkEnd.PEER):
+            dialer.redial(has_broken=True)
 
     def _replace(self, member: int, inbound: _Inbound) -> None:
         """S2: replace the member's older link. A link of a newer boot also ends this node's link to the older boot."""
@@ -426,12 +424,12 @@ class Peers:
         self._inbound[member] = inbound
         if older is not None:
             older.link.close(CLOSE_GOING_AWAY, "a newer link took its place")
-        dialler = self._diallers.get(member)
-        if dialler is None:
+        dialer = self._dialers.get(member)
+        if dialer is None:
             return
-        if dialler.link is not None and dialler.boot < inbound.life[1]:
-            dialler.drop()
-        dialler.redial()
+        if dialer.link is not None and dialer.boot < inbound.life[1]:
+            dialer.drop()
+        dialer.redial()
 
     async def _read(self, inbound: _Inbound, member: int) -> LinkClosed:
         link = inbound.link
@@ -450,30 +448,30 @@ class Peers:
             link.close(CLOSE_INVALID_DATA, str(error)[:100])
             return LinkClosed(CLOSE_INVALID_DATA, str(error), LinkEnd.MISUSED)
 
-    # ---- what diallers say
+    # ---- what dialers say
 
     def link_up(self, member: int) -> None:
-        """See `Switchboard`."""
+        """See `DialerOwner`."""
         self.handler.link_up(member)
 
     def link_broken(self, member: int, is_refused: bool) -> None:
-        """See `Switchboard`."""
+        """See `DialerOwner`."""
         self.handler.link_broken(member, is_refused)
 
     def refused(self, member: int, refusal: Refusal) -> None:
-        """See `Switchboard`."""
+        """See `DialerOwner`."""
         self.handler.refused(member, refusal)
 
-    def out_of_reach(self, member: int) -> None:
-        """See `Switchboard`."""
-        self.handler.out_of_reach(member)
+    def report_unreachable(self, member: int) -> None:
+        """See `DialerOwner`."""
+        self.handler.report_unreachable(member)
 
 
 def _checked(data: bytes, member: int, own_id: int) -> list[PeerMessage]:
     """Decode a frame, and check its sender and receiver. Raises `ProtocolViolation`."""
     messages = decode_frame(data)
     for message in messages:
-        # S2: a link carries only messages of its dialler, and only to this member.
+        # S2: a link carries only messages of its dialer, and only to this member.
         if message.sender != member:
             raise ProtocolViolation(f"a message from member {message.sender:x} on the link of member {member:x}")
         if message.to != own_id:

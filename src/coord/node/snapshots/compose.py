@@ -15,33 +15,33 @@ if TYPE_CHECKING:
 
 def connect_snapshots(node: Node) -> None:
     """Create and connect them."""
-    seams = node.seams
+    env = node.env
     node.snapshotter = Snapshotter(
         node=node.peer_side,
         links=node.peers,
         store=node.store,
-        disk=seams.disk,
-        directory=seams.snapshots,
-        worker=seams.snapshot_worker,
-        store_worker=seams.store_worker,
-        clock=seams.clock,
-        log=seams.log,
+        disk=env.disk,
+        directory=env.snapshots,
+        worker=env.snapshot_worker,
+        store_worker=env.store_worker,
+        clock=env.clock,
+        log=env.log,
     )
     node.peers.snapshots = node.snapshotter
     node.backups = Backups(
         store=node.store,
-        disk=seams.disk,
-        directory=seams.snapshots.with_name("backups"),
-        copier=seams.snapshot_worker,
-        reader=seams.prepare_worker,
-        clock=seams.clock,
+        disk=env.disk,
+        directory=env.snapshots.with_name("backups"),
+        copier=env.snapshot_worker,
+        reader=env.prepare_worker,
+        clock=env.clock,
         wake=node.loop.wake,
         new_id=node.new_number,
-        log=seams.log,
+        log=env.log,
         outbox=node.outbox,
         revision=lambda: node.machine.revision,
         flush=node.keeper.flush,
-        write_for_etcd=seams.write_for_etcd,
+        write_for_etcd=env.write_for_etcd,
     )
     node.installation = Installation(
         raft=node.raft,
@@ -50,11 +50,11 @@ def connect_snapshots(node: Node) -> None:
         log_writer=node.log_writer,
         keeper=node.keeper,
         applier=node.applier,
-        clock=seams.clock,
-        log=seams.log,
+        clock=env.clock,
+        log=env.log,
         wake=node.loop.wake,
         wake_after=node.wake_after,
-        owed_s=seams.owed_s,
+        owed_s=env.owed_s,
         configuration=node.configuration,
         hold=node.hold,
         go_on=node.go_on,
@@ -63,7 +63,7 @@ def connect_snapshots(node: Node) -> None:
 
 
 def _connect_schedule(node: Node) -> None:
-    options, seams = node.options, node.seams
+    options, env = node.options, node.env
     node.schedule = BackupSchedule(
         directory=options.backup_directory,
         interval_s=options.backup_interval_s,
@@ -72,13 +72,13 @@ def _connect_schedule(node: Node) -> None:
         name=options.name,
         machine=node.machine,
         store=node.store,
-        disk=seams.disk,
-        worker=seams.backup_worker,
-        clock=seams.clock,
-        wall_clock=seams.wall_clock,
-        log=seams.log,
+        disk=env.disk,
+        worker=env.backup_worker,
+        clock=env.clock,
+        wall_clock=env.wall_clock,
+        log=env.log,
         warnings=node.warnings,
         send=node.peers.send,
         flush=node.keeper.flush,
-        is_current=lambda: node.standing.has_caught_up,
+        is_current=lambda: node.readiness.has_caught_up,
     )

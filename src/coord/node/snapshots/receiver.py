@@ -218,7 +218,7 @@ class SnapshotReceiver:
 def _head(frame: object, sender: int, own_id: int) -> SnapshotHead:
     if not isinstance(frame, SnapshotHead):
         raise DecodeError("a snapshot begins with its head")
-    # S2: a link carries only messages of its dialler, and only to this member.
+    # S2: a link carries only messages of its dialer, and only to this member.
     if (frame.sender, frame.to) != (sender, own_id):
         raise ProtocolViolation(f"a snapshot from {frame.sender:x} to {frame.to:x} on the link of {sender:x}")
     return frame

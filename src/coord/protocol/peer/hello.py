@@ -77,7 +77,7 @@ class Claimant:
 
 @frozen
 class Hello:
-    """What a dialler says of itself.
+    """What a dialer says of itself.
 
     `bootstrap_id` proves equal flags, and is 0 for a member that joined an existing cluster. `cluster_id` is 0 without
     a cluster, `member` is 0 before the member is told its id, and `to` is 0 if the receiver is unknown. `incarnation`,
@@ -108,7 +108,7 @@ class Hello:
 
 @frozen
 class Welcome:
-    """The answer to a hello. `your_member` is the id by which the receiver knows the dialler.
+    """The answer to a hello. `your_member` is the id by which the receiver knows the dialer.
 
     `members` are those that the receiver has applied, or none if `cluster_id` is 0. `leader` is 0 if it knows none.
     """

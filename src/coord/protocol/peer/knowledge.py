@@ -12,7 +12,7 @@ from attrs import frozen
 from coord.errors import DecodeError
 from coord.protocol.fields import BOOL, LIST, UINT, Field, name_of, read_fields
 
-Place = tuple[int, int]
+EntryId = tuple[int, int]
 """`(term, index)` of an entry. Of two logs, the one whose last entry is greater is newer (thesis §3.6.1)."""
 
 _FIELDS: Final = (
@@ -35,7 +35,7 @@ class Knowledge:
     """What the sender knows.
 
     `committed` is the last entry that it knows to be committed, and `last` the last one in its log. `former` are its
-    incarnations before its own disk went back in time. While `is_away`, the cluster has not published its new one yet.
+    incarnations before its own disk went back in time. While `is_rejoining`, the cluster has not published its new one yet.
     `acknowledged` holds `(member, incarnation, place)`: the last committed entry that each member is known to have
     acknowledged. Its term is 0 if only the index is known.
 
@@ -43,20 +43,20 @@ class Knowledge:
     `held` is the last committed entry of its own log: `committed` may be one that it was only told of.
     """
 
-    committed: Place = (0, 0)
-    last: Place = (0, 0)
-    is_away: bool = False
+    committed: EntryId = (0, 0)
+    last: EntryId = (0, 0)
+    is_rejoining: bool = False
     former: tuple[int, ...] = ()
-    acknowledged: tuple[tuple[int, int, Place], ...] = ()
+    acknowledged: tuple[tuple[int, int, EntryId], ...] = ()
     term: int = 0
     is_voter: bool = False
-    held: Place = (0, 0)
+    held: EntryId = (0, 0)
 
     def to_wire(self) -> list[Any]:
         """Return peer.cddl's `knowledge`."""
         rows = [[member, incarnation, index, term] for member, incarnation, (term, index) in self.acknowledged]
         later = [self.term, self.is_voter, *self.held]
-        return [*self.committed, *self.last, self.is_away, list(self.former), rows, *later]
+        return [*self.committed, *self.last, self.is_rejoining, list(self.former), rows, *later]
 
 
 def read_knowledge(what: str, items: list[Any], place: int) -> Knowledge | None:
@@ -64,7 +64,7 @@ def read_knowledge(what: str, items: list[Any], place: int) -> Knowledge | None:
     if len(items) <= place or items[place] is None:
         return None
     name = f"the knowledge of {what}"
-    *places, is_away, former, rows = read_fields(name, items[place], _FIELDS)
+    *places, is_rejoining, former, rows = read_fields(name, items[place], _FIELDS)
     if len(former) > _ROWS_MAX or len(rows) > _ROWS_MAX:
         raise DecodeError(f"{name} has more than {_ROWS_MAX} rows")
     for incarnation in former:
@@ -76,10 +76,10 @@ def read_knowledge(what: str, items: list[Any], place: int) -> Knowledge | None:
         term, is_voter, held_term, held_index = read_fields(name, later, _LATER)
         held = held_term, held_index
     acknowledged = tuple(_read_row(f"a row of {name}", row) for row in rows)
-    return Knowledge(committed, last, is_away, tuple(former), acknowledged, term, is_voter, held)
+    return Knowledge(committed, last, is_rejoining, tuple(former), acknowledged, term, is_voter, held)
 
 
-def _read_row(what: str, row: Any) -> tuple[int, int, Place]:
+def _read_row(what: str, row: Any) -> tuple[int, int, EntryId]:
     member, incarnation, index = read_fields(what, row, _ROW)
     term = read_fields(what, row, _ROW_WITH_TERM)[-1] if len(row) > len(_ROW) else 0
     return member, incarnation, (term, index)

@@ -13,7 +13,7 @@ from attrs import evolve
 
 from coord.disk import Disk
 from coord.errors import DataDirError
-from coord.protocol.entries import Roster
+from coord.protocol.entries import Membership
 from coord.raft.types import HardState
 from coord.store.data_directory import LOG_NAME
 from coord.store.offline.reader import Survivor
@@ -48,7 +48,7 @@ def make_lone(disk: Disk, survivor: Survivor, random64: Callable[[], int]) -> li
     try:
         renewal = Renewal.begin(stage, random64)
         hand_over(survivor, renewal)
-        index = renewal.finish(_roster(survivor), index, term)
+        index = renewal.finish(_membership(survivor), index, term)
     finally:
         stage.close()
     wal, log = recover_log(
@@ -67,10 +67,10 @@ def make_lone(disk: Disk, survivor: Survivor, random64: Callable[[], int]) -> li
     return renewal.imports.notes
 
 
-def _roster(survivor: Survivor) -> Roster:
+def _membership(survivor: Survivor) -> Membership:
     """Return the members. S1: no incarnation is known, so that the others can come with empty data directories."""
     members = [evolve(member, incarnation=0) for member in survivor.machine.members.values()]
-    return Roster(
+    return Membership(
         tuple(
             evolve(member, is_learner=False, becomes_voter=False)
             if member.id == survivor.identity.member

@@ -21,7 +21,7 @@ from coord.mvcc.auth.rows import with_token_key
 from coord.mvcc.backend import Table
 from coord.mvcc.cluster import membership_rows
 from coord.mvcc.restore import JUMP, restored_lease, restored_meta
-from coord.protocol.entries import Member, Roster
+from coord.protocol.entries import Member, Membership
 from coord.raft.types import HardState
 from coord.store.data_directory import (
     IDENTITY_NAME,
@@ -63,10 +63,10 @@ class Founders:
     others: Sequence[Member] = ()
     jump: int = JUMP
 
-    def roster(self, incarnation: int) -> Roster:
+    def membership(self, incarnation: int) -> Membership:
         """Return the members. Only `own` votes at first. The others get a vote when they have caught up (S1)."""
         others = [evolve(member, is_learner=True, becomes_voter=True) for member in self.others]
-        return Roster((evolve(self.own, incarnation=incarnation), *others))
+        return Membership((evolve(self.own, incarnation=incarnation), *others))
 
 
 @define
@@ -106,9 +106,9 @@ class Renewal:
             return
         self._put_rows(name, list(zip(keys, values, strict=True)))
 
-    def finish(self, roster: Roster, index: int, term: int) -> int:
+    def finish(self, membership: Membership, index: int, term: int) -> int:
         """Add the members, and end the store. Return its index, which follows from the one in the old cluster."""
-        self._put_rows(Table.MEMBERS, membership_rows(roster))
+        self._put_rows(Table.MEMBERS, membership_rows(membership))
         self.stage.finish(index + JUMP, term)
         return index + JUMP
 
@@ -193,7 +193,7 @@ def _fill(
             counter = Counter(name, renewal)
             head = scan_snapshot(read, name, counter)
             contents = evolve(counter.result(head), notes=renewal.imports.notes)
-            index = renewal.finish(founders.roster(directory.identity.incarnation), head.index, head.term)
+            index = renewal.finish(founders.membership(directory.identity.incarnation), head.index, head.term)
         finally:
             stage.close()
         engine.switch()

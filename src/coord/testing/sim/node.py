@@ -18,10 +18,10 @@ from coord.codec import decode
 from coord.errors import ApiError
 from coord.mvcc.auth.store import ANONYMOUS, Login
 from coord.mvcc.machine import StateMachine
-from coord.node.identity.clone_check import check_home
+from coord.node.identity.clone_check import check_not_a_clone
 from coord.node.members.bootstrap import Flags, arrive, forget_old_cluster, founders, is_settled, options_of
 from coord.node.node import Node
-from coord.node.options import Seams
+from coord.node.options import Environment
 from coord.node.ports import Network
 from coord.observe.log import RecordingLog
 from coord.observe.metrics import Metrics
@@ -170,7 +170,7 @@ class SimHost:
         forget_old_cluster(self.directory, machine, recovery)
         members = founders(_IDENTITY, settings.flags, identity, machine, recovery)
         options = options_of(settings.flags, identity, members, **{**changed, **settings.options})
-        seams = Seams(
+        env = Environment(
             trio.current_time,
             self._new_id,
             self.log,
@@ -182,7 +182,7 @@ class SimHost:
             chance=self._fork_chance(),
             wall_clock=trio.current_time,
         )
-        node = Node.recover(options, seams, self.store, machine, self.wal, recovery)
+        node = Node.recover(options, env, self.store, machine, self.wal, recovery)
         settings.on_node(settings.name, node)
         return node
 
@@ -219,8 +219,8 @@ class SimHost:
                 # Clients wait in the backlog meanwhile.
                 clients = at.listen(name, client_url(name))
                 # A node that has decided nothing yet cannot be a copy.
-                is_lone = node.leadership.is_single_voter and node.raft.log.last_index > 0
-                await check_home(node.peers, node.peer_side.local_view(), is_lone=is_lone)
+                is_single_voter = node.leadership.is_single_voter and node.raft.log.last_index > 0
+                await check_not_a_clone(node.peers, node.peers.handler.local_view(), is_single_voter=is_single_voter)
             nursery.start_soon(node.run)
             await node.ready.wait()
             if at is not None:
