@@ -6,7 +6,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from . import golden, players
+from . import golden, runners
 from .golden import Outcome
 from .table import CHAPTERS
 
@@ -16,8 +16,8 @@ def recorded(chapter: str, directory: Path) -> list[tuple[str, Outcome]]:
     rows = [row for row in CHAPTERS[chapter] if not row.differs]
     if not rows:
         return []
-    with players.etcd(directory / chapter) as server:
-        player = players.etcdctl(server.endpoint)
+    with runners.etcd(directory / chapter) as server:
+        player = runners.etcdctl(server.endpoint)
         told = []
         for row in CHAPTERS[chapter]:
             # Rows on which coord differs also run, since later rows may depend on them, but they are not recorded.

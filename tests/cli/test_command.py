@@ -33,9 +33,8 @@ from coord.errors import (
 )
 from coord.node.members.conf_change import transfer_failed, unhealthy
 from coord.tools.errors import CommandError
+from tests.cli import runners
 from tests.cli.runners import clean_environ, run_here
-
-from . import players
 
 GET_COST_MAX = 5.0
 """The most CPU time that a `get` may take, as a multiple of importing asyncio. With Trio it would be twice as much."""
@@ -58,13 +57,13 @@ def coord(line: str, stdin: bytes = b"", **environ: str) -> tuple[int, str, str]
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[players.Server]:
-    with players.node(tmp_path_factory.mktemp("node") / "n") as server:
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[runners.Server]:
+    with runners.node(tmp_path_factory.mktemp("node") / "n") as server:
         yield server
 
 
-def environ_of(node: players.Server) -> dict[str, str]:
-    return clean_environ(PYTHONPATH=str(players.SOURCE), COORD_ENDPOINTS=node.endpoint)
+def environ_of(node: runners.Server) -> dict[str, str]:
+    return clean_environ(PYTHONPATH=str(runners.SOURCE), COORD_ENDPOINTS=node.endpoint)
 
 
 def test_every_command_is_found_and_told() -> None:
@@ -154,7 +153,7 @@ def test_completion(shell: str) -> None:
 )
 def test_completion_knows_commands_and_flags(words: str, proposal: str) -> None:
     number = str(len(words.split()) - 1)
-    environ = clean_environ(PYTHONPATH=str(players.SOURCE))
+    environ = clean_environ(PYTHONPATH=str(runners.SOURCE))
     environ |= {"_COORD_COMPLETE": "bash_complete", "COMP_WORDS": words, "COMP_CWORD": number}
     done = subprocess.run([*PROGRAM], env=environ, capture_output=True, text=True, check=True)
     assert f"plain,{proposal}" in done.stdout.splitlines()
@@ -217,7 +216,7 @@ def test_errors_name_the_next_step(error: ConnectionFailed, text: str, hint: str
     assert hint in next_step
 
 
-def test_a_compacted_watch_says_where_to_begin(node: players.Server) -> None:
+def test_a_compacted_watch_says_where_to_begin(node: runners.Server) -> None:
     environ = environ_of(node)
     for line in ("put c 1", "put c 2"):
         run_here(line.split(), environ)
@@ -230,7 +229,7 @@ def test_a_compacted_watch_says_where_to_begin(node: players.Server) -> None:
     assert "--rev=" in stderr.decode()
 
 
-def test_count_only(node: players.Server) -> None:
+def test_count_only(node: runners.Server) -> None:
     environ = environ_of(node)
     run_here(["put", "count/1", "x"], environ)
     run_here(["put", "count/2", "x"], environ)
@@ -240,7 +239,7 @@ def test_count_only(node: players.Server) -> None:
     assert run_here(["get", "count/", "--prefix", "--count-only", "-w", "jsonl"], environ)[1] == b'{"count":2}\n'
 
 
-def test_bytes_go_through_unharmed(node: players.Server) -> None:
+def test_bytes_go_through_unharmed(node: runners.Server) -> None:
     environ = environ_of(node)
     data = bytes(set(range(256)) - {0})
     subprocess.run([*PROGRAM, "put", b"raw\xff", data], env=environ, check=True, capture_output=True)
@@ -248,13 +247,13 @@ def test_bytes_go_through_unharmed(node: players.Server) -> None:
     assert done.stdout == b"raw\xff\n" + data + b"\n"
 
 
-def test_an_unwritable_format_writes_nothing(node: players.Server) -> None:
+def test_an_unwritable_format_writes_nothing(node: runners.Server) -> None:
     environ = environ_of(node)
     assert run_here(["put", "unseen", "x", "-w", "table"], environ)[0] == 4
     assert run_here(["get", "unseen"], environ)[1] == b""
 
 
-def test_check_perf_refuses_a_prefix_with_keys(node: players.Server) -> None:
+def test_check_perf_refuses_a_prefix_with_keys(node: runners.Server) -> None:
     environ = environ_of(node)
     run_here(["put", "p/1", "x"], environ)
     status, _, stderr = run_here(["check", "perf", "--prefix=p/"], environ)
@@ -262,7 +261,7 @@ def test_check_perf_refuses_a_prefix_with_keys(node: players.Server) -> None:
     assert stderr.startswith(b'Error: prefix "p/" has keys. Delete with coord del --prefix p/ first\n')
 
 
-def test_check_perf_pushes_and_cleans_up(node: players.Server) -> None:
+def test_check_perf_pushes_and_cleans_up(node: runners.Server) -> None:
     environ = environ_of(node)
     status, stdout, _ = run_here(["check", "perf", "--duration=500ms", "--auto-compact"], environ)
     text = stdout.decode()
@@ -273,7 +272,7 @@ def test_check_perf_pushes_and_cleans_up(node: players.Server) -> None:
     assert run_here(["get", "/coord-check-perf/", "--prefix"], environ)[1] == b""
 
 
-def test_keep_alive_goes_on_until_the_lease_is_gone(node: players.Server) -> None:
+def test_keep_alive_goes_on_until_the_lease_is_gone(node: runners.Server) -> None:
     environ = environ_of(node)
     lease = run_here(["lease", "grant", "3"], environ)[1].split()[1].decode()
     process = subprocess.Popen([*PROGRAM, "lease", "keep-alive", lease], env=environ, stdout=subprocess.PIPE)
@@ -286,25 +285,25 @@ def test_keep_alive_goes_on_until_the_lease_is_gone(node: players.Server) -> Non
     assert process.returncode == 0
 
 
-def test_ctrl_c_ends_a_watch_as_a_signal_does(node: players.Server) -> None:
+def test_ctrl_c_ends_a_watch_as_a_signal_does(node: runners.Server) -> None:
     process = subprocess.Popen(
         [*PROGRAM, "watch", "c", "--rev=0"], env=environ_of(node), stdout=subprocess.PIPE, stderr=subprocess.PIPE
     )
     assert process.stdout is not None
     assert process.stderr is not None
     with process, process.stdout, process.stderr:
-        give_up = time.monotonic() + players.RUN_WAIT_S
+        give_up = time.monotonic() + runners.RUN_WAIT_S
         line = b""
         while not line and time.monotonic() < give_up:
             run_here(["put", "c", "x"], environ_of(node))
             os.set_blocking(process.stdout.fileno(), False)
             line = process.stdout.readline() or b""
         process.send_signal(signal.SIGINT)
-        assert process.wait(players.RUN_WAIT_S) == -signal.SIGINT
+        assert process.wait(runners.RUN_WAIT_S) == -signal.SIGINT
         assert process.stderr.read() == b""
 
 
-def test_a_reader_that_leaves_is_no_error(node: players.Server) -> None:
+def test_a_reader_that_leaves_is_no_error(node: runners.Server) -> None:
     environ = environ_of(node)
     for number in range(3):
         run_here(["put", f"large/{number}", "x" * 100_000], environ)
@@ -316,11 +315,11 @@ def test_a_reader_that_leaves_is_no_error(node: players.Server) -> None:
     with process, process.stderr:
         process.stdout.read(1)
         process.stdout.close()
-        assert process.wait(players.RUN_WAIT_S) == 128 + signal.SIGPIPE
+        assert process.wait(runners.RUN_WAIT_S) == 128 + signal.SIGPIPE
         assert process.stderr.read() == b""
 
 
-def test_get_is_cheap(node: players.Server, tmp_path: Path) -> None:
+def test_get_is_cheap(node: runners.Server, tmp_path: Path) -> None:
     environ = environ_of(node)
     # Use compiled modules, like an installed coord, even if the tests run without them.
     environ.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -351,7 +350,7 @@ def test_client_commands_load_neither_trio_nor_the_server(command: str) -> None:
     )
     done = subprocess.run(
         [sys.executable, "-c", script],
-        env=clean_environ(PYTHONPATH=str(players.SOURCE)),
+        env=clean_environ(PYTHONPATH=str(runners.SOURCE)),
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from . import golden, players, record
+from . import golden, record, runners
 from .golden import Outcome
 from .table import CHAPTERS, Row
 
@@ -36,15 +36,15 @@ def expected(row: Row, told: list[tuple[str, Outcome]]) -> Outcome:
 @pytest.mark.parametrize("chapter", [name for name in CHAPTERS if name != "unreachable"])
 def test_coord_does_as_etcdctl(chapter: str, tmp_path: Path) -> None:
     told = golden.read(chapter)
-    with players.node(tmp_path / "node") as server:
-        judge(chapter, told, players.coord(server.endpoint))
+    with runners.node(tmp_path / "node") as server:
+        judge(chapter, told, runners.coord(server.endpoint))
 
 
 def test_what_cannot_be_reached() -> None:
-    judge("unreachable", golden.read("unreachable"), players.coord(f"127.0.0.1:{players.free_port()}"))
+    judge("unreachable", golden.read("unreachable"), runners.coord(f"127.0.0.1:{runners.free_port()}"))
 
 
-def judge(chapter: str, told: list[tuple[str, Outcome]], player: players.Player) -> None:
+def judge(chapter: str, told: list[tuple[str, Outcome]], player: runners.Player) -> None:
     wrong = []
     for number, row in enumerate(CHAPTERS[chapter]):
         wanted = expected(row, told)

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from . import players
+from tests.cli import runners
 
 WAIT_S = 60.0
 COORD = f"{sys.executable} -m coord"
@@ -21,15 +21,15 @@ FULL = "Error: cannot write the result to standard output: no space left on devi
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[players.Server]:
-    with players.node(tmp_path_factory.mktemp("node") / "n") as server:
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[runners.Server]:
+    with runners.node(tmp_path_factory.mktemp("node") / "n") as server:
         run(server, "coord put k v")
         yield server
 
 
-def run(node: players.Server, line: str, **streams: int) -> tuple[int, str, str]:
+def run(node: runners.Server, line: str, **streams: int) -> tuple[int, str, str]:
     """Run a line of bash in which `coord` is available."""
-    environ = players.clean_environ(PYTHONPATH=str(players.SOURCE), COORD_ENDPOINTS=node.endpoint)
+    environ = runners.clean_environ(PYTHONPATH=str(runners.SOURCE), COORD_ENDPOINTS=node.endpoint)
     streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **streams}
     script = f'set -o pipefail; coord() {{ {COORD} "$@"; }}; {line}'
     done = subprocess.run(["bash", "-c", script], env=environ, text=True, timeout=WAIT_S, check=False, **streams)
@@ -63,7 +63,7 @@ def run(node: players.Server, line: str, **streams: int) -> tuple[int, str, str]
         ("coord discover nothing --watch | true", (141, "", "")),
     ],
 )
-def test_it_ends_as_it_should(node: players.Server, line: str, expected: tuple[int, str, str | None]) -> None:
+def test_it_ends_as_it_should(node: runners.Server, line: str, expected: tuple[int, str, str | None]) -> None:
     status, output, errors = run(node, line)
     assert (status, output) == expected[:2]
     assert "Traceback" not in errors
@@ -71,7 +71,7 @@ def test_it_ends_as_it_should(node: players.Server, line: str, expected: tuple[i
         assert errors == expected[2]
 
 
-def test_what_is_read_by_nobody_holds_no_message_up(node: players.Server) -> None:
+def test_what_is_read_by_nobody_holds_no_message_up(node: runners.Server) -> None:
     reader, writer = os.pipe()
     fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, 4096)
     os.write(writer, bytes(4096))
@@ -80,7 +80,7 @@ def test_what_is_read_by_nobody_holds_no_message_up(node: players.Server) -> Non
     os.close(writer)
 
 
-def test_a_shared_pipe_that_does_not_block_loses_nothing(node: players.Server, tmp_path: Path) -> None:
+def test_a_shared_pipe_that_does_not_block_loses_nothing(node: runners.Server, tmp_path: Path) -> None:
     """Another user of the pipe may have made it non-blocking, as Node.js does. A slow reader is no error."""
     (tmp_path / "value").write_bytes(b"x" * 1_000_000)
     run(node, f"coord put large <{tmp_path}/value")
@@ -96,8 +96,8 @@ def test_a_shared_pipe_that_does_not_block_loses_nothing(node: players.Server, t
 
 def test_no_file_of_a_node_gets_the_number_of_a_closed_one(tmp_path: Path) -> None:
     """Otherwise, output of a library or of Python itself would be written into the log or the store."""
-    environ = players.clean_environ(PYTHONPATH=str(players.SOURCE))
-    urls = [f"--listen-{who}-urls=http://127.0.0.1:{players.free_port()}" for who in ("client", "peer")]
+    environ = runners.clean_environ(PYTHONPATH=str(runners.SOURCE))
+    urls = [f"--listen-{who}-urls=http://127.0.0.1:{runners.free_port()}" for who in ("client", "peer")]
     script = f'exec {COORD} serve --data-dir={tmp_path}/n "$@" <&- >&- 2>&-'
     with subprocess.Popen(["sh", "-c", script, "sh", *urls], env=environ) as process:
         try:
@@ -111,8 +111,8 @@ def test_no_file_of_a_node_gets_the_number_of_a_closed_one(tmp_path: Path) -> No
             process.kill()
 
 
-def test_dev_ends_its_nodes_when_nobody_reads_it_any_more(tmp_path: Path, node: players.Server) -> None:
-    port = players.free_port() % 10_000 + 20_000
+def test_dev_ends_its_nodes_when_nobody_reads_it_any_more(tmp_path: Path, node: runners.Server) -> None:
+    port = runners.free_port() % 10_000 + 20_000
     line = f"cd {tmp_path} && coord dev --nodes=1 --port={port} | head -1"
     status, output, errors = run(node, line)
     assert (status, errors) == (0, "")

@@ -14,7 +14,7 @@ import coord
 
 from .cluster import EVENT_TIMEOUT_S, START_TIMEOUT_S, NodeProcess, free_port
 from .processes import ProcessCluster, until
-from .test_life import refusal
+from .test_process_lifecycle import refusal
 
 
 def remedy(node: NodeProcess) -> str:

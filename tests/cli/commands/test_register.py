@@ -13,16 +13,15 @@ from contextlib import contextmanager
 
 import pytest
 
+from tests.cli import runners
 from tests.cli.runners import SOURCE, Server, clean_environ, run_here
-
-from . import players
 
 WAIT_S = 60.0
 
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    with players.node(tmp_path_factory.mktemp("registry") / "node") as server:
+    with runners.node(tmp_path_factory.mktemp("registry") / "node") as server:
         yield server
 
 
