@@ -20,7 +20,7 @@ INTERNAL: Final = frozenset(
         "BlockingWatch.start",
         "again",
         "begin",
-        "begin_anew",
+        "reset_after_fork",
         "claim",
     }
     | {"conclude", "end", "has_failed", "leave", "loss", "to_wire", "was_ended", "watch_over"}

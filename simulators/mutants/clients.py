@@ -206,8 +206,8 @@ MUTANTS: Final = (
         "S30",
         (
             "coord.client.driver",
-            "            ask_again_at=now + patience,\n",
-            "            ask_again_at=now + patience if is_write else NEVER,\n",
+            "            attempt_deadline=now + patience,\n",
+            "            attempt_deadline=now + patience if is_write else NEVER,\n",
         ),
         setting="the_node_that_it_talks_to_stands_still",
         seeds_max=5,

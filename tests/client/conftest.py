@@ -14,8 +14,8 @@ HERE = Path(__file__).parent
 ON_ALL = {
     "test_barriers", "test_calls", "test_cancelling", "test_discovery", "test_elected", "test_elections",
     "test_failover", "test_fence", "test_keepalive", "test_locks", "test_locks_cancelled", "test_key_watchers",
-    "test_many", "test_recipes_cancelled", "test_no_leader", "test_once", "test_queue", "test_registration",
-    "test_runner", "test_settings", "test_sharing", "test_silence", "test_watches",
+    "test_put_many", "test_recipes_cancelled", "test_no_leader", "test_exactly_once", "test_queue", "test_registration",
+    "test_runner", "test_settings", "test_sharing", "test_silent_node", "test_watches",
 }  # fmt: skip
 
 

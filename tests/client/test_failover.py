@@ -19,7 +19,7 @@ from .trio_fakes import Network, a_client, a_network, run, settle
 NAMES = ("n1:1", "n2:2", "n3:3")
 
 
-def carrier(network: Network) -> str:
+def portal(network: Network) -> str:
     """Return the endpoint that served the last frame."""
     return max(network.nodes, key=lambda name: len(network.nodes[name].frames))
 
@@ -29,7 +29,7 @@ async def use(network: Network, client: object) -> str:
     for node in network.nodes.values():
         node.frames.clear()
     await client.get("k")  # type: ignore[attr-defined]
-    return carrier(network)
+    return portal(network)
 
 
 def test_a_standby_takes_over_without_dialling() -> None:

@@ -208,13 +208,13 @@ def test_a_blocking_watch_is_created_again_where_there_is_a_leader() -> None:
     with listening(node, other) as (one, two), test_blocking.a_client(one, two) as client:
         watch = client.watch("k", timeout=5)
         (session,) = [session for session in (*node.sessions, *other.sessions) if session.watches]
-        carrier = one if session.node is node else two
-        rest = two if carrier is one else one
-        with carrier.lock:
+        portal = one if session.node is node else two
+        rest = two if portal is one else one
+        with portal.lock:
             (watch_id,) = session.watches
             session.watches.clear()
             session.send_notifications([[int(Notification.CANCELED), [watch_id], 0, no_leader().text]])
-            carrier.node.refusals = [no_leader(ALONE)] * 100
+            portal.node.refusals = [no_leader(ALONE)] * 100
         rest.node.refusals = [no_leader(ALONE)] * 2
         with pytest.raises(TimeoutError):
             watch.next(1.0)

@@ -14,7 +14,7 @@ from coord.cli.output.fields import FieldsPrinter
 from coord.cli.output.json import JsonPrinter
 from coord.cli.output.jsonl import LinesPrinter
 from coord.cli.output.simple import SimplePrinter
-from coord.client.pages import PAGE_BYTES, Bookmark, pages, read, whole
+from coord.client.pages import PAGE_BYTES, Cursor, pages, read, read_all
 from coord.client.requests import RangeOptions, range_arguments
 from coord.client.responses import Header, RangeResponse
 from coord.codec import encode
@@ -71,7 +71,7 @@ def test_pages_are_of_one_revision_and_of_some_megabytes() -> None:
         store.revision += 1
 
     store.before = write
-    got = list(pages(Bookmark.of("k", {"prefix": True}), store.fetch))
+    got = list(pages(Cursor.of("k", {"prefix": True}), store.fetch))
     assert [kv for page in got for kv in page.kvs] == store.kvs
     assert len({page.header.revision for page in got}) == 1
     sizes = [sum(len(kv.value) for kv in page.kvs) for page in got]
@@ -82,10 +82,10 @@ def test_pages_are_of_one_revision_and_of_some_megabytes() -> None:
 
 def test_values_as_large_as_an_answer_come_one_by_one() -> None:
     store = Store([pair(number, 1000) for number in range(300)], bytes_max=1500)
-    assert sum(len(page.kvs) for page in pages(Bookmark.of("k", {"prefix": True}), store.fetch)) == 300
+    assert sum(len(page.kvs) for page in pages(Cursor.of("k", {"prefix": True}), store.fetch)) == 300
     store.bytes_max = 900
     with pytest.raises(ResourceExhausted):
-        list(pages(Bookmark.of("k", {"prefix": True}), store.fetch))
+        list(pages(Cursor.of("k", {"prefix": True}), store.fetch))
 
 
 def test_a_command_asks_for_less_after_a_timeout_and_a_program_gets_the_error() -> None:
@@ -97,14 +97,14 @@ def test_a_command_asks_for_less_after_a_timeout_and_a_program_gets_the_error() 
             raise DeadlineExceeded("late")
         return store.fetch(start, options)
 
-    def bookmark() -> Bookmark:
-        return evolve(Bookmark.of("k", {"prefix": True}), shrinks_when_late=True)
+    def cursor() -> Cursor:
+        return evolve(Cursor.of("k", {"prefix": True}), shrinks_on_timeout=True)
 
-    assert [kv for page in pages(bookmark(), fetch) for kv in page.kvs] == store.kvs
+    assert [kv for page in pages(cursor(), fetch) for kv in page.kvs] == store.kvs
     with pytest.raises(DeadlineExceeded):
-        list(pages(bookmark(), partial(fetch, most=0)))
+        list(pages(cursor(), partial(fetch, most=0)))
     with pytest.raises(DeadlineExceeded):
-        list(pages(Bookmark.of("k", {"prefix": True}), fetch))
+        list(pages(Cursor.of("k", {"prefix": True}), fetch))
     assert late == [250, 250, 1, 250]
 
 
@@ -113,13 +113,13 @@ def test_no_other_refusal_is_taken_for_one_of_the_size() -> None:
         raise too_many_requests()
 
     with pytest.raises(ResourceExhausted, match="too many requests"):
-        read(whole("k", {"prefix": True}), refuse)
+        read(read_all("k", {"prefix": True}), refuse)
 
 
 @pytest.mark.parametrize("limit", [0, 1, 249, 250, 251, 300, 301])
 def test_a_limit_is_that_of_all_pages(limit: int) -> None:
     store = Store([pair(number) for number in range(300)])
-    got = list(pages(Bookmark.of("k", {"prefix": True, "limit": limit}), store.fetch))
+    got = list(pages(Cursor.of("k", {"prefix": True, "limit": limit}), store.fetch))
     assert [kv for page in got for kv in page.kvs] == store.kvs[: limit or None]
     assert got[-1].more is (0 < limit < 300)
 
@@ -132,15 +132,15 @@ def test_a_list_is_begun_anew_when_it_is_compacted_away_and_pages_are_not() -> N
             store.revision = store.floor = REVISION + 9
 
     store.before = compact
-    response = read(whole("k", {"prefix": True}), store.fetch)
+    response = read(read_all("k", {"prefix": True}), store.fetch)
     assert (response.header.revision, response.kvs) == (REVISION + 9, store.kvs)
     store.asked.clear()
     store.revision = REVISION + 20
     store.before = lambda: setattr(store, "floor", REVISION + 20 + len(store.asked))
     with pytest.raises(Compacted):
-        list(pages(Bookmark.of("k", {"prefix": True}), store.fetch))
+        list(pages(Cursor.of("k", {"prefix": True}), store.fetch))
     with pytest.raises(Compacted):
-        read(whole("k", {"prefix": True, "revision": REVISION}), store.fetch)
+        read(read_all("k", {"prefix": True, "revision": REVISION}), store.fetch)
 
 
 def a_machine(chance: random.Random) -> StateMachine:
@@ -175,7 +175,7 @@ def test_a_list_in_pages_is_what_a_node_answers_at_once(seed: int) -> None:
             "max_create_revision": chance.choice((0, 0, 0, 200)),
             "revision": chance.choice((0, 0, 500)),
         }
-        assert read(whole(b"k", dict(options)), fetch) == fetch(b"k", options), options  # type: ignore[arg-type]
+        assert read(read_all(b"k", dict(options)), fetch) == fetch(b"k", options), options  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("printer", [SimplePrinter(), LinesPrinter(), FieldsPrinter(), JsonPrinter()])
@@ -184,5 +184,5 @@ def test_a_list_in_pages_is_what_a_node_answers_at_once(seed: int) -> None:
 def test_what_is_printed_in_pages_is_what_is_printed_at_once(printer: Any, count: int, limit: int) -> None:
     store = Store([pair(number) for number in range(count)])
     at_once = printer.get(store.fetch(b"k", {"limit": limit}))
-    in_pages = printer.get_pages(pages(Bookmark.of("k", {"prefix": True, "limit": limit}), store.fetch))
+    in_pages = printer.get_pages(pages(Cursor.of("k", {"prefix": True, "limit": limit}), store.fetch))
     assert b"".join(in_pages) == at_once

@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TypeVar
 
-from coord.client import requests as verbs
+from coord.client import requests, user_verbs
 from coord.client import responses as r
-from coord.client import user_verbs
 from coord.client.blocking_users import BlockingUserVerbs
 from coord.client.fence import Fence
-from coord.client.requests import Verb
+from coord.client.requests import Request
 from coord.protocol.ops import AlarmAction
 from coord.types import AlarmType
 
@@ -20,15 +19,15 @@ Answer = TypeVar("Answer")
 class BlockingClusterVerbs(BlockingUserVerbs):
     """The methods of `coord.BlockingClient` for operators."""
 
-    def _call(self, verb: Verb[Answer], timeout: float | None, fence: Fence | None = None) -> Answer:
+    def _call(self, request: Request[Answer], timeout: float | None, fence: Fence | None = None) -> Answer:
         raise NotImplementedError
 
-    def _at(self, endpoint: str | None, verb: Verb[Answer], timeout: float | None) -> Answer:
+    def _at(self, endpoint: str | None, request: Request[Answer], timeout: float | None) -> Answer:
         raise NotImplementedError
 
     def status(self, endpoint: str | None = None, *, timeout: float | None = None) -> r.StatusResponse:
         """Return the state of the member at `endpoint`; None means the one that this client is connected to."""
-        return self._at(endpoint, verbs.status(), timeout)
+        return self._at(endpoint, requests.status(), timeout)
 
     def client_list(
         self, endpoint: str | None = None, *, user: str = "", timeout: float | None = None
@@ -41,7 +40,7 @@ class BlockingClusterVerbs(BlockingUserVerbs):
 
     def member_list(self, *, linearizable: bool = True, timeout: float | None = None) -> r.MemberListResponse:
         """Return the members of the cluster."""
-        return self._call(verbs.member_list(linearizable), timeout)
+        return self._call(requests.member_list(linearizable), timeout)
 
     def member_add(
         self, peer_urls: Sequence[str], *, is_learner: bool = False, timeout: float | None = None
@@ -51,31 +50,31 @@ class BlockingClusterVerbs(BlockingUserVerbs):
         The member starts as a learner, and gets a vote once it has caught up. With `is_learner`, it stays a learner
         until `member_promote`.
         """
-        return self._call(verbs.member_add(peer_urls, is_learner), timeout)
+        return self._call(requests.member_add(peer_urls, is_learner), timeout)
 
     def member_remove(self, *ids: int, timeout: float | None = None) -> r.MemberRemoveResponse:
         """Remove members, all in one step; their nodes stop. Raises `NotFound`."""
-        return self._call(verbs.member_remove(ids), timeout)
+        return self._call(requests.member_remove(ids), timeout)
 
     def member_update(
         self, member_id: int, peer_urls: Sequence[str], *, timeout: float | None = None
     ) -> r.MemberUpdateResponse:
         """Change the peer URLs of a member. Raises `NotFound`."""
-        return self._call(verbs.member_update(member_id, peer_urls), timeout)
+        return self._call(requests.member_update(member_id, peer_urls), timeout)
 
     def member_promote(self, member_id: int, *, timeout: float | None = None) -> r.MemberPromoteResponse:
         """Give a learner a vote. Raises `NotFound`, or `FailedPrecondition` if it has not caught up."""
-        return self._call(verbs.member_promote(member_id), timeout)
+        return self._call(requests.member_promote(member_id), timeout)
 
     def move_leader(self, member_id: int = 0, *, timeout: float | None = None) -> r.MoveLeaderResponse:
         """Hand the leadership over to another voter; with 0, the leader chooses."""
-        return self._call(verbs.move_leader(member_id), timeout)
+        return self._call(requests.move_leader(member_id), timeout)
 
     def hash_kv(
         self, endpoint: str | None = None, *, revision: int = 0, timeout: float | None = None
     ) -> r.HashKVResponse:
         """Return a member's hash of its history up to `revision`; 0 means all of it."""
-        return self._at(endpoint, verbs.hash_kv(revision), timeout)
+        return self._at(endpoint, requests.hash_kv(revision), timeout)
 
     def snapshot(
         self, backup: int = 0, offset: int = 0, *, serializable: bool = False, timeout: float | None = None
@@ -85,11 +84,11 @@ class BlockingClusterVerbs(BlockingUserVerbs):
         `backup` is 0 at first, and then the id in the answer. Ask a single node for the pieces in order, until
         `offset` is the size. With `serializable`, the backup has what that node has, even without a leader.
         """
-        return self._call(verbs.snapshot(backup, offset, serializable), timeout)
+        return self._call(requests.snapshot(backup, offset, serializable), timeout)
 
     def alarms(self, *, timeout: float | None = None) -> r.AlarmResponse:
         """Return the alarms that are on."""
-        return self._call(verbs.alarm_list(), timeout)
+        return self._call(requests.alarm_list(), timeout)
 
     def alarm_disarm(
         self,
@@ -99,11 +98,11 @@ class BlockingClusterVerbs(BlockingUserVerbs):
         timeout: float | None = None,
     ) -> r.AlarmResponse:
         """Switch alarms off, by default all, and return those that were on."""
-        return self._call(verbs.alarm(AlarmAction.DEACTIVATE, member_id, alarm), timeout)
+        return self._call(requests.alarm(AlarmAction.DEACTIVATE, member_id, alarm), timeout)
 
     def set_cluster_version(self, version: int = 0, *, timeout: float | None = None) -> r.ClusterVersionResponse:
         """Change the cluster version: the formats that all members write. 0 means the newest that all of them know.
 
         Raises `FailedPrecondition`, with the names of the members that do not know the version or cannot be asked.
         """
-        return self._call(verbs.cluster_version(version), timeout)
+        return self._call(requests.cluster_version(version), timeout)

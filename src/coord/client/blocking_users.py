@@ -7,7 +7,7 @@ from typing import TypeVar
 from coord.client import responses as r
 from coord.client import user_verbs as verbs
 from coord.client.fence import Fence
-from coord.client.requests import Verb
+from coord.client.requests import Request
 from coord.client.txn import Key
 from coord.protocol.ops import Method, Op
 
@@ -17,7 +17,7 @@ Answer = TypeVar("Answer")
 class BlockingUserVerbs:
     """The methods of `coord.BlockingClient` for users and roles. All but the first need the role `root`."""
 
-    def _call(self, verb: Verb[Answer], timeout: float | None, fence: Fence | None = None) -> Answer:
+    def _call(self, request: Request[Answer], timeout: float | None, fence: Fence | None = None) -> Answer:
         raise NotImplementedError
 
     def auth_status(self, *, timeout: float | None = None) -> r.AuthStatusResponse:

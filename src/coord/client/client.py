@@ -9,7 +9,7 @@ from random import Random
 from types import TracebackType
 from typing import TYPE_CHECKING, TypeVar, Unpack
 
-from coord.client import requests as verbs
+from coord.client import requests
 from coord.client import responses as r
 from coord.client.clock import Clock, boot_time
 from coord.client.cluster import ClusterVerbs
@@ -23,7 +23,7 @@ from coord.client.endpoints import Rotation, parse_endpoints
 from coord.client.fence import Fence, guard_of
 from coord.client.many import Pairs, put_many_arguments, revisions
 from coord.client.misuse import EnteredAsync
-from coord.client.pages import Bookmark, Pages, is_too_large, read_async, whole
+from coord.client.pages import Cursor, Pages, is_too_large, read_all, read_async
 from coord.client.recipes.barrier.aio import Barrier
 from coord.client.recipes.discovery.aio import Discovery
 from coord.client.recipes.lease.keepalive import TTL_S_DEFAULT, KeepAlive
@@ -33,8 +33,8 @@ from coord.client.recipes.queue.aio import Queue
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.settings.aio import Settings
 from coord.client.recipes.settings.state import Model
-from coord.client.reconnect import Dial, Keeping, dial_websocket
-from coord.client.requests import RangeOptions, Verb
+from coord.client.reconnect import Dial, Reconnector, dial_websocket
+from coord.client.requests import RangeOptions, Request
 from coord.client.txn import Compare, Key, Operation, interval, key_bytes, value_bytes
 from coord.client.watch import Watch
 from coord.errors import CoordError, PermissionDenied, ResourceExhausted
@@ -126,7 +126,7 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         """
         with self._serving:
             async with self._driver.loop.nursery() as nursery:
-                Keeping(self._driver, nursery, self._name, self._dial, connected).start()
+                Reconnector(self._driver, nursery, self._name, self._dial, connected).start()
 
     async def _stop(self) -> None:
         self._driver.close()
@@ -200,7 +200,7 @@ class Client(ClusterVerbs):
         `LeadershipLost` or `FenceLost` is raised.
         """
         if lease or ignore_value or ignore_lease:
-            arguments = verbs.put_arguments(key, value, lease, False, ignore_value, ignore_lease)
+            arguments = requests.put_arguments(key, value, lease, False, ignore_value, ignore_lease)
         else:
             arguments = [key_bytes(key), value_bytes(value)]
         call = await self._driver.call(True, _PUT, arguments, timeout, guard_of(fence))
@@ -241,14 +241,14 @@ class Client(ClusterVerbs):
         timeout: float | None = None,
     ) -> r.PutResponse:
         """Put a key as `put` does, and return the whole response; `prev_kv` adds the previous pair."""
-        verb = verbs.put(key, value, lease, prev_kv, ignore_value, ignore_lease, guard_of(fence))
-        return await self._run(verb, timeout)
+        request = requests.put(key, value, lease, prev_kv, ignore_value, ignore_lease, guard_of(fence))
+        return await self._run(request, timeout)
 
     async def get(
         self, key: Key, *, revision: int = 0, serializable: bool = False, timeout: float | None = None
     ) -> KeyValue | None:
         """Return the pair of a key, at present or at `revision`; None if the key is absent."""
-        arguments = verbs.get(key, revision, serializable, self._core.revision)
+        arguments = requests.get(key, revision, serializable, self._core.revision)
         call = await self._driver.call(False, _RANGE, arguments, timeout)
         kvs = call.reply[2][0]
         return r.key_value(kvs[0]) if kvs else None
@@ -262,11 +262,11 @@ class Client(ClusterVerbs):
         """
         deadline = self._driver.loop.now() + (self._driver.timeout if timeout is None else timeout)
         try:
-            return await self._run(verbs.range_(key, options, self._core.revision), timeout)
+            return await self._run(requests.range_(key, options, self._core.revision), timeout)
         except ResourceExhausted as error:
             if not is_too_large(error):
                 raise
-        return await read_async(whole(key, options), lambda first, some: self._page(first, some, deadline))
+        return await read_async(read_all(key, options), lambda first, some: self._page(first, some, deadline))
 
     def range(
         self,
@@ -291,7 +291,7 @@ class Client(ClusterVerbs):
             options["range_end"] = range_end
         seconds = self._driver.timeout if timeout is None else timeout
         return Pages(
-            Bookmark.of(key, options, page),
+            Cursor.of(key, options, page),
             lambda first, some: self._page(first, some, self._driver.loop.now() + seconds),
         )
 
@@ -305,7 +305,7 @@ class Client(ClusterVerbs):
         timeout: float | None = None,
     ) -> int:
         """Delete a key or an interval, and return the number of deleted keys; `fence` is as for `put`."""
-        return (await self._run(verbs.delete(key, prefix, range_end, False, guard_of(fence)), timeout)).deleted
+        return (await self._run(requests.delete(key, prefix, range_end, False, guard_of(fence)), timeout)).deleted
 
     async def delete_response(
         self,
@@ -318,7 +318,7 @@ class Client(ClusterVerbs):
         timeout: float | None = None,
     ) -> r.DeleteResponse:
         """Delete as `delete` does, and return the whole response; `prev_kv` adds the deleted pairs."""
-        return await self._run(verbs.delete(key, prefix, range_end, prev_kv, guard_of(fence)), timeout)
+        return await self._run(requests.delete(key, prefix, range_end, prev_kv, guard_of(fence)), timeout)
 
     async def txn(
         self,
@@ -333,7 +333,7 @@ class Client(ClusterVerbs):
 
         `fence` is as for `put`: if it is lost, neither branch runs.
         """
-        return await self._run(verbs.txn(when, then, orelse, self._core.revision, guard_of(fence)), timeout)
+        return await self._run(requests.txn(when, then, orelse, self._core.revision, guard_of(fence)), timeout)
 
     async def update(
         self, key: Key, change: Callable[[bytes | None], bytes | None], *, timeout: float | None = None
@@ -346,27 +346,27 @@ class Client(ClusterVerbs):
         deadline = self._driver.loop.now() + (self._driver.timeout if timeout is None else timeout)
         current = await self.get(key, timeout=timeout)
         while True:
-            verb = verbs.compare_and_set(key, current, change(None if current is None else current.value))
-            response = await self._run(verb, deadline - self._driver.loop.now())
+            request = requests.compare_and_set(key, current, change(None if current is None else current.value))
+            response = await self._run(request, deadline - self._driver.loop.now())
             if response.succeeded:
                 return response.header.revision
-            current = verbs.current_of(response)
+            current = requests.current_of(response)
 
     async def compact(
         self, revision: int, *, physical: bool = False, timeout: float | None = None
     ) -> r.CompactResponse:
         """Discard the history before `revision`; with `physical`, wait until its space is free."""
-        return await self._run(verbs.compact(revision, physical), timeout)
+        return await self._run(requests.compact(revision, physical), timeout)
 
     # -- leases
 
     async def lease_grant(self, ttl_s: int, *, lease: int = 0, timeout: float | None = None) -> r.LeaseGrantResponse:
         """Grant a lease of at least `ttl_s` seconds; `lease` is its id, and with 0 the node chooses one."""
-        return await self._run(verbs.lease_grant(ttl_s, lease), timeout)
+        return await self._run(requests.lease_grant(ttl_s, lease), timeout)
 
     async def lease_revoke(self, lease: int, *, timeout: float | None = None) -> r.LeaseRevokeResponse:
         """End a lease, and delete its keys. Raises `NotFound`."""
-        return await self._run(verbs.lease_revoke(lease), timeout)
+        return await self._run(requests.lease_revoke(lease), timeout)
 
     async def lease_keep_alive_once(
         self, lease: int, *, ttl_s: float = 0, timeout: float | None = None
@@ -376,7 +376,7 @@ class Client(ClusterVerbs):
         If you give the TTL as `ttl_s`, the client asks another node after a sixth of it without an answer.
         A lease of 5 s or more that is renewed so, three times per TTL, survives the loss of any one node.
         """
-        return await self._run(verbs.lease_keep_alive(lease, ttl_s), timeout)
+        return await self._run(requests.lease_keep_alive(lease, ttl_s), timeout)
 
     async def lease_time_to_live(
         self, lease: int, *, keys: bool = False, timeout: float | None = None
@@ -385,7 +385,7 @@ class Client(ClusterVerbs):
 
         If there is no such lease, `ttl_s` of the response is -1.
         """
-        return await self._run(verbs.lease_time_to_live(lease, keys), timeout)
+        return await self._run(requests.lease_time_to_live(lease, keys), timeout)
 
     async def leases(self, *, timeout: float | None = None) -> list[LeaseId]:
         """Return the ids of all leases."""
@@ -393,7 +393,7 @@ class Client(ClusterVerbs):
 
     async def leases_response(self, *, timeout: float | None = None) -> r.LeaseLeasesResponse:
         """Return the ids of all leases, with the header of the response."""
-        return await self._run(verbs.lease_leases(), timeout)
+        return await self._run(requests.lease_leases(), timeout)
 
     def session(self, ttl: int = TTL_S_DEFAULT) -> Session:
         """Return a session: a lease of at least `ttl` seconds that is kept alive. Use it with `async with`.
@@ -481,17 +481,19 @@ class Client(ClusterVerbs):
     # -- how calls are made
 
     async def _page(self, first: bytes, options: RangeOptions, deadline: float) -> r.RangeResponse:
-        return await self._run(verbs.range_(first, options, self._core.revision), deadline - self._driver.loop.now())
+        return await self._run(requests.range_(first, options, self._core.revision), deadline - self._driver.loop.now())
 
-    async def _run(self, verb: Verb[Answer], timeout: float | None) -> Answer:
-        call = await self._driver.call(verb.is_write, verb.code, verb.arguments, timeout, verb.guard, verb.patience_s)
-        return verb.parse(call.header(), call.reply[2])
+    async def _run(self, request: Request[Answer], timeout: float | None) -> Answer:
+        call = await self._driver.call(
+            request.is_write, request.code, request.arguments, timeout, request.guard, request.attempt_timeout_s
+        )
+        return request.parse(call.header(), call.reply[2])
 
-    async def _at(self, endpoint: str | None, verb: Verb[Answer], timeout: float | None) -> Answer:
+    async def _at(self, endpoint: str | None, request: Request[Answer], timeout: float | None) -> Answer:
         if endpoint is None:
-            return await self._run(verb, timeout)
+            return await self._run(request, timeout)
         async with self._probe(endpoint, timeout) as probe:
-            return await probe._run(verb, timeout)
+            return await probe._run(request, timeout)
 
     def _probe(self, endpoints: str | Sequence[str], timeout: float | None) -> connect:
         seconds = self._driver.timeout if timeout is None else timeout

@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TypeVar
 
-from coord.client import requests as verbs
+from coord.client import requests, user_verbs
 from coord.client import responses as r
-from coord.client import user_verbs
-from coord.client.requests import Verb
+from coord.client.requests import Request
 from coord.client.users import UserVerbs
 from coord.protocol.ops import AlarmAction
 from coord.types import AlarmType
@@ -19,15 +18,15 @@ Answer = TypeVar("Answer")
 class ClusterVerbs(UserVerbs):
     """The methods of `coord.Client` for operators."""
 
-    async def _run(self, verb: Verb[Answer], timeout: float | None) -> Answer:
+    async def _run(self, request: Request[Answer], timeout: float | None) -> Answer:
         raise NotImplementedError
 
-    async def _at(self, endpoint: str | None, verb: Verb[Answer], timeout: float | None) -> Answer:
+    async def _at(self, endpoint: str | None, request: Request[Answer], timeout: float | None) -> Answer:
         raise NotImplementedError
 
     async def status(self, endpoint: str | None = None, *, timeout: float | None = None) -> r.StatusResponse:
         """Return the state of the member at `endpoint`; None means the one that this client is connected to."""
-        return await self._at(endpoint, verbs.status(), timeout)
+        return await self._at(endpoint, requests.status(), timeout)
 
     async def client_list(
         self, endpoint: str | None = None, *, user: str = "", timeout: float | None = None
@@ -40,7 +39,7 @@ class ClusterVerbs(UserVerbs):
 
     async def member_list(self, *, linearizable: bool = True, timeout: float | None = None) -> r.MemberListResponse:
         """Return the members of the cluster."""
-        return await self._run(verbs.member_list(linearizable), timeout)
+        return await self._run(requests.member_list(linearizable), timeout)
 
     async def member_add(
         self, peer_urls: Sequence[str], *, is_learner: bool = False, timeout: float | None = None
@@ -50,31 +49,31 @@ class ClusterVerbs(UserVerbs):
         The member starts as a learner, and gets a vote once it has caught up. With `is_learner`, it stays a learner
         until `member_promote`.
         """
-        return await self._run(verbs.member_add(peer_urls, is_learner), timeout)
+        return await self._run(requests.member_add(peer_urls, is_learner), timeout)
 
     async def member_remove(self, *ids: int, timeout: float | None = None) -> r.MemberRemoveResponse:
         """Remove members, all in one step; their nodes stop. Raises `NotFound`."""
-        return await self._run(verbs.member_remove(ids), timeout)
+        return await self._run(requests.member_remove(ids), timeout)
 
     async def member_update(
         self, member_id: int, peer_urls: Sequence[str], *, timeout: float | None = None
     ) -> r.MemberUpdateResponse:
         """Change the peer URLs of a member. Raises `NotFound`."""
-        return await self._run(verbs.member_update(member_id, peer_urls), timeout)
+        return await self._run(requests.member_update(member_id, peer_urls), timeout)
 
     async def member_promote(self, member_id: int, *, timeout: float | None = None) -> r.MemberPromoteResponse:
         """Give a learner a vote. Raises `NotFound`, or `FailedPrecondition` if it has not caught up."""
-        return await self._run(verbs.member_promote(member_id), timeout)
+        return await self._run(requests.member_promote(member_id), timeout)
 
     async def move_leader(self, member_id: int = 0, *, timeout: float | None = None) -> r.MoveLeaderResponse:
         """Hand the leadership over to another voter; with 0, the leader chooses."""
-        return await self._run(verbs.move_leader(member_id), timeout)
+        return await self._run(requests.move_leader(member_id), timeout)
 
     async def hash_kv(
         self, endpoint: str | None = None, *, revision: int = 0, timeout: float | None = None
     ) -> r.HashKVResponse:
         """Return a member's hash of its history up to `revision`; 0 means all of it."""
-        return await self._at(endpoint, verbs.hash_kv(revision), timeout)
+        return await self._at(endpoint, requests.hash_kv(revision), timeout)
 
     async def snapshot(
         self, backup: int = 0, offset: int = 0, *, serializable: bool = False, timeout: float | None = None
@@ -84,11 +83,11 @@ class ClusterVerbs(UserVerbs):
         `backup` is 0 at first, and then the id in the answer. Ask a single node for the pieces in order, until
         `offset` is the size. With `serializable`, the backup has what that node has, even without a leader.
         """
-        return await self._run(verbs.snapshot(backup, offset, serializable), timeout)
+        return await self._run(requests.snapshot(backup, offset, serializable), timeout)
 
     async def alarms(self, *, timeout: float | None = None) -> r.AlarmResponse:
         """Return the alarms that are on."""
-        return await self._run(verbs.alarm_list(), timeout)
+        return await self._run(requests.alarm_list(), timeout)
 
     async def alarm_disarm(
         self,
@@ -98,11 +97,11 @@ class ClusterVerbs(UserVerbs):
         timeout: float | None = None,
     ) -> r.AlarmResponse:
         """Switch alarms off, by default all, and return those that were on."""
-        return await self._run(verbs.alarm(AlarmAction.DEACTIVATE, member_id, alarm), timeout)
+        return await self._run(requests.alarm(AlarmAction.DEACTIVATE, member_id, alarm), timeout)
 
     async def set_cluster_version(self, version: int = 0, *, timeout: float | None = None) -> r.ClusterVersionResponse:
         """Change the cluster version: the formats that all members write. 0 means the newest that all of them know.
 
         Raises `FailedPrecondition`, with the names of the members that do not know the version or cannot be asked.
         """
-        return await self._run(verbs.cluster_version(version), timeout)
+        return await self._run(requests.cluster_version(version), timeout)

@@ -15,11 +15,11 @@ from weakref import ref
 class Inherited(Protocol):
     """An object that a forked process cannot use as it is."""
 
-    def begin_anew(self) -> None:
+    def reset_after_fork(self) -> None:
         """Make it usable in the child: with new thread locks, and without anything that belongs to the parent."""
 
 
-class OfOneProcess:
+class Unpicklable:
     """Cannot be pickled for another process. All objects that are made from a client refer to one of these."""
 
     __slots__ = ()
@@ -40,8 +40,8 @@ def count() -> int:
     return _count
 
 
-def renew_in_child(one: Inherited) -> None:
-    """Call `begin_anew` in each forked process, before anything else there uses the object."""
+def register(one: Inherited) -> None:
+    """Call `reset_after_fork` in each forked process, before anything else there uses the object."""
     # The callback must be written in C. An exception from a signal handler that interrupts a Python callback would be
     # lost.
     _inherited.add(ref(one, _inherited.discard))
@@ -52,7 +52,7 @@ def _in_child() -> None:
     _count += 1
     for known in tuple(_inherited):
         if (one := known()) is not None:
-            one.begin_anew()
+            one.reset_after_fork()
 
 
 os.register_at_fork(after_in_child=_in_child)

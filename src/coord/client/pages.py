@@ -20,8 +20,8 @@ from coord.limits import MIB
 from coord.types import KeyValue, SortOrder, SortTarget
 
 Outcome = TypeVar("Outcome")
-Request = tuple[bytes, RangeOptions]
-Reading = Generator[Request, RangeResponse, Outcome]
+PageRequest = tuple[bytes, RangeOptions]
+Reading = Generator[PageRequest, RangeResponse, Outcome]
 Fetch = Callable[[bytes, RangeOptions], RangeResponse]
 FetchAsync = Callable[[bytes, RangeOptions], Awaitable[RangeResponse]]
 
@@ -44,7 +44,7 @@ _SORTED_BY: Final[dict[SortTarget, Callable[[KeyValue], Any]]] = {
 
 
 @define(eq=False)
-class Bookmark:
+class Cursor:
     """The place where the next page of an interval starts, in the order of the keys."""
 
     start: bytes
@@ -54,7 +54,7 @@ class Bookmark:
     left: int = 0
     """How many more keys are wanted; 0 means all."""
     is_last: bool = False
-    shrinks_when_late: bool = False
+    shrinks_on_timeout: bool = False
     """For commands: a page that times out is asked for again, smaller. A program's timeout is not prolonged."""
     _keys: int = field(init=False)
 
@@ -75,7 +75,7 @@ class Bookmark:
             kept["range_end"] = end
         return cls(start, kept, page, max(options.get("limit", 0), 0))
 
-    def turn(self) -> Reading[RangeResponse]:
+    def next_page(self) -> Reading[RangeResponse]:
         """Read the next page. In the last page, `more` tells whether the limit left keys out."""
         while True:
             limit = min(self._keys, self.left or self._keys)
@@ -87,7 +87,7 @@ class Bookmark:
                     raise
                 self._keys = max(limit // _FEWER, 1)
             except DeadlineExceeded:
-                if limit == 1 or not self.shrinks_when_late:
+                if limit == 1 or not self.shrinks_on_timeout:
                     raise
                 # One key next, so that a cluster that is down costs only one more timeout.
                 self._keys, self.page = 1, max(limit // _FEWER, 1)
@@ -106,7 +106,7 @@ class Bookmark:
         self._keys = min(max(PAGE_BYTES * len(kvs) // size, 1), self.page)
 
 
-def whole(key: Key, options: RangeOptions) -> Reading[RangeResponse]:
+def read_all(key: Key, options: RangeOptions) -> Reading[RangeResponse]:
     """Read a range that is too large for one answer, and return it as one response.
 
     If its revision is compacted in the meantime, it is read again at a new one, unless the caller asked for the
@@ -121,18 +121,18 @@ def whole(key: Key, options: RangeOptions) -> Reading[RangeResponse]:
 
 
 def _whole(key: Key, options: RangeOptions) -> Reading[RangeResponse]:
-    bookmark = Bookmark.of(key, options)
-    limit, is_sorted = bookmark.left, not is_in_key_order(options)
+    cursor = Cursor.of(key, options)
+    limit, is_sorted = cursor.left, not is_in_key_order(options)
     order, target = options.get("sort_order", SortOrder.NONE), options.get("sort_target", SortTarget.KEY)
-    is_by_hidden_value = target == SortTarget.VALUE and bookmark.options.pop("keys_only", False)
+    is_by_hidden_value = target == SortTarget.VALUE and cursor.options.pop("keys_only", False)
     if is_sorted:
         # Do as the nodes do: without a sort order, they sort only the first keys, as many as the limit plus one.
         is_cut_first = limit and order == SortOrder.NONE and not _has_filter(options)
-        bookmark.left = limit + 1 if is_cut_first else 0
-    first = response = yield from bookmark.turn()
+        cursor.left = limit + 1 if is_cut_first else 0
+    first = response = yield from cursor.next_page()
     kvs = response.kvs
-    while not bookmark.is_last:
-        response = yield from bookmark.turn()
+    while not cursor.is_last:
+        response = yield from cursor.next_page()
         kvs += response.kvs
     more = response.more
     if is_sorted:
@@ -159,7 +159,7 @@ def _has_filter(options: RangeOptions) -> bool:
 
 async def read_async(reading: Reading[Outcome], fetch: FetchAsync) -> Outcome:
     """Run a reading with calls that are awaited."""
-    advance: Callable[[], Request] = partial(next, reading)
+    advance: Callable[[], PageRequest] = partial(next, reading)
     while True:
         try:
             request = advance()
@@ -187,17 +187,17 @@ def read(reading: Reading[Outcome], fetch: Fetch) -> Outcome:
     raise AssertionError("unreachable")
 
 
-def pages(bookmark: Bookmark, fetch: Fetch) -> Iterator[RangeResponse]:
+def pages(cursor: Cursor, fetch: Fetch) -> Iterator[RangeResponse]:
     """Yield the remaining pages, at least one."""
-    while not bookmark.is_last:
-        yield read(bookmark.turn(), fetch)
+    while not cursor.is_last:
+        yield read(cursor.next_page(), fetch)
 
 
 @define(eq=False)
 class Pages:
     """An asynchronous iterator over the pairs of an interval; it need not be closed."""
 
-    bookmark: Bookmark
+    cursor: Cursor
     fetch: FetchAsync
     _kvs: list[KeyValue] = field(factory=list)
     _position: int = 0
@@ -207,9 +207,9 @@ class Pages:
 
     async def __anext__(self) -> KeyValue:
         if self._position == len(self._kvs):
-            if self.bookmark.is_last:
+            if self.cursor.is_last:
                 raise StopAsyncIteration
-            self._kvs, self._position = (await read_async(self.bookmark.turn(), self.fetch)).kvs, 0
+            self._kvs, self._position = (await read_async(self.cursor.next_page(), self.fetch)).kvs, 0
             if not self._kvs:
                 raise StopAsyncIteration
         kv = self._kvs[self._position]

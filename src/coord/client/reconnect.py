@@ -58,7 +58,7 @@ class LoginRefused(Exception):
 
 
 @define(eq=False)
-class Keeping:
+class Reconnector:
     """Opens connections for a driver while its tasks run."""
 
     driver: Driver

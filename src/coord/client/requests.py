@@ -42,7 +42,7 @@ _PUT_WITH_LEASE: Final = b"\x82" + uint(Op.PUT) + b"\x84"
 
 
 @frozen
-class Verb(Generic[Answer]):
+class Request(Generic[Answer]):
     """A call: a write (`code` is an `Op`) or a request (`code` is a `Method`), and how to read its answer."""
 
     is_write: bool
@@ -50,7 +50,7 @@ class Verb(Generic[Answer]):
     arguments: list[Any] | bytes
     """Bytes are encoded already; only for writes."""
     parse: Callable[[r.Header, Any], Answer]
-    patience_s: float = inf
+    attempt_timeout_s: float = inf
     """After this time without an answer, another node is asked; only for calls that may be repeated."""
     guard: Guard | None = None
     """For a write: it is done only if this key has this create revision; otherwise the answer is `FenceLost` (S27)."""
@@ -162,22 +162,22 @@ def put(
     ignore_value: bool,
     ignore_lease: bool,
     guard: Guard | None = None,
-) -> Verb[r.PutResponse]:
+) -> Request[r.PutResponse]:
     """Put a key."""
     arguments = put_arguments(key, value, lease, prev_kv, ignore_value, ignore_lease)
-    return Verb(True, Op.PUT, arguments, _put, guard=guard)
+    return Request(True, Op.PUT, arguments, _put, guard=guard)
 
 
 def delete(
     key: Key, prefix: bool, range_end: Key | None, prev_kv: bool, guard: Guard | None = None
-) -> Verb[r.DeleteResponse]:
+) -> Request[r.DeleteResponse]:
     """Delete a key or an interval."""
-    return Verb(True, Op.DELETE_RANGE, delete_arguments(key, prefix, range_end, prev_kv), _delete, guard=guard)
+    return Request(True, Op.DELETE_RANGE, delete_arguments(key, prefix, range_end, prev_kv), _delete, guard=guard)
 
 
-def range_(key: Key, options: RangeOptions, seen: int) -> Verb[r.RangeResponse]:
+def range_(key: Key, options: RangeOptions, seen: int) -> Request[r.RangeResponse]:
     """Read a key or an interval."""
-    return Verb(False, Method.RANGE, range_arguments(key, options, seen), _range)
+    return Request(False, Method.RANGE, range_arguments(key, options, seen), _range)
 
 
 def txn(
@@ -186,7 +186,7 @@ def txn(
     orelse: Sequence[Operation],
     seen: int = 0,
     guard: Guard | None = None,
-) -> Verb[r.TxnResponse]:
+) -> Request[r.TxnResponse]:
     """Run a transaction.
 
     One that only reads is a request, which can be repeated, unless a guard needs the log's order. `seen` is the highest
@@ -196,7 +196,7 @@ def txn(
     if not is_write:
         then, orelse = ([_not_before(seen, operation) for operation in branch] for branch in (then, orelse))
     arguments = txn_arguments(when, then, orelse)
-    return Verb(is_write, Op.TXN if is_write else Method.TXN, arguments, _txn, guard=guard)
+    return Request(is_write, Op.TXN if is_write else Method.TXN, arguments, _txn, guard=guard)
 
 
 def _not_before(seen: int, operation: Operation) -> Operation:
@@ -206,7 +206,7 @@ def _not_before(seen: int, operation: Operation) -> Operation:
     return Operation(operation.code, [*operation.arguments[:-1], max(seen, operation.arguments[-1])])
 
 
-def compare_and_set(key: Key, current: KeyValue | None, value: bytes | None) -> Verb[r.TxnResponse]:
+def compare_and_set(key: Key, current: KeyValue | None, value: bytes | None) -> Request[r.TxnResponse]:
     """If `key` is still `current`, set it to `value`, or delete it for None. Otherwise read it."""
     start = key_bytes(key)
     seen = 0 if current is None else current.mod_revision
@@ -223,7 +223,7 @@ def compare_and_set(key: Key, current: KeyValue | None, value: bytes | None) -> 
 
 def queue(
     key: bytes, value: bytes, lease: int, rivals: Iterable[tuple[bytes, bytes]], limit: int
-) -> Verb[r.TxnResponse]:
+) -> Request[r.TxnResponse]:
     """Put `key` behind the keys in the rivals' intervals.
 
     If there are any, the newest `limit` of each interval are read too. The message is written directly as bytes. Built
@@ -238,7 +238,7 @@ def queue(
     count = len(alone) // 4
     put = b"".join((_PUT_WITH_LEASE, bytes_head(len(key)), key, bytes_head(len(value)), value, uint(lease), b"\xf5"))
     branches = (b"\x81", put, array_head(count + 1), *newest, put)
-    return Verb(True, Op.TXN, b"".join((b"\x83", array_head(count), *alone, *branches)), _txn)
+    return Request(True, Op.TXN, b"".join((b"\x83", array_head(count), *alone, *branches)), _txn)
 
 
 def current_of(response: r.TxnResponse) -> KeyValue | None:
@@ -248,39 +248,39 @@ def current_of(response: r.TxnResponse) -> KeyValue | None:
     return found.kvs[0] if found.kvs else None
 
 
-def compact(revision: int, physical: bool) -> Verb[r.CompactResponse]:
+def compact(revision: int, physical: bool) -> Request[r.CompactResponse]:
     """Discard the history before a revision; with `physical`, the answer waits until the space is free."""
     arguments: list[Any] = [integer(revision), True] if physical else [integer(revision)]
-    return Verb(True, Op.COMPACT, arguments, lambda header, _: r.CompactResponse(header))
+    return Request(True, Op.COMPACT, arguments, lambda header, _: r.CompactResponse(header))
 
 
-def lease_grant(ttl_s: int, lease: int) -> Verb[r.LeaseGrantResponse]:
+def lease_grant(ttl_s: int, lease: int) -> Request[r.LeaseGrantResponse]:
     """Grant a lease; with `lease` 0, the node chooses the id."""
     arguments = [integer(ttl_s), integer(lease)] if lease else [integer(ttl_s)]
-    return Verb(True, Op.LEASE_GRANT, arguments, lambda header, wire: r.LeaseGrantResponse(header, wire[0], wire[1]))
+    return Request(True, Op.LEASE_GRANT, arguments, lambda header, wire: r.LeaseGrantResponse(header, wire[0], wire[1]))
 
 
-def lease_revoke(lease: int) -> Verb[r.LeaseRevokeResponse]:
+def lease_revoke(lease: int) -> Request[r.LeaseRevokeResponse]:
     """End a lease, and delete its keys."""
-    return Verb(True, Op.LEASE_REVOKE, [integer(lease)], lambda header, _: r.LeaseRevokeResponse(header))
+    return Request(True, Op.LEASE_REVOKE, [integer(lease)], lambda header, _: r.LeaseRevokeResponse(header))
 
 
-def lease_keep_alive(lease: int, ttl_s: float) -> Verb[r.LeaseKeepAliveResponse]:
+def lease_keep_alive(lease: int, ttl_s: float) -> Request[r.LeaseKeepAliveResponse]:
     """Renew a lease once; `ttl_s` is its TTL, or 0 if that is not known.
 
     The answer raises `NotFound` if there is no such lease.
     """
-    patience_s = ttl_s / KEEP_ALIVE_PATIENCE if ttl_s else inf
-    return Verb(False, Method.LEASE_KEEP_ALIVE, [[integer(lease)]], _keep_alive, patience_s)
+    attempt_timeout_s = ttl_s / KEEP_ALIVE_PATIENCE if ttl_s else inf
+    return Request(False, Method.LEASE_KEEP_ALIVE, [[integer(lease)]], _keep_alive, attempt_timeout_s)
 
 
-def lease_keep_alives(leases: Sequence[int], ttl_s: float) -> Verb[list[tuple[int, int]]]:
+def lease_keep_alives(leases: Sequence[int], ttl_s: float) -> Request[list[tuple[int, int]]]:
     """Renew many leases once; `ttl_s` is the shortest of their TTLs.
 
     The answer has the TTL of each lease, or 0 if there is no such lease.
     """
     arguments: list[Any] = [[integer(lease) for lease in leases]]
-    return Verb(
+    return Request(
         False,
         Method.LEASE_KEEP_ALIVE,
         arguments,
@@ -289,10 +289,10 @@ def lease_keep_alives(leases: Sequence[int], ttl_s: float) -> Verb[list[tuple[in
     )
 
 
-def lease_time_to_live(lease: int, keys: bool) -> Verb[r.LeaseTimeToLiveResponse]:
+def lease_time_to_live(lease: int, keys: bool) -> Request[r.LeaseTimeToLiveResponse]:
     """Return what is left of a lease."""
     arguments: list[Any] = [integer(lease), True] if keys else [integer(lease)]
-    return Verb(
+    return Request(
         False,
         Method.LEASE_TIME_TO_LIVE,
         arguments,
@@ -300,19 +300,19 @@ def lease_time_to_live(lease: int, keys: bool) -> Verb[r.LeaseTimeToLiveResponse
     )
 
 
-def lease_leases() -> Verb[r.LeaseLeasesResponse]:
+def lease_leases() -> Request[r.LeaseLeasesResponse]:
     """Return all leases."""
-    return Verb(False, Method.LEASE_LEASES, [], r.LeaseLeasesResponse)
+    return Request(False, Method.LEASE_LEASES, [], r.LeaseLeasesResponse)
 
 
-def status() -> Verb[r.StatusResponse]:
+def status() -> Request[r.StatusResponse]:
     """Return the state of the node that answers."""
-    return Verb(False, Method.STATUS, [], lambda header, wire: r.StatusResponse(header, *wire[:16]))
+    return Request(False, Method.STATUS, [], lambda header, wire: r.StatusResponse(header, *wire[:16]))
 
 
-def cluster_version(version: int) -> Verb[r.ClusterVersionResponse]:
+def cluster_version(version: int) -> Request[r.ClusterVersionResponse]:
     """Change the cluster version."""
-    return Verb(
+    return Request(
         False,
         Method.CLUSTER_VERSION,
         [integer(version)],
@@ -320,9 +320,9 @@ def cluster_version(version: int) -> Verb[r.ClusterVersionResponse]:
     )
 
 
-def member_list(linearizable: bool) -> Verb[r.MemberListResponse]:
+def member_list(linearizable: bool) -> Request[r.MemberListResponse]:
     """Return the members."""
-    return Verb(
+    return Request(
         False,
         Method.MEMBER_LIST,
         [bool(linearizable)],
@@ -330,9 +330,9 @@ def member_list(linearizable: bool) -> Verb[r.MemberListResponse]:
     )
 
 
-def member_add(peer_urls: Sequence[str], is_learner: bool) -> Verb[r.MemberAddResponse]:
+def member_add(peer_urls: Sequence[str], is_learner: bool) -> Request[r.MemberAddResponse]:
     """Add a member with these peer URLs."""
-    return Verb(
+    return Request(
         False,
         Method.MEMBER_ADD,
         [_urls(peer_urls), bool(is_learner)],
@@ -340,9 +340,9 @@ def member_add(peer_urls: Sequence[str], is_learner: bool) -> Verb[r.MemberAddRe
     )
 
 
-def member_remove(ids: Sequence[int]) -> Verb[r.MemberRemoveResponse]:
+def member_remove(ids: Sequence[int]) -> Request[r.MemberRemoveResponse]:
     """Remove members, in one step."""
-    return Verb(
+    return Request(
         False,
         Method.MEMBER_REMOVE,
         [[_member(member_id) for member_id in ids]],
@@ -350,9 +350,9 @@ def member_remove(ids: Sequence[int]) -> Verb[r.MemberRemoveResponse]:
     )
 
 
-def member_update(member_id: int, peer_urls: Sequence[str]) -> Verb[r.MemberUpdateResponse]:
+def member_update(member_id: int, peer_urls: Sequence[str]) -> Request[r.MemberUpdateResponse]:
     """Change the peer URLs of a member."""
-    return Verb(
+    return Request(
         False,
         Method.MEMBER_UPDATE,
         [_member(member_id), _urls(peer_urls)],
@@ -360,9 +360,9 @@ def member_update(member_id: int, peer_urls: Sequence[str]) -> Verb[r.MemberUpda
     )
 
 
-def member_promote(member_id: int) -> Verb[r.MemberPromoteResponse]:
+def member_promote(member_id: int) -> Request[r.MemberPromoteResponse]:
     """Give a learner a vote."""
-    return Verb(
+    return Request(
         False,
         Method.MEMBER_PROMOTE,
         [_member(member_id)],
@@ -370,14 +370,14 @@ def member_promote(member_id: int) -> Verb[r.MemberPromoteResponse]:
     )
 
 
-def move_leader(member_id: int) -> Verb[r.MoveLeaderResponse]:
+def move_leader(member_id: int) -> Request[r.MoveLeaderResponse]:
     """Hand the leadership over to another voter; with 0, the leader chooses."""
-    return Verb(False, Method.MOVE_LEADER, [_member(member_id)], r.MoveLeaderResponse)
+    return Request(False, Method.MOVE_LEADER, [_member(member_id)], r.MoveLeaderResponse)
 
 
-def hash_kv(revision: int) -> Verb[r.HashKVResponse]:
+def hash_kv(revision: int) -> Request[r.HashKVResponse]:
     """Return the hash of the history up to `revision`; 0 means all of it."""
-    return Verb(
+    return Request(
         False,
         Method.HASH_KV,
         [integer(revision)] if revision else [],
@@ -385,20 +385,20 @@ def hash_kv(revision: int) -> Verb[r.HashKVResponse]:
     )
 
 
-def snapshot(backup: int, offset: int, serializable: bool) -> Verb[r.SnapshotResponse]:
+def snapshot(backup: int, offset: int, serializable: bool) -> Request[r.SnapshotResponse]:
     """Begin a backup, or return a piece of it."""
     arguments: list[Any] = [backup, offset, True] if serializable else [backup, offset]
-    return Verb(False, Method.SNAPSHOT, arguments, lambda header, wire: r.SnapshotResponse(header, *wire[:3]))
+    return Request(False, Method.SNAPSHOT, arguments, lambda header, wire: r.SnapshotResponse(header, *wire[:3]))
 
 
-def alarm_list() -> Verb[r.AlarmResponse]:
+def alarm_list() -> Request[r.AlarmResponse]:
     """Return the alarms that are on."""
-    return Verb(False, Method.ALARM_LIST, [], _alarms)
+    return Request(False, Method.ALARM_LIST, [], _alarms)
 
 
-def alarm(action: AlarmAction, member_id: int, alarm_type: AlarmType) -> Verb[r.AlarmResponse]:
+def alarm(action: AlarmAction, member_id: int, alarm_type: AlarmType) -> Request[r.AlarmResponse]:
     """Switch alarms on or off."""
-    return Verb(True, Op.ALARM, [int(action), member_id, int(alarm_type)], _alarms)
+    return Request(True, Op.ALARM, [int(action), member_id, int(alarm_type)], _alarms)
 
 
 def _member(member_id: int) -> int:

@@ -6,15 +6,15 @@ import os
 from typing import Any
 
 from coord.client import responses as r
-from coord.client.requests import Verb
+from coord.client.requests import Request
 from coord.client.txn import Key, interval
 from coord.protocol.ops import Method, OldPassword, Op
 from coord.types import PermissionType
 
 
-def change(op: Op, *arguments: Any) -> Verb[r.AuthResponse]:
+def change(op: Op, *arguments: Any) -> Request[r.AuthResponse]:
     """Change users or roles."""
-    return Verb(True, op, list(arguments), lambda header, _: r.AuthResponse(header))
+    return Request(True, op, list(arguments), lambda header, _: r.AuthResponse(header))
 
 
 def hashed(password: str) -> str:
@@ -24,24 +24,24 @@ def hashed(password: str) -> str:
     return hash_password(password, os.urandom(SALT_BYTES)) if password else ""
 
 
-def password(name: str, new: str, keep_old: bool) -> Verb[r.AuthResponse]:
+def password(name: str, new: str, keep_old: bool) -> Request[r.AuthResponse]:
     """Change the password of a user."""
     return change(Op.USER_PASSWORD, name, hashed(new), *([int(OldPassword.STAYS)] if keep_old else []))
 
 
-def end_old_password(name: str) -> Verb[r.AuthResponse]:
+def end_old_password(name: str) -> Request[r.AuthResponse]:
     """End the password before the present one."""
     return change(Op.USER_PASSWORD, name, "", int(OldPassword.ENDS_ALONE))
 
 
-def names(method: Method, *arguments: str) -> Verb[r.NamesResponse]:
+def names(method: Method, *arguments: str) -> Request[r.NamesResponse]:
     """List the users, the roles, or the roles of a user."""
-    return Verb(False, method, list(arguments), r.NamesResponse)
+    return Request(False, method, list(arguments), r.NamesResponse)
 
 
-def clients(user: str) -> Verb[r.ClientListResponse]:
+def clients(user: str) -> Request[r.ClientListResponse]:
     """List who is connected to the node that answers, or only the clients of a user."""
-    return Verb(
+    return Request(
         False,
         Method.CLIENT_LIST,
         [user] if user else [],
@@ -49,14 +49,14 @@ def clients(user: str) -> Verb[r.ClientListResponse]:
     )
 
 
-def status() -> Verb[r.AuthStatusResponse]:
+def status() -> Request[r.AuthStatusResponse]:
     """Tell whether users count."""
-    return Verb(False, Method.AUTH_STATUS, [], lambda header, wire: r.AuthStatusResponse(header, wire[0], wire[1]))
+    return Request(False, Method.AUTH_STATUS, [], lambda header, wire: r.AuthStatusResponse(header, wire[0], wire[1]))
 
 
-def role(name: str) -> Verb[r.RoleResponse]:
+def role(name: str) -> Request[r.RoleResponse]:
     """Show the permissions of a role."""
-    return Verb(
+    return Request(
         False,
         Method.ROLE_GET,
         [name],
@@ -66,7 +66,7 @@ def role(name: str) -> Verb[r.RoleResponse]:
     )
 
 
-def grant(name: str, allows: str, key: Key, prefix: bool, range_end: Key | None) -> Verb[r.AuthResponse]:
+def grant(name: str, allows: str, key: Key, prefix: bool, range_end: Key | None) -> Request[r.AuthResponse]:
     """Add a permission to a role. Raises `ValueError` for an unknown type."""
     kinds = {kind.name.lower(): kind for kind in PermissionType}
     if allows not in kinds:
@@ -74,6 +74,6 @@ def grant(name: str, allows: str, key: Key, prefix: bool, range_end: Key | None)
     return change(Op.ROLE_GRANT, name, int(kinds[allows]), *interval(key, prefix, range_end))
 
 
-def revoke(name: str, key: Key, prefix: bool, range_end: Key | None) -> Verb[r.AuthResponse]:
+def revoke(name: str, key: Key, prefix: bool, range_end: Key | None) -> Request[r.AuthResponse]:
     """Take a permission from a role."""
     return change(Op.ROLE_REVOKE, name, *interval(key, prefix, range_end))

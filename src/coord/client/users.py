@@ -6,7 +6,7 @@ from typing import TypeVar
 
 from coord.client import responses as r
 from coord.client import user_verbs as verbs
-from coord.client.requests import Verb
+from coord.client.requests import Request
 from coord.client.txn import Key
 from coord.protocol.ops import Method, Op
 
@@ -16,7 +16,7 @@ Answer = TypeVar("Answer")
 class UserVerbs:
     """The methods of `coord.Client` for users and roles. All but the first need the role `root`."""
 
-    async def _run(self, verb: Verb[Answer], timeout: float | None) -> Answer:
+    async def _run(self, request: Request[Answer], timeout: float | None) -> Answer:
         raise NotImplementedError
 
     async def auth_status(self, *, timeout: float | None = None) -> r.AuthStatusResponse:

@@ -83,7 +83,7 @@ class Watch(EnteredAsync):
             await self.wait()
         return subscription.batches.popleft()
 
-    async def news(self) -> list[Batch]:
+    async def next_update(self) -> list[Batch]:
         """Wait until there are batches, or `is_live` has changed; return the batches, perhaps none."""
         subscription = self._subscription
         if not subscription.batches and self.is_live is self._was_live:
@@ -91,7 +91,7 @@ class Watch(EnteredAsync):
             while not subscription.batches and self.is_live is self._was_live:
                 if subscription.error is not None:
                     raise subscription.error
-                await self._driver.wait_news(subscription)
+                await self._driver.wait_update(subscription)
         self._was_live = self.is_live
         return self.take()
 
@@ -151,4 +151,4 @@ class Watch(EnteredAsync):
         while not subscription.batches:
             if subscription.error is not None:
                 raise subscription.error
-            await self._driver.wait_news(subscription)
+            await self._driver.wait_update(subscription)

@@ -11,7 +11,7 @@ import trio
 
 import coord
 from coord.client import forks
-from coord.client.core.sequence import Numbering
+from coord.client.core.sequence import SequenceNumbers
 from coord.codec import decode
 from coord.errors import (
     ApiError,
@@ -43,7 +43,7 @@ def a_cluster(nursery: trio.Nursery, *names: str) -> tuple[FakeNode, Network]:
 
 
 def test_low_follows_the_lowest_open_number() -> None:
-    numbering = Numbering(client_id=9)
+    numbering = SequenceNumbers(client_id=9)
     first, second, third = numbering.issue(), numbering.issue(), numbering.issue()
     assert (first, second, third) == (1, 2, 3)
     numbering.close(second)
@@ -56,7 +56,7 @@ def test_low_follows_the_lowest_open_number() -> None:
 
 
 def test_a_window_of_numbers_is_open_at_most() -> None:
-    numbering = Numbering(client_id=9)
+    numbering = SequenceNumbers(client_id=9)
     assert numbering.room == CLIENT_WINDOW
     for _ in range(CLIENT_WINDOW):
         numbering.issue()
@@ -65,7 +65,7 @@ def test_a_window_of_numbers_is_open_at_most() -> None:
     assert numbering.room == 0, "the window begins at low, not at how many are open"
     numbering.close(1)
     assert numbering.room == 2
-    assert Numbering().room == 0, "nothing is numbered before the client is registered"
+    assert SequenceNumbers().room == 0, "nothing is numbered before the client is registered"
 
 
 # -- the Trio client

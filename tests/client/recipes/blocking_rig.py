@@ -27,9 +27,9 @@ class HandClock:
     def advance(self, client: BlockingClient, seconds: float) -> None:
         """Move the clock and wake the client's keepalive, which sleeps by the real clock."""
         self.now += seconds
-        carrier = client._calls._carrier
-        if carrier is not None:
-            carrier.post(lambda: carrier.keepalive._news.set())
+        portal = client._calls._portal
+        if portal is not None:
+            portal.post(lambda: portal.keepalive._news.set())
 
 
 def a_client(*listeners: Listener, seed: int = 1, timeout: float = 5.0, clock: Clock | None = None) -> BlockingClient:

@@ -113,19 +113,19 @@ class Walker:
             self._advance(lambda: self.steps.send(None))
             return
         assert isinstance(step, CallCluster)
-        self.asked.append(step.verb)
-        verb, node = step.verb, self.node
+        self.asked.append(step.request)
+        request, node = step.request, self.node
         try:
-            if verb.is_write:
-                result = node.guarded(verb.guard, verb.code, verb.arguments)
+            if request.is_write:
+                result = node.guarded(request.guard, request.code, request.arguments)
             else:
-                result = node.ask(verb.code, verb.arguments)
+                result = node.ask(request.code, request.arguments)
         except ApiError as error:
             failure = error
             self._advance(lambda: self.steps.throw(failure))
         else:
             header = Header(1, 7, node.revision, 1)  # type: ignore[arg-type]
-            answer = verb.parse(header, decode(encode(result)))
+            answer = request.parse(header, decode(encode(result)))
             self._advance(lambda: self.steps.send(Reply(answer, was_sent_once)))
 
     def go_on(self, **how: Any) -> None:

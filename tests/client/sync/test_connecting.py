@@ -13,7 +13,7 @@ import pytest
 
 import coord
 from coord.client.endpoints import STAGGER_S
-from coord.client.sync.portal import Carrier
+from coord.client.sync.portal import Portal
 from coord.errors import ConnectionFailed
 
 from .fake_node import FakeNode
@@ -66,15 +66,15 @@ def test_a_slow_endpoint_is_waited_for_while_the_others_refuse() -> None:
 
 
 def test_a_closed_client_opens_no_connection(monkeypatch: pytest.MonkeyPatch) -> None:
-    def post_and_wait(carrier: Carrier, call: Callable[[], object]) -> None:
-        post(carrier, call)
+    def post_and_wait(portal: Portal, call: Callable[[], object]) -> None:
+        post(portal, call)
         time.sleep(0.02)  # the client's thread does each thing alone, as on a busy machine
 
-    post = Carrier.post
+    post = Portal.post
     with listening(FakeNode()) as (listener,):
         client = coord.connect_sync(listener.endpoint)
         client.put("k", b"v")
-        monkeypatch.setattr(Carrier, "post", post_and_wait)
+        monkeypatch.setattr(Portal, "post", post_and_wait)
         client.close()
         assert len(listener.connections) == 1
 

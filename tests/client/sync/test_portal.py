@@ -11,7 +11,7 @@ import pytest
 
 import coord
 from coord.client.sync.client import BlockingClient
-from coord.client.sync.portal import Carrier
+from coord.client.sync.portal import Portal
 from coord.errors import ClientClosed
 from tests.client.recipes.blocking_rig import ended, in_thread, wait_until
 
@@ -19,10 +19,10 @@ from .fake_node import FakeNode
 from .threaded_fakes import listening
 
 
-def carrier_of(client: BlockingClient) -> Carrier:
-    carrier = client._calls._carrier
-    assert carrier is not None
-    return carrier
+def carrier_of(client: BlockingClient) -> Portal:
+    portal = client._calls._portal
+    assert portal is not None
+    return portal
 
 
 def test_a_carrier_that_fails_ends_all_waiting_callers_with_the_reason(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -35,7 +35,7 @@ def test_a_carrier_that_fails_ends_all_waiting_callers_with_the_reason(monkeypat
 
     with listening(FakeNode()) as (listener,), coord.connect_sync(listener.endpoint, timeout=60) as client:
         client.put("k", b"v")
-        carrier, node = carrier_of(client), listener.node
+        portal, node = carrier_of(client), listener.node
         node.is_silent = True
         frames = len(node.frames)
         waits: list[Callable[[], object]] = [
@@ -45,7 +45,7 @@ def test_a_carrier_that_fails_ends_all_waiting_callers_with_the_reason(monkeypat
         ]
         callers = [in_thread(wait) for wait in waits]
         wait_until(lambda: len(node.frames) >= frames + 2)
-        carrier.post(fail)
+        portal.post(fail)
         for thread, raised in callers:
             ended(thread)
             (error,) = raised
@@ -56,7 +56,7 @@ def test_a_carrier_that_fails_ends_all_waiting_callers_with_the_reason(monkeypat
         node.is_silent = False
         pair = client.get("k")
         assert pair is not None, "the next call starts another thread"
-        assert carrier_of(client) is not carrier
+        assert carrier_of(client) is not portal
 
 
 def test_a_destructor_in_the_clients_own_thread_may_call_the_client() -> None:

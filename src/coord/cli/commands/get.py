@@ -17,7 +17,7 @@ from coord.cli.explain import explain
 from coord.cli.flags import Flag, Parsed, int_value, plain_int, refuse_surplus, text_value
 from coord.cli.global_flags import Settings, show
 from coord.cli.stdin import read_value
-from coord.client.pages import Bookmark, is_in_key_order, pages
+from coord.client.pages import Cursor, is_in_key_order, pages
 from coord.client.requests import RangeOptions
 from coord.client.responses import RangeResponse
 from coord.errors import ApiError, ClientError
@@ -209,9 +209,9 @@ def _put(line: Parsed, settings: Settings) -> None:
 
 def pages_of(client: BlockingClient, key: bytes, options: RangeOptions) -> Iterator[RangeResponse]:
     """Read a range as `range_pages` does. After a page that takes too long, smaller ones follow."""
-    bookmark = Bookmark.of(key, options)
-    bookmark.shrinks_when_late = True
-    return pages(bookmark, lambda first, some: client._page(first, some, None))
+    cursor = Cursor.of(key, options)
+    cursor.shrinks_on_timeout = True
+    return pages(cursor, lambda first, some: client._page(first, some, None))
 
 
 def _get(line: Parsed, settings: Settings) -> None:

@@ -1,1 +1,1 @@
-"""core."""
+"""The state machine of all clients. Pure: a driver adds sockets, a clock and tasks."""

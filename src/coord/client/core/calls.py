@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from attrs import define, field
 
-from coord.client.core.sequence import Numbering
+from coord.client.core.sequence import SequenceNumbers
 from coord.client.core.watch_state import WatchState
 from coord.client.endpoints import REFUSALS_BEFORE_MOVING, Endpoint
 from coord.client.fence import Guard
@@ -51,10 +51,10 @@ class Call:
     """The caller's timeout in seconds; a node is told a little less."""
     guard: Guard | None = None
     """For a write: the key that it depends on (S27)."""
-    patience_s: float = NEVER
+    attempt_timeout_s: float = NEVER
     """After this time without an answer, it is sent again on another connection. The time doubles each time."""
-    ask_again_at: float = NEVER
-    numbering: Numbering | None = None
+    attempt_deadline: float = NEVER
+    numbering: SequenceNumbers | None = None
     """For a write that has its number: the registration that the number belongs to."""
     number: int = 0
     sends: int = 0

@@ -31,7 +31,7 @@ from coord.client.core.retry import (
     unanswered,
     unreachable,
 )
-from coord.client.core.sequence import Numbering
+from coord.client.core.sequence import SequenceNumbers
 from coord.client.core.subscriptions import Watches
 from coord.client.endpoints import ANOTHER_TRY_S, REFUSALS_BEFORE_MOVING, Rotation, refusal_pause_s
 from coord.client.log import LOG, SENT_AGAIN
@@ -54,7 +54,7 @@ class ClientCore:
     """All calls, watches and connections of a client."""
 
     rotation: Rotation
-    is_numbering: bool = True
+    exactly_once: bool = True
     """Writes are numbered, so that they may be sent again (S18)."""
     cluster_id: int = 0
     revision: int = 0
@@ -88,14 +88,14 @@ class ClientCore:
 
     def submit(self, call: Call) -> None:
         """Take a call; it is sent with the next frames."""
-        if call.is_write and self.is_numbering and call.code not in UNNUMBERED:
+        if call.is_write and self.exactly_once and call.code not in UNNUMBERED:
             self.once.submit(call)
         else:
             self.outbox.append(call)
         self._note_due(call)
 
     def _note_due(self, call: Call) -> None:
-        due = call.deadline if call.deadline < call.ask_again_at else call.ask_again_at
+        due = call.deadline if call.deadline < call.attempt_deadline else call.attempt_deadline
         if due < self.next_due:
             self.next_due = due
 
@@ -158,7 +158,7 @@ class ClientCore:
         """
         if connection is not self.active or connection.is_leaving:
             return None
-        if call.is_write and self.is_numbering and not self.once.number(call):
+        if call.is_write and self.exactly_once and not self.once.number(call):
             return None
         try:
             frame = _lone_frame(call)
@@ -185,7 +185,7 @@ class ClientCore:
         if self.once.waiting:
             calls += self.once.take(room - len(calls))
         reads: list[Call] = []
-        writes: dict[Numbering | None, list[Call]] = {}
+        writes: dict[SequenceNumbers | None, list[Call]] = {}
         for call in calls:
             # A call that was cancelled or timed out while it waited is done.
             if not call.is_done:
@@ -243,9 +243,9 @@ class ClientCore:
             if call.deadline <= now:
                 self._time_out(call)
                 continue
-            if call.ask_again_at <= now:
+            if call.attempt_deadline <= now:
                 self._ask_again(call, now)
-            self.next_due = min(self.next_due, call.deadline, call.ask_again_at)
+            self.next_due = min(self.next_due, call.deadline, call.attempt_deadline)
         while self._resting and (self._resting[0][0] <= now or self._resting[0][2].is_done):
             call = heapq.heappop(self._resting)[2]
             if call.is_done:
@@ -266,8 +266,8 @@ class ClientCore:
 
     def _ask_again(self, call: Call, now: float) -> None:
         """Ask another node if this one is silent, there is another one, and the call may be repeated."""
-        call.patience_s *= 2
-        call.ask_again_at = now + call.patience_s
+        call.attempt_timeout_s *= 2
+        call.attempt_deadline = now + call.attempt_timeout_s
         silent = call.connection
         if (
             silent is None

@@ -9,8 +9,8 @@ from typing import Final
 from attrs import define, field
 
 from coord.client.core.calls import NEVER, Call
-from coord.client.core.retry import PATIENCE_S_MAX
-from coord.client.core.sequence import Numbering
+from coord.client.core.retry import ATTEMPT_TIMEOUT_S_MAX
+from coord.client.core.sequence import SequenceNumbers
 from coord.errors import ApiError, OutcomeUnknown
 from coord.protocol.ops import Op
 
@@ -28,7 +28,7 @@ class Once:
     next_id: Callable[[], int]
     waiting: deque[Call] = field(factory=deque)
     """Writes without a number; some may be done already."""
-    numbering: Numbering = field(factory=Numbering)
+    numbering: SequenceNumbers = field(factory=SequenceNumbers)
     _registration: Call | None = None
 
     def submit(self, call: Call) -> None:
@@ -72,7 +72,7 @@ class Once:
     def registered(self, client_id: int) -> None:
         """Take the id from the cluster."""
         self._registration = None
-        self.numbering = Numbering(client_id)
+        self.numbering = SequenceNumbers(client_id)
 
     def unregistered(self) -> list[Call]:
         """Note that the registration has failed for good, and return the writes that fail with it."""
@@ -86,7 +86,7 @@ class Once:
         S17: it may be sent under another client id only because no earlier sending is in doubt.
         """
         if call.numbering is self.numbering:
-            self.numbering = Numbering()
+            self.numbering = SequenceNumbers()
         call.numbering, call.number, call.connection = None, 0, None
         self.submit(call)
 
@@ -98,7 +98,7 @@ class Once:
     def _register(self, first: Call) -> None:
         # It is tried while writes wait for it. A node reports a refusal before the first of them times out.
         self._registration = Call(
-            self.next_id(), True, _REGISTER, (), first.timeout_ms, NEVER, None, patience_s=PATIENCE_S_MAX
+            self.next_id(), True, _REGISTER, (), first.timeout_ms, NEVER, None, attempt_timeout_s=ATTEMPT_TIMEOUT_S_MAX
         )
-        self._registration.ask_again_at = first.ask_again_at
+        self._registration.attempt_deadline = first.attempt_deadline
         self.send(self._registration)

@@ -26,8 +26,8 @@ from coord.protocol.release import numbers_of
 from coord.protocol.requests import SHAPES
 
 TIMEOUT_DEFAULT_S: Final = 5.0
-PATIENCE_S_MIN: Final = 0.25
-PATIENCE_S_MAX: Final = 1.0
+ATTEMPT_TIMEOUT_S_MIN: Final = 0.25
+ATTEMPT_TIMEOUT_S_MAX: Final = 1.0
 _PATIENCE_SHARE: Final = 0.25
 _KNOWS_ALL_CALLS: Final = max((shape.release for shape in SHAPES.values()), key=numbers_of)
 _LEADER_IS_OLDER: Final = "no member calls method"
@@ -75,9 +75,9 @@ def error_of(reply: Any, node: ServerHello | None) -> ApiError:
     return Unimplemented(f"coord: {who}, and this call needs coord {_KNOWS_ALL_CALLS} ({error.text})")
 
 
-def patience_s(timeout: float) -> float:
+def attempt_timeout_s(timeout: float) -> float:
     """Return how long a call with `timeout` seconds waits for one node before it asks another one too."""
-    return min(max(timeout * _PATIENCE_SHARE, PATIENCE_S_MIN), PATIENCE_S_MAX)
+    return min(max(timeout * _PATIENCE_SHARE, ATTEMPT_TIMEOUT_S_MIN), ATTEMPT_TIMEOUT_S_MAX)
 
 
 def is_clear_refusal(error: ApiError) -> bool:

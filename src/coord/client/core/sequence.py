@@ -8,7 +8,7 @@ from coord.limits import CLIENT_WINDOW
 
 
 @define(eq=False)
-class Numbering:
+class SequenceNumbers:
     """The numbers of one registration. If the cluster forgets the client, the next registration starts another one.
 
     A number is open until it has an answer, or until nobody waits for one. Every frame of writes carries `low`. The

@@ -10,7 +10,7 @@ from random import Random
 from types import TracebackType
 from typing import TYPE_CHECKING, Self, TypeVar, Unpack
 
-from coord.client import requests as verbs
+from coord.client import requests
 from coord.client import responses as r
 from coord.client.blocking_cluster import BlockingClusterVerbs
 from coord.client.clock import Clock, boot_time
@@ -21,9 +21,9 @@ from coord.client.core.watch_state import WatchState
 from coord.client.endpoints import Endpoint, Rotation, parse_endpoints
 from coord.client.fence import Fence, guard_of
 from coord.client.many import Pairs, put_many_arguments, revisions
-from coord.client.pages import PAGE_KEYS_MAX, Bookmark, is_too_large, pages, read, whole
-from coord.client.requests import RangeOptions, Verb
-from coord.client.sync.driver import BlockingCalls
+from coord.client.pages import PAGE_KEYS_MAX, Cursor, is_too_large, pages, read, read_all
+from coord.client.requests import RangeOptions, Request
+from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.watch import BlockingWatch
 from coord.client.txn import Compare, Key, Operation, interval
 from coord.errors import CoordError, PermissionDenied, ResourceExhausted
@@ -108,7 +108,7 @@ class BlockingClient(BlockingClusterVerbs):
         credentials: Credentials | None = None,
     ) -> None:
         rotation = Rotation(endpoints, random)
-        self._calls = BlockingCalls(
+        self._calls = BlockingDriver(
             rotation, timeout, connect_timeout, name, clock, exactly_once, tls, credentials or Credentials()
         )
 
@@ -118,7 +118,7 @@ class BlockingClient(BlockingClusterVerbs):
         endpoints = [f"https://{one}" if one.is_tls else str(one) for one in calls.rotation.endpoints]
         like_this = partial(connect_sync, endpoints, timeout=calls.timeout, connect_timeout=calls.connect_timeout)
         user, password = calls.credentials.user, calls.credentials.password
-        like_this = partial(like_this, name=calls.name, exactly_once=calls.is_numbering, clock=calls.clock)
+        like_this = partial(like_this, name=calls.name, exactly_once=calls.exactly_once, clock=calls.clock)
         return partial(like_this, tls=calls.tls, user=user, password=password), ()
 
     def __enter__(self) -> Self:
@@ -169,7 +169,7 @@ class BlockingClient(BlockingClusterVerbs):
         `fence` is a lock or a leadership. The write is applied only while that is held; otherwise `LockLost`,
         `LeadershipLost` or `FenceLost` is raised.
         """
-        arguments = verbs.put_arguments(key, value, lease, False, ignore_value, ignore_lease)
+        arguments = requests.put_arguments(key, value, lease, False, ignore_value, ignore_lease)
         try:
             call = self._calls.make(True, Op.PUT, arguments, timeout, guard_of(fence), fence=fence)
         except Failed as failed:
@@ -204,14 +204,14 @@ class BlockingClient(BlockingClusterVerbs):
         timeout: float | None = None,
     ) -> r.PutResponse:
         """Put a key as `put` does, and return the whole response; `prev_kv` adds the previous pair."""
-        verb = verbs.put(key, value, lease, prev_kv, ignore_value, ignore_lease, guard_of(fence))
-        return self._call(verb, timeout, fence)
+        request = requests.put(key, value, lease, prev_kv, ignore_value, ignore_lease, guard_of(fence))
+        return self._call(request, timeout, fence)
 
     def get(
         self, key: Key, *, revision: int = 0, serializable: bool = False, timeout: float | None = None
     ) -> KeyValue | None:
         """Return the pair of a key, at present or at `revision`; None if the key is absent."""
-        arguments = verbs.get(key, revision, serializable, self._calls.revision)
+        arguments = requests.get(key, revision, serializable, self._calls.revision)
         try:
             kvs = self._calls.make(False, Method.RANGE, arguments, timeout).reply[2][0]
         except Failed as failed:
@@ -227,17 +227,17 @@ class BlockingClient(BlockingClusterVerbs):
         """
         deadline = time.monotonic() + self._calls.seconds(timeout)
         try:
-            return self._call(verbs.range_(key, options, self._calls.revision), timeout)
+            return self._call(requests.range_(key, options, self._calls.revision), timeout)
         except ResourceExhausted as error:
             if not is_too_large(error):
                 raise
-        return read(whole(key, options), lambda first, some: self._page(first, some, deadline - time.monotonic()))
+        return read(read_all(key, options), lambda first, some: self._page(first, some, deadline - time.monotonic()))
 
     def range_pages(
         self, key: Key, *, page: int = PAGE_KEYS_MAX, timeout: float | None = None, **options: Unpack[RangeOptions]
     ) -> Iterator[r.RangeResponse]:
         """Read an interval as `range` does, and yield the response of each page; `limit` is for all pages together."""
-        return pages(Bookmark.of(key, options, page), lambda first, some: self._page(first, some, timeout))
+        return pages(Cursor.of(key, options, page), lambda first, some: self._page(first, some, timeout))
 
     def range(
         self,
@@ -273,7 +273,7 @@ class BlockingClient(BlockingClusterVerbs):
         timeout: float | None = None,
     ) -> int:
         """Delete a key or an interval, and return the number of deleted keys; `fence` is as for `put`."""
-        return self._call(verbs.delete(key, prefix, range_end, False, guard_of(fence)), timeout, fence).deleted
+        return self._call(requests.delete(key, prefix, range_end, False, guard_of(fence)), timeout, fence).deleted
 
     def delete_response(
         self,
@@ -286,7 +286,7 @@ class BlockingClient(BlockingClusterVerbs):
         timeout: float | None = None,
     ) -> r.DeleteResponse:
         """Delete as `delete` does, and return the whole response; `prev_kv` adds the deleted pairs."""
-        return self._call(verbs.delete(key, prefix, range_end, prev_kv, guard_of(fence)), timeout, fence)
+        return self._call(requests.delete(key, prefix, range_end, prev_kv, guard_of(fence)), timeout, fence)
 
     def txn(
         self,
@@ -301,7 +301,7 @@ class BlockingClient(BlockingClusterVerbs):
 
         `fence` is as for `put`: if it is lost, neither branch runs.
         """
-        return self._call(verbs.txn(when, then, orelse, self._calls.revision, guard_of(fence)), timeout, fence)
+        return self._call(requests.txn(when, then, orelse, self._calls.revision, guard_of(fence)), timeout, fence)
 
     def update(
         self, key: Key, change: Callable[[bytes | None], bytes | None], *, timeout: float | None = None
@@ -314,25 +314,25 @@ class BlockingClient(BlockingClusterVerbs):
         deadline = time.monotonic() + self._calls.seconds(timeout)
         current = self.get(key, timeout=timeout)
         while True:
-            verb = verbs.compare_and_set(key, current, change(None if current is None else current.value))
-            response = self._call(verb, deadline - time.monotonic())
+            request = requests.compare_and_set(key, current, change(None if current is None else current.value))
+            response = self._call(request, deadline - time.monotonic())
             if response.succeeded:
                 return response.header.revision
-            current = verbs.current_of(response)
+            current = requests.current_of(response)
 
     def compact(self, revision: int, *, physical: bool = False, timeout: float | None = None) -> r.CompactResponse:
         """Discard the history before `revision`; with `physical`, wait until its space is free."""
-        return self._call(verbs.compact(revision, physical), timeout)
+        return self._call(requests.compact(revision, physical), timeout)
 
     # -- leases
 
     def lease_grant(self, ttl_s: int, *, lease: int = 0, timeout: float | None = None) -> r.LeaseGrantResponse:
         """Grant a lease of at least `ttl_s` seconds; `lease` is its id, and with 0 the node chooses one."""
-        return self._call(verbs.lease_grant(ttl_s, lease), timeout)
+        return self._call(requests.lease_grant(ttl_s, lease), timeout)
 
     def lease_revoke(self, lease: int, *, timeout: float | None = None) -> r.LeaseRevokeResponse:
         """End a lease, and delete its keys. Raises `NotFound`."""
-        return self._call(verbs.lease_revoke(lease), timeout)
+        return self._call(requests.lease_revoke(lease), timeout)
 
     def lease_keep_alive_once(
         self, lease: int, *, ttl_s: float = 0, timeout: float | None = None
@@ -342,7 +342,7 @@ class BlockingClient(BlockingClusterVerbs):
         If you give the TTL as `ttl_s`, the client asks another node after a sixth of it without an answer.
         A lease of 5 s or more that is renewed so, three times per TTL, survives the loss of any one node.
         """
-        return self._call(verbs.lease_keep_alive(lease, ttl_s), timeout)
+        return self._call(requests.lease_keep_alive(lease, ttl_s), timeout)
 
     def lease_time_to_live(
         self, lease: int, *, keys: bool = False, timeout: float | None = None
@@ -351,7 +351,7 @@ class BlockingClient(BlockingClusterVerbs):
 
         If there is no such lease, `ttl_s` of the response is -1.
         """
-        return self._call(verbs.lease_time_to_live(lease, keys), timeout)
+        return self._call(requests.lease_time_to_live(lease, keys), timeout)
 
     def leases(self, *, timeout: float | None = None) -> list[LeaseId]:
         """Return the ids of all leases."""
@@ -359,7 +359,7 @@ class BlockingClient(BlockingClusterVerbs):
 
     def leases_response(self, *, timeout: float | None = None) -> r.LeaseLeasesResponse:
         """Return the ids of all leases, with the header of the response."""
-        return self._call(verbs.lease_leases(), timeout)
+        return self._call(requests.lease_leases(), timeout)
 
     # -- watches
 
@@ -402,7 +402,7 @@ class BlockingClient(BlockingClusterVerbs):
         # Imported here, so that scripts that only put and get do not load it.
         from coord.client.recipes.session.sync import BlockingSession
 
-        if not self._calls.is_numbering:
+        if not self._calls.exactly_once:
             raise ValueError("a session needs a client with exactly_once=True, or a late write could undo a lock")
         return BlockingSession(self._calls, ttl)
 
@@ -469,10 +469,10 @@ class BlockingClient(BlockingClusterVerbs):
     # -- how calls are made
 
     def _page(self, first: bytes, options: RangeOptions, timeout: float | None) -> r.RangeResponse:
-        return self._call(verbs.range_(first, options, self._calls.revision), timeout)
+        return self._call(requests.range_(first, options, self._calls.revision), timeout)
 
-    def _call(self, verb: Verb[Answer], timeout: float | None, fence: Fence | None = None) -> Answer:
-        return self._calls.call(verb, timeout, fence)
+    def _call(self, request: Request[Answer], timeout: float | None, fence: Fence | None = None) -> Answer:
+        return self._calls.call(request, timeout, fence)
 
     def _only(self, endpoint: str, timeout: float | None) -> BlockingClient:
         """Return a client like this one, for `endpoint` alone."""
@@ -480,8 +480,8 @@ class BlockingClient(BlockingClusterVerbs):
         limits = calls.seconds(timeout), calls.connect_timeout
         return BlockingClient(parsed, *limits, calls.name, True, Random(), calls.clock, calls.tls, calls.credentials)
 
-    def _at(self, endpoint: str | None, verb: Verb[Answer], timeout: float | None) -> Answer:
+    def _at(self, endpoint: str | None, request: Request[Answer], timeout: float | None) -> Answer:
         if endpoint is None:
-            return self._call(verb, timeout)
+            return self._call(request, timeout)
         with self._only(endpoint, timeout) as client:
-            return client._call(verb, timeout)
+            return client._call(request, timeout)

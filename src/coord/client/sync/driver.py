@@ -23,9 +23,9 @@ from coord.client.driver import Driver
 from coord.client.endpoints import Rotation
 from coord.client.fence import Fence, Guard, guard_of
 from coord.client.reconnect import dial_websocket
-from coord.client.requests import Verb
-from coord.client.sync import threads as background
-from coord.client.sync.portal import Carrier
+from coord.client.requests import Request
+from coord.client.sync import threads
+from coord.client.sync.portal import Portal
 from coord.errors import ClientClosed
 from coord.protocol.client_protocol import no_seconds
 from coord.types import Revision
@@ -40,7 +40,7 @@ LONGEST_S: Final = 1e6
 
 
 @define(eq=False)
-class BlockingCalls(forks.OfOneProcess):
+class BlockingDriver(forks.Unpicklable):
     """The calls of one client; `timeout` and `connect_timeout` are in seconds.
 
     The client's thread starts with the first call.
@@ -52,34 +52,34 @@ class BlockingCalls(forks.OfOneProcess):
     """How long a call may go without a connection; None means its whole timeout."""
     name: str
     clock: Clock
-    is_numbering: bool = True
+    exactly_once: bool = True
     """Writes are numbered, so that they may be sent again (S18)."""
     tls: Tls | None = None
     credentials: Credentials = field(factory=Credentials)
     counters: Counters = field(factory=Counters, init=False)
     is_closed: bool = field(default=False, init=False)
     _core: ClientCore = field(init=False)
-    _carrier: Carrier | None = field(default=None, init=False)
+    _portal: Portal | None = field(default=None, init=False)
     _turn: threading.RLock = field(factory=threading.RLock, init=False)
-    """Held while a carrier is made."""
+    """Held while a portal is made."""
 
     def __attrs_post_init__(self) -> None:
         self._core = self._new_core(0, 0)
-        forks.renew_in_child(self)
+        forks.register(self)
 
     def __del__(self) -> None:
         # A client that the program has forgotten must not keep its thread and its connections.
-        carrier = getattr(self, "_carrier", None)
-        if carrier is not None and not sys.is_finalizing():
-            carrier.leave()
+        portal = getattr(self, "_portal", None)
+        if portal is not None and not sys.is_finalizing():
+            portal.leave()
 
-    def begin_anew(self) -> None:
+    def reset_after_fork(self) -> None:
         """S21: connections, client id, locks and the thread are the parent's. Random numbers must differ from its."""
         self.rotation.random.seed()
         self._turn = threading.RLock()
-        carrier, self._carrier = self._carrier, None
-        if carrier is not None:
-            carrier.let_go()
+        portal, self._portal = self._portal, None
+        if portal is not None:
+            portal.let_go()
 
     @property
     def revision(self) -> int:
@@ -90,25 +90,25 @@ class BlockingCalls(forks.OfOneProcess):
         random = self.rotation.random
         rotation = Rotation(self.rotation.endpoints, Random(random.random()))
         return ClientCore(
-            rotation, self.is_numbering, cluster_id, revision, counters=self.counters, credentials=self.credentials
+            rotation, self.exactly_once, cluster_id, revision, counters=self.counters, credentials=self.credentials
         )
 
-    def _new_carrier(self, *, has_thread: bool) -> Carrier:
+    def _new_portal(self, *, has_thread: bool) -> Portal:
         core = self._new_core(self._core.cluster_id, self._core.revision)
         dial = dial_websocket if self.tls is None else partial(dial_websocket, tls=self.tls)
-        return Carrier(core, self.timeout, self.name, self.clock, dial, has_thread=has_thread)
+        return Portal(core, self.timeout, self.name, self.clock, dial, has_thread=has_thread)
 
     @property
-    def carrier(self) -> Carrier:
-        """The carrier of this process, which is made if needed."""
-        carrier = self._carrier
-        if carrier is None or not (carrier.is_running or self.is_closed):
+    def portal(self) -> Portal:
+        """The portal of this process, which is made if needed."""
+        portal = self._portal
+        if portal is None or not (portal.is_running or self.is_closed):
             with self._turn:
-                carrier = self._carrier
-                if carrier is None or not (carrier.is_running or self.is_closed):
-                    carrier = self._carrier = self._new_carrier(has_thread=True)
-                    self._core = carrier.core
-        return carrier
+                portal = self._portal
+                if portal is None or not (portal.is_running or self.is_closed):
+                    portal = self._portal = self._new_portal(has_thread=True)
+                    self._core = portal.core
+        return portal
 
     # ---- for callers
 
@@ -120,31 +120,31 @@ class BlockingCalls(forks.OfOneProcess):
         except TypeError:
             raise no_seconds(self.timeout if timeout is None else timeout) from None
 
-    def _here(self) -> Carrier | None:
-        """Return the carrier that this thread may wait for. Raises `Failed` if the client is closed.
+    def _here(self) -> Portal | None:
+        """Return the portal that this thread may wait for. Raises `Failed` if the client is closed.
 
         A destructor may make calls where the client's thread does not run: in that thread itself, and at the end of the
-        interpreter. It gets None, and needs a carrier without a thread.
+        interpreter. It gets None, and needs a portal without a thread.
         """
         if self.is_closed:
             raise Failed(ClientClosed("the client is closed"))
-        carrier = None if sys.is_finalizing() else self.carrier
-        return None if carrier is None or carrier.is_this_thread else carrier
+        portal = None if sys.is_finalizing() else self.portal
+        return None if portal is None or portal.is_this_thread else portal
 
-    def _aside(self) -> closing[Carrier]:
-        return closing(self._new_carrier(has_thread=False))
+    def _aside(self) -> closing[Portal]:
+        return closing(self._new_portal(has_thread=False))
 
     def run(
         self,
         function: Callable[..., Coroutine[Any, Any, Outcome]],
         *arguments: Any,
-        look: Callable[[], object] | None = None,
+        poll: Callable[[], object] | None = None,
     ) -> Outcome:
-        """Run `function(driver, *arguments)` on the client's event loop: see `Carrier.run`."""
-        if (carrier := self._here()) is not None:
-            return carrier.run(function, carrier.driver, *arguments, look=look)
+        """Run `function(driver, *arguments)` on the client's event loop: see `Portal.run`."""
+        if (portal := self._here()) is not None:
+            return portal.run(function, portal.driver, *arguments, poll=poll)
         with self._aside() as aside:
-            return aside.run(function, aside.driver, *arguments, look=look)
+            return aside.run(function, aside.driver, *arguments, poll=poll)
 
     def make(
         self,
@@ -156,35 +156,37 @@ class BlockingCalls(forks.OfOneProcess):
         patience: float = NEVER,
         fence: Fence | None = None,
     ) -> Call:
-        """Make a write (`code` is an op) or a request, and return it once it is answered: see `Carrier.call`.
+        """Make a write (`code` is an op) or a request, and return it once it is answered: see `Portal.call`.
 
         `timeout` is in seconds, and None means the client's.
         """
         seconds = self.seconds(timeout)
         # S24: the lock may have been lost since the program's thread has looked.
         check = None if fence is None else fence.check
-        if (carrier := self._here()) is None:
+        if (portal := self._here()) is None:
             with self._aside() as aside:
                 return aside.call(is_write, code, arguments, seconds, guard, patience, check)
-        if self.connect_timeout is not None and carrier.core.active is None:
-            carrier.run(_reach, carrier.driver, min(self.connect_timeout, seconds))
-        return carrier.call(is_write, code, arguments, seconds, guard, patience, check)
+        if self.connect_timeout is not None and portal.core.active is None:
+            portal.run(_reach, portal.driver, min(self.connect_timeout, seconds))
+        return portal.call(is_write, code, arguments, seconds, guard, patience, check)
 
-    def call(self, verb: Verb[Answer], timeout: float | None, fence: Fence | None = None) -> Answer:
-        """Return the answer to a verb.
+    def call(self, request: Request[Answer], timeout: float | None, fence: Fence | None = None) -> Answer:
+        """Return the answer to a request.
 
         Raises the `ApiError` of the answer, or `OutcomeUnknown`, `DeadlineExceeded`, `ConnectionFailed`,
         `ClientClosed`.
         """
         try:
-            return self.ask(verb, timeout, fence)
+            return self.send_wrapped(request, timeout, fence)
         except Failed as failed:
             raise failed.error from failed.error.__cause__
 
-    def ask(self, verb: Verb[Answer], timeout: float | None, fence: Fence | None = None) -> Answer:
-        """Return the answer to a verb. Errors are wrapped in `Failed`."""
-        call = self.make(verb.is_write, verb.code, verb.arguments, timeout, verb.guard, verb.patience_s, fence)
-        return verb.parse(call.header(), call.reply[2])
+    def send_wrapped(self, request: Request[Answer], timeout: float | None, fence: Fence | None = None) -> Answer:
+        """Return the answer to a request. Errors are wrapped in `Failed`."""
+        call = self.make(
+            request.is_write, request.code, request.arguments, timeout, request.guard, request.attempt_timeout_s, fence
+        )
+        return request.parse(call.header(), call.reply[2])
 
     def ask_many(
         self, op: int, arguments: Sequence[Sequence[Any]], timeout: float | None, fence: Fence | None
@@ -197,30 +199,30 @@ class BlockingCalls(forks.OfOneProcess):
 
     def start(self, function: Callable[..., Coroutine[Any, Any, object]], *arguments: Any) -> Callable[[], object]:
         """Run `function(driver, *arguments)` without waiting for it. Return a function that cancels it."""
-        background.require_threads()
-        carrier = self.carrier
-        return carrier.begin(function, carrier.driver, *arguments)
+        threads.require_threads()
+        portal = self.portal
+        return portal.begin(function, portal.driver, *arguments)
 
     def keep(self, kept: Lessee) -> None:
         """Keep the lease of a session alive."""
-        carrier = self.carrier
-        carrier.post(lambda: carrier.keepalive.add(kept))
+        portal = self.portal
+        portal.post(lambda: portal.keepalive.add(kept))
 
     def discard(self, kept: Lessee) -> None:
         """Stop keeping a lease."""
-        if (carrier := self._carrier) is not None:
-            carrier.post(lambda: carrier.keepalive.discard(kept))
+        if (portal := self._portal) is not None:
+            portal.post(lambda: portal.keepalive.discard(kept))
 
     def post(self, call: Callable[[], object]) -> None:
         """Have the client's thread call a function soon, if there is one."""
-        if self._carrier is not None:
-            self._carrier.post(call)
+        if self._portal is not None:
+            self._portal.post(call)
 
     def close(self) -> None:
         """Close the connections. Waiting threads and later calls get `ClientClosed`."""
         self.is_closed = True
-        if self._carrier is not None and not sys.is_finalizing():
-            self._carrier.close()
+        if self._portal is not None and not sys.is_finalizing():
+            self._portal.close()
 
 
 async def _reach(driver: Driver, seconds: float) -> None:

@@ -17,11 +17,11 @@ from attrs import evolve
 from coord.client.clock import Clock
 from coord.client.core.calls import NEVER, Call
 from coord.client.core.client_core import ClientCore
-from coord.client.core.retry import Failed, patience_s
+from coord.client.core.retry import Failed, attempt_timeout_s
 from coord.client.driver import Driver
 from coord.client.fence import Guard
-from coord.client.reconnect import Dial, Keeping
-from coord.client.sync import threads as background
+from coord.client.reconnect import Dial, Reconnector
+from coord.client.sync import threads
 from coord.errors import ClientClosed
 from coord.protocol.client_protocol import milliseconds
 from coord.runtime.current import serving
@@ -38,7 +38,7 @@ LOOK_S: Final = 1.0
 """A signal that comes right before a wait does not end it. So a waiting thread wakes this often, and handles it."""
 CLOSE_S: Final = 1.0
 _CLOSED: Final = "the client is closed"
-_PARENTS: Final[list[Carrier]] = []
+_PARENTS: Final[list[Portal]] = []
 """What this process has inherited by `fork`."""
 
 
@@ -60,7 +60,7 @@ class _Waiting:
         self.has_ended.release()
 
 
-class Carrier:
+class Portal:
     """The core of a client, and the event loop that runs it.
 
     With `has_thread=False`, the event loop runs only during `run`, in the thread that calls it.
@@ -108,11 +108,11 @@ class Carrier:
         self,
         function: Callable[..., Coroutine[Any, Any, Outcome]],
         *arguments: Any,
-        look: Callable[[], object] | None = None,
+        poll: Callable[[], object] | None = None,
     ) -> Outcome:
         """Run a function on the event loop, and return its outcome. Errors that it raises are wrapped in `Failed`.
 
-        `look` is called once in a while meanwhile. If it raises, or a signal handler does, the function is cancelled.
+        `poll` is called once in a while meanwhile. If it raises, or a signal handler does, the function is cancelled.
         Raises `RuntimeError` if no thread can be started.
         """
         waiting, scope = _Waiting(), Scope(self._scheduler)
@@ -120,7 +120,7 @@ class Carrier:
         def start() -> None:
             self._scheduler.start(function(*arguments), scope, lambda _, *end: waiting.end(*end))
 
-        self._wait(waiting, start, scope.cancel, look)
+        self._wait(waiting, start, scope.cancel, poll)
         outcome: Outcome = waiting.outcome
         return outcome
 
@@ -140,7 +140,7 @@ class Carrier:
         with `Driver.call`, but needs no task. A lone call takes a tenth less time.
         """
         waiting = _Waiting()
-        patience = min(patience, patience_s(timeout))
+        patience = min(patience, attempt_timeout_s(timeout))
         call = Call(0, is_write, code, arguments, milliseconds(timeout), 0.0, waiting, timeout=timeout, guard=guard)
 
         def start() -> None:
@@ -149,7 +149,7 @@ class Carrier:
                     check()
                 now = self._scheduler.now()
                 call.id, call.deadline = self.core.next_id(), now + timeout
-                call.patience_s, call.ask_again_at = patience, now + patience
+                call.attempt_timeout_s, call.attempt_deadline = patience, now + patience
                 self.driver.begin(call)
             except Exception as error:
                 waiting.end(None, error)
@@ -164,17 +164,17 @@ class Carrier:
         waiting: _Waiting,
         start: Callable[[], object],
         cancel: Callable[[], object],
-        look: Callable[[], object] | None,
+        poll: Callable[[], object] | None,
     ) -> None:
         """Have the client's thread call `start`, and wait for the end. Any exception here makes it call `cancel`."""
         if self._has_thread and not self._thread:
             # Ctrl-C may have prevented an earlier start. Of several threads, one serves.
-            background.start(self._run, name="coord client")
+            threads.start(self._run, name="coord client")
         try:
             self._scheduler.post(start)
             while not self._has_ended_soon(waiting):
-                if look is not None:
-                    look()
+                if poll is not None:
+                    poll()
                 if not self.is_running and not waiting.has_ended.acquire(timeout=LOOK_S):
                     raise Failed(self._closed())
         except BaseException:
@@ -278,7 +278,7 @@ class Carrier:
 
     async def _serve(self) -> None:
         async with self.nursery as nursery:
-            Keeping(self.driver, nursery, self._name, self._dial, self._loop.event()).start()
+            Reconnector(self.driver, nursery, self._name, self._dial, self._loop.event()).start()
             await self._is_to_end.wait()
             nursery.cancel_scope.cancel()
 

@@ -20,7 +20,7 @@ from coord.errors import ClientClosed
 from coord.types import Revision
 
 if TYPE_CHECKING:
-    from coord.client.sync.driver import BlockingCalls
+    from coord.client.sync.driver import BlockingDriver
 
 _CLOSED: Final = "the watch is closed"
 
@@ -39,7 +39,7 @@ class BlockingWatch:
     `ValueError`. If a signal handler raises during a wait, no batch is lost.
     """
 
-    def __init__(self, calls: BlockingCalls, state: WatchState) -> None:
+    def __init__(self, calls: BlockingDriver, state: WatchState) -> None:
         self._calls = calls
         self._state = state
         self._header = r.Header(0, 0, Revision(0), 0)
@@ -47,7 +47,7 @@ class BlockingWatch:
         """What the client's thread serves; None until it is needed, also after a fork."""
         self._is_awaited = False
         self._is_closed = False
-        forks.renew_in_child(self)
+        forks.register(self)
 
     def __enter__(self) -> Self:
         return self
@@ -78,7 +78,7 @@ class BlockingWatch:
         known = self._header
         return r.Header(known.cluster_id, known.member_id, revision, known.raft_term)
 
-    def begin_anew(self) -> None:
+    def reset_after_fork(self) -> None:
         """S21: the watch belongs to the parent, and so does a thread that was waiting."""
         if self._watch is not None:
             arrived = self._watch.arrived

@@ -1,7 +1,7 @@
 """The ledger: the committed entries, and what the naive model makes of them.
 
 Every member reports what it commits. If two members report different entries at one index, they have split. A replay
-through `coord.testing.model.store` shows what every write did. So a history can be judged without guessing about unanswered
+through the model shows what every write did. So a history can be judged without guessing about unanswered
 writes.
 """
 

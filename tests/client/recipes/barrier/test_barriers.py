@@ -264,9 +264,9 @@ def a_party(node: MachineNode, number: int, size: int) -> Party:
     return party_of(lease_deadline, NAME, size)
 
 
-def begins_round(verb: Any) -> bool:
-    return verb.code == Op.TXN and any(
-        put[1][0] == b"step-1/party/round" for put in verb.arguments[1] if put[0] == Op.PUT
+def begins_round(request: Any) -> bool:
+    return request.code == Op.TXN and any(
+        put[1][0] == b"step-1/party/round" for put in request.arguments[1] if put[0] == Op.PUT
     )
 
 
@@ -275,9 +275,9 @@ def test_a_round_that_is_written_late_does_not_end_another() -> None:
     one, two, three = (a_party(node, number, 2) for number in range(3))
     first, second = Walker(node, one.enter()), Walker(node, two.enter())
     first.go_on()
-    while not begins_round(second.step.verb if isinstance(second.step, CallCluster) else second.asked[-1]):
+    while not begins_round(second.step.request if isinstance(second.step, CallCluster) else second.asked[-1]):
         second.go()
-    late = second.step.verb
+    late = second.step.request
     # The second party is cancelled while this write is under way. Meanwhile others meet.
     Walker(node, two.leave()).go_on()
     third = Walker(node, three.enter())
@@ -325,7 +325,7 @@ def test_in_every_order_nobody_enters_alone_and_nobody_is_forgotten(seed: int) -
             round_ = json.loads(node.rig.get(b"step-1/party/round")[5])
             assert len(round_) == size
             gathered[number] = min(round_.values())
-            begun += sum(begins_round(verb) for verb in walker.asked)
+            begun += sum(begins_round(request) for request in walker.asked)
             # Parties of two different rounds are never inside at the same time.
             inside = {gathered[other] for other, stage in stages.items() if stage == "inside"}
             assert inside <= {gathered[number]}

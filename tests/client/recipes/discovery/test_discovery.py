@@ -42,7 +42,7 @@ def watching(network: Network) -> int:
     return sum(len(session.watches) for node in nodes.values() for session in node.sessions)
 
 
-def carrier(network: Network, node: FakeNode) -> str:
+def portal(network: Network, node: FakeNode) -> str:
     """Return the endpoint that carries the client's watch."""
     session = next(session for session in node.sessions if session.watches)
     return next(name for name, wire in network.wires if wire.server.send == session.send)

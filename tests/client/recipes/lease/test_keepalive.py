@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 import trio
 
-from coord.client import requests as verbs
+from coord.client import requests
 from coord.client.client import Client, connect
-from coord.client.sync import threads as background
+from coord.client.sync import threads
 from coord.errors import LockLost, Unavailable
 from coord.protocol.cluster_ids import restored_id
 from coord.protocol.ops import Method
@@ -107,7 +107,7 @@ def failing_once(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str, error: 
 @contextmanager
 def no_thread_once(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Make the client fail to start a thread, once. Connections and the fake node are not affected."""
-    right, failed = background.start, []
+    right, failed = threads.start, []
 
     def start(*arguments: Any, **options: Any) -> None:
         if not failed:
@@ -116,7 +116,7 @@ def no_thread_once(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         right(*arguments, **options)
 
     with monkeypatch.context() as patch:
-        patch.setattr(background, "start", start)
+        patch.setattr(threads, "start", start)
         yield
     assert failed
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from coord.client import requests as verbs
+from coord.client import requests
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.lock.steps import (
     Contender,
@@ -72,7 +72,7 @@ def test_nobody_there_costs_one_write_and_nothing_else() -> None:
     node = MachineNode()
     contender = a_lock(node, 5)
     walker = entering(node, contender)
-    assert [verb.is_write for verb in walker.asked] == [True]
+    assert [request.is_write for request in walker.asked] == [True]
     assert contender.create_revision == node.revision
 
 
@@ -82,8 +82,8 @@ def test_queueing_is_a_transaction_as_the_codec_would_write_it() -> None:
     put = [1, [key, value, lease, True]]
     alone = [[1, 0, start, 0, end] for start, end in rivals]
     newest = [[20, [start, end, 3, 0, 2, 2, False, True]] for start, end in rivals]
-    verb = verbs.queue(key, value, lease, rivals, 3)
-    assert verb.arguments == encode([alone, [put], [*newest, put]])
+    request = requests.queue(key, value, lease, rivals, 3)
+    assert request.arguments == encode([alone, [put], [*newest, put]])
 
 
 def test_each_waits_for_the_one_before_it_and_for_nobody_else() -> None:
@@ -137,7 +137,7 @@ def test_who_comes_later_learns_with_one_write_what_to_wait_for(
     for contender in contenders[:4]:
         entering(node, contender)
     walker = entering(node, contenders[4])
-    assert [verb.is_write for verb in walker.asked] == [True]
+    assert [request.is_write for request in walker.asked] == [True]
     assert walker.step.key == contenders[3].key
 
 
@@ -202,7 +202,7 @@ def test_an_answer_that_was_too_large_to_keep_is_read_again() -> None:
     node = MachineNode()
     contender = a_lock(node, 5)
     walker = Walker(node, contender.enter())
-    node.guarded(None, walker.step.verb.code, walker.step.verb.arguments)
+    node.guarded(None, walker.step.request.code, walker.step.request.arguments)
     walker._advance(lambda: walker.steps.throw(AnswerGone("gone", 9, True)))
     walker.go_on()
     assert walker.outcome is True

@@ -7,7 +7,7 @@ import math
 import pytest
 import trio
 
-from coord.client import requests as verbs
+from coord.client import requests
 from coord.client.client import Client
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import Steps, StepsTimeout, call, read_with_retry
@@ -26,11 +26,11 @@ def test_what_tries_again_ends_in_time(how: str) -> None:
             network.cut(ONE)
         began = trio.current_time()
         with pytest.raises(StepsTimeout):
-            await run(opened[0]._driver, read_with_retry(verbs.range_("k", {}, 0)), 1.0)
+            await run(opened[0]._driver, read_with_retry(requests.range_("k", {}, 0)), 1.0)
         assert trio.current_time() - began == pytest.approx(1.0, abs=0.2)
         network.down.clear()
         network.resume(ONE)
-        reply = await run(opened[0]._driver, read_with_retry(verbs.range_("k", {}, 0)), 9.0)
+        reply = await run(opened[0]._driver, read_with_retry(requests.range_("k", {}, 0)), 9.0)
         assert reply.kvs[0].value == b"v"
 
     told(story)
@@ -39,7 +39,7 @@ def test_what_tries_again_ends_in_time(how: str) -> None:
 def test_what_can_be_done_meanwhile_is_done_once_the_first_thing_was_asked_for() -> None:
     async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
         driver, sent = opened[0]._driver, []
-        read = verbs.range_("k", {}, 0)
+        read = requests.range_("k", {}, 0)
 
         async def ask_twice(shielded_s: float) -> None:
             def steps() -> Steps[int]:

@@ -15,8 +15,7 @@ from typing import ClassVar, Final
 
 from attrs import define, field
 
-from coord.client import op
-from coord.client import requests as verbs
+from coord.client import op, requests
 from coord.client.recipes.lease.claims import remove_key
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.lock.steps import contender_key, is_contender
@@ -32,20 +31,20 @@ _ROUND: Final = b"round"
 def hold(key: bytes, value: bytes, lease: int) -> Steps[bool]:
     """Put a barrier up; return False if it was up already."""
     put = op.put(key, value, lease=lease)
-    reply = yield from call(verbs.txn([create_revision(key) == 0], [put], []))
+    reply = yield from call(requests.txn([create_revision(key) == 0], [put], []))
     return reply.answer.succeeded
 
 
 def release(key: bytes) -> Steps[bool]:
     """Take a barrier down; return False if it was down already."""
-    reply = yield from call(verbs.delete(key, False, None, False))
+    reply = yield from call(requests.delete(key, False, None, False))
     return reply.answer.deleted > 0
 
 
 def await_release(key: bytes) -> Steps[None]:
     """Return once a barrier is down."""
     while True:
-        found = yield from read_with_retry(verbs.range_(key, {"keys_only": True}, 0))
+        found = yield from read_with_retry(requests.range_(key, {"keys_only": True}, 0))
         if not found.kvs:
             return
         yield AwaitChange(key, found.header.revision + 1, only_deletes=True)
@@ -79,7 +78,7 @@ class Party:
         """Return once it is part of a full round. Raises `SessionLost`. In any case, `leave` removes the key."""
         put = op.put(self.key, b"", lease=self.lease_deadline.lease)
         try:
-            yield from call_with_lease(self.lease_deadline, verbs.txn([create_revision(self.key) == 0], [put], []))
+            yield from call_with_lease(self.lease_deadline, requests.txn([create_revision(self.key) == 0], [put], []))
         except NotFound:
             self.lease_deadline.lose("the cluster has ended its lease")
             self.lease_deadline.check()
@@ -123,20 +122,20 @@ class Party:
         """Remove a round that has no party left."""
         if last_round is not None and not _is_alive(_decode_round(self.prefix, last_round), present):
             is_same = mod_revision(last_round.key) == last_round.mod_revision
-            yield from call(verbs.txn([is_same], [op.delete(last_round.key)], []))
+            yield from call(requests.txn([is_same], [op.delete(last_round.key)], []))
 
     def _begin(self, chosen: dict[bytes, int], last_round: KeyValue | None) -> Steps[None]:
         key, start = self.prefix + _ROUND, len(self.prefix)
         text = json.dumps({party[start:].decode(): created for party, created in chosen.items()})
         before = 0 if last_round is None else last_round.mod_revision
         put = op.put(key, text.encode())
-        yield from call_with_lease(self.lease_deadline, verbs.txn([mod_revision(key) == before], [put], []))
+        yield from call_with_lease(self.lease_deadline, requests.txn([mod_revision(key) == before], [put], []))
 
     def _look(
         self, check: Callable[[], None] = lambda: None
     ) -> Steps[tuple[Revision, dict[bytes, int], KeyValue | None]]:
         """Read the revision, the parties that are there with their create revisions, and the last round."""
-        found = yield from read_with_retry(verbs.range_(self.prefix, {"prefix": True}, 0), check)
+        found = yield from read_with_retry(requests.range_(self.prefix, {"prefix": True}, 0), check)
         present = {kv.key: int(kv.create_revision) for kv in found.kvs if is_contender(self.prefix, kv)}
         rounds = [kv for kv in found.kvs if kv.key == self.prefix + _ROUND]
         return found.header.revision, present, rounds[0] if rounds else None

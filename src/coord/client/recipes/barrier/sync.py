@@ -11,7 +11,7 @@ from coord.client.recipes.barrier import steps
 from coord.client.recipes.barrier.steps import Party
 from coord.client.recipes.runner.steps import StepsTimeout
 from coord.client.recipes.runner.sync import Runner
-from coord.client.sync.driver import BlockingCalls
+from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key, integer, key_bytes, value_bytes
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ class BlockingBarrier:
     It is up while the key of its name exists.
     """
 
-    def __init__(self, calls: BlockingCalls, name: Key) -> None:
+    def __init__(self, calls: BlockingDriver, name: Key) -> None:
         self._runner = Runner(calls)
         self._key = key_bytes(name)
 

@@ -67,7 +67,7 @@ class RangeCache:
         self._client._driver.require_own_run()
         try:
             if self._watch is not None:
-                self._mirror.take(await self._watch.news())
+                self._mirror.take(await self._watch.next_update())
                 return
             await self._list(None)
         except ClientClosed:

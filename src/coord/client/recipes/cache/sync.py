@@ -9,8 +9,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
-from coord.client import forks
-from coord.client import requests as verbs
+from coord.client import forks, requests
 from coord.client.clock import ends_at
 from coord.client.core.retry import Failed
 from coord.client.core.watch_state import WatchState
@@ -18,7 +17,7 @@ from coord.client.recipes.cache.state import CacheState
 from coord.client.recipes.runner.sync import POLL_S
 from coord.client.requests import RangeOptions
 from coord.client.responses import Header
-from coord.client.sync import threads as background
+from coord.client.sync import threads
 from coord.client.sync.watch import BlockingWatch
 from coord.errors import ClientClosed
 from coord.types import KeyValue, Revision, prefix_end
@@ -45,9 +44,9 @@ class BlockingRangeCache:
         self._mirror = CacheState()
         self._watch: BlockingWatch | None = None
         self._header = Header(0, 0, self._mirror.revision, 0)
-        forks.renew_in_child(self)
+        forks.register(self)
 
-    def begin_anew(self) -> None:
+    def reset_after_fork(self) -> None:
         """S21: the watch belongs to the parent, and a thread may have been interrupted in a change. So read again."""
         self._watch = None
 
@@ -109,7 +108,7 @@ class BlockingRangeCache:
         seconds = self._calls.seconds(timeout)
         deadline = time.monotonic() + seconds
         options: RangeOptions = {"range_end": self._end}
-        response = self._calls.ask(verbs.range_(self._start, options, self._calls.revision), seconds)
+        response = self._calls.send_wrapped(requests.range_(self._start, options, self._calls.revision), seconds)
         self._mirror.listed(response)
         self._header = response.header
         # The watch starts right after the revision of the read, so nothing is missed.
@@ -145,10 +144,10 @@ class Following:
         self._name = name
         self._take = take
         self._on_end = on_end
-        self.begin_anew()
-        forks.renew_in_child(self)
+        self.reset_after_fork()
+        forks.register(self)
 
-    def begin_anew(self) -> None:
+    def reset_after_fork(self) -> None:
         """S21: a forked process has no thread that follows. It starts one when the object is next used."""
         # Reentrant, because a signal handler may look while its thread does.
         self.news = threading.Condition(threading.RLock())
@@ -165,7 +164,7 @@ class Following:
         if not self._is_running and not self.is_over:
             # Without a thread the view stays as it is. The next use tries again.
             with suppress(RuntimeError):
-                background.start(self._run, name=self._name)
+                threads.start(self._run, name=self._name)
 
     def wait(self, is_changed: Callable[[], bool], timeout: float | None, late: str, closed: str) -> None:
         """Return once `is_changed` returns True. Raises `TimeoutError` with `late`, or `ClientClosed` with `closed`."""
@@ -177,7 +176,7 @@ class Following:
                 left_s = until - time.monotonic()
                 if left_s <= 0:
                     raise TimeoutError(f"{late} within {timeout:g} s")
-                background.require_threads()
+                threads.require_threads()
                 # A signal that comes right before a wait does not end it, and its handler runs only afterwards.
                 self.news.wait(min(left_s, POLL_S))
 

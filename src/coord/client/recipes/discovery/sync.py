@@ -40,9 +40,9 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
         name = f"coord discover {self.service}"
         self._following = Following(client, self._prefix, timeout, name, self._take, lambda: self._note_live(False))
         self._random = random
-        forks.renew_in_child(self)
+        forks.register(self)
 
-    def begin_anew(self) -> None:
+    def reset_after_fork(self) -> None:
         """S21: in a forked process, the view follows the cluster again when it is next used."""
         if not self._how_to_enter:
             self._note_live(False)

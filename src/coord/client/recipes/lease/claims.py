@@ -7,7 +7,7 @@ from typing import Protocol
 
 from attrs import define, field
 
-from coord.client import requests as verbs
+from coord.client import requests
 from coord.client.recipes.runner.steps import Steps, call
 from coord.errors import PermissionDenied
 
@@ -34,11 +34,11 @@ class Claimant(Protocol):
 def remove_key(key: bytes, lease: int) -> Steps[bool]:
     """Remove a claimant's key. Return False if there is none, because the user may not write it."""
     try:
-        yield from call(verbs.delete(key, False, None, False))
+        yield from call(requests.delete(key, False, None, False))
     except PermissionDenied:
         # S26: the right may have been taken away after the put, and then the key is still owed. Only the lease can
         # tell, because the key may not be read either.
-        reply = yield from call(verbs.lease_time_to_live(lease, True))
+        reply = yield from call(requests.lease_time_to_live(lease, True))
         if key in reply.answer.keys:
             raise
         return False

@@ -7,7 +7,7 @@ from typing import Final, Protocol
 
 from attrs import define, field
 
-from coord.client import requests as verbs
+from coord.client import requests
 from coord.client.clock import Clock
 from coord.client.core.counters import Counters
 from coord.client.driver import Driver
@@ -185,8 +185,8 @@ class KeepAlive:
     async def _renew(self, some: Sequence[Lessee], sent_at: float) -> None:
         try:
             ttl_s = min(lessee.lease_deadline.ttl_s for lessee in some)
-            verb = verbs.lease_keep_alives([lessee.lease_deadline.lease for lessee in some], ttl_s)
-            reply = await run(self._driver, call(verb, timeout=ttl_s))
+            request = requests.lease_keep_alives([lessee.lease_deadline.lease for lessee in some], ttl_s)
+            reply = await run(self._driver, call(request, timeout=ttl_s))
             self._renewals.answered(some, sent_at, reply.answer)
         except Exception:
             # Without a valid answer, the leases live until their deadlines.

@@ -12,7 +12,7 @@ from coord.client import forks
 from coord.client.recipes.lease.claims import Claim, Claimant, Claims, why_late
 from coord.client.recipes.runner.steps import StepsTimeout
 from coord.client.recipes.runner.sync import GOODBYE_S, POLL_S, Runner
-from coord.client.sync import threads as background
+from coord.client.sync import threads
 from coord.errors import ClientClosed, CoordError, LockTimeout
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ class BlockingClaims:
             with self.lock:
                 has_turn = self._claims.join(claim)
             while not has_turn:
-                background.require_threads()
+                threads.require_threads()
                 self._settle_what_is_left()
                 # A thread that comes just as the session ends may miss the news, so it also looks regularly.
                 news.wait(max(min(deadline - time.monotonic(), POLL_S), 0.0))
@@ -106,7 +106,7 @@ class BlockingClaims:
             with self.lock, suppress(KeyError):
                 key, claimant = self._unsettled.popitem()
                 try:
-                    background.start(self._settle, claimant, name="coord debt")
+                    threads.start(self._settle, claimant, name="coord debt")
                 except BaseException as error:
                     # The next thread that wants the key tries again.
                     self._unsettled[key] = claimant

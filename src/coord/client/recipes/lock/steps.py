@@ -17,12 +17,11 @@ from typing import ClassVar, Final
 
 from attrs import define, field
 
-from coord.client import op
-from coord.client import requests as verbs
+from coord.client import op, requests
 from coord.client.recipes.lease.claims import remove_key
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.runner.steps import AwaitChange, Reply, Steps, call_with_lease
-from coord.client.requests import Answer, RangeOptions, Verb
+from coord.client.requests import Answer, RangeOptions, Request
 from coord.client.responses import PutResponse, RangeResponse, TxnResponse
 from coord.client.txn import Key, Operation, integer, key_bytes, value_bytes
 from coord.errors import AnswerGone, FenceLost, LeadershipLost, LockLost, NotFound, OwnershipLost
@@ -112,7 +111,7 @@ class Contender:
             yield self._change_to_await(ahead, revision + 1)
         if was_seen_waiting and self.permits > 1:
             # This shows those behind that they have moved up; see `_change_to_await`.
-            touch = verbs.put(self.key, b"", 0, False, True, True, [self.key, self.create_revision])
+            touch = requests.put(self.key, b"", 0, False, True, True, [self.key, self.create_revision])
             try:
                 yield from self._ask(touch)
             except FenceLost:
@@ -128,7 +127,7 @@ class Contender:
         since = self.create_revision + 1
         while True:
             yield AwaitChange(self.key, since, only_deletes=True)
-            reply = yield from self._ask(verbs.range_(self.key, {"keys_only": True}, 0))
+            reply = yield from self._ask(requests.range_(self.key, {"keys_only": True}, 0))
             if not self._is_own(reply.answer):
                 return
             since = reply.answer.header.revision + 1
@@ -136,7 +135,7 @@ class Contender:
     def proclaim(self, value: bytes) -> Steps[Revision]:
         """Change the value of an owner's key. Raises `FenceLost` if it is no longer the owner's."""
         # Without the guard, the put could create a deleted key again, and so queue behind the next owner.
-        put = verbs.put(self.key, value, 0, False, False, True, [self.key, self.create_revision])
+        put = requests.put(self.key, value, 0, False, False, True, [self.key, self.create_revision])
         reply = yield from self._ask(put)
         self.value = value
         return reply.answer.header.revision
@@ -158,9 +157,11 @@ class Contender:
     def _queue(self, tries_once: bool) -> Steps[Reply[TxnResponse] | None]:
         # Usually nobody contends, and this takes one round trip without a scan. Otherwise the answer shows who is
         # ahead.
-        verb = verbs.queue(self.key, self.value, self.lease_deadline.lease, map(interval_of, self.rivals), self._wanted)
+        request = requests.queue(
+            self.key, self.value, self.lease_deadline.lease, map(interval_of, self.rivals), self._wanted
+        )
         try:
-            reply = yield from self._ask(verb, tries_once)
+            reply = yield from self._ask(request, tries_once)
         except AnswerGone:
             # The write was repeated, and its answer was not kept because the name is longer than a kilobyte.
             return None
@@ -191,7 +192,7 @@ class Contender:
         S20: the read is linearizable, and also proves that the own key exists. Without a key it would wait in vain.
         """
         if not self.create_revision:
-            reply = yield from self._ask(verbs.range_(self.key, {"keys_only": True}, 0), tries_once)
+            reply = yield from self._ask(requests.range_(self.key, {"keys_only": True}, 0), tries_once)
             if reply.answer.kvs:
                 self.create_revision = reply.answer.kvs[0].create_revision
         wanted = self._wanted
@@ -209,7 +210,7 @@ class Contender:
         limit = wanted
         while True:
             gets = [op.get(self.key, keys_only=True), *self._gets(options, limit, keys_only=keys_only)]
-            reply = yield from self._ask(verbs.txn([], gets, []), tries_once)
+            reply = yield from self._ask(requests.txn([], gets, []), tries_once)
             own, *pages = [one for one in reply.answer.responses if isinstance(one, RangeResponse)]
             found = [
                 [kv for kv in page.kvs if is_contender(prefix, kv)]
@@ -249,8 +250,8 @@ class Contender:
             bool(kvs) and kvs[0].create_revision == self.create_revision and kvs[0].lease == self.lease_deadline.lease
         )
 
-    def _ask(self, verb: Verb[Answer], tries_once: bool = False) -> Steps[Reply[Answer]]:
-        return call_with_lease(self.lease_deadline, verb, is_patient=not tries_once)
+    def _ask(self, request: Request[Answer], tries_once: bool = False) -> Steps[Reply[Answer]]:
+        return call_with_lease(self.lease_deadline, request, is_patient=not tries_once)
 
 
 def _by_creation(kv: KeyValue) -> int:

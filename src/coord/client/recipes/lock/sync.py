@@ -21,7 +21,7 @@ from coord.client.recipes.lock.steps import Contender
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import StepsTimeout
 from coord.client.recipes.runner.sync import GOODBYE_S, Runner
-from coord.client.sync import threads as background
+from coord.client.sync import threads
 from coord.errors import ClientClosed, CoordError, LockTimeout, OwnershipLost
 
 if TYPE_CHECKING:
@@ -121,7 +121,7 @@ async def _watch_over(driver: Driver, owned: BlockingOwnership) -> None:
             await driver.loop.sleep(RETRY_S)
         else:
             # The client's thread must not wait for the program's.
-            background.start(owned.end, "its key was deleted")
+            threads.start(owned.end, "its key was deleted")
             return
 
 

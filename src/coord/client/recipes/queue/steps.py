@@ -8,8 +8,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from coord.client import op
-from coord.client import requests as verbs
+from coord.client import op, requests
 from coord.client.recipes.runner.steps import AwaitChange, Steps, call, read_with_retry
 from coord.client.requests import RangeOptions
 from coord.client.txn import create_revision, mod_revision
@@ -25,7 +24,7 @@ _SUFFIX: Final = re.compile(rb"[0-9a-f]{16}")
 def put(prefix: bytes, number: int, value: bytes) -> Steps[bool]:
     """Put an item under a random number. Returns False if the number is in use."""
     key = b"%s%016x" % (prefix, number)
-    reply = yield from call(verbs.txn([create_revision(key) == 0], [op.put(key, value)], []))
+    reply = yield from call(requests.txn([create_revision(key) == 0], [op.put(key, value)], []))
     return reply.answer.succeeded
 
 
@@ -47,7 +46,7 @@ def take(item: KeyValue, timeout: float | None = None) -> Steps[bool | None]:
     # The value is known already. Without it, the answer is small enough to be kept for a retry.
     is_same = mod_revision(item.key) == item.mod_revision
     try:
-        reply = yield from call(verbs.txn([is_same], [op.delete(item.key)], []), timeout)
+        reply = yield from call(requests.txn([is_same], [op.delete(item.key)], []), timeout)
     except OutcomeUnknown:
         raise
     except (Unavailable, DeadlineExceeded, ConnectionFailed):
@@ -64,7 +63,7 @@ def _read(prefix: bytes) -> Steps[tuple[Revision, list[KeyValue]]]:
             "sort_target": SortTarget.CREATE,
             "sort_order": SortOrder.ASCEND,
         }
-        found = yield from read_with_retry(verbs.range_(prefix + b"0", options, 0))
+        found = yield from read_with_retry(requests.range_(prefix + b"0", options, 0))
         items = [kv for kv in found.kvs if not kv.lease and _SUFFIX.fullmatch(kv.key, len(prefix))]
         if items or not found.more:
             return found.header.revision, items

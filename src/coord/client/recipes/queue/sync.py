@@ -11,7 +11,7 @@ from coord.client.clock import ends_at
 from coord.client.recipes.queue import steps
 from coord.client.recipes.runner.steps import StepsTimeout
 from coord.client.recipes.runner.sync import GOODBYE_S, Runner
-from coord.client.sync.driver import BlockingCalls
+from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key, key_bytes, value_bytes
 
 
@@ -28,13 +28,13 @@ class BlockingQueue:
     elsewhere.
     """
 
-    def __init__(self, calls: BlockingCalls, name: Key) -> None:
+    def __init__(self, calls: BlockingDriver, name: Key) -> None:
         self._calls = calls
         self._prefix = key_bytes(name) + b"/"
-        self.begin_anew()
-        forks.renew_in_child(self)
+        self.reset_after_fork()
+        forks.register(self)
 
-    def begin_anew(self) -> None:
+    def reset_after_fork(self) -> None:
         """S21: the thread that has the turn may not exist in the child."""
         self._turn = threading.RLock()
 
@@ -55,9 +55,9 @@ class BlockingQueue:
         until = ends_at(timeout)
         # A signal handler that interrupts a waiting thread has the turn already.
         turn, has_turn = self._turn, None
-        patience_s = -1 if timeout is None else max(timeout, 0.0)
+        attempt_timeout_s = -1 if timeout is None else max(timeout, 0.0)
         try:
-            has_turn = turn.acquire(timeout=patience_s)
+            has_turn = turn.acquire(timeout=attempt_timeout_s)
             if has_turn:
                 return self._take_first(until)
         except StepsTimeout:

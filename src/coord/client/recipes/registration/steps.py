@@ -7,7 +7,7 @@ from typing import Any, ClassVar, Final
 
 from attrs import define, field, frozen
 
-from coord.client import requests as verbs
+from coord.client import requests
 from coord.client.recipes.discovery.instances import encode_document, instance_key
 from coord.client.recipes.lease.claims import remove_key
 from coord.client.recipes.runner.steps import Steps, call
@@ -97,9 +97,9 @@ class Registrar:
         while not self.is_settled:
             wanted, self._is_certain = self._wanted, False
             if wanted is None:
-                yield from call(verbs.delete(self.key, False, None, False))
+                yield from call(requests.delete(self.key, False, None, False))
             else:
-                yield from call(verbs.put(self.key, wanted, self.lease, False, False, False))
+                yield from call(requests.put(self.key, wanted, self.lease, False, False, False))
             self._standing, self._is_certain = wanted, True
 
     def confirm(self) -> Steps[None]:
@@ -107,6 +107,6 @@ class Registrar:
 
         Keys get deleted by mistake, and a restored backup may have only the lease.
         """
-        reply = yield from call(verbs.range_(self.key, {}, 0))
+        reply = yield from call(requests.range_(self.key, {}, 0))
         kvs = reply.answer.kvs
         self._standing = kvs[0].value if kvs and kvs[0].lease == self.lease else None

@@ -20,7 +20,7 @@ from coord.client.recipes.registration.aio import Registration
 from coord.client.recipes.registration.checks import Checking, Health
 from coord.client.recipes.registration.steps import Registrar, place_of
 from coord.client.recipes.runner.sync import GOODBYE_S
-from coord.client.sync import threads as background
+from coord.client.sync import threads
 from coord.errors import ClientClosed
 from coord.runtime.loop import Nursery
 from coord.types import LeaseId
@@ -55,9 +55,9 @@ class BlockingRegistration(AbstractContextManager["BlockingRegistration"]):
         """The registration itself, which the client's thread keeps."""
         self._is_entered = False
         self._is_inherited = False
-        forks.renew_in_child(self)
+        forks.register(self)
 
-    def begin_anew(self) -> None:
+    def reset_after_fork(self) -> None:
         """S21: the registration belongs to the parent."""
         self._is_entered, self._is_inherited = False, True
         self._registrar.move_to(0)
@@ -68,7 +68,7 @@ class BlockingRegistration(AbstractContextManager["BlockingRegistration"]):
 
     def __enter__(self) -> Self:
         session = self._session
-        background.require_threads()
+        threads.require_threads()
         session.check()
         place = place_of(self._registrar.service, session.lease)
         try:
@@ -144,7 +144,7 @@ class BlockingRegistration(AbstractContextManager["BlockingRegistration"]):
         if self._is_inherited or not self._is_entered:
             trouble = f": {self.why_not}" if self._is_inherited else ""
             raise ClientClosed(f"the {self._place.name} has ended{trouble}")
-        background.require_threads()
+        threads.require_threads()
         try:
             is_done = self._session.calls.run(_within, work, timeout)
         except Failed as failed:
@@ -176,9 +176,9 @@ class _OnLoop:
     """A session of the blocking client, as its thread sees it: a `Home` for a registration."""
 
     def __init__(self, session: BlockingSession) -> None:
-        carrier = session.calls.carrier
-        self.driver = carrier.driver
-        self.nursery: Nursery = carrier.nursery
+        portal = session.calls.portal
+        self.driver = portal.driver
+        self.nursery: Nursery = portal.nursery
         self._session = session
         self._lost = self.driver.loop.event()
 
@@ -227,7 +227,7 @@ class _OnLoop:
 
     def again(self) -> Session:
         """Return a new session, to be entered; it gets a lease of its own."""
-        return self._session.calls.carrier.session(self._session.ttl_s)
+        return self._session.calls.portal.session(self._session.ttl_s)
 
     def in_thread(self, check: Callable[[], object]) -> Callable[[], Awaitable[object]]:
         """Return a check that calls a function in a thread of its own. The function is not interrupted."""
@@ -244,7 +244,7 @@ class _OnLoop:
                     found.append(error)
                 self._session.calls.post(has_ended.set)
 
-            background.start(work, name=f"coord check {check}")
+            threads.start(work, name=f"coord check {check}")
             await has_ended.wait()
             if isinstance(found[0], BaseException):
                 raise found[0]

@@ -52,22 +52,22 @@ async def run(
 async def _ask(
     driver: Driver, step: CallCluster, deadline: float, when_sent: Callable[[], object] | None
 ) -> Reply[object]:
-    verb, timeout = step.verb, step.timeout
+    request, timeout = step.request, step.timeout
     if is_shielded := deadline != math.inf:
         timeout = deadline - driver.loop.now()
         if timeout <= 0:
             raise StepsTimeout
     call = await driver.call(
-        verb.is_write,
-        verb.code,
-        verb.arguments,
+        request.is_write,
+        request.code,
+        request.arguments,
         timeout,
-        verb.guard,
-        verb.patience_s,
+        request.guard,
+        request.attempt_timeout_s,
         is_shielded=is_shielded,
         when_sent=when_sent,
     )
-    return Reply(verb.parse(call.header(), call.reply[2]), was_sent_once=call.sends == 1)
+    return Reply(request.parse(call.header(), call.reply[2]), was_sent_once=call.sends == 1)
 
 
 async def _await_change(driver: Driver, step: AwaitChange) -> None:
@@ -80,6 +80,6 @@ async def _await_change(driver: Driver, step: AwaitChange) -> None:
         try:
             # A second creation is news too, because the connection broke in between.
             if not subscription.batches and subscription.error is None:
-                await driver.wait_news(subscription)
+                await driver.wait_update(subscription)
         finally:
             driver.unsubscribe(subscription)

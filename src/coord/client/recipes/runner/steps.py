@@ -13,7 +13,7 @@ from typing import Any, Final, Generic, TypeVar
 from attrs import frozen
 
 from coord.client.recipes.lease.deadline import LeaseDeadline
-from coord.client.requests import Verb
+from coord.client.requests import Request
 from coord.errors import ConnectionFailed, CoordError, DeadlineExceeded, Unavailable
 
 Answer = TypeVar("Answer")
@@ -30,7 +30,7 @@ class StepsTimeout(Exception):
 class CallCluster:
     """Call the cluster. The step results in a `Reply`, or raises what the call raises."""
 
-    verb: Verb[Any]
+    request: Request[Any]
     timeout: float | None = None
     """In seconds; None means the client's."""
 
@@ -60,14 +60,14 @@ class Reply(Generic[Answer]):
 Steps = Generator[CallCluster | AwaitChange, Any, Outcome]
 
 
-def call(verb: Verb[Answer], timeout: float | None = None) -> Steps[Reply[Answer]]:
-    """Call the cluster, and return an answer of the right type: `reply = yield from call(verb)`."""
-    reply: Reply[Answer] = yield CallCluster(verb, timeout)
+def call(request: Request[Answer], timeout: float | None = None) -> Steps[Reply[Answer]]:
+    """Call the cluster, and return an answer of the right type: `reply = yield from call(request)`."""
+    reply: Reply[Answer] = yield CallCluster(request, timeout)
     return reply
 
 
 def call_with_lease(
-    lease_deadline: LeaseDeadline, verb: Verb[Answer], *, is_patient: bool = True
+    lease_deadline: LeaseDeadline, request: Request[Answer], *, is_patient: bool = True
 ) -> Steps[Reply[Answer]]:
     """Call the cluster for a session. With `is_patient`, wait until the session's end, even during an outage.
 
@@ -80,7 +80,7 @@ def call_with_lease(
         lease_deadline.check()
     try:
         # The timeout is longer than the session, so that a wait in vain ends with `SessionLost`.
-        reply = yield from call(verb, remaining_s + _BEYOND_S if is_patient else None)
+        reply = yield from call(request, remaining_s + _BEYOND_S if is_patient else None)
     except CoordError:
         lease_deadline.check()
         raise
@@ -88,10 +88,10 @@ def call_with_lease(
     return reply
 
 
-def read_with_retry(verb: Verb[Answer], check: Callable[[], None] = lambda: None) -> Steps[Answer]:
+def read_with_retry(request: Request[Answer], check: Callable[[], None] = lambda: None) -> Steps[Answer]:
     """Read, and try again until the cluster can be reached. `check` is called before each try, and may raise."""
     while True:
         check()
         with suppress(Unavailable, DeadlineExceeded, ConnectionFailed):
-            reply = yield from call(verb)
+            reply = yield from call(request)
             return reply.answer

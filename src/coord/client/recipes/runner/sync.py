@@ -13,7 +13,7 @@ from coord.client.core.retry import Failed
 from coord.client.driver import Driver
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import Outcome, Steps, StepsTimeout
-from coord.client.sync.driver import BlockingCalls
+from coord.client.sync.driver import BlockingDriver
 
 GOODBYE_S: Final = 1.0
 """How long the cleanup at the end of a block may take."""
@@ -25,7 +25,7 @@ POLL_S: Final = 1.0
 class Runner:
     """Runs steps with the calls of a client. It stops once `is_over` returns True."""
 
-    calls: BlockingCalls
+    calls: BlockingDriver
     is_over: Callable[[], bool] = lambda: False
 
     def run(self, steps: Steps[Outcome], until: float = math.inf) -> Outcome:
@@ -38,7 +38,7 @@ class Runner:
         if time.monotonic() >= until:
             raise StepsTimeout
         try:
-            outcome: Outcome = self.calls.run(_run, steps, until, look=self._go_on)
+            outcome: Outcome = self.calls.run(_run, steps, until, poll=self._go_on)
             return outcome
         except Failed as failed:
             raise failed.error from failed.error.__cause__

@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, suppress
 from types import TracebackType
 from typing import Any, Final, Self
 
-from coord.client import requests as verbs
+from coord.client import requests
 from coord.client.clock import Clock
 from coord.client.driver import Driver
 from coord.client.recipes.barrier.aio import DoubleBarrier
@@ -82,7 +82,7 @@ class Session:
         lease = LeaseId(self.driver.core.rotation.random.randint(1, LEASE_ID_MAX))
         lease_deadline = LeaseDeadline(self._clock, lease)
         sent_at = self._clock()
-        grant = verbs.lease_grant(self._wanted_ttl_s, lease)
+        grant = requests.lease_grant(self._wanted_ttl_s, lease)
         try:
             reply = await run(self.driver, call(grant))
             lease_deadline.acknowledged(sent_at, reply.answer.ttl_s)
@@ -119,7 +119,7 @@ class Session:
 
     async def _revoke(self, lease: LeaseId) -> None:
         with self._loop.within(GOODBYE_S, shield=True), suppress(CoordError):
-            await run(self.driver, call(verbs.lease_revoke(lease)))
+            await run(self.driver, call(requests.lease_revoke(lease)))
 
     @property
     def lease(self) -> LeaseId:

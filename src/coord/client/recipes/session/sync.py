@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager, suppress
 from types import TracebackType
 from typing import Any, Final, Self
 
-from coord.client import requests as verbs
+from coord.client import requests
 from coord.client.core.retry import Failed
 from coord.client.recipes.barrier.steps import party_of
 from coord.client.recipes.barrier.sync import BlockingDoubleBarrier
@@ -22,8 +22,8 @@ from coord.client.recipes.registration.checks import Health, checking_of
 from coord.client.recipes.registration.steps import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER, Registrar
 from coord.client.recipes.registration.sync import BlockingRegistration
 from coord.client.recipes.runner.sync import GOODBYE_S
-from coord.client.sync import threads as background
-from coord.client.sync.driver import BlockingCalls
+from coord.client.sync import threads
+from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key, integer
 from coord.errors import OutcomeUnknown
 from coord.types import LEASE_ID_MAX, LeaseId
@@ -46,7 +46,7 @@ class BlockingSession:
     the session is lost in the child (S21).
     """
 
-    def __init__(self, calls: BlockingCalls, ttl_s: int) -> None:
+    def __init__(self, calls: BlockingDriver, ttl_s: int) -> None:
         self.calls = calls
         self.dependents: set[Dependent] = set()
         """The locks and leaderships that end with the session."""
@@ -67,7 +67,7 @@ class BlockingSession:
         lease_deadline = LeaseDeadline(self.calls.clock, lease)
         sent_at = self.calls.clock()
         try:
-            answer = self.calls.ask(verbs.lease_grant(self._wanted_ttl_s, lease), None)
+            answer = self.calls.send_wrapped(requests.lease_grant(self._wanted_ttl_s, lease), None)
             lease_deadline.acknowledged(sent_at, answer.ttl_s)
             self.lease_deadline = lease_deadline
             self.calls.keep(self)
@@ -90,7 +90,7 @@ class BlockingSession:
         except BaseException:
             # S26: finish in the background what Ctrl-C interrupted.
             with suppress(RuntimeError):
-                background.start(self._finish)
+                threads.start(self._finish)
             raise
 
     def close(self) -> None:
@@ -113,7 +113,7 @@ class BlockingSession:
 
     def _revoke(self, lease: LeaseId) -> None:
         with suppress(Failed):
-            self.calls.ask(verbs.lease_revoke(lease), GOODBYE_S)
+            self.calls.send_wrapped(requests.lease_revoke(lease), GOODBYE_S)
 
     @property
     def lease(self) -> LeaseId:
@@ -274,7 +274,7 @@ class BlockingSession:
     def end(self) -> None:
         """Take note that the lease is lost. The client's thread calls this, and must not wait for the program's."""
         try:
-            background.start(self._tell)
+            threads.start(self._tell)
         except RuntimeError:
             self._tell()
 
