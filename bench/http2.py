@@ -53,7 +53,7 @@ def with_coord(arrivals: list[bytes]) -> int:
             if type(event) is Message:
                 server.answer(event.stream, ANSWER)
                 calls += 1
-        server.take()
+        server.data_to_send()
     return calls
 
 

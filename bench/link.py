@@ -20,12 +20,12 @@ from wsproto.connection import Connection, ConnectionType
 from wsproto.events import BytesMessage
 
 from coord.transport.link import Link, LinkClosed
-from coord.transport.websocket.link import SocketLink
+from coord.transport.websocket.link import WebSocketLink
 
 SIZES = (100, 300, 30_000)
 
 
-def tcp_links() -> tuple[SocketLink, SocketLink]:
+def tcp_links() -> tuple[WebSocketLink, WebSocketLink]:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         client = socket.create_connection(listener.getsockname())
         server, _ = listener.accept()
@@ -33,8 +33,8 @@ def tcp_links() -> tuple[SocketLink, SocketLink]:
         sock.setblocking(False)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return (
-        SocketLink(server, is_client=False, subprotocol="bench"),
-        SocketLink(client, is_client=True, subprotocol="bench"),
+        WebSocketLink(server, is_client=False, subprotocol="bench"),
+        WebSocketLink(client, is_client=True, subprotocol="bench"),
     )
 
 

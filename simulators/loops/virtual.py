@@ -131,10 +131,10 @@ class VirtualScheduler(Scheduler):
         """Return the virtual time."""
         return self.time
 
-    def look(self, pause_s: float) -> None:
+    def poll(self, pause_s: float) -> None:
         """Handle what happened to files, and move the clock to the next timer when no task can run."""
         self._passes.count(self.time)
-        super().look(0)
+        super().poll(0)
         if self._ready or self._posted or pause_s <= 0:
             return
         if self.settling:

@@ -14,7 +14,7 @@ from coord.testing.cluster import Cluster, Member
 from coord.testing.deterministic import fork
 from coord.testing.sim.network import HTTP2
 from coord.testing.sim.node import client_url
-from coord.transport.link import CLIENT_PATIENCE
+from coord.transport.link import CLIENT_PING_TIMEOUTS
 from simulators.nodes import clients
 from simulators.nodes.clients import Caller, World
 from simulators.nodes.contenders import contend_by_etcd, contend_by_recipe
@@ -80,7 +80,7 @@ class Workload:
 
 def dial_etcd(cluster: Cluster, links: trio.Nursery, caller: Caller, member: Member) -> EtcdConnection:
     """Return a connection to a member's etcd gateway."""
-    endpoint = cluster.network.endpoint(caller.name, HTTP2, CLIENT_PATIENCE)
+    endpoint = cluster.network.endpoint(caller.name, HTTP2, CLIENT_PING_TIMEOUTS)
     channel = Channel(endpoint, client_url(member.name), caller.chance.choice((300, 65_535, 65_535)))
     links.start_soon(channel.run)
     return EtcdConnection(member, channel)

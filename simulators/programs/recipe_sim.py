@@ -201,7 +201,7 @@ async def _see_the_end(report: Report, cluster: Cluster, observer: Observer) -> 
         if limit.cancelled_caught:
             report.found.append(f"{name} does not end")
     await cluster.advance(1.0)
-    links = sum(member.host.gateway.connections for member in cluster.members.values())
+    links = sum(member.host.listener.connections for member in cluster.members.values())
     watches = sum(cluster.node(name).watches.watch_count for name in cluster.names)
     async with cluster.client("judge") as client:
         await drain(client, lambda item: observer.consumed.update([item]))

@@ -257,7 +257,7 @@ LOGINS_PENDING_MAX: Final = 4_096
 LOGIN_PASSWORD_LENGTH_MAX: Final = 1_024
 """Only 72 bytes count, but an older etcd took longer passwords."""
 LOGIN_FAILURES_KEPT: Final = 10_000
-GUESTS_KEPT: Final = 1_000
+RECENT_CLIENTS_KEPT: Final = 1_000
 """Clients that have gone, and are remembered for an hour."""
 PROGRAM_NAME_CHARACTERS_MAX: Final = 64
 TOKEN_LIFE_S_DEFAULT: Final = 3_600.0

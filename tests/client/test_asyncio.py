@@ -364,16 +364,16 @@ def test_a_task_can_take_the_lock_of_a_generator_that_it_has_just_dropped() -> N
 def test_a_loop_that_is_closed_by_hand_does_not_complain_of_the_timer_of_links() -> None:
     program = """
 import asyncio
-from coord.transport.timer import current_keeper
+from coord.transport.timer import current_link_timer
 
 class Link:
     def on_tick(self, tick): ...
 
 async def main():
     link = Link()
-    current_keeper().add(link)
+    current_link_timer().add(link)
     await asyncio.sleep(0)
-    current_keeper().remove(link)
+    current_link_timer().remove(link)
 
 loop = asyncio.new_event_loop()
 loop.run_until_complete(main())

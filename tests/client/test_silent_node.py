@@ -12,7 +12,7 @@ import coord
 from coord.client.client import Client
 from coord.errors import DeadlineExceeded, NotFound, no_leader
 from coord.limits import PING_GIVE_UP_S, PING_IDLE_S
-from coord.transport.link import CLIENT_PATIENCE
+from coord.transport.link import CLIENT_PING_TIMEOUTS
 
 from .fake_node import FakeNode
 from .threaded_fakes import listening
@@ -25,7 +25,7 @@ def two_of_one_cluster(nursery: trio.Nursery) -> Network:
     """Two nodes that share their keys and leases."""
     state = FakeNode()
     network = Network(nursery, {"n1:1": state, "n2:2": state})
-    network.patience = CLIENT_PATIENCE
+    network.ping_timeouts = CLIENT_PING_TIMEOUTS
     return network
 
 
@@ -145,7 +145,7 @@ def test_a_watch_goes_on_elsewhere_when_its_node_falls_silent() -> None:
     async def test(nursery: trio.Nursery) -> None:
         one, other = FakeNode(member_id=7), FakeNode(member_id=8)
         network = Network(nursery, {"n1:1": one, "n2:2": other})
-        network.patience = CLIENT_PATIENCE
+        network.ping_timeouts = CLIENT_PING_TIMEOUTS
         async with a_client(network) as client:
             await client.get("k")
             await settle()

@@ -13,7 +13,7 @@ from trio.testing import MockClock
 import coord
 from coord.client.client import Client, connect
 from coord.client.endpoints import Endpoint
-from coord.transport.link import Link, LinkClosed, LinkFailed, Patience
+from coord.transport.link import Link, LinkClosed, LinkFailed, PingTimeouts
 from coord.transport.memory import MemoryWire
 
 from .fake_node import FakeNode, Session
@@ -29,7 +29,7 @@ class Network:
         self.swallowing: set[str] = set()
         self.stopped: set[str] = set()
         """Endpoints that accept connections, as the kernel does for a stopped process, but never answer."""
-        self.patience: Patience | None = None
+        self.ping_timeouts: PingTimeouts | None = None
         """How long the clients' links trust a quiet node; None means for ever."""
         self.wires: list[tuple[str, MemoryWire]] = []
         self.dialled: list[str] = []
@@ -43,7 +43,7 @@ class Network:
             raise LinkFailed(f"{name}: no answer within {timeout:g} s")
         if name in self.down or name not in self.nodes:
             raise LinkFailed(f"{name}: connection refused", is_refused=True)
-        wire = MemoryWire(client="client", server=name, patience=self.patience)
+        wire = MemoryWire(client="client", server=name, ping_timeouts=self.ping_timeouts)
         self.wires.append((name, wire))
         if name in self.stopped:
             return wire.client

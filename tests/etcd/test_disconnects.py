@@ -141,15 +141,15 @@ def test_passwords_that_wait_to_be_hashed(leave: Leave) -> None:
             return
 
     async def scenario(host: SimHost, node: Node) -> None:
-        node.logins.turns.worker = Busy()  # type: ignore[assignment]
+        node.logins.throttle.worker = Busy()  # type: ignore[assignment]
         client = GrpcClient(node)
         path = "/etcdserverpb.Auth/UserAdd"
         streams = [client.open(path, "AuthUserAddRequest", f"u{number}", "secret", end=True) for number in range(5)]
         await client.run(0.1)
-        assert node.logins.turns._count == 5
+        assert node.logins.throttle._count == 5
         for stream in streams:
             leave(client, stream)
         await trio.sleep(0.1)
-        assert node.logins.turns._count == 1, "only the one that is being hashed"
+        assert node.logins.throttle._count == 1, "only the one that is being hashed"
 
     play(scenario)

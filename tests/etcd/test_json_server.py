@@ -62,7 +62,7 @@ def test_any_bytes_are_requests_or_are_answered(data: bytes) -> None:
         if type(event) is Called:
             server.finish(event.stream, 3, "no")
     server.receive(b"")
-    assert all(isinstance(piece, bytes) for piece in server.take())
+    assert all(isinstance(piece, bytes) for piece in server.data_to_send())
 
 
 ANYTHING = st.recursive(
@@ -108,6 +108,6 @@ def test_half_a_head_waits_for_its_rest() -> None:
 def test_the_answer_to_head_has_no_body() -> None:
     server = JsonServer(1000, lambda request: None)
     server.receive(b"HEAD /v3/kv/range HTTP/1.1\r\nHost: n1\r\n\r\n")
-    (answer,) = server.take()
+    (answer,) = server.data_to_send()
     assert answer.startswith(b"HTTP/1.1 501")
     assert answer.endswith(b"\r\n\r\n")

@@ -14,7 +14,7 @@ from coord.limits import PEER_PING_GIVE_UP_S, PEER_PING_IDLE_S
 from coord.node.node import Node
 from coord.testing.sim.network import SimNetwork
 from coord.testing.sim.node import SimClient, SimHost, SimSettings
-from coord.transport.link import Patience
+from coord.transport.link import PingTimeouts
 from coord.types import Role
 from simulators.nodes.end import hash_of
 
@@ -127,8 +127,8 @@ def play_three(story: Story, *, start: tuple[str, ...] = NAMES, limit_s: float =
     async def main() -> None:
         with trio.fail_after(limit_s):
             async with trio.open_nursery() as nursery:
-                patience = Patience(PEER_PING_IDLE_S, PEER_PING_GIVE_UP_S)
-                trial = Trial(nursery, SimNetwork(random.Random(1), patience))
+                ping_timeouts = PingTimeouts(PEER_PING_IDLE_S, PEER_PING_GIVE_UP_S)
+                trial = Trial(nursery, SimNetwork(random.Random(1), ping_timeouts))
                 trials.append(trial)
                 for name in NAMES:
                     trial.add_host(name, **settings)

@@ -20,10 +20,10 @@ from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome, encode_h
 from coord.protocol.peer.knowledge import Knowledge
 from coord.protocol.peer.messages import Heartbeat, PeerMessage
 from coord.testing.sim.network import SimNetwork
-from coord.transport.link import Link, Patience
+from coord.transport.link import Link, PingTimeouts
 
 CLUSTER = 0xC1
-PATIENCE = Patience(PEER_PING_IDLE_S, PEER_PING_GIVE_UP_S)
+PING_TIMEOUTS = PingTimeouts(PEER_PING_IDLE_S, PEER_PING_GIVE_UP_S)
 
 
 def url_of(number: int) -> str:
@@ -199,13 +199,13 @@ class Rig:
 Story = Callable[[Place], Awaitable[None]]
 
 
-def play(story: Story, *, size: int = 2, patience: Patience | None = PATIENCE) -> None:
+def play(story: Story, *, size: int = 2, ping_timeouts: PingTimeouts | None = PING_TIMEOUTS) -> None:
     """Run a story in virtual time."""
 
     async def main() -> None:
         with trio.fail_after(100_000):
             async with trio.open_nursery() as nursery:
-                await story(Place(SimNetwork(random.Random(1), patience), nursery, size))
+                await story(Place(SimNetwork(random.Random(1), ping_timeouts), nursery, size))
                 nursery.cancel_scope.cancel()
 
     trio.run(main, clock=MockClock(autojump_threshold=0))

@@ -12,7 +12,7 @@ from attrs import define, field
 from trio.testing import wait_all_tasks_blocked
 
 from coord.node.loop import Loop
-from coord.runtime.poller import current_hub
+from coord.runtime.poller import current_poller
 
 
 @define(eq=False)
@@ -41,9 +41,9 @@ class Actor:
         self.loop.wake()
 
     async def connect(self, count: int, on_read: Callable[[], object] = lambda: None) -> None:
-        """Have the hub read this many sockets, each of which fills the inbox."""
-        hub = current_hub()
-        assert hub is not None
+        """Have the poller read this many sockets, each of which fills the inbox."""
+        poller = current_poller()
+        assert poller is not None
         for number in range(count):
             mine, other = socket.socketpair()
             mine.setblocking(False)
@@ -55,7 +55,7 @@ class Actor:
                 self.take(number)
                 on_read()
 
-            self.nursery.start_soon(hub.attend, mine.fileno(), read)
+            self.nursery.start_soon(poller.run_reader, mine.fileno(), read)
         await wait_all_tasks_blocked()
 
     async def arrive(self) -> None:
@@ -88,7 +88,7 @@ def test_what_was_read_together_shares_a_pass_in_the_readers_step() -> None:
         await actor.arrive()
 
         [(task, inbox)] = actor.turns
-        assert task == "hub"
+        assert task == "poller"
         assert sorted(inbox) == [0, 1, 2]
 
     run(test)
@@ -113,7 +113,7 @@ def test_what_a_turn_leaves_over_is_the_loops_own() -> None:
 
         await actor.arrive()
 
-        assert actor.turns == [("hub", [0]), ("run", [])]
+        assert actor.turns == [("poller", [0]), ("run", [])]
 
     run(test)
 

@@ -143,10 +143,10 @@ def test_a_new_password_ends_the_logins_of_its_user_alone() -> None:
         await secure(root)
         ann = await user(node, "ann")
         token = await ann.request(Method.AUTHENTICATE, ["ann", "secret"])
-        assert node.recognize(token, "").name == "ann"
+        assert node.verify_token(token, "").name == "ann"
         await root.write(Op.USER_PASSWORD, ["ann", hash_password("new", bytes(SALT_BYTES))])
         with pytest.raises(Unauthenticated):
-            node.recognize(token, "")
+            node.verify_token(token, "")
         with pytest.raises(Unauthenticated, match="invalid auth token"):
             await ann.put(b"app/ann", b"x")
         assert "authentication failed" in await refused(ann, Method.AUTHENTICATE, "ann", "secret")
@@ -165,7 +165,7 @@ def test_programs_change_to_a_new_password_one_by_one() -> None:
         token = await early.request(Method.AUTHENTICATE, ["ann", "secret"])
         new = hash_password("new", bytes(SALT_BYTES))
         await root.write(Op.USER_PASSWORD, ["ann", new, int(OldPassword.STAYS)])
-        assert node.recognize(token, "").name == "ann"
+        assert node.verify_token(token, "").name == "ann"
         late = await user(node, "ann")
         changed = await user(node, "ann", "new")
         assert "authentication failed" in await refused(SimClient(node), Method.AUTHENTICATE, "ann", "wrong")
@@ -201,13 +201,13 @@ def test_a_token_outlives_a_restart_but_no_other_key_and_not_its_hour() -> None:
 
     async def after(machine: SimHost, node: Node) -> None:
         (token,) = tokens
-        assert node.recognize(token, "").name == "ann"
+        assert node.verify_token(token, "").name == "ann"
         for wrong in ("", "x", token[:-4] + "AAA=", token.partition(".")[0]):
             with pytest.raises(Unauthenticated):
-                node.recognize(wrong, "")
+                node.verify_token(wrong, "")
         node.logins.wall_clock = lambda: trio.current_time() + 2 * 3600
         with pytest.raises(Unauthenticated):
-            node.recognize(token, "")
+            node.verify_token(token, "")
 
     machine = play(before, host())
     play(after, machine)
@@ -427,7 +427,7 @@ def test_what_is_taken_away_counts_at_all_members_within_a_second() -> None:
 
         def is_known(name: str) -> bool:
             try:
-                return trial.nodes[name].recognize(tokens[name], "").name == "bob"
+                return trial.nodes[name].verify_token(tokens[name], "").name == "bob"
             except Unauthenticated:
                 return False
 

@@ -1,4 +1,4 @@
-"""When the hub looks for the next message without sleeping."""
+"""When the poller looks for the next message without sleeping."""
 
 from __future__ import annotations
 
@@ -6,53 +6,53 @@ import os
 
 import pytest
 
-from coord.runtime.busy_poll import BUSY_POLL_S, LONE_PASSES, Pace
+from coord.runtime.busy_poll import BUSY_POLL_S, LONE_PASSES, BusyPoll
 
 SOON_S, LATER_S = BUSY_POLL_S / 4, BUSY_POLL_S * 4
 
 
-def note(pace: Pace, passes: list[list[int]], gap_s: float = SOON_S) -> Pace:
+def note(busy_poll: BusyPoll, passes: list[list[int]], gap_s: float = SOON_S) -> BusyPoll:
     for descriptors in passes:
-        pace.found([(fd, 1) for fd in descriptors])
-        pace.waited(gap_s)
-    return pace
+        busy_poll.found([(fd, 1) for fd in descriptors])
+        busy_poll.waited(gap_s)
+    return busy_poll
 
 
-def settled() -> Pace:
-    pace = note(Pace(), [[7]] * 100)
-    assert pace.is_close
-    return pace
+def settled() -> BusyPoll:
+    busy_poll = note(BusyPoll(), [[7]] * 100)
+    assert busy_poll.is_close
+    return busy_poll
 
 
 def test_what_follows_closely_on_a_socket_or_two_is_looked_for() -> None:
-    assert not note(Pace(), [[7]] * (LONE_PASSES + 1)).is_close
-    assert note(Pace(), [[7]] * 100).is_close
-    assert note(Pace(), [[7], [8]] * 50).is_close
-    assert note(Pace(), [[7], [7], [8]] * 50).is_close
+    assert not note(BusyPoll(), [[7]] * (LONE_PASSES + 1)).is_close
+    assert note(BusyPoll(), [[7]] * 100).is_close
+    assert note(BusyPoll(), [[7], [8]] * 50).is_close
+    assert note(BusyPoll(), [[7], [7], [8]] * 50).is_close
 
 
 @pytest.mark.parametrize("passes", [[[7, 8]], [[9], [8]], [[7], [9], [8]]])
 def test_where_many_are_heard_a_sleep_gathers_them(passes: list[list[int]]) -> None:
-    pace = note(settled(), passes)
-    assert not pace.is_close
-    assert not note(pace, [[7], [8], [9]] * 100).is_close
-    note(pace, [[9]] * LONE_PASSES)
-    assert pace.is_close
+    busy_poll = note(settled(), passes)
+    assert not busy_poll.is_close
+    assert not note(busy_poll, [[7], [8], [9]] * 100).is_close
+    note(busy_poll, [[9]] * LONE_PASSES)
+    assert busy_poll.is_close
 
 
 def test_what_takes_long_to_come_is_slept_for() -> None:
-    assert not note(Pace(), [[7]] * 100, LATER_S).is_close
-    pace = settled()
-    note(pace, [[7]] * 20, LATER_S)
-    assert not pace.is_close
-    note(pace, [[7]] * 20)
-    assert pace.is_close
+    assert not note(BusyPoll(), [[7]] * 100, LATER_S).is_close
+    busy_poll = settled()
+    note(busy_poll, [[7]] * 20, LATER_S)
+    assert not busy_poll.is_close
+    note(busy_poll, [[7]] * 20)
+    assert busy_poll.is_close
 
 
 def test_the_receiver_goes_first_in_a_lone_exchange_only(monkeypatch: pytest.MonkeyPatch) -> None:
     yields: list[None] = []
     monkeypatch.setattr(os, "sched_yield", lambda: yields.append(None))
-    Pace().sent()
+    BusyPoll().sent()
     assert not yields
     settled().sent()
     assert len(yields) == 1
@@ -63,8 +63,8 @@ def test_one_late_message_changes_nothing() -> None:
 
 
 def test_who_displaces_others_sleeps_for_the_next_fifty_messages() -> None:
-    pace = settled()
-    pace.displaced()
-    assert not pace.is_close
-    assert not note(pace, [[7]] * 50).is_close
-    assert note(pace, [[7]] * 50).is_close
+    busy_poll = settled()
+    busy_poll.displaced()
+    assert not busy_poll.is_close
+    assert not note(busy_poll, [[7]] * 50).is_close
+    assert note(busy_poll, [[7]] * 50).is_close

@@ -114,8 +114,8 @@ def test_a_cancelled_wait_forgets_its_file() -> None:
                     await wait(fd)
                 assert scope.cancelled_caught
             other.send(b"x")
-            files: Any = loop.attendance()
-            files.look(0)
+            files: Any = loop.poller()
+            files.poll(0)
             assert fd not in dict(files._poll.poll(0))
             await loop.wait_readable(fd)
 
@@ -125,14 +125,14 @@ def test_a_cancelled_wait_forgets_its_file() -> None:
 def test_plain_functions_attend_a_socket_until_they_are_dismissed_or_fail() -> None:
     async def main() -> None:
         loop, got = current_loop(), list[bytes]()
-        files = loop.attendance()
+        files = loop.poller()
         assert files is not None
         with a_pair() as (one, other):
 
             def read() -> None:
                 got.append(one.recv(100))
                 if got[-1] == b"last":
-                    files.dismiss(one.fileno())
+                    files.stop_reader(one.fileno())
                 if got[-1] == b"bad":
                     raise ValueError("bad")
 
@@ -147,11 +147,11 @@ def test_plain_functions_attend_a_socket_until_they_are_dismissed_or_fail() -> N
                     nursery.start_soon(say)
                     if word == b"bad":
                         with pytest.raises(ValueError, match="bad"):
-                            await files.attend(one.fileno(), read)
+                            await files.run_reader(one.fileno(), read)
                     else:
-                        await files.attend(one.fileno(), read)
+                        await files.run_reader(one.fileno(), read)
             with loop.within(1) as scope:
-                await files.attend(one.fileno(), read)
+                await files.run_reader(one.fileno(), read)
             assert scope.cancelled_caught
             other.send(b"to nobody")
             await settle(loop)
@@ -258,7 +258,7 @@ def test_a_cancelled_task_that_goes_on_waiting_is_still_woken_and_then_told() ->
                 async def stay() -> None:
                     task = loop.task()
                     nursery.start_soon(wake, task)
-                    await loop.wait(lambda _: loop.stays)
+                    await loop.wait(lambda _: loop.abort_failed)
                     told.append("woken")
                     await loop.sleep_forever()
 

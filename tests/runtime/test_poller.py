@@ -1,4 +1,4 @@
-"""Links served by the hub: one task reads all sockets, and an error affects only its own link."""
+"""Links served by the poller: one task reads all sockets, and an error affects only its own link."""
 
 from __future__ import annotations
 
@@ -19,25 +19,25 @@ from coord.node.storage.worker import ThreadWorker
 from coord.runtime import busy_poll
 from coord.runtime import poller as poller_module
 from coord.runtime.on_trio import TRIO
-from coord.runtime.poller import Hub, current_hub
+from coord.runtime.poller import Poller, current_poller
 from coord.transport import socket_stream
 from coord.transport.link import LinkClosed, LinkEnd
-from coord.transport.websocket.link import SocketLink
+from coord.transport.websocket.link import WebSocketLink
 
 from .helpers import BINARY, aborting, cancelled_at, frame, link_pair, run, server_and_raw, socket_pair
 
 
-@pytest.fixture(params=["hub", "no epoll"], autouse=True)
+@pytest.fixture(params=["poller", "no epoll"], autouse=True)
 def either_way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
-    """Run each test with the hub and without `epoll`. `Link.deliver` behaves the same in both."""
+    """Run each test with the poller and without `epoll`. `Link.deliver` behaves the same in both."""
     if request.param == "no epoll":
-        monkeypatch.setattr(socket_stream, "current_loop", lambda: evolve(TRIO, attendance=lambda: None))
+        monkeypatch.setattr(socket_stream, "current_loop", lambda: evolve(TRIO, poller=lambda: None))
     return str(request.param)
 
 
 @pytest.fixture
-def only_with_hub(either_way: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """For tests of the hub itself: both runs use it."""
+def only_with_poller(either_way: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """For tests of the poller itself: both runs use it."""
     monkeypatch.setattr(socket_stream, "current_loop", lambda: TRIO)
 
 
@@ -55,7 +55,7 @@ class Steps(trio.abc.Instrument):
 class Served:
     """A link that is served in its own task, with what it received and how it ended."""
 
-    link: SocketLink
+    link: WebSocketLink
     on_messages: Callable[[list[bytes]], None] = lambda _: None
     pause_bytes: int = 1 << 30
     got: list[bytes] = field(factory=list)
@@ -100,7 +100,7 @@ def test_every_message_is_delivered_and_then_how_the_link_ended() -> None:
     run(main)
 
 
-@pytest.mark.usefixtures("only_with_hub")
+@pytest.mark.usefixtures("only_with_poller")
 def test_a_pass_reads_all_ready_sockets_and_their_tasks_have_no_step() -> None:
     async def main() -> None:
         pairs = [link_pair() for _ in range(20)]
@@ -116,14 +116,14 @@ def test_a_pass_reads_all_ready_sockets_and_their_tasks_have_no_step() -> None:
             await wait_all_tasks_blocked()
             trio.lowlevel.remove_instrument(steps)
             assert [one.got for one in served] == [[b"message"]] * 20
-            assert steps.counts["hub"] == 1
+            assert steps.counts["poller"] == 1
             assert not steps.counts["serve"]
             nursery.cancel_scope.cancel()
 
     run(main)
 
 
-@pytest.mark.usefixtures("only_with_hub")
+@pytest.mark.usefixtures("only_with_poller")
 def test_others_have_their_turn_between_many_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(poller_module, "SOCKETS_PER_PASS", 8)
 
@@ -148,17 +148,17 @@ def test_others_have_their_turn_between_many_sockets(monkeypatch: pytest.MonkeyP
             await wait_all_tasks_blocked()
             nursery.cancel_scope.cancel()
         runs = "".join(one[0] for one in told).split("o")
-        # Trio runs the tasks of a pass in any order, so two turns of the hub can follow each other.
+        # Trio runs the tasks of a pass in any order, so two turns of the poller can follow each other.
         assert max(map(len, runs)) in (8, 16)
         assert all(one.got == [b"message"] for one in served)
 
     run(main)
 
 
-# ---- when the hub reads no further
+# ---- when the poller reads no further
 
 
-@pytest.mark.usefixtures("only_with_hub")
+@pytest.mark.usefixtures("only_with_poller")
 def test_tasks_that_were_woken_have_their_turn_before_the_rest_is_read(monkeypatch: pytest.MonkeyPatch) -> None:
     """Also, no socket waits forever behind others that always have data."""
     monkeypatch.setattr(poller_module, "TASKS_AT_ONCE", 4)
@@ -198,7 +198,7 @@ def test_tasks_that_were_woken_have_their_turn_before_the_rest_is_read(monkeypat
         reads = [what for what in story if what.startswith("read")]
         assert len(reads) > 20
         assert set(reads[:6]) == {f"read {number}" for number in range(6)}
-        # The hub may run last in one pass of Trio and first in the next, so two of its turns can follow each other.
+        # The poller may run last in one pass of Trio and first in the next, so two of its turns can follow each other.
         in_a_row = [len(list(some)) for is_task, some in groupby(story, "task".__eq__) if not is_task]
         assert max(in_a_row) <= 4
 
@@ -276,7 +276,7 @@ def test_an_error_is_told_though_the_link_was_closed_or_cancelled_before_it() ->
 
             def end_and_fail(
                 _: object,
-                server: SocketLink = server,
+                server: WebSocketLink = server,
                 scope: trio.CancelScope = scope,
                 is_cancelled: bool = is_cancelled,
             ) -> None:
@@ -321,9 +321,9 @@ def test_one_that_is_closed_by_another_in_the_same_pass_is_handled_no_more() -> 
 # ---- descriptors
 
 
-@pytest.mark.usefixtures("only_with_hub")
+@pytest.mark.usefixtures("only_with_poller")
 @pytest.mark.parametrize("how", ["abort", "close", "cancel"])
-def test_the_hub_forgets_a_socket_that_another_process_still_holds(how: str) -> None:
+def test_the_poller_forgets_a_socket_that_another_process_still_holds(how: str) -> None:
     async def main() -> None:
         link, raw = server_and_raw()
         served = Served(link)
@@ -345,7 +345,7 @@ def test_the_hub_forgets_a_socket_that_another_process_still_holds(how: str) -> 
         await trio.lowlevel.checkpoint()
         await wait_all_tasks_blocked()
         trio.lowlevel.remove_instrument(steps)
-        assert not steps.counts["hub"]
+        assert not steps.counts["poller"]
         os.close(held)
         raw.close()
 
@@ -367,7 +367,7 @@ def test_a_descriptor_that_is_used_again_is_its_new_owners() -> None:
                 left.close()
                 left = socket.socket(fileno=number)
                 left.setblocking(False)
-            newer = SocketLink(left, is_client=False, subprotocol="test")
+            newer = WebSocketLink(left, is_client=False, subprotocol="test")
             newer_served = Served(newer)
             nursery.start_soon(newer_served.serve)
             await wait_all_tasks_blocked()
@@ -412,24 +412,24 @@ def test_delivery_cancelled_at_any_step_loses_nothing() -> None:
     run(main)
 
 
-@pytest.mark.usefixtures("only_with_hub")
+@pytest.mark.usefixtures("only_with_poller")
 def test_two_tasks_cannot_attend_to_one_socket() -> None:
     async def main() -> None:
-        hub = current_hub()
-        assert isinstance(hub, Hub)
-        assert current_hub() is hub
+        poller = current_poller()
+        assert isinstance(poller, Poller)
+        assert current_poller() is poller
         left, right = socket_pair()
         got: list[bytes] = []
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(hub.attend, left.fileno(), lambda: got.append(left.recv(10)))
+            nursery.start_soon(poller.run_reader, left.fileno(), lambda: got.append(left.recv(10)))
             await wait_all_tasks_blocked()
             with pytest.raises(FileExistsError):
-                await hub.attend(left.fileno(), lambda: None)
+                await poller.run_reader(left.fileno(), lambda: None)
             right.send(b"first's")
             await wait_all_tasks_blocked()
             assert got == [b"first's"]
-            hub.dismiss(left.fileno())
-            hub.dismiss(left.fileno())
+            poller.stop_reader(left.fileno())
+            poller.stop_reader(left.fileno())
         left.close()
         right.close()
 
@@ -439,7 +439,7 @@ def test_two_tasks_cannot_attend_to_one_socket() -> None:
 # ---- calls after reading
 
 
-@pytest.mark.usefixtures("only_with_hub")
+@pytest.mark.usefixtures("only_with_poller")
 def test_what_is_to_come_after_reading_comes_once_all_is_read() -> None:
     told: list[str] = []
 
@@ -447,10 +447,10 @@ def test_what_is_to_come_after_reading_comes_once_all_is_read() -> None:
         pairs = [link_pair() for _ in range(3)]
 
         def on_messages(messages: list[bytes]) -> None:
-            assert current_hub().after_reading(lambda: told.append("after"))
+            assert current_poller().after_reading(lambda: told.append("after"))
             told.append("read")
 
-        assert not current_hub().after_reading(lambda: told.append("never"))
+        assert not current_poller().after_reading(lambda: told.append("never"))
         async with aborting(*(link for pair in pairs for link in pair)), trio.open_nursery() as nursery:
             for server, _ in pairs:
                 nursery.start_soon(Served(server, on_messages).serve)
@@ -484,7 +484,7 @@ class Waits(trio.abc.Instrument):
 
 
 class Echo:
-    """A socket in the hub that sends each byte back, and its other end for a thread."""
+    """A socket in the poller that sends each byte back, and its other end for a thread."""
 
     def __init__(self) -> None:
         self.near, self.far = socket.socketpair()
@@ -505,10 +505,10 @@ class Echo:
             self.far.recv(1)
 
     async def attended(self) -> None:
-        hub = current_hub()
-        assert hub is not None
+        poller = current_poller()
+        assert poller is not None
         try:
-            await hub.attend(self.near.fileno(), self.serve)
+            await poller.run_reader(self.near.fileno(), self.serve)
         finally:
             self.near.close()
             self.far.close()
@@ -522,14 +522,14 @@ def lingering(
     *,
     is_held_back: bool = False,
 ) -> float:
-    """Run `body` beside an echo, in a hub that lingers for long. Return how many seconds it took."""
+    """Run `body` beside an echo, in a poller that lingers for long. Return how many seconds it took."""
     monkeypatch.setattr(poller_module, "LINGER_S", linger_s)
     monkeypatch.setattr(poller_module, "STINT_S", stint_s)
 
     async def main() -> None:
-        hub = current_hub()
-        assert hub is not None
-        hub.let_linger(unless=lambda: is_held_back)
+        poller = current_poller()
+        assert poller is not None
+        poller.let_linger(unless=lambda: is_held_back)
         echo = Echo()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(echo.attended)
@@ -541,21 +541,21 @@ def lingering(
     return time.monotonic() - began
 
 
-@pytest.mark.usefixtures("only_with_hub")
-def test_hub_takes_what_follows_closely_without_trio(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.usefixtures("only_with_poller")
+def test_poller_takes_what_follows_closely_without_trio(monkeypatch: pytest.MonkeyPatch) -> None:
     waits = Waits()
 
     async def body(echo: Echo) -> None:
         await waits.count_during(echo, 500)
 
-    # The thread's end does not kick the hub. The hub sees it only after a linger, so lingers are short here.
+    # The thread's end does not kick the poller. The poller sees it only after a linger, so lingers are short here.
     lingering(monkeypatch, body, linger_s=0.2)
     assert waits.count < 250
 
 
 @define(eq=False)
 class Looks:
-    """The hub's poll and its clock. The next message comes at look `there_at_look`, or else with the first sleep."""
+    """The poller's poll and its clock. The next message comes at look `there_at_look`, or else with the first sleep."""
 
     there_at_look: int
     look_s: float
@@ -573,7 +573,7 @@ class Looks:
         return [(7, 1)] if self.looks == self.there_at_look else []
 
 
-@pytest.mark.usefixtures("only_with_hub")
+@pytest.mark.usefixtures("only_with_poller")
 @pytest.mark.parametrize(
     ("there_at_look", "look_s", "wait_s", "count", "sleeps"),
     [
@@ -593,77 +593,77 @@ class Looks:
         "not found while another process has turns",
     ],
 )
-def test_hub_looks_before_it_sleeps(
+def test_poller_looks_before_it_sleeps(
     monkeypatch: pytest.MonkeyPatch, there_at_look: int, look_s: float, wait_s: float, count: int, sleeps: int
 ) -> None:
     looks = Looks(there_at_look, look_s)
-    hub = Hub()
-    hub._poll.close()
+    poller = Poller()
+    poller._poll.close()
     for _ in range(100):
-        hub.pace.found([(7, 1)])
-        hub.pace.waited(0.0001)
-    monkeypatch.setattr(hub, "_poll", looks)
+        poller.busy_poll.found([(7, 1)])
+        poller.busy_poll.waited(0.0001)
+    monkeypatch.setattr(poller, "_poll", looks)
     monkeypatch.setattr(poller_module, "monotonic", lambda: looks.now_s)
-    assert hub._wait(wait_s, 0.0) == [(7, 1)]
+    assert poller._wait(wait_s, 0.0) == [(7, 1)]
     assert looks.looks == pytest.approx(count, abs=1)
     assert len(looks.sleeps) == sleeps
-    assert hub.pace.is_close == (count > 1)
-    hub.pace.found([(8, 1)])
+    assert poller.busy_poll.is_close == (count > 1)
+    poller.busy_poll.found([(8, 1)])
     looks.looks = 0
-    hub._wait(wait_s, looks.now_s)
+    poller._wait(wait_s, looks.now_s)
     assert not looks.looks
 
 
-@pytest.mark.usefixtures("only_with_hub")
-def test_hub_does_not_look_while_a_thread_wants_the_interpreter(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.usefixtures("only_with_poller")
+def test_poller_does_not_look_while_a_thread_wants_the_interpreter(monkeypatch: pytest.MonkeyPatch) -> None:
     looks = Looks(1, look_s=0.00001)
-    hub = Hub()
-    hub._poll.close()
-    monkeypatch.setattr(hub, "_poll", looks)
+    poller = Poller()
+    poller._poll.close()
+    monkeypatch.setattr(poller, "_poll", looks)
     monkeypatch.setattr(poller_module, "monotonic", lambda: looks.now_s)
-    hub.pace.is_close = True
-    hub.jobs_elsewhere = 1
-    hub._wait(0.002, 0.0)
+    poller.busy_poll.is_close = True
+    poller.thread_jobs = 1
+    poller._wait(0.002, 0.0)
     assert (looks.looks, looks.sleeps) == (0, [0.002])
-    hub.jobs_elsewhere = 0
-    hub._wait(0.002, looks.now_s)
+    poller.thread_jobs = 0
+    poller._wait(0.002, looks.now_s)
     assert (looks.looks, looks.sleeps) == (1, [0.002])
 
 
-@pytest.mark.usefixtures("only_with_hub")
-def test_hub_learns_how_long_messages_take_to_come(monkeypatch: pytest.MonkeyPatch) -> None:
-    hub = Hub()
-    hub._poll.close()
+@pytest.mark.usefixtures("only_with_poller")
+def test_poller_learns_how_long_messages_take_to_come(monkeypatch: pytest.MonkeyPatch) -> None:
+    poller = Poller()
+    poller._poll.close()
     looks = Looks(1000, look_s=0.0002)
-    monkeypatch.setattr(hub, "_poll", looks)
+    monkeypatch.setattr(poller, "_poll", looks)
     monkeypatch.setattr(poller_module, "monotonic", lambda: looks.now_s)
 
     def wait(count: int, wait_s: float) -> None:
         for _ in range(count):
             looks.there_at_look = looks.looks + 1
-            hub.pace.found([(7, 1)])
-            hub._wait(wait_s, looks.now_s)
+            poller.busy_poll.found([(7, 1)])
+            poller._wait(wait_s, looks.now_s)
 
     wait(100, 0.0001)
-    assert hub.pace.is_close
+    assert poller.busy_poll.is_close
     # A look still finds each message, but after a longer time.
     looks.look_s = 0.0009
     wait(20, 0.001)
-    assert not hub.pace.is_close
+    assert not poller.busy_poll.is_close
     looks.look_s = 0.0001
     wait(20, 0.0001)
-    assert hub.pace.is_close
+    assert poller.busy_poll.is_close
 
 
-@pytest.mark.usefixtures("only_with_hub")
-def test_lingering_hub_looks_for_what_follows_closely(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.usefixtures("only_with_poller")
+def test_lingering_poller_looks_for_what_follows_closely(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(busy_poll, "BUSY_POLL_S", 10.0)
     is_close: list[bool] = []
 
     async def body(echo: Echo) -> None:
-        hub = current_hub()
-        assert hub is not None
-        echo.on_served = lambda _: is_close.append(hub.pace.is_close)
+        poller = current_poller()
+        assert poller is not None
+        echo.on_served = lambda _: is_close.append(poller.busy_poll.is_close)
         await trio.to_thread.run_sync(echo.play, 50)
 
     lingering(monkeypatch, body, linger_s=0.2)
@@ -671,19 +671,19 @@ def test_lingering_hub_looks_for_what_follows_closely(monkeypatch: pytest.Monkey
     assert is_close[-1]
 
 
-@pytest.mark.usefixtures("only_with_hub")
+@pytest.mark.usefixtures("only_with_poller")
 def test_what_is_sent_in_a_lone_exchange_lets_its_receiver_go_on(monkeypatch: pytest.MonkeyPatch) -> None:
     yields: list[None] = []
     monkeypatch.setattr(os, "sched_yield", lambda: yields.append(None))
 
     async def main() -> None:
         server, client = link_pair()
-        hub = current_hub()
-        assert hub is not None
+        poller = current_poller()
+        assert poller is not None
         async with aborting(server, client):
             client.send(b"message")
             assert not yields
-            hub.pace.is_close = True
+            poller.busy_poll.is_close = True
             client.send(b"message")
             assert len(yields) == 1
             # The socket does not take all of this at once, so the sender does not yield.
@@ -693,8 +693,8 @@ def test_what_is_sent_in_a_lone_exchange_lets_its_receiver_go_on(monkeypatch: py
     run(main)
 
 
-@pytest.mark.usefixtures("only_with_hub")
-def test_hub_goes_back_to_trio_while_a_task_is_about_to_run_there(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.usefixtures("only_with_poller")
+def test_poller_goes_back_to_trio_while_a_task_is_about_to_run_there(monkeypatch: pytest.MonkeyPatch) -> None:
     """Trio's statistics leave out the tasks that will still run in the current pass."""
     waits = Waits()
 
@@ -705,8 +705,8 @@ def test_hub_goes_back_to_trio_while_a_task_is_about_to_run_there(monkeypatch: p
     assert waits.count >= 500
 
 
-@pytest.mark.usefixtures("only_with_hub")
-def test_hub_that_was_not_told_to_linger_goes_back_to_trio() -> None:
+@pytest.mark.usefixtures("only_with_poller")
+def test_poller_that_was_not_told_to_linger_goes_back_to_trio() -> None:
     waits = Waits()
 
     async def main() -> None:
@@ -721,15 +721,15 @@ def test_hub_that_was_not_told_to_linger_goes_back_to_trio() -> None:
     assert waits.count >= 100
 
 
-@pytest.mark.usefixtures("only_with_hub")
-def test_lingering_hub_sees_what_a_thread_tells_the_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.usefixtures("only_with_poller")
+def test_lingering_poller_sees_what_a_thread_tells_the_loop(monkeypatch: pytest.MonkeyPatch) -> None:
     async def body(echo: Echo) -> None:
         done = trio.Event()
         worker = ThreadWorker("test")
 
         def play() -> None:
             echo.play(10)
-            # By then, the hub usually waits again. If it does not yet, it sees the end of this job before it waits.
+            # By then, the poller usually waits again. If it does not yet, it sees the end of this job before it waits.
             time.sleep(0.02)
 
         worker.submit(play, lambda _: done.set())
@@ -739,8 +739,8 @@ def test_lingering_hub_sees_what_a_thread_tells_the_loop(monkeypatch: pytest.Mon
     assert lingering(monkeypatch, body) < 10
 
 
-@pytest.mark.usefixtures("only_with_hub")
-def test_lingering_hub_lets_tasks_run_that_it_woke(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.usefixtures("only_with_poller")
+def test_lingering_poller_lets_tasks_run_that_it_woke(monkeypatch: pytest.MonkeyPatch) -> None:
     async def body(echo: Echo) -> None:
         woken = trio.Event()
         echo.on_served = lambda served: woken.set() if served == 10 else None
@@ -752,8 +752,8 @@ def test_lingering_hub_lets_tasks_run_that_it_woke(monkeypatch: pytest.MonkeyPat
     assert lingering(monkeypatch, body) < 10
 
 
-@pytest.mark.usefixtures("only_with_hub")
-def test_lingering_hub_keeps_to_deadlines(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.usefixtures("only_with_poller")
+def test_lingering_poller_keeps_to_deadlines(monkeypatch: pytest.MonkeyPatch) -> None:
     async def body(echo: Echo) -> None:
         player = threading.Thread(target=echo.play, args=(10,))
         player.start()
@@ -763,13 +763,13 @@ def test_lingering_hub_keeps_to_deadlines(monkeypatch: pytest.MonkeyPatch) -> No
     assert lingering(monkeypatch, body) < 10
 
 
-@pytest.mark.usefixtures("only_with_hub")
-def test_lingering_hub_asks_trio_now_and_then_what_else_there_is(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.usefixtures("only_with_poller")
+def test_lingering_poller_asks_trio_now_and_then_what_else_there_is(monkeypatch: pytest.MonkeyPatch) -> None:
     async def body(echo: Echo) -> None:
         mine, other = socket.socketpair()
         is_over, ended = threading.Event(), trio.Event()
-        token, hub = trio.lowlevel.current_trio_token(), current_hub()
-        assert hub is not None
+        token, poller = trio.lowlevel.current_trio_token(), current_poller()
+        assert poller is not None
 
         def play() -> None:
             echo.play(10)
@@ -777,7 +777,7 @@ def test_lingering_hub_asks_trio_now_and_then_what_else_there_is(monkeypatch: py
             while not is_over.is_set():
                 echo.play(1)
             token.run_sync_soon(ended.set)
-            hub.kick()
+            poller.kick()
 
         player = threading.Thread(target=play)
         player.start()

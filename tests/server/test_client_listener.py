@@ -19,8 +19,8 @@ from coord.limits import SEND_BUFFER_HIGH_BYTES
 from coord.observe.log import RecordingLog
 from coord.observe.metrics import Metrics
 from coord.protocol.ops import Method
-from coord.runtime.poller import Hub
-from coord.server.client_listener import Gateway
+from coord.runtime.poller import Poller
+from coord.server.client_listener import ClientListener
 from coord.transport.link import Link, LinkClosed, LinkFailed
 from coord.transport.websocket.trio_handshake import open_link
 
@@ -39,7 +39,7 @@ class Served:
         self.node = FakeNode()
         self.log = RecordingLog()
         self.metrics = Metrics()
-        self.gateway = Gateway(self.node, self.log, self.metrics)
+        self.gateway = ClientListener(self.node, self.log, self.metrics)
         [self.url] = self.gateway.listen([Url("127.0.0.1", 0)])
 
     async def connect(self) -> Link:
@@ -214,11 +214,11 @@ def test_a_connection_that_the_kernel_has_no_room_for_is_turned_away(monkeypatch
         async with served() as made, await made.connect() as first:
             await first.recv()
 
-            async def refuse(hub: Hub, fd: int, on_readable: object) -> None:
+            async def refuse(poller: Poller, fd: int, on_readable: object) -> None:
                 raise OSError(errno.ENOSPC, "No space left on device")
 
             with monkeypatch.context() as patch:
-                patch.setattr(Hub, "attend", refuse)
+                patch.setattr(Poller, "run_reader", refuse)
                 answer = b""
                 async with await made.raw(HANDSHAKE) as stream:
                     while part := await stream.receive_some():
@@ -288,7 +288,7 @@ def test_orderly_end() -> None:
 def test_address_that_cannot_be_listened_on() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         url = Url("127.0.0.1", taken.getsockname()[1])
-        gateway = Gateway(FakeNode(), RecordingLog(), Metrics())
+        gateway = ClientListener(FakeNode(), RecordingLog(), Metrics())
         with pytest.raises(ConfigError, match=f"cannot listen on {url}: Address already in use"):
             gateway.listen([Url("127.0.0.1", 0), url])
         assert gateway._listeners.urls == []

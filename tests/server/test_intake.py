@@ -27,7 +27,7 @@ from coord.protocol.peer.frames import check_call, decode_frame, encode_frame
 from coord.protocol.peer.messages import Call, PeerMessage
 from coord.protocol.server_protocol import Refused, decode_message
 from coord.server.connection import Connection
-from coord.transport.intake import LARGE_MESSAGE_BYTES, Steps, take_in_turns
+from coord.transport.intake import LARGE_MESSAGE_BYTES, Steps, read_in_turns
 from coord.transport.link import CLOSE_TOO_BIG, LinkClosed
 from coord.transport.memory import MemoryWire
 from coord.transport.websocket.trio_handshake import open_link
@@ -85,7 +85,7 @@ def test_flooded_links_take_their_turns_one_at_a_time() -> None:
     async def main() -> None:
         async with trio.open_nursery() as nursery:
             for wire in [MemoryWire() for _ in range(20)]:
-                nursery.start_soon(take_in_turns, wire.server, steps, lambda: None)
+                nursery.start_soon(read_in_turns, wire.server, steps, lambda: None)
                 wire.client.send(bytes(SHORT_MESSAGE_BYTES + 1))
             while (before := len(done)) < 20:
                 await trio.lowlevel.checkpoint()
@@ -112,7 +112,7 @@ def test_large_messages_are_decoded_one_after_the_other_and_hold_up_no_others() 
     async def main() -> None:
         async with trio.open_nursery() as nursery:
             for name, wire in enumerate([MemoryWire() for _ in range(5)]):
-                nursery.start_soon(take_in_turns, wire.server, steps, lambda: None)
+                nursery.start_soon(read_in_turns, wire.server, steps, lambda: None)
                 wire.client.send(bytes([name]))
             while len(order) < 4 * 51 + 4:
                 await trio.lowlevel.checkpoint()

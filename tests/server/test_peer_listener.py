@@ -19,7 +19,7 @@ from coord.limits import PEER_FRAME_BYTES_MAX
 from coord.observe.log import RecordingLog
 from coord.protocol.ops import PEER_SUBPROTOCOL, SUBPROTOCOL
 from coord.protocol.peer.messages import Append
-from coord.server.peer_listener import PeerGateway, SocketNetwork
+from coord.server.peer_listener import PeerListener, SocketNetwork
 from coord.testing.sim.network import SimNetwork
 from coord.transport.link import LinkFailed
 from coord.transport.websocket.trio_handshake import open_link
@@ -35,7 +35,7 @@ class Member:
         self.rig = Rig(place, number, boot)
         self.rig.peers.network = SocketNetwork()
         self.log = RecordingLog()
-        self.gateway = PeerGateway(self.rig.peers, self.log, ())
+        self.gateway = PeerListener(self.rig.peers, self.log, ())
         self.scope = trio.CancelScope()
         [self.url] = self.gateway.listen([Url("127.0.0.1", 0)])
 
@@ -203,6 +203,6 @@ def test_port_that_is_taken() -> None:
     async def main() -> None:
         async with members(1) as (one,):
             with pytest.raises(ConfigError, match="cannot listen on"):
-                PeerGateway(one.rig.peers, one.log, ()).listen([one.url])
+                PeerListener(one.rig.peers, one.log, ()).listen([one.url])
 
     trio.run(main)

@@ -13,7 +13,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from coord.transport.link import Link
 from coord.transport.timer import TICK_S
-from coord.transport.websocket.link import SocketLink
+from coord.transport.websocket.link import WebSocketLink
 
 MASK = b"\x01\x02\x03\x04"
 CONT, TEXT, BINARY, CLOSE, PING, PONG = 0, 1, 2, 8, 9, 10
@@ -26,17 +26,17 @@ def socket_pair() -> tuple[socket.socket, socket.socket]:
     return left, right
 
 
-def link_pair(**options: Any) -> tuple[SocketLink, SocketLink]:
+def link_pair(**options: Any) -> tuple[WebSocketLink, WebSocketLink]:
     """The server's and the client's end of a link."""
     left, right = socket_pair()
-    server = SocketLink(left, is_client=False, subprotocol="test", **options)
-    return server, SocketLink(right, is_client=True, subprotocol="test", **options)
+    server = WebSocketLink(left, is_client=False, subprotocol="test", **options)
+    return server, WebSocketLink(right, is_client=True, subprotocol="test", **options)
 
 
-def server_and_raw(**options: Any) -> tuple[SocketLink, socket.socket]:
+def server_and_raw(**options: Any) -> tuple[WebSocketLink, socket.socket]:
     """The server's end of a link, and a raw socket at the client's end."""
     left, right = socket_pair()
-    return SocketLink(left, is_client=False, subprotocol="test", **options), right
+    return WebSocketLink(left, is_client=False, subprotocol="test", **options), right
 
 
 def frame(opcode: int, payload: bytes, *, fin: bool = True, masked: bool = True, rsv: int = 0) -> bytes:

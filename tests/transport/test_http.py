@@ -1,4 +1,4 @@
-"""`Door`: which connections it admits, how it answers the others, and its time limits."""
+"""`Router`: which connections it admits, how it answers the others, and its time limits."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from websockets.utils import accept_key
 
 from coord.limits import HANDSHAKE_TIMEOUT_S, HTTP_HEAD_BYTES_MAX
-from coord.transport.http import Door, HttpRequest, HttpResponse
+from coord.transport.http import HttpRequest, HttpResponse, Router
 
 from .helpers import BINARY, cancelled_at, frame, receive_all, run, socket_pair
 
@@ -48,7 +48,7 @@ def answer(request: HttpRequest) -> HttpResponse:
     return HttpResponse(200, text.encode(), headers=(("X-Coord", "yes"),))
 
 
-class Visit:
+class ClientGroup:
     """One connection to a door: the last reply, whether it was admitted, and the refusals that the door reported."""
 
     def __init__(self) -> None:
@@ -74,13 +74,13 @@ async def tcp_pair() -> AsyncIterator[tuple[socket.socket, socket.socket]]:
 
 async def visit(
     data: bytes, *, hosts: tuple[str, ...] = ("n1.example",), origins: frozenset[str] = frozenset()
-) -> Visit:
-    seen = Visit()
+) -> ClientGroup:
+    seen = ClientGroup()
 
     def on_refused(peer: str, status: int, reason: str) -> None:
         seen.refused.append((status, reason))
 
-    door = Door("coord.v1", answer, hosts=hosts, origins=origins, on_refused=on_refused)
+    door = Router("coord.v1", answer, hosts=hosts, origins=origins, on_refused=on_refused)
     async with tcp_pair() as (server, client), trio.open_nursery() as nursery:
 
         async def serve() -> None:
@@ -96,8 +96,8 @@ async def visit(
     return seen
 
 
-def one(data: bytes, **options: object) -> Visit:
-    got: list[Visit] = []
+def one(data: bytes, **options: object) -> ClientGroup:
+    got: list[ClientGroup] = []
 
     async def main() -> None:
         got.append(await visit(data, **options))  # type: ignore[arg-type]
@@ -189,7 +189,7 @@ def test_refusals_say_what_to_do(data: bytes, status: int, part: bytes) -> None:
 
 def test_message_that_comes_with_the_handshake_is_not_lost() -> None:
     async def main() -> None:
-        door = Door("coord.v1", answer, hosts=())
+        door = Router("coord.v1", answer, hosts=())
         async with tcp_pair() as (server, client):
             client.send(head() + frame(BINARY, b"early"))
             link = await door.admit(server)
@@ -297,7 +297,7 @@ TAIL = b"Connection: close\r\nX-Content-Type-Options: nosniff\r\nX-Coord: yes\r\
 def test_client_that_leaves_without_a_word_is_no_event() -> None:
     async def main() -> None:
         refused: list[object] = []
-        door = Door("coord.v1", answer, hosts=(), on_refused=lambda *what: refused.append(what))
+        door = Router("coord.v1", answer, hosts=(), on_refused=lambda *what: refused.append(what))
         async with tcp_pair() as (server, client):
             client.close()
             assert await door.admit(server) is None
@@ -313,7 +313,7 @@ def test_slow_handshake_is_given_up(data: bytes) -> None:
 
     async def main() -> None:
         refused: list[int] = []
-        door = Door("coord.v1", answer, hosts=(), on_refused=lambda peer, status, _: refused.append(status))
+        door = Router("coord.v1", answer, hosts=(), on_refused=lambda peer, status, _: refused.append(status))
         server, client = socket_pair()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(door.admit, server)
@@ -349,7 +349,7 @@ def test_handshakes_that_differ_only_in_their_keys_get_their_own_answers(more: b
 
 def test_admitting_cancelled_at_any_step_leaks_nothing() -> None:
     async def main() -> None:
-        door = Door("coord.v1", answer, hosts=())
+        door = Router("coord.v1", answer, hosts=())
         outcomes = []
         for step in range(1, 25):
             async with tcp_pair() as (server, client):
@@ -394,7 +394,7 @@ def test_a_client_that_hangs_up_after_its_refusal_is_refused_once() -> None:
             raise OSError(errno.ENOTCONN, "Transport endpoint is not connected")
 
     told: list[str] = []
-    door = Door("x", lambda _: HttpResponse(200, b""), (), on_refused=lambda peer, status, why: told.append(why))
+    door = Router("x", lambda _: HttpResponse(200, b""), (), on_refused=lambda peer, status, why: told.append(why))
     door.is_plain_taken = False
     ours, theirs = socket.socketpair()
     with theirs, HungUp(fileno=ours.detach()) as sock:

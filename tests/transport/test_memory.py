@@ -6,7 +6,7 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from coord.transport.link import LinkClosed, LinkEnd, Patience
+from coord.transport.link import LinkClosed, LinkEnd, PingTimeouts
 from coord.transport.memory import WINDOW_BYTES, MemoryLink, MemoryWire
 
 from .helpers import cancelled_at, run
@@ -139,7 +139,7 @@ def test_receiving_cancelled_at_any_step_loses_nothing() -> None:
 
 def test_end_that_hears_nothing_pings_and_gives_up() -> None:
     async def main() -> None:
-        wire = MemoryWire(patience=Patience(1.0, 3.0))
+        wire = MemoryWire(ping_timeouts=PingTimeouts(1.0, 3.0))
         async with trio.open_nursery() as nursery:
             ends: dict[str, tuple[LinkEnd, float]] = {}
 
@@ -165,7 +165,7 @@ def test_end_that_hears_nothing_pings_and_gives_up() -> None:
 
 def test_end_that_nobody_reads_answers_no_pings() -> None:
     async def main() -> None:
-        wire = MemoryWire(patience=Patience(1.0, 3.0))
+        wire = MemoryWire(ping_timeouts=PingTimeouts(1.0, 3.0))
         with pytest.raises(LinkClosed) as ended:
             await wire.client.recv_many()
         assert ended.value.end is LinkEnd.SILENT

@@ -11,7 +11,7 @@ from typing import Final
 from attrs import define, field, frozen
 
 from coord.client.log import LOG
-from coord.transport.resolver import is_looked_up
+from coord.transport.resolver import is_resolving
 
 PORT_DEFAULT: Final = 7379
 ENDPOINTS_DEFAULT: Final = f"127.0.0.1:{PORT_DEFAULT}"
@@ -209,6 +209,6 @@ class Rotation:
 
     def _why(self, endpoint: Endpoint) -> str:
         why = self.failures.get(endpoint, "not tried yet")
-        if why == _NO_ANSWER and is_looked_up(endpoint.host, endpoint.port):
+        if why == _NO_ANSWER and is_resolving(endpoint.host, endpoint.port):
             return f"{why} from the name server"
         return why

@@ -148,7 +148,7 @@ class Reconnector:
             link = await self.dial(endpoint, timeout)
         except LinkFailed as error:
             rotation.failed(endpoint, str(error).removeprefix(f"{endpoint}: "), is_standby=is_standby)
-            if error.is_mistrust or error.status == _FORBIDDEN:
+            if error.is_certificate_error or error.status == _FORBIDDEN:
                 self._mistrusted(endpoint)
             return False
         is_kept = False

@@ -127,7 +127,7 @@ class JsonServer:
         except RefusedError as error:
             page = error.response
         if page is not None:
-            # As in `http.Door`: a health check that met a connection just being closed would take the node for dead.
+            # As in `http.Router`: a health check that met a connection just being closed would take the node for dead.
             self._respond(page.status, page.body, page.content_type, (*page.headers, ("Connection", "close")))
             return
         self._origin = request.headers.get("origin", "")
@@ -232,7 +232,7 @@ class JsonServer:
     def tick(self) -> None:
         """See `Http2Server`."""
 
-    def take(self, with_waiting: bool = True) -> list[bytes]:
+    def data_to_send(self, with_waiting: bool = True) -> list[bytes]:
         """See `Http2Server`."""
         out, self._out, self._out_bytes = self._out, [], 0
         return [b"".join(out)] if out else []

@@ -9,12 +9,12 @@ from typing import Final
 from coord.limits import HTTP_IDLE_S, SEND_BUFFER_HARD_BYTES
 from coord.transport.http import HttpRequest, HttpResponse
 from coord.transport.http2.frames import PING, frame
-from coord.transport.link import CLIENT_PATIENCE, Patience
+from coord.transport.link import CLIENT_PING_TIMEOUTS, PingTimeouts
 from coord.transport.socket_stream import SocketStream
 
 _PING: Final = frame(PING, 0, 0, bytes(8))
 """Clients answer it automatically."""
-_NO_PING: Final = Patience(HTTP_IDLE_S, HTTP_IDLE_S)
+_NO_PING: Final = PingTimeouts(HTTP_IDLE_S, HTTP_IDLE_S)
 _KEEP_ALIVE: Final = {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 3}
 """Two times in seconds, and a number of probes. A system without these options uses its own values."""
 
@@ -28,10 +28,14 @@ class ByteLink(SocketStream):
     __slots__ = ("each_tick",)
 
     def __init__(
-        self, sock: socket.socket, received: bytes = b"", protocol: str = "h2", patience: Patience = CLIENT_PATIENCE
+        self,
+        sock: socket.socket,
+        received: bytes = b"",
+        protocol: str = "h2",
+        ping_timeouts: PingTimeouts = CLIENT_PING_TIMEOUTS,
     ) -> None:
         self.each_tick: Callable[[], None] = lambda: None
-        super().__init__(sock, protocol, SEND_BUFFER_HARD_BYTES, patience)
+        super().__init__(sock, protocol, SEND_BUFFER_HARD_BYTES, ping_timeouts)
         if received:
             self._feed(received)
 
@@ -48,7 +52,7 @@ class ByteLink(SocketStream):
     def _feed(self, data: bytes) -> None:
         self._inbox.append(data)
 
-    def _say_goodbye(self, code: int, reason: str) -> None:
+    def _send_close(self, code: int, reason: str) -> None:
         """HTTP has its own way to end a connection."""
 
     def _ping(self) -> None:

@@ -10,7 +10,7 @@ from coord.codec import decode_trusted
 from coord.errors import ApiError
 from coord.limits import KIB
 from coord.mvcc.auth.store import ANONYMOUS, Login
-from coord.node.clients.sink import Conversation
+from coord.node.clients.sink import ClientSink
 from coord.node.ports import NodePort
 from coord.node.reads.views import SlicedSink, View
 from coord.observe.metrics import Metrics
@@ -51,7 +51,7 @@ class ThenInSlices(ABC):
         """Take a view or an encoded reply. Return False if the reply is to be decoded after all."""
 
 
-class Requester(Conversation, SlicedSink):
+class Requester(ClientSink, SlicedSink):
     """Collects writes, and sends them together. Call `send_writes` after the last `request`.
 
     `notified` gets the notifications of watches that were created here.
@@ -81,12 +81,12 @@ class Requester(Conversation, SlicedSink):
         if code in _WRITES:
             self._writes.append((request_id, [0, code, None, arguments]))
         else:
-            self.take_requests([(request_id, code, 0, arguments)])
+            self.submit_requests([(request_id, code, 0, arguments)])
         return request_id
 
     def cancel(self, request_id: int) -> None:
         """Tell the node that nobody waits for an answer any more. It still gives one, perhaps an error."""
-        self.take_requests([(0, int(Method.CANCEL), 0, [request_id])])
+        self.submit_requests([(0, int(Method.CANCEL), 0, [request_id])])
 
     def send_writes(self) -> None:
         """Pass the collected writes to the node. They share one entry of the log."""
@@ -97,7 +97,7 @@ class Requester(Conversation, SlicedSink):
             if last - first + 1 == len(ids):
                 ids = IdRun(range(first, last + 1), 0)
             body = encode_body([write for _, write in writes])
-            self.take_writes(0, 0, ids, body, decode_trusted(body))
+            self.submit_writes(0, 0, ids, body, decode_trusted(body))
 
     def reply(self, reply: bytes) -> None:
         """See `Sink`."""

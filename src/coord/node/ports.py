@@ -49,7 +49,7 @@ class Sink(Protocol):
         """Tell whether so much waits to be sent that watches should use history."""
 
 
-class Guest(Protocol):
+class ConnectedClient(Protocol):
     """A connection of a client."""
 
     program: str
@@ -125,7 +125,7 @@ class NodePort(Protocol):
     def request(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
         """Take any other request. One reply follows, except for CANCEL."""
 
-    def recognize(self, token: str, address: str) -> Login:
+    def verify_token(self, token: str, address: str) -> Login:
         """Return whom a token belongs to. Raises `ApiError`."""
 
     def forget(self, sink: Sink) -> None:

@@ -25,7 +25,7 @@ DISPLACED_S: Final = 0.001
 SHARED_S: Final = 0.00003
 """If one look takes this long, another process had a turn on this processor."""
 SHARED_LOOKS: Final = 1
-"""After more such looks the hub sleeps. A process that never sleeps stays on its processor, even if others are idle,
+"""After more such looks the poller sleeps. A process that never sleeps stays on its processor, even if others are idle,
 and so does the next one that is woken there."""
 DISPLACED_GAP_S: Final = 1.0
 """Counts as the time to the next message after such a case. Busy polling ends, and is tried again some fifty messages
@@ -34,7 +34,7 @@ SHARE: Final = 1 / 8
 """The weight of the last time in the average time between messages."""
 
 
-class Pace:
+class BusyPoll:
     """Knows which sockets were read last, and the time between messages."""
 
     __slots__ = ("_gap_s", "_last", "_last_but_one", "_lone", "is_close")

@@ -67,25 +67,25 @@ class ParkingLot(Protocol):
         """Wake all waiting tasks."""
 
 
-class Pace(Protocol):
+class BusyPoll(Protocol):
     """The rate of messages."""
 
     def sent(self) -> None:
         """Note that something was sent."""
 
 
-class Attendance(Protocol):
+class Poller(Protocol):
     """Handles events of sockets with plain function calls."""
 
     @property
-    def pace(self) -> Pace:
+    def busy_poll(self) -> BusyPoll:
         """The rate of messages here."""
 
-    async def attend(self, fd: int, on_readable: Callable[[], None]) -> None:
-        """Call `on_readable` whenever the socket is readable or broken, until `dismiss`. Raises what it raises."""
+    async def run_reader(self, fd: int, on_readable: Callable[[], None]) -> None:
+        """Call `on_readable` whenever the socket is readable or broken, until `stop_reader`. Raises what it raises."""
 
-    def dismiss(self, fd: int) -> None:
-        """End `attend` for this socket, if it is running. Call this before closing the socket."""
+    def stop_reader(self, fd: int) -> None:
+        """End `run_reader` for this socket, if it is running. Call this before closing the socket."""
 
 
 class Lock(Protocol):
@@ -133,14 +133,14 @@ class Loop:
     wait, or `stays` to go on waiting."""
     wake: Callable[[Any], None]
     """Wakes a task that waits in `wait`."""
-    gone: object
-    stays: object
+    abort_succeeded: object
+    abort_failed: object
     spawn: Callable[..., object]
     """Starts a task that runs until the event loop ends. It takes a `name`."""
     wait_readable: Callable[[int], Awaitable[object]]
     wait_writable: Callable[[int], Awaitable[object]]
     notify_closing: Callable[[int], None]
-    attendance: Callable[[], Attendance | None]
+    poller: Callable[[], Poller | None]
     """Returns what reads the sockets of links, or None if the system has no `epoll` for it."""
     cancelled: type[BaseException]
     closed: type[Exception]

@@ -9,7 +9,7 @@ import trio
 from trio.lowlevel import Abort
 
 from coord.runtime.loop import Loop
-from coord.runtime.poller import current_hub
+from coord.runtime.poller import current_poller
 
 
 class _Nothing:
@@ -49,13 +49,13 @@ TRIO: Final = Loop(
     wait=trio.lowlevel.wait_task_rescheduled,
     # Without a frame of Python: a busy client wakes a task for each call.
     wake=partial(trio.lowlevel.reschedule, next_send=_NOTHING),  # type: ignore[arg-type]  # Trio only unwraps it
-    gone=Abort.SUCCEEDED,
-    stays=Abort.FAILED,
+    abort_succeeded=Abort.SUCCEEDED,
+    abort_failed=Abort.FAILED,
     spawn=trio.lowlevel.spawn_system_task,
     wait_readable=trio.lowlevel.wait_readable,
     wait_writable=trio.lowlevel.wait_writable,
     notify_closing=trio.lowlevel.notify_closing,
-    attendance=current_hub,
+    poller=current_poller,
     cancelled=trio.Cancelled,
     closed=trio.ClosedResourceError,
     busy=trio.BusyResourceError,

@@ -1,7 +1,7 @@
 """Reads the sockets of all links in one Trio task.
 
 If each socket had its own task, every message would cost a step of that task and a system call to register the socket
-again. Here, all sockets stay registered in the hub's own `epoll`. Trio waits only for that, and messages are handled by
+again. Here, all sockets stay registered in the poller's own `epoll`. Trio waits only for that, and messages are handled by
 plain function calls.
 """
 
@@ -16,7 +16,7 @@ from typing import Final
 import trio
 from attrs import define
 
-from coord.runtime.busy_poll import BUSY_POLL_S, DISPLACED_S, SHARED_LOOKS, SHARED_S, Pace
+from coord.runtime.busy_poll import BUSY_POLL_S, DISPLACED_S, SHARED_LOOKS, SHARED_S, BusyPoll
 
 SOCKETS_PER_PASS: Final = 128
 """How many sockets are read before other tasks run. Next time, the kernel reports the others first."""
@@ -24,7 +24,7 @@ TASKS_AT_ONCE: Final = 64
 """If this many tasks were woken, they run before more is read. Their messages are then sent earlier, and the other side
 can work meanwhile."""
 LINGER_S: Final = 0.002
-"""How long the hub waits by itself for the next message, if the last one did not take longer."""
+"""How long the poller waits by itself for the next message, if the last one did not take longer."""
 STINT_S: Final = 0.01
 """The longest time without returning to Trio."""
 
@@ -38,7 +38,7 @@ class _Place:
     error: BaseException | None = None
 
 
-class Hub:
+class Poller:
     """Handles the events of all attended sockets."""
 
     __slots__ = (
@@ -51,8 +51,8 @@ class Hub:
         "_must_not_linger",
         "_places",
         "_poll",
-        "jobs_elsewhere",
-        "pace",
+        "thread_jobs",
+        "busy_poll",
     )
 
     def __init__(self) -> None:
@@ -64,14 +64,14 @@ class Hub:
         self._is_lingering = False
         self._found_at = 0.0
         self._kicks = -1
-        self.jobs_elsewhere = 0
+        self.thread_jobs = 0
         """How many jobs run on threads for this thread."""
-        self.pace = Pace()
+        self.busy_poll = BusyPoll()
         """The rate of messages, for lingering."""
         self._left: list[tuple[int, int]] = []
 
-    async def attend(self, fd: int, on_readable: Callable[[], None]) -> None:
-        """Call `on_readable` whenever the socket is readable or broken, until `dismiss`.
+    async def run_reader(self, fd: int, on_readable: Callable[[], None]) -> None:
+        """Call `on_readable` whenever the socket is readable or broken, until `stop_reader`.
 
         If it raises an error, this call ends and raises it too. Other sockets are not affected.
         """
@@ -88,8 +88,8 @@ class Hub:
             if place.error is not None:
                 raise place.error
 
-    def dismiss(self, fd: int) -> None:
-        """End `attend` for this socket, if it is running.
+    def stop_reader(self, fd: int) -> None:
+        """End `run_reader` for this socket, if it is running.
 
         Call this before closing the socket. Its number can be reused at once, and a forked process can keep the socket
         in the `epoll`.
@@ -114,7 +114,7 @@ class Hub:
         return self._is_reading
 
     async def run(self) -> None:
-        """The hub's task."""
+        """The poller's task."""
         poll = self._poll
         try:
             while True:
@@ -123,7 +123,7 @@ class Hub:
                 found = self._left or poll.poll(0, SOCKETS_PER_PASS)
                 ends = monotonic() + STINT_S
                 while found:
-                    self.pace.found(found)
+                    self.busy_poll.found(found)
                     self._left = self._read(found)
                     found = self._linger(ends)
         finally:
@@ -150,7 +150,7 @@ class Hub:
                 except BaseException as error:
                     place.error = error
                     if places.get(fd) is place:
-                        self.dismiss(fd)
+                        self.stop_reader(fd)
             # This check costs as much as a message. So it is done only after 1, 2, 4, 8, … messages.
             if wakes_tasks and not count & (count - 1) and count < len(found) and _many_are_woken():
                 left = found[count:]
@@ -164,7 +164,7 @@ class Hub:
     # ---- waiting without Trio
 
     def let_linger(self, unless: Callable[[], bool]) -> None:
-        """Let the hub wait in its own poll for the next message, while there is nothing else to do.
+        """Let the poller wait in its own poll for the next message, while there is nothing else to do.
 
         This is for programs such as a node, where other things that Trio waits for may be `LINGER_S` late. Other
         threads must call `kick` after `run_sync_soon`. `unless` returns True if a task must run now, because Trio's
@@ -175,7 +175,7 @@ class Hub:
         self._poll.register(self._kicks, select.EPOLLIN)
 
     def kick(self) -> None:
-        """Make the hub notice a call of `run_sync_soon`. Any thread may call this."""
+        """Make the poller notice a call of `run_sync_soon`. Any thread may call this."""
         if self._is_lingering:
             os.eventfd_write(self._kicks, 1)
 
@@ -198,24 +198,24 @@ class Hub:
         return found
 
     def _wait(self, wait_s: float, began: float) -> list[tuple[int, int]]:
-        poll, pace = self._poll.poll, self.pace
+        poll, busy_poll = self._poll.poll, self.busy_poll
         now, shared = began, 0
         # A worker thread of this process needs the interpreter when it is done. It then calls `kick`.
-        while pace.is_close and not self.jobs_elsewhere and now - began < min(wait_s, BUSY_POLL_S):
+        while busy_poll.is_close and not self.thread_jobs and now - began < min(wait_s, BUSY_POLL_S):
             found = poll(0, SOCKETS_PER_PASS)
             before, now = now, monotonic()
             if found:
-                pace.waited(now - began)
+                busy_poll.waited(now - began)
                 return found
             shared += now - before > SHARED_S
             if now - before > DISPLACED_S:
-                pace.displaced()
+                busy_poll.displaced()
             elif shared > SHARED_LOOKS:
                 break
             # The sender of the next message may need this processor.
             os.sched_yield()
         found = poll(wait_s, SOCKETS_PER_PASS)
-        pace.waited(monotonic() - began)
+        busy_poll.waited(monotonic() - began)
         return found
 
 
@@ -223,19 +223,19 @@ def _many_are_woken() -> bool:
     return trio.lowlevel.current_statistics().tasks_runnable >= TASKS_AT_ONCE
 
 
-_HUB: Final[trio.lowlevel.RunVar[Hub | None]] = trio.lowlevel.RunVar("coord.runtime.poller")
+_POLLER: Final[trio.lowlevel.RunVar[Poller | None]] = trio.lowlevel.RunVar("coord.runtime.poller")
 
 
-def existing_hub() -> Hub | None:
-    """Return the hub of this Trio run, or None if there is none yet."""
-    return _HUB.get(None)
+def existing_poller() -> Poller | None:
+    """Return the poller of this Trio run, or None if there is none yet."""
+    return _POLLER.get(None)
 
 
-def current_hub() -> Hub | None:
-    """Return the hub of this Trio run, and create it if needed. Return None if the system has no `epoll`."""
-    hub = _HUB.get(None)
-    if hub is None and hasattr(select, "epoll"):
-        hub = Hub()
-        _HUB.set(hub)
-        trio.lowlevel.spawn_system_task(hub.run, name="coord.runtime.poller")
-    return hub
+def current_poller() -> Poller | None:
+    """Return the poller of this Trio run, and create it if needed. Return None if the system has no `epoll`."""
+    poller = _POLLER.get(None)
+    if poller is None and hasattr(select, "epoll"):
+        poller = Poller()
+        _POLLER.set(poller)
+        trio.lowlevel.spawn_system_task(poller.run, name="coord.runtime.poller")
+    return poller

@@ -27,7 +27,7 @@ class ParkingLot:
 
         def abort(_: object) -> object:
             self._waiting.pop(task, None)
-            return self._loop.gone
+            return self._loop.abort_succeeded
 
         await self._loop.wait(abort)
 
@@ -89,7 +89,7 @@ class Lock:
             else:
                 # The task got the lock at the moment when it was cancelled.
                 self._hand_over()
-            return self._loop.gone
+            return self._loop.abort_succeeded
 
         await self._loop.wait(abort)
 

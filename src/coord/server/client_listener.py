@@ -26,16 +26,16 @@ from coord.limits import (
     MAX_REQUEST_BYTES_DEFAULT,
 )
 from coord.mvcc.auth.store import Login
-from coord.node.clients.connected import Guests
+from coord.node.clients.connected import ConnectedClients
 from coord.node.ports import NodePort
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics
 from coord.protocol.ops import SUBPROTOCOL
 from coord.protocol.server_protocol import FrameHeads, hello
 from coord.server.connection import Connection
-from coord.server.listen_sockets import Listeners
+from coord.server.listen_sockets import ListenSockets
 from coord.server.pages import Pages
-from coord.transport.http import Allowed, Door
+from coord.transport.http import Allowed, Router
 from coord.transport.http2.server import Http2Server
 from coord.transport.link import CLOSE_INTERNAL, CLOSE_RESTART, CLOSE_TRY_LATER, Link, LinkEnd
 from coord.transport.resolver import peer_name
@@ -52,7 +52,7 @@ _TOO_MANY: Final = "too many connections"
 
 
 @define(eq=False)
-class Gateway:
+class ClientListener:
     """Serves clients: `listen`, then `serve` until `stop_accepting` and `close`.
 
     `hosts` are the names, besides those in the URLs, by which clients may call this node. `origins` are the web origins
@@ -75,11 +75,11 @@ class Gateway:
     """True if the common name in a certificate is that of a user."""
     certificates: Iterable[str] = ()
     """The hosts whose certificates are taken; if empty, all."""
-    guests: Guests = field(factory=lambda: Guests(trio.current_time))
+    connected: ConnectedClients = field(factory=lambda: ConnectedClients(trio.current_time))
     """Learns who is connected."""
     _heads: FrameHeads = field(init=False)
     _protobuf: ProtobufEncoding = field(init=False)
-    _listeners: Listeners = field(factory=Listeners)
+    _listeners: ListenSockets = field(factory=ListenSockets)
     _connections: dict[Connection | EtcdConnection, None] = field(factory=dict)
     _pending: int = 0
     _links: int = 0
@@ -174,11 +174,11 @@ class Gateway:
 
     # ---- inside
 
-    def _door(self, is_tls: bool) -> Door:
+    def _door(self, is_tls: bool) -> Router:
         """Return what opens connections, for listeners that take only TLS, or anything."""
         pages = Pages(self.node, self.metrics, self.log)
         urls = [url.host for url in self._listeners.urls]
-        return Door(
+        return Router(
             subprotocol=SUBPROTOCOL,
             answer=pages.answer,
             hosts=(*urls, *self.hosts),
@@ -196,7 +196,7 @@ class Gateway:
             is_api=is_api,
         )
 
-    async def _accept(self, nursery: trio.Nursery, doors: Mapping[bool, Door]) -> None:
+    async def _accept(self, nursery: trio.Nursery, doors: Mapping[bool, Router]) -> None:
         def take(url: Url, sock: socket.socket) -> None:
             if self._pending >= self.handshakes_max:
                 self._turn_away(sock)
@@ -224,7 +224,7 @@ class Gateway:
         finally:
             sock.close()
 
-    async def _meet(self, sock: socket.socket, door: Door) -> None:
+    async def _meet(self, sock: socket.socket, door: Router) -> None:
         peer = peer_name(sock)
         try:
             link = await door.admit(sock)
@@ -255,7 +255,7 @@ class Gateway:
             return
         connection = self._greet(link)
         self._connections[connection] = None
-        self.guests.come(connection)
+        self.connected.come(connection)
         metrics.client_connections_total += 1
         metrics.client_connections = len(self._connections)
         self.log("client.connection.opened", peer=link.peer, connections=len(self._connections))
@@ -265,7 +265,7 @@ class Gateway:
                 self.log("client.connection.dropped", peer=link.peer, reason=str(end))
         finally:
             del self._connections[connection]
-            self.guests.go(connection)
+            self.connected.go(connection)
             metrics.client_connections = len(self._connections)
             reason = "" if link.closed is None else str(link.closed)
             self.log("client.connection.closed", peer=link.peer, connections=len(self._connections), reason=reason)

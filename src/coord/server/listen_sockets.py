@@ -15,7 +15,7 @@ from coord.transport.listener import accept_all, listen
 
 
 @define(eq=False)
-class Listeners:
+class ListenSockets:
     """Sockets bound to URLs: `bind`, then `accept`, and `close`."""
 
     _sockets: list[tuple[Url, socket.socket]] = field(factory=list)

@@ -22,15 +22,15 @@ from coord.limits import (
 from coord.observe.log import Log
 from coord.protocol.features import OLDEST
 from coord.protocol.ops import PEER_SUBPROTOCOL
-from coord.server.listen_sockets import Listeners
+from coord.server.listen_sockets import ListenSockets
 from coord.server.pages import version_page
-from coord.transport.http import Allowed, Door, HttpRequest, HttpResponse
-from coord.transport.link import CLOSE_RESTART, Link, LinkFailed, Patience
+from coord.transport.http import Allowed, HttpRequest, HttpResponse, Router
+from coord.transport.link import CLOSE_RESTART, Link, LinkFailed, PingTimeouts
 from coord.transport.resolver import peer_name
-from coord.transport.tls.context import Renewed
+from coord.transport.tls.context import ReloadingContext
 from coord.transport.websocket.trio_handshake import open_link
 
-PEER_PATIENCE: Final = Patience(PEER_PING_IDLE_S, PEER_PING_GIVE_UP_S)
+PEER_PING_TIMEOUTS: Final = PingTimeouts(PEER_PING_IDLE_S, PEER_PING_GIVE_UP_S)
 _HINT: Final = "this is the port for members of the cluster, clients are served at --advertise-client-urls"
 
 
@@ -45,8 +45,8 @@ class Acceptor(Protocol):
 class PeerTls:
     """How members use TLS with each other. Each shows its certificate, and checks the other's."""
 
-    accepting: Renewed
-    dialling: Renewed
+    accepting: ReloadingContext
+    dialling: ReloadingContext
     mode: str
     """`accept`: take both, and dial without TLS. `prefer`: take both, and dial with TLS first. `require`: only TLS."""
     allowed: Allowed = field(factory=Allowed)
@@ -107,13 +107,13 @@ async def _open(where: Url, tls: ssl.SSLContext | None) -> Link:
         subprotocol=PEER_SUBPROTOCOL,
         timeout=PEER_DIAL_TIMEOUT_S,
         max_message_bytes=PEER_FRAME_BYTES_MAX,
-        patience=PEER_PATIENCE,
+        ping_timeouts=PEER_PING_TIMEOUTS,
         tls=tls,
     )
 
 
 @define(eq=False)
-class PeerGateway:
+class PeerListener:
     """Listens for members: `listen`, then `serve` until cancelled.
 
     `hosts` are the names, besides those in the URLs, by which members call this node.
@@ -125,7 +125,7 @@ class PeerGateway:
     links_max: int = PEER_LINKS_MAX
     cluster_version: Callable[[], int] = lambda: OLDEST
     tls: PeerTls | None = None
-    _listeners: Listeners = field(factory=Listeners)
+    _listeners: ListenSockets = field(factory=ListenSockets)
     _links: int = 0
     plain_count: int = field(default=0, init=False)
     """How many members are connected to this one without TLS."""
@@ -136,13 +136,13 @@ class PeerGateway:
 
     async def serve(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Accept and serve links until cancelled. Raises only errors that end the process."""
-        door = Door(
+        door = Router(
             subprotocol=PEER_SUBPROTOCOL,
             answer=lambda request: _answer(self.cluster_version(), request),
             hosts=(*(url.host for url in self._listeners.urls), *self.hosts),
             hint=_HINT,
             max_message_bytes=PEER_FRAME_BYTES_MAX,
-            patience=PEER_PATIENCE,
+            ping_timeouts=PEER_PING_TIMEOUTS,
             on_refused=self._on_refused,
             on_answered=self._on_answered,
             tls=None if self.tls is None else self.tls.accepting.context,
@@ -167,7 +167,7 @@ class PeerGateway:
         finally:
             self._listeners.close()
 
-    async def _meet(self, sock: socket.socket, door: Door) -> None:
+    async def _meet(self, sock: socket.socket, door: Router) -> None:
         peer = peer_name(sock)
         try:
             try:

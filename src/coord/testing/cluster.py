@@ -40,11 +40,11 @@ from coord.testing.sim.connection import Connection
 from coord.testing.sim.disk import SimDisk, SyncFailure
 from coord.testing.sim.network import SimNetwork
 from coord.testing.sim.node import SimHost, SimSettings, client_url
-from coord.transport.link import Patience
+from coord.transport.link import PingTimeouts
 from coord.transport.memory import MemoryLink
 from coord.types import Role
 
-PATIENCE: Final = Patience(PEER_PING_IDLE_S, PEER_PING_GIVE_UP_S)
+PING_TIMEOUTS: Final = PingTimeouts(PEER_PING_IDLE_S, PEER_PING_GIVE_UP_S)
 FAILURE_WITHIN_S: Final = 2.0
 """A member that writes nothing within this time is killed instead."""
 STOP_WITHIN_S: Final = 10.0
@@ -115,7 +115,7 @@ class Cluster:
         self.ledger = Ledger()
         self.freezer = Freezer()
         self.witness = Witness()
-        self.network = SimNetwork(fork(self.chance), PATIENCE, self._sent)
+        self.network = SimNetwork(fork(self.chance), PING_TIMEOUTS, self._sent)
         self.programs = Programs(self.network, self.freezer, random.Random(seed))
         self.login = ANONYMOUS
         """Whose `connection` is, as if a certificate named the user."""

@@ -19,7 +19,7 @@ from coord.protocol.ops import SUBPROTOCOL
 from coord.testing.deterministic import Freezer, fork, process
 from coord.testing.sim.network import SimNetwork
 from coord.testing.sim.node import client_url
-from coord.transport.link import CLIENT_PATIENCE, Link, LinkFailed
+from coord.transport.link import CLIENT_PING_TIMEOUTS, Link, LinkFailed
 
 OUTSIDE: Final = "test"
 """The name in the network for clients that belong to no program."""
@@ -99,7 +99,7 @@ class Programs:
     def client(self, endpoints: Sequence[str], name: str, **options: Any) -> connect:
         """Return a client for the program that calls this, or outside of programs one called `name`."""
         program = process.get().partition("#")[0] or name or OUTSIDE
-        endpoint = self.network.endpoint(program, SUBPROTOCOL, CLIENT_PATIENCE)
+        endpoint = self.network.endpoint(program, SUBPROTOCOL, CLIENT_PING_TIMEOUTS)
 
         async def dial(to: Endpoint, timeout: float) -> Link:
             with trio.move_on_after(timeout):

@@ -22,7 +22,7 @@ import trio
 from attrs import define, field, frozen
 
 from coord.limits import CLOSE_TIMEOUT_S, FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT_S, HTTP_HEAD_BYTES_MAX
-from coord.transport.link import CLIENT_PATIENCE, Link, Patience
+from coord.transport.link import CLIENT_PING_TIMEOUTS, Link, PingTimeouts
 from coord.transport.resolver import peer_name
 from coord.transport.tls.socket import TlsSocket, secure
 from coord.transport.websocket.dial import HeadTooLargeError, read_head, write_all
@@ -119,7 +119,7 @@ class Allowed:
 
 
 @define
-class Door:
+class Router:
     """Decides what becomes of a new connection.
 
     `hosts` are the names and addresses that a `Host` header may have, besides localhost and the address of the
@@ -136,7 +136,7 @@ class Door:
     origins: frozenset[str] = frozenset()
     hint: str = ""
     max_message_bytes: int = FRAME_BYTES_MAX
-    patience: Patience = CLIENT_PATIENCE
+    ping_timeouts: PingTimeouts = CLIENT_PING_TIMEOUTS
     on_refused: Callable[[str, int, str], None] = _ignore
     on_answered: Callable[[str, str, int], None] = _ignore
     http2: Callable[[socket.socket, bytes], Link] | None = None
@@ -222,7 +222,7 @@ class Door:
                     received,
                     subprotocol=self.subprotocol,
                     max_message_bytes=self.max_message_bytes,
-                    patience=self.patience,
+                    ping_timeouts=self.ping_timeouts,
                 )
             response = self.answer(request)
             self.on_answered(peer_name(sock), request.path, response.status)

@@ -1,6 +1,6 @@
 """Handles what a client sends in turns, so that one read with thousands of requests holds up nobody else.
 
-Nearly every read is handled at once, within the hub's call. If the time is up first, the task of the link does the
+Nearly every read is handled at once, within the poller's call. If the time is up first, the task of the link does the
 rest. Meanwhile the link is not read, so nothing piles up. Such links take their turns one at a time, so that a crowd
 of them pauses the loop no longer than one.
 
@@ -81,7 +81,7 @@ def run_at_once(steps: Steps) -> None:
             run_at_once(waits_for)
 
 
-async def take_in_turns(link: Link, steps_for: Callable[[list[bytes]], Steps], done: Callable[[], None]) -> LinkClosed:
+async def read_in_turns(link: Link, steps_for: Callable[[list[bytes]], Steps], done: Callable[[], None]) -> LinkClosed:
     """Run the steps for the messages of each read until the link ends, and return how. `done` ends each turn."""
     queue = _QUEUE.get(None) or _Queue()
     _QUEUE.set(queue)

@@ -67,28 +67,30 @@ class LinkFailed(CoordError):
     """A link could not be opened. The message has the address and the reason.
 
     `is_refused` is True if the host answered, but nobody listens there (S10). `status` is the HTTP status of a refused
-    handshake, or 0. `is_mistrust` is True if a certificate is wrong or missing, which no further try mends.
+    handshake, or 0. `is_certificate_error` is True if a certificate is wrong or missing, which no further try mends.
     """
 
-    def __init__(self, text: str, *, is_refused: bool = False, status: int = 0, is_mistrust: bool = False) -> None:
+    def __init__(
+        self, text: str, *, is_refused: bool = False, status: int = 0, is_certificate_error: bool = False
+    ) -> None:
         super().__init__(text)
-        self.is_mistrust = is_mistrust
+        self.is_certificate_error = is_certificate_error
         self.is_refused = is_refused
         self.status = status
 
 
 @frozen
-class Patience:
+class PingTimeouts:
     """Limits for a silent link: it is pinged after `idle_s`, and given up after `give_up_s` (S30)."""
 
     idle_s: float = PING_IDLE_S
     give_up_s: float = PING_GIVE_UP_S
 
 
-CLIENT_PATIENCE: Final = Patience()
+CLIENT_PING_TIMEOUTS: Final = PingTimeouts()
 
 
-Take = Callable[[list[bytes]], None]
+MessageHandler = Callable[[list[bytes]], None]
 """Handles one or more received messages, in order."""
 
 
@@ -152,7 +154,7 @@ class Link(ABC):
         Raises `LinkClosed` when the link has ended and all messages were returned. A cancelled call loses nothing.
         """
 
-    async def deliver(self, take: Take, pause_bytes: int = SEND_BUFFER_HARD_BYTES) -> LinkClosed:
+    async def deliver(self, take: MessageHandler, pause_bytes: int = SEND_BUFFER_HARD_BYTES) -> LinkClosed:
         """Pass the messages of each read to `take` until the link ends. Return how it ended. Raises what `take` raises.
 
         If more than `pause_bytes` wait to be sent, nothing is read until half of them are gone. So a peer that does not

@@ -99,7 +99,7 @@ async def accept_all(
 
 
 async def _empty_queue(listener: socket.socket, take: Callable[[socket.socket], None]) -> None:
-    """Take connections until none waits. Raises `OSError`."""
+    """MessageHandler connections until none waits. Raises `OSError`."""
     count, pace = 1, Admission()
     while True:
         for _ in range(count):

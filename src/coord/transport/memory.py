@@ -8,8 +8,8 @@ from typing import Final
 
 from coord.runtime.current import current_loop
 from coord.runtime.loop import Loop
-from coord.transport.link import CLOSE_ABNORMAL, CLOSE_NORMAL, Link, LinkClosed, LinkEnd, Patience
-from coord.transport.timer import Keeper, current_keeper, ticks
+from coord.transport.link import CLOSE_ABNORMAL, CLOSE_NORMAL, Link, LinkClosed, LinkEnd, PingTimeouts
+from coord.transport.timer import LinkTimer, current_link_timer, ticks
 from coord.transport.websocket.frames import close_reason
 
 WINDOW_BYTES: Final = 256 * 1024
@@ -24,12 +24,17 @@ class _Control(Enum):
 class MemoryLink(Link):
     """One end of a `MemoryWire`.
 
-    With a `patience`, it pings the other end and gives up like a link over a socket. An end without a reader answers no
+    With a `ping_timeouts`, it pings the other end and gives up like a link over a socket. An end without a reader answers no
     pings.
     """
 
     def __init__(
-        self, name: str, peer: str, subprotocol: str, patience: Patience | None = None, loop: Loop | None = None
+        self,
+        name: str,
+        peer: str,
+        subprotocol: str,
+        ping_timeouts: PingTimeouts | None = None,
+        loop: Loop | None = None,
     ) -> None:
         self._loop = loop or current_loop()
         self.name = name
@@ -52,15 +57,15 @@ class MemoryLink(Link):
         self._reader: object | None = None
         self._changed = self._loop.parking_lot()
         self._is_carrying = False
-        self._patience = patience
-        self._keeper: Keeper | None = None
+        self._ping_timeouts = ping_timeouts
+        self._timer: LinkTimer | None = None
         self._heard_at = 0
         self._is_pinged = False
         self._owes_pong = False
-        if patience is not None:
-            self._keeper = current_keeper()
-            self._heard_at = self._keeper.tick
-            self._keeper.add(self)
+        if ping_timeouts is not None:
+            self._timer = current_link_timer()
+            self._heard_at = self._timer.tick
+            self._timer.add(self)
 
     @property
     def buffered_bytes(self) -> int:
@@ -106,8 +111,8 @@ class MemoryLink(Link):
         self.carry()
 
     def _arrive(self, item: bytes | LinkClosed | _Control) -> None:
-        if self._keeper is not None:
-            self._heard_at = self._keeper.tick
+        if self._timer is not None:
+            self._heard_at = self._timer.tick
             self._is_pinged = False
         if isinstance(item, _Control):
             self._take_control(item)
@@ -128,17 +133,17 @@ class MemoryLink(Link):
 
     def on_tick(self, tick: int) -> None:
         """Ping the other end, or give it up, if it was silent for too long. The keeper calls this."""
-        assert self._keeper is not None
-        assert self._patience is not None
+        assert self._timer is not None
+        assert self._ping_timeouts is not None
         if self.closed is not None:
-            self._keeper.remove(self)
+            self._timer.remove(self)
         elif self._reader is None or self.is_stopped:
             self._heard_at = tick
-        elif tick - self._heard_at > ticks(self._patience.give_up_s):
-            reason = f"silent for {self._patience.give_up_s:g} s"
+        elif tick - self._heard_at > ticks(self._ping_timeouts.give_up_s):
+            reason = f"silent for {self._ping_timeouts.give_up_s:g} s"
             self.finish(LinkClosed(CLOSE_ABNORMAL, reason, LinkEnd.SILENT))
             self._lose()
-        elif tick - self._heard_at > ticks(self._patience.idle_s) and not self._is_pinged:
+        elif tick - self._heard_at > ticks(self._ping_timeouts.idle_s) and not self._is_pinged:
             self._is_pinged = True
             self._post(_Control.PING, 0)
 
@@ -173,7 +178,7 @@ class MemoryLink(Link):
 
         def abort(_: object) -> object:
             self._reader = None
-            return self._loop.gone
+            return self._loop.abort_succeeded
 
         await self._loop.wait(abort)
 
@@ -236,11 +241,11 @@ class MemoryWire:
         server: str = "server",
         subprotocol: str = "",
         delay_s: float = 0.0,
-        patience: Patience | None = None,
+        ping_timeouts: PingTimeouts | None = None,
         loop: Loop | None = None,
     ) -> None:
-        self.client = MemoryLink(client, server, subprotocol, patience, loop)
-        self.server = MemoryLink(server, client, subprotocol, patience, loop)
+        self.client = MemoryLink(client, server, subprotocol, ping_timeouts, loop)
+        self.server = MemoryLink(server, client, subprotocol, ping_timeouts, loop)
         self.client.other, self.server.other = self.server, self.client
         self.client.delay_s = self.server.delay_s = delay_s
 

@@ -98,7 +98,7 @@ class LookUp:
             os.close(self._telling)
 
 
-def is_looked_up(host: str, port: int) -> bool:
+def is_resolving(host: str, port: int) -> bool:
     """Tell whether a name server is being asked for a host."""
     return (host, port) in _under_way
 

@@ -27,7 +27,7 @@ class Kept(Protocol):
         """Check what is overdue at `tick`."""
 
 
-class Keeper:
+class LinkTimer:
     """Calls every link once a tick.
 
     Time is counted in ticks, not read from a clock. After a pause of this process, only one tick has passed. So no link
@@ -62,14 +62,14 @@ class Keeper:
             self._is_running = False
 
 
-_KEEPERS: Final[WeakKeyDictionary[object, Keeper]] = WeakKeyDictionary()
+_KEEPERS: Final[WeakKeyDictionary[object, LinkTimer]] = WeakKeyDictionary()
 
 
-def current_keeper() -> Keeper:
+def current_link_timer() -> LinkTimer:
     """Return the keeper of this run of the event loop, and create it if needed."""
     loop = current_loop()
     run = loop.run()
     keeper = _KEEPERS.get(run)
     if keeper is None:
-        keeper = _KEEPERS[run] = Keeper(loop)
+        keeper = _KEEPERS[run] = LinkTimer(loop)
     return keeper

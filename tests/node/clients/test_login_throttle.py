@@ -6,13 +6,13 @@ import pytest
 
 from coord.errors import ResourceExhausted
 from coord.limits import LOGINS_PENDING_MAX
-from coord.node.clients.login_throttle import WRONG_PER_S, Turns
+from coord.node.clients.login_throttle import WRONG_PER_S, LoginThrottle
 from tests.node.held_worker import HeldWorker
 
 
 def test_addresses_take_turns() -> None:
     worker, order = HeldWorker(), list[str]()
-    turns = Turns(worker)
+    turns = LoginThrottle(worker)
 
     def ask(address: str, count: int) -> None:
         for _ in range(count):
@@ -29,7 +29,7 @@ def test_addresses_take_turns() -> None:
 
 def test_one_address_cannot_take_all_places() -> None:
     worker = HeldWorker()
-    turns = Turns(worker)
+    turns = LoginThrottle(worker)
 
     def fill(address: str) -> int:
         for taken in range(LOGINS_PENDING_MAX + 1):
@@ -50,7 +50,7 @@ def test_one_address_cannot_take_all_places() -> None:
 
 def test_an_address_with_wrong_passwords_waits_for_the_next_second_and_others_do_not() -> None:
     worker, order = HeldWorker(), list[str]()
-    turns = Turns(worker)
+    turns = LoginThrottle(worker)
     for _ in range(3 * WRONG_PER_S):
         turns.submit("guesser", lambda: order.append("guesser"), lambda error: turns.blame("guesser"))
     for second in (1, 2):
@@ -59,4 +59,4 @@ def test_an_address_with_wrong_passwords_waits_for_the_next_second_and_others_do
         while worker.jobs:
             worker.work()
         assert (order.count("guesser"), order.count("user")) == (second * WRONG_PER_S, second * 10)
-        turns.check(second)
+        turns.tick(second)

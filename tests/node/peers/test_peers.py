@@ -296,7 +296,7 @@ def test_newer_boot_takes_the_place_of_the_older() -> None:
         assert again.got[1][-1] == beat(1, 2, 77)
         assert one.got[2][-1] == beat(2, 1, 88)
 
-    play(story, patience=None)
+    play(story, ping_timeouts=None)
 
 
 def test_newer_boot_at_the_same_address_ends_links_that_still_stand() -> None:

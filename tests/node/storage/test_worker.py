@@ -10,7 +10,7 @@ import trio
 from attrs import define, field
 
 from coord.node.storage.worker import QUICK_S, SAVED_S, TRUSTED_S, ThreadWorker
-from coord.runtime.poller import current_hub
+from coord.runtime.poller import current_poller
 
 QUICK_JOBS = round(TRUSTED_S / QUICK_S)
 """After this many jobs that take no time, the worker runs jobs in place."""
@@ -34,18 +34,18 @@ def test_jobs_are_done_in_order_and_told_on_the_loop() -> None:
     assert trio.run(main) == ["first", None, OSError]
 
 
-def test_the_hub_knows_of_each_job_until_it_is_told() -> None:
-    """While a thread runs a job, the hub leaves the interpreter to that thread."""
+def test_the_poller_knows_of_each_job_until_it_is_told() -> None:
+    """While a thread runs a job, the poller leaves the interpreter to that thread."""
 
     async def main() -> None:
-        worker, hub = ThreadWorker("test"), current_hub()
-        assert hub is not None
+        worker, poller = ThreadWorker("test"), current_poller()
+        assert poller is not None
         told: list[int] = []
         finished = trio.Event()
         go_on = threading.Event()
-        worker.submit(go_on.wait, lambda _: told.append(hub.jobs_elsewhere))
-        worker.submit(lambda: None, lambda _: (told.append(hub.jobs_elsewhere), finished.set()))
-        assert hub.jobs_elsewhere == 2
+        worker.submit(go_on.wait, lambda _: told.append(poller.thread_jobs))
+        worker.submit(lambda: None, lambda _: (told.append(poller.thread_jobs), finished.set()))
+        assert poller.thread_jobs == 2
         go_on.set()
         await finished.wait()
         assert told == [1, 0]

@@ -67,12 +67,12 @@ async def serve(stream: trio.abc.Stream, echo: Echo, record: Callable[[bytes], o
     async with stream:
         is_going = True
         while is_going:
-            for piece in iter(lambda: b"".join(echo.server.take()), b""):
+            for piece in iter(lambda: b"".join(echo.server.data_to_send()), b""):
                 await stream.send_all(piece)
             data = await stream.receive_some(65_536)
             record(data)
             is_going = bool(data) and echo.receive(data)
-        await stream.send_all(b"".join(echo.server.take()))
+        await stream.send_all(b"".join(echo.server.data_to_send()))
 
 
 async def main(port: int, file: Path | None) -> None:

@@ -89,7 +89,7 @@ class Client:
         return events
 
     def read(self) -> None:
-        for piece in iter(lambda: b"".join(self.server.take()), b""):
+        for piece in iter(lambda: b"".join(self.server.data_to_send()), b""):
             for event in self.machine.receive_data(piece):
                 self.on_event(event)
 
@@ -115,7 +115,7 @@ class Client:
 def greeted(server: Http2Server) -> Http2Server:
     """Return the server after it has received a client's preface and settings."""
     assert not server.receive(PREFACE + frame(SETTINGS, 0, 0))
-    server.take()
+    server.data_to_send()
     return server
 
 

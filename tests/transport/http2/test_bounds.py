@@ -100,7 +100,7 @@ MALFORMED = {
 def test_headers_that_http2_forbids_reset_their_stream(fields: list[tuple[str, str]]) -> None:
     server = greeted(Http2Server())
     assert server.receive(call_frame(1, 5, CALL + literal(fields))) == []
-    assert server.take() == [reset(1, 1)]
+    assert server.data_to_send() == [reset(1, 1)]
     assert called(server.receive(call_frame(3, 5)))
 
 
@@ -109,7 +109,7 @@ def test_streams_beyond_the_limit_are_refused_so_that_clients_try_again() -> Non
     last = 2 * REQUESTS_OPEN_PER_CONNECTION - 1
     events = server.receive(b"".join(call_frame(stream) for stream in range(1, last + 4, 2)))
     assert len(events) == server.open_count == REQUESTS_OPEN_PER_CONNECTION
-    assert server.take() == [reset(last + 2, 7)]
+    assert server.data_to_send() == [reset(last + 2, 7)]
     server.finish(1)
     assert called(server.receive(call_frame(last + 4)))
 
@@ -121,13 +121,13 @@ def test_messages_that_never_end_do_not_fill_the_memory() -> None:
     events = []
     for stream in range(1, 2 * HTTP2_UNREAD_BYTES_MAX // size, 2):
         events = server.receive(call_frame(stream) + frame(DATA, 0, stream, part) * (size // len(part)))
-        server.take()
+        server.data_to_send()
     assert [type(event) for event in events] == [Called]
     stream += 2
     rest = server.receive(call_frame(stream) + frame(DATA, 0, stream, part) * (size // len(part)))
     rest += server.receive(call_frame(stream + 2) + frame(DATA, 0, stream + 2, part) * (size // len(part)))
     assert Cancelled(stream) in rest or Cancelled(stream + 2) in rest
-    assert b"grpc-status\x018" in b"".join(server.take())
+    assert b"grpc-status\x018" in b"".join(server.data_to_send())
     # A call that ends gives its memory back.
     server.receive(reset(1, 8))
     assert called(server.receive(call_frame(stream + 4)))
@@ -144,7 +144,7 @@ def test_rest_that_a_client_sent_in_vain_is_forgotten_with_its_stream() -> None:
             server.answer(stream, b"answer")
         else:
             server.finish(stream, 3, "no")
-        server.take()
+        server.data_to_send()
 
 
 def test_answers_that_nobody_reads_do_not_fill_the_memory() -> None:
@@ -189,12 +189,12 @@ def test_frames_that_bring_nothing_are_bounded_between_answers_and_ticks(
     server.send(3, b"an event")
     assert server.receive(many) == []
     server.answer(3, b"an answer")
-    server.take()
+    server.data_to_send()
     assert server.receive(many * 3) == [Ended(reason)]
-    assert server.take()[-1].endswith(ENHANCE_YOUR_CALM.to_bytes(4, "big") + reason.encode())
+    assert server.data_to_send()[-1].endswith(ENHANCE_YOUR_CALM.to_bytes(4, "big") + reason.encode())
     assert not server.is_open(1)
     server.answer(1, b"nobody gets this")
-    assert server.take() == []
+    assert server.data_to_send() == []
 
 
 def test_calls_that_are_cancelled_at_once_end_the_connection_at_last() -> None:
@@ -236,7 +236,7 @@ def test_small_block_that_stands_for_many_large_fields_is_refused() -> None:
     remembered = b"\x40\x01x\x7f\xa1\x1e" + bytes(4_000)  # 4000 bytes long
     block = CALL + remembered + b"\xbe" * 1_000
     assert server.receive(call_frame(1, 5, block)) == []
-    assert b"grpc-status\x018" in b"".join(server.take())
+    assert b"grpc-status\x018" in b"".join(server.data_to_send())
     [ended] = server.receive(call_frame(3, 5, CALL + b"\xbe" * 3_000))
     assert isinstance(ended, Ended)
 
@@ -280,7 +280,7 @@ def test_broken_frames_end_the_connection_with_a_reason(data: bytes) -> None:
     server = greeted(Http2Server())
     ended = server.receive(data)[-1]
     assert isinstance(ended, Ended)
-    assert ended.reason.encode() in server.take()[-1]
+    assert ended.reason.encode() in server.data_to_send()[-1]
 
 
 WRONG_ON_ONE_STREAM = {
@@ -298,7 +298,7 @@ def test_frames_that_are_wrong_on_one_stream_reset_it_alone(data: bytes, code: i
     server.receive(call_frame(1, 5) + call_frame(3, 4) + call_frame(5, 5))
     [cancelled] = server.receive(data)
     assert isinstance(cancelled, Cancelled)
-    assert server.take() == [reset(cancelled.stream, code)]
+    assert server.data_to_send() == [reset(cancelled.stream, code)]
     assert server.open_count == 2
 
 

@@ -47,7 +47,7 @@ def test_answers_to_all_calls_that_came_together_leave_in_one_piece() -> None:
     ]
     for stream in reversed(streams):
         client.server.answer(stream, b"to %d" % stream)
-    [piece] = client.server.take()
+    [piece] = client.server.data_to_send()
     for event in client.machine.receive_data(piece):
         client.on_event(event)
     assert [client.answers[stream].data for stream in streams] == [prefixed(b"to %d" % stream) for stream in streams]
@@ -204,7 +204,7 @@ def test_cancelled_stream_is_told_and_takes_nothing_more() -> None:
     client.server.send(stream, b"more")
     client.server.answer(stream, b"more")
     client.server.finish(stream)
-    assert client.server.take() == []
+    assert client.server.data_to_send() == []
 
 
 def test_stream_that_is_finished_and_still_sending_can_be_cancelled_without_an_event() -> None:
@@ -246,7 +246,7 @@ def test_connection_that_goes_away_serves_what_is_open_and_nothing_new() -> None
     client.server.go_away("twice")
     assert client.server.receive(call_frame(stream + 2)) == []
     client.server.answer(stream, b"answer")
-    pieces = b"".join(client.server.take())
+    pieces = b"".join(client.server.data_to_send())
     assert pieces.count(b"this node stops") == 1
     assert b"twice" not in pieces
     assert prefixed(b"answer") in pieces
@@ -256,5 +256,5 @@ def test_connection_that_goes_away_serves_what_is_open_and_nothing_new() -> None
 def test_broken_connection_ends_once_and_says_why() -> None:
     server = Http2Server()
     assert server.receive(b"GET / HTTP/1.1\r\n") == [Ended("this is not HTTP/2")]
-    assert b"this is not HTTP/2" in b"".join(server.take())
+    assert b"this is not HTTP/2" in b"".join(server.data_to_send())
     assert server.receive(b"more") == []

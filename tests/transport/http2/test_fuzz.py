@@ -40,12 +40,12 @@ def serve(pieces: list[bytes]) -> tuple[list[Event], bytes]:
     for piece in pieces:
         told = server.receive(piece)
         events += told
-        sent += server.take()
+        sent += server.data_to_send()
     assert server.receive(b"") == []
     for event in events:
         if isinstance(event, HalfClosed):
             server.answer(event.stream, b"answer")
-            sent += server.take()
+            sent += server.data_to_send()
     return events, b"".join(sent)
 
 
@@ -78,7 +78,7 @@ def drive(server: Http2Server, data: bytes) -> list[Event]:
             server.answer(event.stream, event.data)
         elif isinstance(event, HalfClosed):
             server.finish(event.stream, 5, "no")
-    server.take()
+    server.data_to_send()
     assert server.buffered_bytes >= 0
     return events
 

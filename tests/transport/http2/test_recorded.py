@@ -20,7 +20,7 @@ def test_calls_of_a_real_client_are_read(path: Path, piece_bytes: int) -> None:
     echo = Echo()
     for at in range(0, len(data), piece_bytes):
         assert echo.receive(data[at : at + piece_bytes])
-        echo.server.take()
+        echo.server.data_to_send()
     calls = [event for event in echo.seen if isinstance(event, Called)]
     assert len(calls) == int(calls[-1].stream / 2 + 1) >= 100
     assert {call.path for call in calls} <= {"/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"}

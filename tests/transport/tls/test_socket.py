@@ -13,7 +13,7 @@ import pytest
 import trio
 import trustme
 
-from coord.transport.tls.context import Renewed, ServerTls, Tls
+from coord.transport.tls.context import ReloadingContext, ServerTls, Tls
 from coord.transport.tls.socket import TlsSocket, secure
 
 from .helpers import run
@@ -230,7 +230,7 @@ def test_wrong_files_are_tried_again_though_they_stay_the_same(
             raise ValueError("Permission denied")
         return made
 
-    renewed = Renewed(make, [str(file)], told.append, lambda: now)
+    renewed = ReloadingContext(make, [str(file)], told.append, lambda: now)
     file.write_text("new")
     made = None
     for now in (0.0, 10.0):

@@ -13,7 +13,7 @@ import trio_websocket
 from trio.testing import MockClock
 
 from coord.limits import HTTP_HEAD_BYTES_MAX
-from coord.transport.http import Door, HttpRequest, HttpResponse
+from coord.transport.http import HttpRequest, HttpResponse, Router
 from coord.transport.link import Link, LinkClosed, LinkEnd, LinkFailed
 from coord.transport.listener import accept_all, listen
 from coord.transport.websocket.trio_handshake import open_link
@@ -35,7 +35,7 @@ async def echo_server(refused: list[tuple[int, str]] | None = None) -> AsyncIter
         if refused is not None:
             refused.append((status, reason))
 
-    door = Door(SUBPROTOCOL, answer, hosts=[], on_refused=on_refused)
+    door = Router(SUBPROTOCOL, answer, hosts=[], on_refused=on_refused)
     [listener] = listen("127.0.0.1", 0)
 
     async def serve(sock: socket.socket) -> None:

@@ -18,7 +18,7 @@ from coord.limits import (
 )
 from coord.transport.link import LinkClosed, LinkEnd
 from coord.transport.memory import MemoryWire
-from coord.transport.websocket.link import SocketLink
+from coord.transport.websocket.link import WebSocketLink
 
 from .helpers import (
     BINARY,
@@ -118,7 +118,7 @@ def test_bytes_behind_the_handshake_are_the_first_message() -> None:
     async def main() -> None:
         left, right = socket_pair()
         data = frame(BINARY, b"early")
-        async with SocketLink(left, is_client=False, subprotocol="test", received=data + b"\x82") as link:
+        async with WebSocketLink(left, is_client=False, subprotocol="test", received=data + b"\x82") as link:
             assert await link.recv() == b"early"
             right.send(frame(BINARY, b"late")[1:])
             assert await link.recv() == b"late"
@@ -310,7 +310,7 @@ def test_end_of_stream_and_reset_are_breaks() -> None:
             raw = socket.create_connection(listener.getsockname())
             sock, _ = listener.accept()
             sock.setblocking(False)
-            async with SocketLink(sock, is_client=False, subprotocol="test") as link:
+            async with WebSocketLink(sock, is_client=False, subprotocol="test") as link:
                 if hard:
                     raw.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
                 raw.close()
@@ -420,7 +420,7 @@ def test_receiving_cancelled_at_any_step_loses_nothing() -> None:
             async with aborting(server, client):
                 got: list[bytes] = []
 
-                async def read(server: SocketLink = server, got: list[bytes] = got) -> None:
+                async def read(server: WebSocketLink = server, got: list[bytes] = got) -> None:
                     got.extend(await server.recv_many())
 
                 async with trio.open_nursery() as nursery:

@@ -25,7 +25,7 @@ Done = Callable[[BaseException | None], None]
 
 
 @define(eq=False)
-class Turns:
+class LoginThrottle:
     """Owned by the node's loop."""
 
     worker: Worker
@@ -53,7 +53,7 @@ class Turns:
         """Note that a job of this address has found a wrong password."""
         self._wrong[address] += 1
 
-    def check(self, now: float) -> None:
+    def tick(self, now: float) -> None:
         """Refuse jobs that are late, and let those go on who waited after wrong passwords. Call it every second."""
         for address in list(self._waiting):
             self._refuse(address, lambda deadline, _: deadline <= now)

@@ -22,8 +22,8 @@ from coord.limits import LOGIN_FAILURES_KEPT, LOGIN_PASSWORD_LENGTH_MAX, TOKEN_L
 from coord.mvcc.auth.store import Login, invalid_token
 from coord.mvcc.machine import StateMachine
 from coord.node.clients import tokens
-from coord.node.clients.connected import Guests
-from coord.node.clients.login_throttle import Turns
+from coord.node.clients.connected import ConnectedClients
+from coord.node.clients.login_throttle import LoginThrottle
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_ok, reply_value
 from coord.node.ports import Log, Sink, Worker
@@ -69,7 +69,7 @@ class Logins:
     are_members_open: Callable[[], bool]
     """Tells whether strangers could speak as a member. Then users keep nobody out."""
     token_life_s: float = TOKEN_LIFE_S_DEFAULT
-    guests: Guests = field(default=Factory(lambda logins: Guests(logins.clock), takes_self=True))
+    connected: ConnectedClients = field(default=Factory(lambda logins: ConnectedClients(logins.clock), takes_self=True))
     _secret: bytes = b""
     """The key of these digests. It is drawn when the first password comes."""
     _known: dict[str, dict[int, bytes]] = field(factory=dict)
@@ -82,7 +82,7 @@ class Logins:
     """By user: how many unknown passwords wait for a read round, and until when at most."""
     hashes: int = 0
     """The passwords that were hashed, for metrics."""
-    turns: Turns = field(default=Factory(lambda logins: Turns(logins.worker), takes_self=True))
+    throttle: LoginThrottle = field(default=Factory(lambda logins: LoginThrottle(logins.worker), takes_self=True))
 
     def admits(self, sink: Sink, ids: Ids) -> bool:
         """Return whether a client may write while users count. If not, refuse its writes."""
@@ -121,7 +121,7 @@ class Logins:
             # Both are kept for a while, and anybody can send them.
             raise InvalidArgument("coord: the user name or the password is too long")
         if token:
-            login = self.recognize(token[0], sink.login.address)
+            login = self.verify_token(token[0], sink.login.address)
             if login.name != name:  # or users do not count, and the token proves nothing
                 raise self._refused(name, sink.login.address, invalid_token())
             sink.login = login
@@ -191,7 +191,7 @@ class Logins:
         def end() -> None:
             if tried.generation == 0 and not tried.is_blamed:
                 tried.is_blamed = True
-                self.turns.blame(sink.login.address)
+                self.throttle.blame(sink.login.address)
             tried.logins -= 1
             if not tried.logins:
                 del tries[key]
@@ -285,12 +285,12 @@ class Logins:
             self.outbox.reply(sink, reply)
             self.wake()
 
-        self.turns.submit(sink.login.address, lambda: made.append(job()), done, deadline, sink)
+        self.throttle.submit(sink.login.address, lambda: made.append(job()), done, deadline, sink)
         self.hashes += 1
 
     def forget(self, sink: Sink) -> None:
         """Hash no more passwords for a connection that has gone."""
-        self.turns.forget(sink)
+        self.throttle.forget(sink)
 
     def list_clients(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
         """Answer with who is connected here, or was lately."""
@@ -299,7 +299,7 @@ class Logins:
             users = self.machine.auth.users
             asked = users.get(arguments[0]) if arguments else None
             clients = []
-            for visit in self.guests.visits(but=sink):
+            for visit in self.connected.visits(but=sink):
                 login = visit.login
                 user = users.get(login.name)
                 if not arguments or login.name == arguments[0]:
@@ -321,7 +321,7 @@ class Logins:
         ends = int(self.wall_clock() + self.token_life_s)
         return tokens.sign(auth.token_key, [self.machine.cluster_id, login.name, login.generation, ends])
 
-    def recognize(self, token: str, address: str) -> Login:
+    def verify_token(self, token: str, address: str) -> Login:
         """Return whom a token belongs to. Raises `ApiError`."""
         auth = self.machine.auth
         if not auth.is_enabled:
@@ -357,7 +357,7 @@ class Logins:
 
     # ---- changes of users
 
-    def settle(self, op: int, arguments: list[Any]) -> tuple[Any, ...] | None:
+    def resolve(self, op: int, arguments: list[Any]) -> tuple[Any, ...] | None:
         """Return what this node decides for a change of users (S15): a refusal, a new key for tokens, or nothing."""
         if op != Op.AUTH_ENABLE:
             return None

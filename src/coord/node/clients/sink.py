@@ -27,7 +27,7 @@ _OP_NAMES: Final = {int(op): op.name.lower() for op in Op}
 _PUT: Final = _OP_NAMES[int(Op.PUT)]
 
 
-class Conversation(ABC):
+class ClientSink(ABC):
     """The requests of one client, and the `Sink` of their replies, which a subclass translates into its protocol.
 
     Whoever answers a request takes its id out of `open`.
@@ -47,7 +47,7 @@ class Conversation(ABC):
         self._has_cluster = False
         """True once the node has a cluster. It keeps that for good."""
 
-    def take_writes(self, client: int, low: int, ids: Ids, body: bytes, decoded: list[Any]) -> None:
+    def submit_writes(self, client: int, low: int, ids: Ids, body: bytes, decoded: list[Any]) -> None:
         """Pass on writes that came together, or refuse all of them. `decoded` is `body` decoded."""
         still_open = self.open
         new = set(ids.ids) if type(ids) is IdRun else {request_id for request_id, _ in ids}
@@ -71,7 +71,7 @@ class Conversation(ABC):
         else:
             self._refuse_without_cluster([request_id for request_id, _ in ids])
 
-    def take_requests(self, requests: Sequence[tuple[int, int, int, list[Any]]]) -> None:
+    def submit_requests(self, requests: Sequence[tuple[int, int, int, list[Any]]]) -> None:
         """Pass on requests that are not writes, each `(id, method, timeout_ms, arguments)`."""
         counts = self.metrics.client_requests_total
         still_open = self.open
@@ -93,9 +93,9 @@ class Conversation(ABC):
 
     def refuse(self, ids: Iterable[int], error: ApiError) -> None:
         """Answer requests that are wrong. The node does not see them."""
-        self.turn_away(ids, error)
+        self.reject(ids, error)
 
-    def turn_away(self, ids: Iterable[int], error: ApiError) -> None:
+    def reject(self, ids: Iterable[int], error: ApiError) -> None:
         """Answer requests that the node does not see."""
         self.has_refused = True
         for request_id in ids:
@@ -112,7 +112,7 @@ class Conversation(ABC):
 
     def _refuse_without_cluster(self, ids: list[int]) -> None:
         # Clients ask again several times a second, so nothing is logged.
-        self.turn_away(ids, self.node.health()["linearizable_read"] or no_leader("there is no cluster yet"))
+        self.reject(ids, self.node.health()["linearizable_read"] or no_leader("there is no cluster yet"))
 
     # ---- the node's Sink
 

@@ -20,7 +20,7 @@ from typing import Any, Final, TypeVar
 import trio
 
 from coord.node.ports import Worker
-from coord.runtime.poller import current_hub
+from coord.runtime.poller import current_poller
 
 CLOSE_TIMEOUT_S = 5.0
 QUICK_S: Final = 0.0005
@@ -64,7 +64,7 @@ class ThreadWorker:
     """A worker with its own thread. That costs half of `trio.to_thread`, which sets up a context for every job."""
 
     def __init__(self, name: str) -> None:
-        self._hub = current_hub()
+        self._poller = current_poller()
         self._token = trio.lowlevel.current_trio_token()
         self._jobs: SimpleQueue[tuple[Job, Done, bool] | None] = SimpleQueue()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
@@ -84,8 +84,8 @@ class ThreadWorker:
             done(self._do(job, is_short))
             return
         self._open += 1
-        if self._hub is not None:
-            self._hub.jobs_elsewhere += 1
+        if self._poller is not None:
+            self._poller.thread_jobs += 1
         self._jobs.put((job, done, is_short))
 
     def close(self) -> bool:
@@ -102,8 +102,8 @@ class ThreadWorker:
                 self._token.run_sync_soon(self._finish, done, error)
             except trio.RunFinishedError:
                 return
-            if self._hub is not None:
-                self._hub.kick()
+            if self._poller is not None:
+                self._poller.kick()
 
     def _do(self, job: Job, is_short: bool) -> BaseException | None:
         began = perf_counter()
@@ -119,6 +119,6 @@ class ThreadWorker:
 
     def _finish(self, done: Done, error: BaseException | None) -> None:
         self._open -= 1
-        if self._hub is not None:
-            self._hub.jobs_elsewhere -= 1
+        if self._poller is not None:
+            self._poller.thread_jobs -= 1
         done(error)

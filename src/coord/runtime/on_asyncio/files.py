@@ -7,7 +7,7 @@ from asyncio import Task
 from collections.abc import Callable
 from typing import Any, Final
 
-from coord.runtime.on_asyncio.scopes import GONE, current_task, wait, wake
+from coord.runtime.on_asyncio.scopes import ABORT_SUCCEEDED, current_task, wait, wake
 
 
 class ClosedError(Exception):
@@ -43,7 +43,7 @@ async def _wait_file(fd: int, add: Callable[..., object], remove: Callable[[int]
 
     add(fd, tell)
     try:
-        await wait(lambda _: GONE)
+        await wait(lambda _: ABORT_SUCCEEDED)
         if not is_ready:
             raise ClosedError
     finally:
@@ -62,35 +62,35 @@ def notify_closing(fd: int) -> None:
         wake(task)
 
 
-class _Pace:
+class _NoBusyPoll:
     """A client does not need to measure its rate of messages."""
 
     def sent(self) -> None:
         """Note that something was sent."""
 
 
-class Attendance:
-    """Handles events of sockets with plain function calls, like the hub for Trio."""
+class Poller:
+    """Handles events of sockets with plain function calls, like the poller for Trio."""
 
     def __init__(self) -> None:
-        self.pace = _Pace()
+        self.busy_poll = _NoBusyPoll()
         self._loop = asyncio.get_running_loop()
         self._errors: dict[int, BaseException] = {}
         self._tasks: dict[int, Task[Any]] = {}
 
-    async def attend(self, fd: int, on_readable: Callable[[], None]) -> None:
-        """Call `on_readable` whenever the socket is readable or broken, until `dismiss`. Raises what it raises."""
+    async def run_reader(self, fd: int, on_readable: Callable[[], None]) -> None:
+        """Call `on_readable` whenever the socket is readable or broken, until `stop_reader`. Raises what it raises."""
 
         def look() -> None:
             try:
                 on_readable()
             except BaseException as error:
                 self._errors[fd] = error
-                self.dismiss(fd)
+                self.stop_reader(fd)
 
         def abort(_: object) -> object:
             self._forget(fd)
-            return GONE
+            return ABORT_SUCCEEDED
 
         self._tasks[fd] = current_task()
         self._loop.add_reader(fd, look)
@@ -98,8 +98,8 @@ class Attendance:
         if (error := self._errors.pop(fd, None)) is not None:
             raise error
 
-    def dismiss(self, fd: int) -> None:
-        """End `attend` for this socket, if it is running. Call this before closing the socket."""
+    def stop_reader(self, fd: int) -> None:
+        """End `run_reader` for this socket, if it is running. Call this before closing the socket."""
         if (task := self._forget(fd)) is not None:
             wake(task)
 

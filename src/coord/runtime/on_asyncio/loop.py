@@ -8,9 +8,9 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
 from coord.runtime.loop import Loop
-from coord.runtime.on_asyncio.files import Attendance, ClosedError, notify_closing, wait_readable, wait_writable
+from coord.runtime.on_asyncio.files import ClosedError, Poller, notify_closing, wait_readable, wait_writable
 from coord.runtime.on_asyncio.nursery import Nursery
-from coord.runtime.on_asyncio.scopes import GONE, STAYS, Scope, current_task, wait, wake
+from coord.runtime.on_asyncio.scopes import ABORT_FAILED, ABORT_SUCCEEDED, Scope, current_task, wait, wake
 from coord.runtime.on_asyncio.waits import (
     checkpoint,
     checkpoint_if_cancelled,
@@ -71,13 +71,13 @@ ASYNCIO: Final[Loop] = Loop(
     run=asyncio.get_running_loop,
     wait=wait,
     wake=wake,
-    gone=GONE,
-    stays=STAYS,
+    abort_succeeded=ABORT_SUCCEEDED,
+    abort_failed=ABORT_FAILED,
     spawn=spawn,
     wait_readable=wait_readable,
     wait_writable=wait_writable,
     notify_closing=notify_closing,
-    attendance=Attendance,
+    poller=Poller,
     cancelled=CancelledError,
     closed=ClosedError,
     busy=BusyError,

@@ -9,7 +9,7 @@ from inspect import CORO_CREATED, getcoroutinestate, iscoroutine
 from types import TracebackType
 from typing import Any, Self, cast
 
-from coord.runtime.on_asyncio.scopes import GONE, Scope, current_task, wait, wake
+from coord.runtime.on_asyncio.scopes import ABORT_SUCCEEDED, Scope, current_task, wait, wake
 
 
 class _ScopeOfTasks(Scope):
@@ -96,7 +96,7 @@ class Nursery:
             if left is not None:
                 scope.cancel_tasks()
             try:
-                await wait(lambda _: GONE)
+                await wait(lambda _: ABORT_SUCCEEDED)
             except CancelledError as cancelled:
                 left = left or cancelled
         is_caught = scope.__exit__(None if left is None else type(left), left, None)

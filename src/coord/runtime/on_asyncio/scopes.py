@@ -15,8 +15,8 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Any, Final, Self, cast
 
-GONE: Final = object()
-STAYS: Final = object()
+ABORT_SUCCEEDED: Final = object()
+ABORT_FAILED: Final = object()
 
 
 class _Parked:
@@ -56,7 +56,7 @@ async def wait(abort: Callable[[Any], Any]) -> None:
                 await parked.future
             except CancelledError as error:
                 shield = _shield_of(task)
-                if shield is None and abort(None) is not STAYS:
+                if shield is None and abort(None) is not ABORT_FAILED:
                     raise
                 for scope in parked.told:
                     scope.take_back()

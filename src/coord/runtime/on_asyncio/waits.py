@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from coord.runtime.on_asyncio.scopes import GONE, STAYS, current_task, is_to_be_told, wait, wake
+from coord.runtime.on_asyncio.scopes import ABORT_FAILED, ABORT_SUCCEEDED, current_task, is_to_be_told, wait, wake
 
 
 def _leave(_: object) -> object:
-    return GONE
+    return ABORT_SUCCEEDED
 
 
 async def sleep_forever() -> None:
@@ -41,7 +41,7 @@ async def checkpoint(abort: Callable[[object], object] = _leave) -> None:
 
 async def shielded_checkpoint() -> None:
     """Let other tasks run. A cancellation is delivered later."""
-    await checkpoint(lambda _: STAYS)
+    await checkpoint(lambda _: ABORT_FAILED)
 
 
 async def checkpoint_if_cancelled() -> None:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from coord.runtime.on_threads.scheduler import Scheduler, Task
 
-GONE: Final = object()
+ABORT_SUCCEEDED: Final = object()
 """Returned by a function that ends the wait of a cancelled task."""
 
 _READ: Final = select.POLLIN
@@ -27,7 +27,7 @@ class BusyError(RuntimeError):
     """Another task is waiting for the same thing already."""
 
 
-class _Pace:
+class _NoBusyPoll:
     """A client does not need to measure its rate of messages."""
 
     def sent(self) -> None:
@@ -38,7 +38,7 @@ class Files:
     """The files that tasks wait for, and those whose events are handled by plain functions."""
 
     def __init__(self, scheduler: Scheduler) -> None:
-        self.pace = _Pace()
+        self.busy_poll = _NoBusyPoll()
         self._scheduler = scheduler
         self._poll = select.poll()
         self._waiting: dict[tuple[int, int], Task] = {}
@@ -46,7 +46,7 @@ class Files:
         self._handlers: dict[int, Callable[[], None]] = {}
         self._attending: dict[int, Task] = {}
 
-    def look(self, pause_s: float) -> None:
+    def poll(self, pause_s: float) -> None:
         """Handle the events of all files. Wait for at most `pause_s` if there are none."""
         for fd, events in self._poll.poll(math.ceil(max(pause_s, 0.0) * 1000)):
             if (handle := self._handlers.get(fd)) is not None and events & ~_WRITE:
@@ -85,7 +85,7 @@ class Files:
         def abort(_: object) -> object:
             del self._waiting[fd, event]
             self._watch(fd)
-            return GONE
+            return ABORT_SUCCEEDED
 
         self._waiting[fd, event] = task
         self._watch(fd)
@@ -100,13 +100,13 @@ class Files:
 
     # ---- plain functions that handle events
 
-    def attend_always(self, fd: int, on_readable: Callable[[], None]) -> None:
+    def add_reader(self, fd: int, on_readable: Callable[[], None]) -> None:
         """Call `on_readable` whenever the file is readable. It must not raise."""
         self._handlers[fd] = on_readable
         self._watch(fd)
 
-    async def attend(self, fd: int, on_readable: Callable[[], None]) -> None:
-        """Call `on_readable` whenever the socket is readable or broken, until `dismiss`. Raises what it raises."""
+    async def run_reader(self, fd: int, on_readable: Callable[[], None]) -> None:
+        """Call `on_readable` whenever the socket is readable or broken, until `stop_reader`. Raises what it raises."""
         scheduler = self._scheduler
         task = scheduler.current
         assert task is not None
@@ -120,14 +120,14 @@ class Files:
 
         def abort(_: object) -> object:
             self._forget(fd)
-            return GONE
+            return ABORT_SUCCEEDED
 
         self._attending[fd] = task
-        self.attend_always(fd, handle)
+        self.add_reader(fd, handle)
         await scheduler.wait(abort)
 
-    def dismiss(self, fd: int) -> None:
-        """End `attend` for this socket, if it is running. Call this before closing the socket."""
+    def stop_reader(self, fd: int) -> None:
+        """End `run_reader` for this socket, if it is running. Call this before closing the socket."""
         if (task := self._forget(fd)) is not None:
             self._scheduler.wake(task)
 

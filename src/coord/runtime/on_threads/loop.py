@@ -7,14 +7,14 @@ from functools import partial
 from typing import Any
 
 from coord.runtime.loop import Loop
-from coord.runtime.on_threads.files import GONE, BusyError, ClosedError
-from coord.runtime.on_threads.scheduler import STAYS, Cancelled, Scheduler, Task
+from coord.runtime.on_threads.files import ABORT_SUCCEEDED, BusyError, ClosedError
+from coord.runtime.on_threads.scheduler import ABORT_FAILED, Cancelled, Scheduler, Task
 from coord.runtime.on_threads.scopes import Nursery, Scope
 from coord.runtime.primitives import Event, Lock, ParkingLot
 
 
 def _leave(_: object) -> object:
-    return GONE
+    return ABORT_SUCCEEDED
 
 
 def _nothing(*_: object) -> None:
@@ -86,13 +86,13 @@ def loop_of(scheduler: Scheduler) -> Loop:
         run=lambda: scheduler,
         wait=scheduler.wait,
         wake=scheduler.wake,
-        gone=GONE,
-        stays=STAYS,
+        abort_succeeded=ABORT_SUCCEEDED,
+        abort_failed=ABORT_FAILED,
         spawn=spawn,
         wait_readable=scheduler.files.wait_readable,
         wait_writable=scheduler.files.wait_writable,
         notify_closing=scheduler.files.notify_closing,
-        attendance=lambda: scheduler.files,
+        poller=lambda: scheduler.files,
         cancelled=Cancelled,
         closed=ClosedError,
         busy=BusyError,

@@ -14,18 +14,18 @@ from contextvars import copy_context
 from types import coroutine
 from typing import TYPE_CHECKING, Any, Final
 
-from coord.runtime.on_threads.files import GONE, Files
+from coord.runtime.on_threads.files import ABORT_SUCCEEDED, Files
 
 if TYPE_CHECKING:
     from coord.runtime.on_threads.scopes import Scope
 
-STAYS: Final = object()
+ABORT_FAILED: Final = object()
 SLEEP_S_MAX: Final = 3600.0
 STALE_TIMERS: Final = 256
 """Timers that were given up stay in the heap. If there are more, and they are half of all, they are removed."""
 
 Abort = Callable[[Any], Any]
-"""Called if a waiting task is cancelled. It returns `GONE` to end the wait, or `STAYS` to go on waiting."""
+"""Called if a waiting task is cancelled. It returns `ABORT_SUCCEEDED` to end the wait, or `ABORT_FAILED` to go on waiting."""
 
 
 class Cancelled(BaseException):
@@ -88,7 +88,7 @@ class Scheduler:
         self._told.setblocking(False)
         self._telling.setblocking(False)
         self.files = Files(self)
-        self.files.attend_always(self._told.fileno(), self._be_told)
+        self.files.add_reader(self._told.fileno(), self._be_told)
 
     def close(self) -> None:
         """Free the descriptors, after the last `run_once`."""
@@ -165,7 +165,7 @@ class Scheduler:
     def _cancel_if_due(self, task: Task) -> None:
         if task.abort is not None and task.scope is not None and task.scope.is_cancelled():
             abort, task.abort = task.abort, None
-            if abort(None) is GONE:
+            if abort(None) is ABORT_SUCCEEDED:
                 self.fail(task, Cancelled())
 
     def _step(self, task: Task) -> None:
@@ -227,7 +227,7 @@ class Scheduler:
         pause_s = 0.0
         if not self._ready and not self._posted:
             pause_s = min(self.next_timer() - self.now(), SLEEP_S_MAX) if self._timers else SLEEP_S_MAX
-        self.look(pause_s)
+        self.poll(pause_s)
         self._is_asleep = False
         if self._timers:
             now = self.now()
@@ -241,6 +241,6 @@ class Scheduler:
         for _ in range(len(self._ready)):
             self._step(self._ready.popleft())
 
-    def look(self, pause_s: float) -> None:
+    def poll(self, pause_s: float) -> None:
         """Handle what happened to files, or wait for it."""
-        self.files.look(pause_s)
+        self.files.poll(pause_s)

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from types import TracebackType
 from typing import Any, Self, cast
 
-from coord.runtime.on_threads.scheduler import STAYS, Cancelled, Scheduler, Task, Timer
+from coord.runtime.on_threads.scheduler import ABORT_FAILED, Cancelled, Scheduler, Task, Timer
 
 
 class Scope:
@@ -127,7 +127,7 @@ class Nursery:
         self._parent = self._scheduler.current
         while self.child_tasks:
             # A cancellation reaches the tasks by themselves.
-            await self._scheduler.wait(lambda _: STAYS)
+            await self._scheduler.wait(lambda _: ABORT_FAILED)
         is_caught = self.cancel_scope.__exit__(kind, error, trace)
         if self._errors:
             errors = [*self._errors, *([error] if isinstance(error, Exception) else [])]

@@ -17,7 +17,7 @@ from coord.observe.metrics import Metrics
 from coord.server.tls.self_signed import OwnCertificate
 from coord.transport.link import Link
 from coord.transport.tls.certificate import read_certificate
-from coord.transport.tls.context import Renewed, ServerTls, read_pem
+from coord.transport.tls.context import ReloadingContext, ServerTls, read_pem
 from coord.transport.tls.revocation import Trust, read_trust, revocations_end_at
 
 WARN_DAYS: Final = (30, 7, 1)
@@ -39,7 +39,7 @@ class Watched:
 
     used_for: str
     settings: ServerTls
-    renewed: Renewed
+    renewed: ReloadingContext
     expel: Expel
     is_of_caller: bool = False
     """True for a certificate with which this node only calls."""
@@ -78,7 +78,7 @@ class Watched:
         try:
             found = read_certificate(self.settings.cert_file, self.settings.key_file, is_of_caller=self.is_of_caller)
         except OSError:
-            return  # `Renewed` tells of wrong files
+            return  # `ReloadingContext` tells of wrong files
         own = 0.0 if found is None else found.ends_at
         ends: list[tuple[str, str, str, float, tuple[int, ...]]]
         ends = [(self.used_for, "certificate for ", self.settings.cert_file, own, WARN_DAYS)]

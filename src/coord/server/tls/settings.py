@@ -16,14 +16,14 @@ from coord.server.tls.monitor import Expel, Watched
 from coord.server.tls.self_signed import OwnCertificate
 from coord.transport.http import Allowed
 from coord.transport.tls.certificate import read_certificate
-from coord.transport.tls.context import Renewed, ServerTls, Tls, refuse_revoked
+from coord.transport.tls.context import ReloadingContext, ServerTls, Tls, refuse_revoked
 
 
 @frozen
 class NodeTls:
     """The settings for clients, and for other members; None where there is no TLS."""
 
-    clients: Renewed | None
+    clients: ReloadingContext | None
     members: PeerTls | None
     own: OwnCertificate
     settings: dict[str, ServerTls]
@@ -112,7 +112,7 @@ def _for_members(settings: dict[str, ServerTls], config: ServeConfig, told: Call
 
 def _renewed(
     make: Callable[[], ssl.SSLContext], settings: ServerTls, told: Callable[[str], None], *, is_of_caller: bool = False
-) -> Renewed:
+) -> ReloadingContext:
     """Return settings that follow their files. A certificate that counts is never replaced by one that does not."""
     ends_at = 0.0
 
@@ -130,4 +130,4 @@ def _renewed(
         ends_at = 0.0 if found is None else found.ends_at
         return context
 
-    return Renewed(make_checked, settings.files, told)
+    return ReloadingContext(make_checked, settings.files, told)

@@ -15,7 +15,7 @@ import trio
 from attrs import define, field
 
 from coord.etcd.link import ByteLink
-from coord.transport.link import Link, LinkFailed, Patience
+from coord.transport.link import Link, LinkFailed, PingTimeouts
 from coord.transport.memory import MemoryLink
 
 DELAY_S_MIN: Final = 0.0002
@@ -44,8 +44,10 @@ class Port:
 class _SimLink(MemoryLink):
     """One end of a link. It reports every message to its network."""
 
-    def __init__(self, network: SimNetwork, name: str, peer: str, subprotocol: str, patience: Patience | None) -> None:
-        super().__init__(name, peer, subprotocol, patience)
+    def __init__(
+        self, network: SimNetwork, name: str, peer: str, subprotocol: str, ping_timeouts: PingTimeouts | None
+    ) -> None:
+        super().__init__(name, peer, subprotocol, ping_timeouts)
         self._network = network
 
     def send(self, message: bytes) -> None:
@@ -74,7 +76,7 @@ class SimNetwork:
     """All links of a simulation. Processes are known by name, and ports by URL."""
 
     chance: random.Random
-    patience: Patience | None = None
+    ping_timeouts: PingTimeouts | None = None
     on_send: Callable[[MemoryLink, bytes], None] = lambda link, message: None
     """Called with each message that leaves its process."""
     ports: dict[str, Port] = field(factory=dict)
@@ -87,9 +89,9 @@ class SimNetwork:
     _slow_s: dict[tuple[str, str], float] = field(factory=dict)
     _changed: trio.Event = field(factory=trio.Event)
 
-    def endpoint(self, name: str, subprotocol: str, patience: Patience | None = None) -> Endpoint:
-        """Return what the process `name` dials with. `patience` is for both ends, and replaces that of the network."""
-        return Endpoint(self, name, subprotocol, patience)
+    def endpoint(self, name: str, subprotocol: str, ping_timeouts: PingTimeouts | None = None) -> Endpoint:
+        """Return what the process `name` dials with. `ping_timeouts` is for both ends, and replaces that of the network."""
+        return Endpoint(self, name, subprotocol, ping_timeouts)
 
     def listen(self, name: str, url: str) -> Port:
         """Open a port of the process `name`."""
@@ -165,7 +167,7 @@ class SimNetwork:
 
     # -- links ----------------------------------------------------------------------------------------------------
 
-    async def dial(self, name: str, url: str, subprotocol: str, patience: Patience | None = None) -> Link:
+    async def dial(self, name: str, url: str, subprotocol: str, ping_timeouts: PingTimeouts | None = None) -> Link:
         """Return a link from the process `name` to the one that listens at `url`. Raises `LinkFailed`.
 
         If a direction is cut, it waits like TCP, for as long as its caller does. The port of a stopped process accepts
@@ -180,8 +182,8 @@ class SimNetwork:
             raise LinkFailed(f"{url}: connection refused", is_refused=True)
         self.dialled += 1
         kind = _SimByteLink if subprotocol == HTTP2 else _SimLink
-        near = kind(self, name, port.owner, subprotocol, patience or self.patience)
-        far = kind(self, port.owner, name, subprotocol, patience or self.patience)
+        near = kind(self, name, port.owner, subprotocol, ping_timeouts or self.ping_timeouts)
+        far = kind(self, port.owner, name, subprotocol, ping_timeouts or self.ping_timeouts)
         near.other, far.other = far, near
         self._links = {link: port for link, port in self._links.items() if link.closed is None or link.buffered_bytes}
         for link in (near, far):
@@ -223,8 +225,8 @@ class Endpoint:
     network: SimNetwork
     name: str
     subprotocol: str
-    patience: Patience | None
+    ping_timeouts: PingTimeouts | None
 
     async def dial(self, url: str) -> Link:
         """See `Network`."""
-        return await self.network.dial(self.name, url, self.subprotocol, self.patience)
+        return await self.network.dial(self.name, url, self.subprotocol, self.ping_timeouts)

@@ -29,7 +29,7 @@ from coord.protocol.bodies import encode_body
 from coord.protocol.id_run import IdRun, each_reply
 from coord.protocol.ops import PEER_SUBPROTOCOL, Method, Op
 from coord.protocol.release import OWN, Release
-from coord.server.client_listener import Gateway
+from coord.server.client_listener import ClientListener
 from coord.store.data_directory import DataDirectory, open_data_directory
 from coord.store.store import Store
 from coord.testing.sim.backend import SimBackend
@@ -110,7 +110,7 @@ class SimHost:
     store: Store = field(init=False)
     wal: Wal = field(init=False)
     directory: DataDirectory = field(init=False)
-    gateway: Gateway = field(init=False)
+    listener: ClientListener = field(init=False)
     release: Release = OWN
     """The release of its next process. An old one does not start on a directory that needs a newer one."""
 
@@ -212,7 +212,7 @@ class SimHost:
         async with trio.open_nursery() as nursery:
             for worker in workers:
                 nursery.start_soon(worker.run)
-            self.gateway = Gateway(node, self.log, Metrics(), guests=node.logins.guests)
+            self.listener = ClientListener(node, self.log, Metrics(), connected=node.logins.connected)
             name, at = settings.place, settings.network
             if at is not None:
                 nursery.start_soon(self._accept, node.peers.accept, at.listen(name, peer_url(name)))
@@ -224,14 +224,14 @@ class SimHost:
             nursery.start_soon(node.run)
             await node.ready.wait()
             if at is not None:
-                nursery.start_soon(self._accept, self.gateway.serve_link, clients)
+                nursery.start_soon(self._accept, self.listener.serve_link, clients)
             task_status.started(node)
 
     async def leave(self, node: Node) -> None:
         """End a process in order, like SIGTERM. The caller then cancels its scope."""
         if self.settings.network is not None:
             self.settings.network.close(client_url(self.settings.place))
-        await self.gateway.leave("server stopped", node.stop)
+        await self.listener.leave("server stopped", node.stop)
 
     def lose_power(self) -> None:
         """Lose what was not synced. Call this after the process was cancelled."""

@@ -100,7 +100,7 @@ def refuse_revoked(context: ssl.SSLContext, crl_file: str) -> ssl.SSLContext:
 
 
 @define(eq=False)
-class Renewed:
+class ReloadingContext:
     """Settings that are made anew when their files change. Wrong files change nothing, and are told once."""
 
     make: Callable[[], ssl.SSLContext]

@@ -15,7 +15,7 @@ from coord.limits import HTTP_HEAD_BYTES_MAX
 from coord.runtime.current import current_loop
 from coord.transport.link import CertificateRefused, Link, LinkFailed
 from coord.transport.tcp import connect
-from coord.transport.websocket.link import SILENT_LOGGER, SocketLink
+from coord.transport.websocket.link import SILENT_LOGGER, WebSocketLink
 
 if TYPE_CHECKING:
     from coord.transport.tls.context import Tls
@@ -45,7 +45,7 @@ async def open_link(
             if tls is not None:
                 sock = await _secure(sock, host, tls)
             received = await _shake_hands(sock, WebSocketURI(False, host, port, "/", ""), where, subprotocol)
-            link = SocketLink(
+            link = WebSocketLink(
                 sock, is_client=True, subprotocol=subprotocol, received=received, max_message_bytes=max_message_bytes
             )
             sock = None
@@ -57,8 +57,10 @@ async def open_link(
         is_refused, text = isinstance(error, ConnectionRefusedError), error.strerror or str(error)
         if tls is not None and tls.cert_file:
             text = text.replace("this side's certificate", f"the certificate in {tls.cert_file}")
-        is_mistrust = isinstance(error, CertificateRefused)
-        raise LinkFailed(f"{where}: {text}", is_refused=is_refused, is_mistrust=is_mistrust) from error
+        is_certificate_error = isinstance(error, CertificateRefused)
+        raise LinkFailed(
+            f"{where}: {text}", is_refused=is_refused, is_certificate_error=is_certificate_error
+        ) from error
     finally:
         if sock is not None:
             sock.close()

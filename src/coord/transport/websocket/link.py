@@ -1,6 +1,6 @@
 """A WebSocket link over a connected socket (RFC 6455).
 
-A `SocketLink` begins after the opening handshake. It encodes and decodes whole binary messages itself, in half the time
+A `WebSocketLink` begins after the opening handshake. It encodes and decodes whole binary messages itself, in half the time
 of the general code in `websockets`. That code handles pings, closes, fragments and invalid frames.
 """
 
@@ -25,7 +25,7 @@ from coord.limits import (
     SEND_BUFFER_HARD_BYTES,
 )
 from coord.transport.link import (
-    CLIENT_PATIENCE,
+    CLIENT_PING_TIMEOUTS,
     CLOSE_ABNORMAL,
     CLOSE_POLICY,
     CLOSE_TOO_BIG,
@@ -60,7 +60,7 @@ _TEXT: Final = Opcode.TEXT
 _CLOSE_FRAME: Final = Opcode.CLOSE
 
 
-class SocketLink(SocketStream):
+class WebSocketLink(SocketStream):
     """A WebSocket after its handshake. It owns `sock`, which must be non-blocking.
 
     `answer` is the end of the handshake, if that is still to be sent. `received` are bytes that came after the
@@ -88,7 +88,7 @@ class SocketLink(SocketStream):
         received: bytes = b"",
         max_message_bytes: int = FRAME_BYTES_MAX,
         hard_bytes: int = SEND_BUFFER_HARD_BYTES,
-        patience: Patience = CLIENT_PATIENCE,
+        patience: Patience = CLIENT_PING_TIMEOUTS,
     ) -> None:
         super().__init__(sock, subprotocol, hard_bytes, patience)
         self._made_machine: Machine | None = None
@@ -189,9 +189,9 @@ class SocketLink(SocketStream):
                     return
             start = after
         if self._fragments is None and has_frames:
-            self._partial_since = self._keeper.tick if rest else None
+            self._partial_since = self._timer.tick if rest else None
         elif self._partial_since is None:
-            self._partial_since = self._keeper.tick
+            self._partial_since = self._timer.tick
 
     def _feed_machine(self, data: bytes) -> None:
         machine = self._machine
@@ -246,7 +246,7 @@ class SocketLink(SocketStream):
         super()._finish(code, reason, end)
         self._fragments = None
 
-    def _say_goodbye(self, code: int, reason: str) -> None:
+    def _send_close(self, code: int, reason: str) -> None:
         self._machine.send_close(code, close_reason(reason))
         self._push_machine()
 

@@ -1,4 +1,4 @@
-"""The opening handshakes of a node's WebSockets. They return a `SocketLink`.
+"""The opening handshakes of a node's WebSockets. They return a `WebSocketLink`.
 
 A node that is called has read and checked the request already, so it writes the answer itself. A library would read the
 request again, which was a third of the cost of each client in a crowd.
@@ -21,10 +21,10 @@ import trio_websocket
 from websockets.utils import accept_key
 
 from coord.limits import FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT_S, KIB, REPLY_BYTES_MAX
-from coord.transport.link import CLIENT_PATIENCE, Link, LinkFailed, Patience
+from coord.transport.link import CLIENT_PING_TIMEOUTS, Link, LinkFailed, PingTimeouts
 from coord.transport.tls.socket import secure
 from coord.transport.websocket.dial import HeadTooLargeError, declined, read_head, status_of, write_all
-from coord.transport.websocket.link import SocketLink
+from coord.transport.websocket.link import WebSocketLink
 
 LINK_BYTES_MAX: Final = REPLY_BYTES_MAX + 64 * KIB
 """The largest message for a client: the largest reply, and its frame."""
@@ -78,7 +78,7 @@ def upgrade(
     *,
     subprotocol: str,
     max_message_bytes: int = FRAME_BYTES_MAX,
-    patience: Patience = CLIENT_PATIENCE,
+    ping_timeouts: PingTimeouts = CLIENT_PING_TIMEOUTS,
 ) -> Link:
     """Accept a WebSocket request with this `Sec-WebSocket-Key`. Return its link, which then owns `sock`.
 
@@ -88,14 +88,14 @@ def upgrade(
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
         f"Sec-WebSocket-Accept: {accept_key(key)}\r\nSec-WebSocket-Protocol: {subprotocol}\r\n\r\n"
     )
-    return SocketLink(
+    return WebSocketLink(
         sock,
         is_client=False,
         subprotocol=subprotocol,
         answer=answer.encode(),
         received=received,
         max_message_bytes=max_message_bytes,
-        patience=patience,
+        ping_timeouts=ping_timeouts,
     )
 
 
@@ -108,7 +108,7 @@ async def open_link(
     headers: Iterable[tuple[bytes, bytes]] = (),
     timeout: float = HANDSHAKE_TIMEOUT_S,
     max_message_bytes: int = LINK_BYTES_MAX,
-    patience: Patience = CLIENT_PATIENCE,
+    ping_timeouts: PingTimeouts = CLIENT_PING_TIMEOUTS,
     tls: ssl.SSLContext | None = None,
 ) -> Link:
     """Return a link to a server, within `timeout` seconds. With `tls`, it is encrypted.
@@ -125,13 +125,13 @@ async def open_link(
             if tls is not None:
                 sock = (await secure(sock, tls, host))[0]
             received = await _ask(sock, where, path, subprotocol, list(headers))
-        link = SocketLink(
+        link = WebSocketLink(
             sock,
             is_client=True,
             subprotocol=subprotocol,
             received=received,
             max_message_bytes=max_message_bytes,
-            patience=patience,
+            ping_timeouts=ping_timeouts,
         )
     except trio.TooSlowError:
         raise LinkFailed(f"{where}: no answer within {timeout:g} s") from None

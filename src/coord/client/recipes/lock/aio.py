@@ -337,4 +337,4 @@ class KeyWatchers:
 
     def _abort(self, _: object) -> object:
         self._parked = None
-        return self._loop.gone
+        return self._loop.abort_succeeded
