@@ -122,7 +122,7 @@ MUTANTS: Final = (
         "S24",
         (
             "coord.client.recipes.lease.deadline",
-            "            if self.clock() >= self.deadline:\n",
+            "            if self.clock() >= self.expires_at:\n",
             "            if False:\n",
         ),
         setting="an_acknowledgement_is_late",

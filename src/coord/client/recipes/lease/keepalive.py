@@ -63,7 +63,7 @@ class Renewals:
     def take_all(self) -> list[Lessee]:
         """Stop keeping all leases, and return their sessions."""
         lessee, self._due = list(self._due), {}
-        return kept
+        return lessee
 
     def lose_all(self, why: str) -> None:
         """Mark all leases as lost."""
