@@ -147,7 +147,7 @@ def _log_of(disk: Disk) -> RaftLog:
 
 
 @cache
-def caution(member: Member, fault: Fault) -> VoteGuard:
+def vote_guard(member: Member, fault: Fault) -> VoteGuard:
     """Return the product's `VoteGuard` after it was told what this member was told. Do not change it."""
     disk, ticks = member.disk, _LISTEN_TICKS if member.has_waited else 0
     state = State(member.id, _OPTIONS, _log_of(disk), HardState(), view(member).configuration, int, 0, ticks=ticks)

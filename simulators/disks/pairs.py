@@ -61,7 +61,7 @@ def judged(sender: Member, local: Member, said: Member, code: RefusalCode | None
 def elect(candidate: Member, voter: Member, fault: Fault) -> tuple[Member, Member] | None:
     """Return voter and leader, or None if the candidate does not win with this vote. A lone voter elects itself."""
     configuration, last, careful = view(candidate).configuration, candidate.disk.last, vote_guard(voter, fault)
-    if candidate.leads or caution(candidate, fault).obstacle():
+    if candidate.leads or vote_guard(candidate, fault).obstacle():
         return None
     if candidate.id not in configuration.voters - configuration.blank:
         return None
@@ -84,7 +84,7 @@ def append(leader: Member, member: int = 0, incarnation: int = 0) -> Member:
 @cache
 def answers(follower: Member, fault: Fault) -> bool:
     """Tell whether a member answers a leader."""
-    return fault is Fault.CONFIRMS_AT_ONCE or not caution(follower, fault).is_awaiting_peers
+    return fault is Fault.CONFIRMS_AT_ONCE or not vote_guard(follower, fault).is_awaiting_peers
 
 
 @cache

@@ -179,7 +179,7 @@ class SimHost:
             memory=self.directory,
             disk=self.disk,
             snapshots=_SNAPSHOTS,
-            chance=self._fork_chance(),
+            randomness=self._fork_chance(),
             wall_clock=trio.current_time,
         )
         node = Node.recover(options, env, self.store, machine, self.wal, recovery)

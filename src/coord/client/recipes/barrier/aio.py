@@ -86,7 +86,7 @@ class DoubleBarrier(AbstractAsyncContextManager["DoubleBarrier"]):
         await self._session.leave(self._party)
         if kind is None:
             # A party that failed leaves at once, and does not wait for the others.
-            await run(self._session.driver, self._party.await_peers())
+            await run(self._session.driver, self._party.await_others())
 
     def end(self, why: str) -> None:
         """Stop waiting, because the session is lost. A party that has entered is not affected."""

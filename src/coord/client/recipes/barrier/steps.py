@@ -109,7 +109,7 @@ class Party:
             _, present, last_round = yield from self._look()
             yield from self._clear(present, last_round)
 
-    def await_peers(self) -> Steps[None]:
+    def await_others(self) -> Steps[None]:
         """Return once all parties of its round have left, or are gone."""
         while True:
             revision, present, last_round = yield from self._look()

@@ -96,4 +96,4 @@ class BlockingDoubleBarrier(AbstractContextManager["BlockingDoubleBarrier"]):
         if kind is None and not self._party.lease_deadline.is_inherited:
             # A party that failed leaves at once, and does not wait for the others. A forked child is no party (S21): it
             # and its parent would wait for each other.
-            Runner(self._session.calls).run(self._party.await_peers())
+            Runner(self._session.calls).run(self._party.await_others())
