@@ -48,7 +48,7 @@ def test_who_was_told_that_it_went_back_knows_so_after_any_crash() -> None:
         incarnation = opened.identity.incarnation
         disk.write_budget_bytes = chance.choice((None, None, 0, 60, 150))
         try:
-            opened.reset_after_fork(777)
+            opened.begin_anew(777)
         except DiskFullError:
             was_told = bool(opened.past.former)
         else:

@@ -326,7 +326,7 @@ class PastKeeper(Protocol):
     def remember_past(self, past: Past) -> None:
         """Make `past` durable. Blocks for one small write. Raises `DiskFullError`."""
 
-    def reset_after_fork(self, incarnation: int) -> None:
+    def begin_anew(self, incarnation: int) -> None:
         """Make durable that this directory goes on under a new incarnation. Raises `DiskFullError`."""
 
 

@@ -132,7 +132,7 @@ class DataDirectory:
             _write(self._disk, self.path / _PAST, [PAST_FORMAT, *past.to_items()])
             self.past = past
 
-    def reset_after_fork(self, incarnation: int) -> None:
+    def begin_anew(self, incarnation: int) -> None:
         """Save that this disk went back in time. The member joins again, with a new incarnation and its old data (S1).
 
         Raises `DiskFullError`.

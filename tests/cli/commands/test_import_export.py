@@ -18,7 +18,7 @@ from attrs import define, field
 from coord.cli.commands.import_export.command import import_
 from coord.cli.flags import parse
 from coord.cli.global_flags import settings_of
-from coord.client.requests import Verb
+from coord.client.requests import Request
 from coord.client.sync.client import BlockingClient
 from coord.client.txn import Operation, nested
 from coord.codec import encode
@@ -152,7 +152,7 @@ class Cluster:
     def txn(self, *, then: Sequence[Operation]) -> None:
         self.write(Op.TXN, *nested([], then, []).arguments)
 
-    def _call(self, verb: Verb[Any], timeout: float | None) -> Any:
+    def _call(self, verb: Request[Any], timeout: float | None) -> Any:
         return self.write(verb.code, *verb.arguments)
 
 

@@ -20,7 +20,7 @@ from typing import Any
 import grpc
 
 import coord
-from coord.client.requests import Verb
+from coord.client.requests import Request
 from coord.errors import ApiError, ConnectionFailed, OutcomeUnknown, Unauthenticated, Unavailable
 from coord.etcd.encoding import protobuf
 from coord.etcd.encoding.schema import ENUMS, MESSAGES
@@ -52,7 +52,7 @@ class OwnDoor:
         """Return the revision and the result of a write, a range or a keep-alive."""
         is_write = code not in (Method.RANGE, Method.LEASE_KEEP_ALIVE)
         try:
-            return self.client._call(Verb(is_write, code, arguments, lambda at, result: (at.revision, result)), None)
+            return self.client._call(Request(is_write, code, arguments, lambda at, result: (at.revision, result)), None)
         except ConnectionFailed as error:
             raise Unavailable(str(error)) from None
 

@@ -148,7 +148,7 @@ class Rejoin:
         former, self.why = self.incarnation, why
         try:
             incarnation = self.new_incarnation()
-            self.memory.reset_after_fork(incarnation)
+            self.memory.begin_anew(incarnation)
         except DiskFullError:
             # Until the disk has room, this member counts in no quorum. It is told again at its next hello.
             self._is_unwritten = True

@@ -12,7 +12,7 @@ from typing import Any, Final
 from attrs import define, field
 
 from coord.client.op import put, txn
-from coord.client.requests import Verb
+from coord.client.requests import Request
 from coord.client.sync.client import BlockingClient
 from coord.errors import CoordError, NotFound
 from coord.limits import KIB, MAX_TXN_OPS_DEFAULT, MIB
@@ -128,7 +128,7 @@ def _wait(client: BlockingClient, lease: int) -> None:
 
 
 def _ask(client: BlockingClient, op: Op, arguments: list[Any]) -> Any:
-    return client._call(Verb(True, op, arguments, lambda _, wire: wire), None)
+    return client._call(Request(True, op, arguments, lambda _, wire: wire), None)
 
 
 def _parts(puts: list[Item]) -> Iterator[list[list[Any]]]:

@@ -128,8 +128,8 @@ FAILURES = [MemoryError("no room"), RuntimeError("can't start new thread"), OSEr
 def test_a_renewal_that_fails_here_costs_nothing(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
     async def work(client: Client) -> None:
         async with client.session(ttl=9) as session:
-            for owner, name in ((verbs, "lease_keep_alives"), (client._keepalive._renewals, "take_due")):
-                if owner is not verbs:
+            for owner, name in ((requests, "lease_keep_alives"), (client._keepalive._renewals, "take_due")):
+                if owner is not requests:
                     kind = type(owner)
                     with failing_once(monkeypatch, kind, name, error) as failed:
                         await trio.sleep(20)
