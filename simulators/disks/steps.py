@@ -62,7 +62,7 @@ class World(NamedTuple):
             members[member.id - 1] = member
         return World(tuple(members), world.links, acknowledged, *world[3:])
 
-    def are_linked(self, one: Member, other: Member) -> bool:
+    def fingerprints_match(self, one: Member, other: Member) -> bool:
         """Tell whether two members have let each other in."""
         return (one.id, other.id) in self.links or (other.id, one.id) in self.links
 
@@ -160,7 +160,7 @@ class Protocol:
     def elections(self, world: World) -> Iterator[Step]:
         """A candidate wins, with the vote of one other member or as the only voter."""
         for candidate, voter in product(world.members, repeat=2):
-            if voter is not candidate and not world.are_linked(candidate, voter):
+            if voter is not candidate and not world.fingerprints_match(candidate, voter):
                 continue
             absent = frozenset(IDS) - {candidate.id, voter.id}
             elected = elect(candidate, voter, self.fault) or elect(
@@ -179,7 +179,11 @@ class Protocol:
         """A leader sends its log or a heartbeat."""
         for leader in world.members:
             for other in world.members if leader.leads else ():
-                if other.id in view(leader).rows and world.are_linked(leader, other) and answers(other, self.fault):
+                if (
+                    other.id in view(leader).rows
+                    and world.fingerprints_match(leader, other)
+                    and answers(other, self.fault)
+                ):
                     first, second = send(leader, other)
                     if first is not leader or second is not other:
                         yield f"n{leader.id} sends to n{other.id}", world.having(first, second)
@@ -264,7 +268,9 @@ class Protocol:
                 confirming = {
                     other.id
                     for other in world.members
-                    if world.are_linked(member, other) and answers(other, self.fault) and other.disk.term <= disk.term
+                    if world.fingerprints_match(member, other)
+                    and answers(other, self.fault)
+                    and other.disk.term <= disk.term
                 }
                 if view(member).configuration.has_quorum(confirming | {member.id}):
                     raise Violation(f"a read at n{member.id} misses an acknowledged write")
@@ -272,7 +278,7 @@ class Protocol:
 
 def has_quorum(world: World, member: Member) -> bool:
     """Tell whether a member leads, and has links to a quorum."""
-    linked = (other.id for other in world.members if world.are_linked(member, other))
+    linked = (other.id for other in world.members if world.fingerprints_match(member, other))
     return member.leads and view(member).configuration.has_quorum({member.id, *linked})
 
 

@@ -22,7 +22,7 @@ from coord.mvcc.slicing import run
 from coord.protocol import server_protocol as protocol
 from coord.protocol.bodies import encode_body, writes_of
 from coord.protocol.entries import Frame, Member, WritesHeader, encode_entry, encode_writes
-from coord.protocol.ops import EntryKind, Method, Notification, Op, ServerMessage, Settled
+from coord.protocol.ops import EntryKind, Method, Notification, Op, Resolved, ServerMessage
 from coord.protocol.ranges import parse_range
 from simulators.stores.memory_backend import MemoryBackend
 
@@ -82,7 +82,7 @@ class Cluster:
         for place, (_, op, _, arguments) in enumerate(writes):
             if op == Op.LEASE_GRANT:
                 self._leases_granted += 1
-                settled[place] = (int(Settled.LEASE), arguments[1] or self._leases_granted, arguments[0])
+                settled[place] = (int(Resolved.LEASE), arguments[1] or self._leases_granted, arguments[0])
         frame = Frame(client, low, "", settled, body)
         return self.apply(encode_writes(WritesHeader(7, 1, OPS_MAX), [frame])).answers
 

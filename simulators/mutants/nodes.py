@@ -156,7 +156,11 @@ MUTANTS: Final = (
             "        index, term = view.applied\n",
             "        index, term = max(view.applied, LABEL)\n",
         ),
-        ("coord.store.snapshot.file", "@define\nclass Packing:", "LABEL = 0, 0\n\n\n@define\nclass Packing:"),
+        (
+            "coord.store.snapshot.file",
+            "@define\nclass SnapshotEncoder:",
+            "LABEL = 0, 0\n\n\n@define\nclass SnapshotEncoder:",
+        ),
         setting="installs",
     ),
     _mutant(
@@ -420,7 +424,7 @@ PLANS: Final[dict[str, dict[str, Any]]] = {
     "broken links": {"faults": ("reset", "crash"), "tracks": 6, "workers": 10},
     "slow links": {"faults": ("slow",), "tracks": 2},
     "dead leaders": {"faults": ("kill", "crash"), "leavers": 3, "workers": 5},
-    "compactions": {"faults": ("slow disk",), "compacts": True, "state_check_interval_s": 0.1},
+    "compactions": {"faults": ("slow disk",), "compacts": True, "hash_check_interval_s": 0.1},
     "many leases": {"faults": ("slow disk", "slow"), "tracks": 2, "holders": 8, "workers": 1},
 }
 """Limits a drawn plan to what the bug needs, so that it is found soon."""

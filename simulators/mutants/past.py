@@ -15,10 +15,10 @@ MUTANTS: Final = (
         (
             Patch(
                 "coord.store.data_directory",
-                "        self.remember_past(self.past.leave_behind(self.identity.incarnation))\n"
-                "        self._change(evolve(self.identity, incarnation=incarnation, life=Life.JOINED))\n",
-                "        self.past = self.past.leave_behind(self.identity.incarnation)\n"
-                "        self.identity = evolve(self.identity, incarnation=incarnation, life=Life.JOINED)\n",
+                "        self.remember_history(self.history.with_former(self.identity.incarnation))\n"
+                "        self._change(evolve(self.identity, incarnation=incarnation, join_mode=JoinMode.JOINED))\n",
+                "        self.history = self.history.with_former(self.identity.incarnation)\n"
+                "        self.identity = evolve(self.identity, incarnation=incarnation, join_mode=JoinMode.JOINED)\n",
             ),
             # Otherwise, what the others know to be committed would prevent the damage.
             Patch("coord.raft.vote_guard", "        if last < self.committed:\n", "        if False:\n"),

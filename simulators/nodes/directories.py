@@ -16,7 +16,7 @@ from coord.disk import RealDisk
 from coord.store.data_directory import LOCK_NAME, LOG_NAME, STORE_NAME, read_data_directory
 from coord.store.engine import Engine
 from coord.store.lmdb.engine import open_engine
-from coord.store.snapshot.file import hand_over
+from coord.store.snapshot.file import copy_pairs
 from coord.testing.sim.disk import SimDisk
 from coord.testing.sim.node import SimHost, SimSettings
 from coord.wal.recovery import read_log, recover
@@ -67,6 +67,6 @@ def put_in(path: Path, host: SimHost) -> None:
 
 def _copy_store(source: Engine, target: Engine) -> None:
     with source.view() as view, closing(target.stage()) as stage:
-        hand_over(view, stage)
+        copy_pairs(view, stage)
         stage.finish(*view.applied)
     target.switch()

@@ -60,7 +60,7 @@ class Plan:
                 "snapshot_count": chance.choice((10, 30, 200, 10_000)),
                 # How far behind a member may be before it needs a snapshot.
                 "catch_up_entries": chance.choice((20, 60, 5000)),
-                "state_check_interval_s": (0.3, 1.0, 3.0)[seed % 3],
+                "hash_check_interval_s": (0.3, 1.0, 3.0)[seed % 3],
             },
             leavers=chance.randint(0, 1),
         )

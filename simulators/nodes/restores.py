@@ -23,8 +23,8 @@ from coord.protocol.ops import EntryKind, Method
 from coord.protocol.release import OWN
 from coord.store.offline import replay as archives
 from coord.store.offline.reader import open_survivor
-from coord.store.offline.recover import make_lone
-from coord.store.offline.restore import Founders, restore
+from coord.store.offline.recover import force_new_cluster
+from coord.store.offline.restore import NewCluster, restore
 from coord.store.snapshot.contents import inspect
 from coord.testing.checks.ledger import Ledger, Replay, ReplayModel, replay
 from coord.testing.cluster import Cluster, State
@@ -134,7 +134,7 @@ class Disaster:
             if survivor.is_alone or urls != sorted(map(peer_url, cluster.names)):
                 self.way = Way.BACKUP
                 return None
-            make_lone(RealDisk(), survivor, self._random64)
+            force_new_cluster(RealDisk(), survivor, self._random64)
             # What it knew to be committed must be the ledger's. The rest counts too, whoever else had it.
             committed = survivor.applied[0] - survivor.uncertain
             tail = {index: (term, data) for index, term, data in survivor.log.entries if index > committed}
@@ -153,7 +153,7 @@ class Disaster:
         host = self.cluster.members[name].host
         flags = host.settings.flags
         (own,) = (evolve(one, client_urls=flags.client_urls) for one in flags.members if one.id == flags.member_id)
-        founders = Founders(flags.token, own, [one for one in flags.members if one.id != own.id])
+        founders = NewCluster(flags.token, own, [one for one in flags.members if one.id != own.id])
         restored = restore(RealDisk(), BytesIO(data).read, "backup", work / "new", founders, self._random64)
         put_in(work / "new", host)
         return self._entries_to(restored.head.index)
@@ -182,7 +182,7 @@ class Disaster:
             self.found.append(f"a restore to {moment} has reached revision {reached.revision}, not {least}")
         return reached.file.read_bytes()
 
-    def _moment(self, revision: int) -> archives.Moment:
+    def _moment(self, revision: int) -> archives.RestorePoint:
         """Draw a moment from a revision on. Half of them are just before a part of an import, if there is one."""
         made_by, chance = self.played.made_by, self.chance
         # The archives are written once a second.
@@ -192,11 +192,11 @@ class Disaster:
         parts = [one for one in later if decode_entry(self.lost.entries[made_by[one]][1])[0] == EntryKind.IMPORT_STEP]
         if self.way is Way.ARCHIVE or not later:
             self.way = Way.ARCHIVE
-            return archives.Moment()
+            return archives.RestorePoint()
         following = chance.choice(parts if parts and chance.random() < 0.5 else later)
         if self.way is Way.REVISION:
-            return archives.Moment(revision=following - 1)
-        return archives.Moment(time_ms=int(self.lost.committed_at[made_by[following]] * 1000))
+            return archives.RestorePoint(revision=following - 1)
+        return archives.RestorePoint(time_ms=int(self.lost.committed_at[made_by[following]] * 1000))
 
     def _entries_to(self, last: int) -> dict[int, tuple[int, bytes]]:
         return {index: self.lost.entries[index] for index in range(1, last + 1)}

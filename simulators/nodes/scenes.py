@@ -232,7 +232,7 @@ async def a_snapshot_is_taken_within_a_compaction(cluster: Cluster) -> None:
     leader, behind, _ = await others(cluster)
     await cluster.kill(behind)
     # This way, it needs a snapshot instead of entries.
-    cluster.node(leader).keeper.catch_up_entries = 0
+    cluster.node(leader).flusher.catch_up_entries = 0
     await _compact(cluster, leader)
     await cluster.start(behind)
     await _must_be_one(cluster)

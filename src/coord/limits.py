@@ -62,7 +62,7 @@ HTTP_IDLE_S: Final = 300.0
 MESSAGE_COMPLETE_TIMEOUT_S: Final = 10.0
 WRITE_STALL_TIMEOUT_S: Final = 10.0
 PING_IDLE_S: Final = 5.0
-PING_GIVE_UP_S: Final = 10.0
+PING_TIMEOUT_S: Final = 10.0
 CONTROL_FRAMES_PER_SECOND: Final = 128
 CLOSE_TIMEOUT_S: Final = 1.0
 """How long a closing link waits until the other side has read the rest and closed too."""
@@ -101,7 +101,7 @@ PEER_DIAL_TIMEOUT_S: Final = 2.0
 PEER_REDIAL_S_MIN: Final = 0.05
 PEER_REDIAL_S_MAX: Final = 1.0
 PEER_PING_IDLE_S: Final = 1.0
-PEER_PING_GIVE_UP_S: Final = 3.0
+PEER_PING_TIMEOUT_S: Final = 3.0
 PEER_LINKS_MAX: Final = 256
 """Links from members that are served at a time, including handshakes."""
 
@@ -184,7 +184,7 @@ IMPORT_BYTES_MAX: Final = 1 * GIB
 IMPORT_PART_WRITES_MAX: Final = 1_024
 
 # Backups that clients fetch from a node.
-BACKUP_PIECE_BYTES: Final = 256 * KIB
+BACKUP_FRAGMENT_BYTES: Final = 256 * KIB
 """Other clients wait for less than a millisecond while a piece is sent."""
 BACKUP_CHUNK_BYTES: Final = 224 * KIB
 """With its lengths and its last pair, a chunk mostly fits into a piece."""
@@ -194,7 +194,7 @@ BACKUPS_MAX: Final = 2
 """Each can take as much of the disk as the store."""
 BACKUP_IDLE_S: Final = 60.0
 """A backup that nobody has asked for in this time is dropped."""
-BACKUP_LEFT_S: Final = 3.0
+BACKUP_DISCONNECTED_S: Final = 3.0
 """The same after its connection has ended. A client that lost it connects again and goes on."""
 
 # Backups by schedule.
@@ -204,7 +204,7 @@ BACKUPS_KEPT_DEFAULT: Final = 7
 # The archive of the log.
 ARCHIVE_INTERVAL_S: Final = 1.0
 """Each write is synced, and other files on the same disk wait for that."""
-ARCHIVE_STRETCH_BYTES: Final = 1 * MIB
+ARCHIVE_CHUNK_BYTES: Final = 1 * MIB
 ARCHIVE_FILE_BYTES: Final = 64 * MIB
 ARCHIVE_FILE_S: Final = 3_600.0
 ARCHIVE_PENDING_BYTES_MAX: Final = 128 * MIB
@@ -260,7 +260,7 @@ LOGIN_FAILURES_KEPT: Final = 10_000
 RECENT_CLIENTS_KEPT: Final = 1_000
 """Clients that have gone, and are remembered for an hour."""
 PROGRAM_NAME_CHARACTERS_MAX: Final = 64
-TOKEN_LIFE_S_DEFAULT: Final = 3_600.0
+TOKEN_TTL_S_DEFAULT: Final = 3_600.0
 
 # Ranges and compaction, in slices that do not stall the loop.
 RANGE_SLICE_KEYS: Final = 2_000
@@ -285,10 +285,10 @@ COMPACTION_SHARE: Final = 1 / 8
 COMPACTION_SHARE_BEHIND: Final = 1 / 3
 """The share if the next compaction is waiting already, because more is written than the normal share removes."""
 COMPACTION_TURN_S: Final = 0.002
-COMPACTION_REST_S_MAX: Final = 0.5
+COMPACTION_PAUSE_S_MAX: Final = 0.5
 
 # Comparing the members' state.
-STATE_CHECK_INTERVAL_S_DEFAULT: Final = 3_600.0
+HASH_CHECK_INTERVAL_S_DEFAULT: Final = 3_600.0
 STATE_HASH_SLICE_RECORDS: Final = 1_000
 """This takes about 2 ms."""
 STATE_HASH_SHARE: Final = 1 / 10
@@ -313,8 +313,8 @@ assert ANSWER_BYTES_MAX < ENTRY_ANSWER_BYTES_MAX < SEND_BUFFER_HARD_BYTES - SEND
 assert INTERNAL_RESERVE < PROPOSALS_PENDING_MAX
 # One tick proposes only a small part of what may wait.
 assert LEASES_PER_TICK // LEASES_CHECKPOINTED_PER_ENTRY < INTERNAL_RESERVE // 8
-assert PING_IDLE_S < PING_GIVE_UP_S
-assert PEER_PING_IDLE_S < PEER_PING_GIVE_UP_S
+assert PING_IDLE_S < PING_TIMEOUT_S
+assert PEER_PING_IDLE_S < PEER_PING_TIMEOUT_S
 assert PEER_FRAME_BYTES < PEER_FRAME_BYTES_MAX
 assert PEER_FRAME_BYTES_MAX > 2 * WAL_BATCH_BYTES_MAX
 assert INFLIGHT_BYTES_MAX + PEER_FRAME_BYTES < PEER_SEND_BUFFER_HIGH_BYTES

@@ -58,7 +58,7 @@ async def put_by_all(clients: list[Client]) -> None:
 
 
 def test_a_node_that_restarts_hashes_no_password_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.client.reconnect.TOKEN_LIFE_S_DEFAULT", 20.0)
+    monkeypatch.setattr("coord.client.reconnect.TOKEN_TTL_S_DEFAULT", 20.0)
     monkeypatch.setattr("coord.node.clients.logins._CLOCK_SKEW_S", 0.0)
 
     async def scene(cluster: Cluster, root: Client) -> None:

@@ -75,7 +75,7 @@ def test_items_of_later_releases_are_ignored() -> None:
     assert hello == protocol.ServerHello(1, 2, 3, "n", "0.2", 4, 5, 6)
     frame = protocol.decode_message(encode([1, 2, 3, 4, 5, [[1, 2, None]], "new"]))
     assert frame == protocol.Frame(ServerMessage.REPLIES, 2, 3, 4, 5, [[1, 2, None]])
-    assert protocol.decode_message(encode([3, "bye", "new"])) == protocol.Goodbye("bye")
+    assert protocol.decode_message(encode([3, "bye", "new"])) == protocol.ShutdownNotice("bye")
     assert protocol.decode_message(encode([99, "new"])) is None
     pair = KeyValue(b"k", Revision(2), Revision(3), 2, LeaseId(0), b"v")
     as_now = [b"k", 2, 3, 2, 0, b"v"]

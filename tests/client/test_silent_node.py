@@ -11,7 +11,7 @@ import trio
 import coord
 from coord.client.client import Client
 from coord.errors import DeadlineExceeded, NotFound, no_leader
-from coord.limits import PING_GIVE_UP_S, PING_IDLE_S
+from coord.limits import PING_IDLE_S, PING_TIMEOUT_S
 from coord.transport.link import CLIENT_PING_TIMEOUTS
 
 from .fake_node import FakeNode
@@ -162,7 +162,7 @@ def test_a_watch_goes_on_elsewhere_when_its_node_falls_silent() -> None:
                 network.nodes[rest].put(b"k", b"v")
                 with trio.fail_after(60):
                     assert (await watch.__anext__()).revision == 2
-                assert PING_IDLE_S < trio.current_time() - started <= PING_GIVE_UP_S + 1
+                assert PING_IDLE_S < trio.current_time() - started <= PING_TIMEOUT_S + 1
 
     run(test)
 

@@ -10,7 +10,7 @@ from coord.mvcc.apply_result import RawEvent
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import run
 from coord.protocol.entries import Frame, WritesHeader, encode_writes
-from coord.protocol.ops import Op, Settled
+from coord.protocol.ops import Op, Resolved
 from coord.protocol.ranges import parse_range
 from simulators.stores.memory_backend import MemoryBackend
 
@@ -77,7 +77,7 @@ class MachineDriver:
         if op is Op.LEASE_GRANT:
             ttl, lease = arguments
             self._lease += 1
-            settled[0] = (int(Settled.LEASE), lease or self._lease, max(ttl, LEASE_FLOOR_S))
+            settled[0] = (int(Resolved.LEASE), lease or self._lease, max(ttl, LEASE_FLOOR_S))
         frame = Frame(0, 0, "", settled, encode([[0, int(op), None, arguments]]))
         entry = encode_writes(WritesHeader(1, self._index, MAX_TXN_OPS), [frame])
         self._index += 1

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from coord.errors import FailedPrecondition, ResourceExhausted
-from coord.limits import BACKUP_LEFT_S, BACKUPS_MAX
+from coord.limits import BACKUP_DISCONNECTED_S, BACKUPS_MAX
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
 from coord.testing.sim.node import SimClient, SimHost
@@ -60,7 +60,7 @@ def test_a_backup_stays_only_for_a_client_that_connects_again() -> None:
         node.forget(gone)
         await trio.sleep(1)
         await again.request(Method.SNAPSHOT, [resumed])
-        await trio.sleep(BACKUP_LEFT_S + 1)
+        await trio.sleep(BACKUP_DISCONNECTED_S + 1)
         assert (await again.request(Method.SNAPSHOT, [resumed]))[0] == resumed
         with pytest.raises(FailedPrecondition, match="does not have that backup"):
             await again.request(Method.SNAPSHOT, [left])
@@ -77,7 +77,7 @@ def test_snapshots_for_etcd(leave: Leave) -> None:
             await client.run(0.04)
             assert not client.answers[stream].is_ended
             leave(client, stream)
-        await trio.sleep(BACKUP_LEFT_S + 1.5)
+        await trio.sleep(BACKUP_DISCONNECTED_S + 1.5)
         assert not node.backups._backups
 
     play(scenario)

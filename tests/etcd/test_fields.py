@@ -23,7 +23,7 @@ from coord.etcd.services.health import LOCAL
 from coord.etcd.services.streaming import STREAMS
 from coord.etcd.services.unary import CALLS
 from coord.protocol.ops import Method, Op
-from coord.protocol.passwords import NOBODYS
+from coord.protocol.passwords import DUMMY_HASH
 from coord.protocol.requests import SHAPES
 
 from .rig import Rig
@@ -115,7 +115,7 @@ ROWS: list[tuple[str, Request, Any]] = [
     ("auth/authenticate", {"name": "u", "password": "p"}, asks(Method.AUTHENTICATE, user="u", password="p")),
     ("auth/user/add", {"name": "u", "hashedPassword": HASHED}, asks(Op.USER_ADD, user="u", hash=HASH)),
     ("auth/user/add", {"name": "u", "options": {"no_password": True}}, asks(Op.USER_ADD, user="u")),
-    ("auth/user/add", {"name": "u"}, asks(Op.USER_ADD, user="u", hash=NOBODYS)),
+    ("auth/user/add", {"name": "u"}, asks(Op.USER_ADD, user="u", hash=DUMMY_HASH)),
     ("auth/user/changepw", {"name": "u", "hashedPassword": HASHED}, asks(Op.USER_PASSWORD, user="u", hash=HASH)),
     *((f"auth/user/{call}", {"name": "u", "password": "p"}, asks(Method.PASSWORD_HASH, password="p"))
       for call in ("add", "changepw")),

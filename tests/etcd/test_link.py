@@ -8,7 +8,7 @@ import trio
 import trio.testing
 
 from coord.etcd.link import ByteLink
-from coord.limits import PING_GIVE_UP_S
+from coord.limits import PING_TIMEOUT_S
 from coord.transport.http2.frames import ACK, PING, frame
 
 
@@ -21,7 +21,7 @@ def test_an_idle_client_is_pinged_and_stays_as_long_as_it_answers() -> None:
             nursery.start_soon(link.deliver, lambda messages: None)
             await trio.testing.wait_all_tasks_blocked()
             for _ in range(3):
-                with trio.fail_after(PING_GIVE_UP_S):
+                with trio.fail_after(PING_TIMEOUT_S):
                     data = await trio.to_thread.run_sync(far.recv, 100)
                 assert data == frame(PING, 0, 0, bytes(8))
                 far.send(frame(PING, ACK, 0, bytes(8)))

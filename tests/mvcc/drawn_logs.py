@@ -15,7 +15,7 @@ from coord.protocol.entries import (
     encode_version,
     encode_writes,
 )
-from coord.protocol.ops import EntryKind, Op, Settled
+from coord.protocol.ops import EntryKind, Op, Resolved
 
 from .rig import COMPACT, DELETE, GRANT, PUT, RANGE, REGISTER, REVOKE, TXN, frame
 
@@ -71,7 +71,7 @@ class Drawer:
         return log
 
     def as_root(self, *writes: list[Any]) -> None:
-        settled = {at: (Settled.TOKEN_KEY, b"key") for at, (op, _) in enumerate(writes) if op == Op.AUTH_ENABLE}
+        settled = {at: (Resolved.TOKEN_KEY, b"key") for at, (op, _) in enumerate(writes) if op == Op.AUTH_ENABLE}
         self.log.append(
             entry_of(frame(*[[0, int(op), None, what] for op, what in writes], user="root", settled=settled))
         )

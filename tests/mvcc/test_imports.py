@@ -10,7 +10,7 @@ from coord.errors import Code
 from coord.mvcc import imports
 from coord.protocol.entries import encode_import_step, encode_version
 from coord.protocol.features import NEWEST
-from coord.protocol.ops import Op, Settled
+from coord.protocol.ops import Op, Resolved
 from coord.testing.model.store import Answer
 from tests.mvcc.rig import ALARM, GRANT, REVOKE, Rig
 
@@ -27,7 +27,7 @@ def rig() -> Rig:
 
 
 def write(rig: Rig, op: Op, *arguments: Any, user: str = "") -> Answer:
-    settled = {0: (Settled.TOKEN_KEY, b"key")} if op is Op.AUTH_ENABLE else None
+    settled = {0: (Resolved.TOKEN_KEY, b"key")} if op is Op.AUTH_ENABLE else None
     return rig.entry([0, int(op), None, list(arguments)], user=user, settled=settled)[0]
 
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from coord.codec import decode, encode
 from coord.errors import ApiError
-from coord.protocol.intervals import Union, check_intervals
+from coord.protocol.intervals import IntervalSet, check_intervals
 from coord.testing.model.store import Model
 
 KEYS = st.binary(min_size=0, max_size=2).map(lambda key: bytes(byte % 4 for byte in key))
@@ -18,7 +18,7 @@ INTERVALS = st.lists(st.tuples(KEYS, st.none() | KEYS), max_size=12)
 
 @given(INTERVALS, INTERVALS, st.lists(KEYS))
 def test_union_holds_what_any_of_its_intervals_holds(first: list, second: list, keys: list[bytes]) -> None:  # type: ignore[type-arg]
-    union, other = Union(), Union()
+    union, other = IntervalSet(), IntervalSet()
     for start, end in first:
         union.add(start, end)
     for start, end in second:

@@ -10,7 +10,7 @@ import trio
 from attrs import define, field
 from trio.testing import MockClock
 
-from coord.limits import PEER_PING_GIVE_UP_S, PEER_PING_IDLE_S
+from coord.limits import PEER_PING_IDLE_S, PEER_PING_TIMEOUT_S
 from coord.node.node import Node
 from coord.testing.sim.network import SimNetwork
 from coord.testing.sim.node import SimClient, SimHost, SimSettings
@@ -127,7 +127,7 @@ def play_three(story: Story, *, start: tuple[str, ...] = NAMES, limit_s: float =
     async def main() -> None:
         with trio.fail_after(limit_s):
             async with trio.open_nursery() as nursery:
-                ping_timeouts = PingTimeouts(PEER_PING_IDLE_S, PEER_PING_GIVE_UP_S)
+                ping_timeouts = PingTimeouts(PEER_PING_IDLE_S, PEER_PING_TIMEOUT_S)
                 trial = Trial(nursery, SimNetwork(random.Random(1), ping_timeouts))
                 trials.append(trial)
                 for name in NAMES:

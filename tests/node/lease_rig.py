@@ -8,7 +8,7 @@ from coord.mvcc.machine import StateMachine
 from coord.node.leases.lessor import Lessor
 from coord.observe.log import RecordingLog
 from coord.protocol.entries import NOTHING, Frame, WritesHeader, decode_entry, encode_writes
-from coord.protocol.ops import EntryKind, Op, Settled
+from coord.protocol.ops import EntryKind, Op, Resolved
 from simulators.stores.memory_backend import MemoryBackend
 
 
@@ -39,7 +39,7 @@ class Reaping:
         return self.has_room
 
     def grant(self, first: int, ttl_s: int, count: int = 1) -> None:
-        settled = {place: (int(Settled.LEASE), first + place, ttl_s) for place in range(count)}
+        settled = {place: (int(Resolved.LEASE), first + place, ttl_s) for place in range(count)}
         writes = [[0, int(Op.LEASE_GRANT), None, [ttl_s]]] * count
         self.apply(encode_writes(WritesHeader(1, 1, 128), [Frame(0, 0, "", settled, encode(writes))]))
 

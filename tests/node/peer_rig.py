@@ -10,7 +10,7 @@ import trio
 from attrs import define, field
 from trio.testing import MockClock
 
-from coord.limits import PEER_PING_GIVE_UP_S, PEER_PING_IDLE_S
+from coord.limits import PEER_PING_IDLE_S, PEER_PING_TIMEOUT_S
 from coord.node.identity.hello_check import BootId, Introduction, LocalView
 from coord.node.peers.links import Peers
 from coord.observe.log import RecordingLog
@@ -23,7 +23,7 @@ from coord.testing.sim.network import SimNetwork
 from coord.transport.link import Link, PingTimeouts
 
 CLUSTER = 0xC1
-PING_TIMEOUTS = PingTimeouts(PEER_PING_IDLE_S, PEER_PING_GIVE_UP_S)
+PING_TIMEOUTS = PingTimeouts(PEER_PING_IDLE_S, PEER_PING_TIMEOUT_S)
 
 
 def url_of(number: int) -> str:

@@ -173,13 +173,13 @@ def test_log_is_released_behind_the_synced_store() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         released: list[tuple[int, int]] = []
-        release = node.keeper.release_wal
+        release = node.flusher.release_wal
 
         def watch(index: int) -> None:
             released.append((index, host.store.synced_index))
             release(index)
 
-        node.keeper.release_wal = watch
+        node.flusher.release_wal = watch
         for number in range(400):
             await client.put(b"k%d" % (number % 7), bytes(400))
         await trio.sleep(5)

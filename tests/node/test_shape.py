@@ -171,7 +171,7 @@ class Tally(trio.abc.Instrument):
         for name, member in self.cluster.members.items():
             node = self.cluster.node(name)
             told["syncs"] += node.log_writer.syncs
-            told["transactions"] += node.keeper.flushes
+            told["transactions"] += node.flusher.flushes
             told["passes"] += node.loop.passes
             told["log_lines"] += len(member.host.log.records)
         return told

@@ -19,9 +19,9 @@ from coord.protocol.features import FEATURES, NEWEST
 from coord.raft.types import HardState
 from coord.store.data_directory import open_data_directory
 from coord.store.layout import pack_applied, pack_format, stored_records
-from coord.store.peer_history import Past
+from coord.store.peer_history import PeerHistory
 from coord.testing.sim.disk import SimDisk
-from coord.wal.archive.file import Origin, Stretch, encode_head, encode_stretch
+from coord.wal.archive.file import EntryChunk, Origin, encode_chunk, encode_head
 from coord.wal.batch import SnapshotMark, frame_batch
 from coord.wal.segment import Header
 from simulators.stores.media import SimMedium
@@ -48,7 +48,7 @@ def directory_files() -> Iterator[tuple[str, bytes]]:
     numbers = count(1)
     opened = open_data_directory(disk, _DIRECTORY / "n1", member=7, token="coord", random64=lambda: next(numbers))
     opened.remember_peer(8, 11, 2, 12)
-    opened.remember_past(Past((5,), (2, 9), {8: (11, (2, 6))}, {9: (4,)}))
+    opened.remember_history(PeerHistory((5,), (2, 9), {8: (11, (2, 6))}, {9: (4,)}))
     for name, version in (("identity", 1), ("peers", 1), ("past", 1), ("identity", 2)):
         opened.need(version)
         file = disk.open(_DIRECTORY / "n1" / name)
@@ -72,7 +72,7 @@ def log_parts() -> Iterator[tuple[str, bytes]]:
 def archive_file() -> Iterator[tuple[str, bytes]]:
     """Yield a file of the archive."""
     entries = [(7, 3, b"one"), (8, 3, b"two"), (9, 4, b"three")]
-    yield "archive", encode_head(Origin(99, 7)) + encode_stretch(Stretch(1_700_000_000_000, 5, (2, 9), entries))
+    yield "archive", encode_head(Origin(99, 7)) + encode_chunk(EntryChunk(1_700_000_000_000, 5, (2, 9), entries))
 
 
 def store_parts() -> Iterator[tuple[str, bytes]]:

@@ -6,16 +6,16 @@ from coord.codec import decode, encode
 from coord.protocol.entries import (
     NOTHING,
     Frame,
-    Mark,
+    HashRequest,
     WritesHeader,
     decode_entry,
     encode_entry,
-    encode_mark,
+    encode_hash_request,
     encode_writes,
-    read_mark,
+    read_hash_request,
     read_writes,
 )
-from coord.protocol.ops import EntryKind, Op, Settled
+from coord.protocol.ops import EntryKind, Op, Resolved
 
 from .cddl import Schema
 
@@ -24,7 +24,7 @@ def test_writes_are_as_the_schema_says_and_come_back() -> None:
     put, grant, bad = [1, int(Op.PUT), None, [b"k", b"v"]], [2, int(Op.LEASE_GRANT), None, [60]], [3, 99, None, []]
     # The array's head is longer than necessary. Coord's own clients never encode it like this.
     foreign = b"\x81\x98\x04" + encode(put)[1:]
-    settled = {0: (Settled.LEASE, 77, 60), 1: (Settled.REFUSED, ["Unimplemented", "unknown", []])}
+    settled = {0: (Resolved.LEASE, 77, 60), 1: (Resolved.REFUSED, ["Unimplemented", "unknown", []])}
     header = WritesHeader(2**64 - 1, 2**63, 128)
     frames = [
         Frame(5, 1, "", NOTHING, foreign, [put]),
@@ -38,15 +38,15 @@ def test_writes_are_as_the_schema_says_and_come_back() -> None:
 
 
 def test_a_mark_is_a_no_op_whose_header_names_a_process() -> None:
-    mark = Mark(2**64 - 1, 5, 7)
-    data = encode_mark(mark)
+    mark = HashRequest(2**64 - 1, 5, 7)
+    data = encode_hash_request(mark)
     schema = Schema.of_coord()
     kind, header, body = decode_entry(data)
     assert schema.allows("entry", decode(data))
     assert schema.allows("mark-header", header)
     assert not schema.allows("mark-header", ["other", *header[1:]])
-    assert (kind, read_mark(header), body) == (EntryKind.NOOP, mark, b"")
+    assert (kind, read_hash_request(header), body) == (EntryKind.NOOP, mark, b"")
     # No-ops can also come from a later release or a new leader, or have other contents one day.
-    assert read_mark([*header, "more"]) == mark
-    assert read_mark(decode_entry(encode_entry(EntryKind.NOOP, None, b""))[1]) is None
-    assert read_mark(["check"]) is read_mark(["other", 1, 2, 3]) is read_mark("check") is None
+    assert read_hash_request([*header, "more"]) == mark
+    assert read_hash_request(decode_entry(encode_entry(EntryKind.NOOP, None, b""))[1]) is None
+    assert read_hash_request(["check"]) is read_hash_request(["other", 1, 2, 3]) is read_hash_request("check") is None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from coord.errors import InvalidArgument
-from coord.protocol.passwords import NOBODYS, SALT_BYTES, hash_password, is_hash, is_password
+from coord.protocol.passwords import DUMMY_HASH, SALT_BYTES, hash_password, is_hash, is_password
 
 SALT = bytes(SALT_BYTES)
 OF_GO = "$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga"
@@ -51,8 +51,8 @@ def test_what_is_no_hash_is_told_apart(text: str) -> None:
 
 def test_nobody_has_a_password_that_is_always_right() -> None:
     assert not is_password("", "")
-    assert not is_password("", NOBODYS)
-    assert is_hash(NOBODYS)
+    assert not is_password("", DUMMY_HASH)
+    assert is_hash(DUMMY_HASH)
 
 
 def test_a_hash_whose_salt_bcrypt_refuses_fits_no_password() -> None:

@@ -22,9 +22,9 @@ from coord.protocol.server_protocol import (
     Requests,
     Writes,
     decode_message,
-    goodbye,
     hello,
     reply_id,
+    shutdown_notice,
 )
 
 from .cddl import Schema
@@ -264,7 +264,7 @@ def test_hello_and_goodbye() -> None:
     wire = decode(hello(5, 7, "n1", "0.1.0", 1_572_864, 128))
     assert wire == [0, 1, 5, 7, "n1", "0.1.0", 1_572_864, 128, 1024]
     assert SCHEMA.allows("server-message", wire)
-    wire = decode(goodbye("upgrade"))
+    wire = decode(shutdown_notice("upgrade"))
     assert wire == [3, "upgrade"]
     assert SCHEMA.allows("server-message", wire)
 

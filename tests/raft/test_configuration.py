@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coord.protocol.peer.messages import Append, AppendReply, CampaignNow, Heartbeat, VoteRequest
+from coord.protocol.peer.messages import Append, AppendReply, Heartbeat, TimeoutNow, VoteRequest
 from coord.raft.types import HardState
 from coord.types import Role
 
@@ -116,10 +116,10 @@ def test_a_removed_leader_hands_over_before_it_steps_down() -> None:
     rig.raft.apply_configuration(voters(2, 3))
     assert rig.role is Role.LEADER
     assert rig.raft.propose(b"x") is None
-    assert not rig.take(CampaignNow)
+    assert not rig.take(TimeoutNow)
 
     rig.ack(2)
-    assert [call.to for call in rig.take(CampaignNow)] == [2]
+    assert [call.to for call in rig.take(TimeoutNow)] == [2]
     rig.step(VoteRequest(2, 1, 2, 2, 1, is_transfer=True))
     assert rig.role is Role.FOLLOWER
 

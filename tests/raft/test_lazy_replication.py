@@ -7,7 +7,7 @@ from collections.abc import Collection
 import pytest
 from attrs import evolve
 
-from coord.protocol.peer.messages import Append, CampaignNow, HeartbeatReply
+from coord.protocol.peer.messages import Append, HeartbeatReply, TimeoutNow
 from coord.raft.options import RaftOptions
 from coord.raft.types import Configuration
 from tests.raft.rig import OPTIONS, Rig, voters
@@ -201,4 +201,4 @@ def test_who_takes_the_lead_over_has_everything_at_once() -> None:
     assert rig.raft.transfer(SECOND) == SECOND
     assert sent(rig) == {SECOND: [index]}
     rig.ack(SECOND)
-    assert [message.to for message in rig.take(CampaignNow)] == [SECOND]
+    assert [message.to for message in rig.take(TimeoutNow)] == [SECOND]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coord.protocol.peer.messages import Heartbeat, ReadReply, ReadRequest
+from coord.protocol.peer.messages import Heartbeat, ReadIndexReply, ReadIndexRequest
 from coord.raft.options import RaftOptions
 from coord.raft.types import Configuration
 from coord.types import Role
@@ -225,11 +225,11 @@ def test_a_follower_asks_its_leader() -> None:
     rig.step(Heartbeat(2, 1, 4, 0, 0))
 
     rig.raft.read_index(9)
-    assert rig.take(ReadRequest) == [ReadRequest(1, 2, 4, 9)]
+    assert rig.take(ReadIndexRequest) == [ReadIndexRequest(1, 2, 4, 9)]
 
-    rig.step(ReadReply(2, 1, 4, 9, 17))
+    rig.step(ReadIndexReply(2, 1, 4, 9, 17))
     assert rig.reads == [(9, 17)]
-    rig.step(ReadReply(2, 1, 4, 9, 17))
+    rig.step(ReadIndexReply(2, 1, 4, 9, 17))
     assert rig.reads == [(9, 17)]
 
 
@@ -237,22 +237,22 @@ def test_who_asks_for_a_round_has_answered_it() -> None:
     """It had not voted for a later leader when it sent the request, and all reads of the round had already arrived."""
     rig = Rig.make().lead(2)
 
-    rig.step(ReadRequest(3, 1, rig.term, 9))
+    rig.step(ReadIndexRequest(3, 1, rig.term, 9))
 
-    assert rig.take(ReadReply) == [ReadReply(1, 3, rig.term, 9, 1)]
+    assert rig.take(ReadIndexReply) == [ReadIndexReply(1, 3, rig.term, 9, 1)]
 
 
 def test_a_request_needs_a_quorum_with_the_answers_of_others() -> None:
     rig = Rig.make(voters(1, 2, 3, 4, 5)).lead(2, 3)
 
-    rig.step(ReadRequest(3, 1, rig.term, 9))
+    rig.step(ReadIndexRequest(3, 1, rig.term, 9))
     beats = rig.take(Heartbeat)
     assert [beat.to for beat in beats] == [2]
     rig.beat(3, beats[0].round)
-    assert not rig.take(ReadReply)
+    assert not rig.take(ReadIndexReply)
 
     rig.beat(2, beats[0].round)
-    assert rig.take(ReadReply) == [ReadReply(1, 3, rig.term, 9, 1)]
+    assert rig.take(ReadIndexReply) == [ReadIndexReply(1, 3, rig.term, 9, 1)]
 
 
 def test_a_request_is_no_answer_to_another_round() -> None:
@@ -260,10 +260,10 @@ def test_a_request_is_no_answer_to_another_round() -> None:
     rig = Rig.make().lead(2)
     rig.raft.read_index(1)
 
-    rig.step(ReadRequest(3, 1, rig.term, 9))
+    rig.step(ReadIndexRequest(3, 1, rig.term, 9))
     assert not rig.reads
     rig.raft.read_index(2)
-    rig.step(ReadRequest(2, 1, rig.term, 10))
+    rig.step(ReadIndexRequest(2, 1, rig.term, 10))
 
     assert not rig.reads
 
@@ -274,43 +274,43 @@ def test_a_request_is_no_answer_to_another_round() -> None:
 def test_a_request_counts_as_its_sender_does(configuration: Configuration) -> None:
     rig = Rig.make(configuration).lead(2, 3, 4)
 
-    rig.step(ReadRequest(4, 1, rig.term, 9))
+    rig.step(ReadIndexRequest(4, 1, rig.term, 9))
 
     assert asked(rig)
-    assert not rig.take(ReadReply)
+    assert not rig.take(ReadIndexReply)
 
 
 def test_a_repeated_request_is_one_round() -> None:
     rig = Rig.make(voters(1, 2, 3, 4, 5)).lead(2, 3)
 
-    rig.step(ReadRequest(3, 1, rig.term, 9))
-    rig.step(ReadRequest(3, 1, rig.term, 9))
+    rig.step(ReadIndexRequest(3, 1, rig.term, 9))
+    rig.step(ReadIndexRequest(3, 1, rig.term, 9))
     numbers = rounds(rig)
     assert len(numbers) == 1
 
     rig.beat(2, numbers[0])
-    assert len(rig.take(ReadReply)) == 1
+    assert len(rig.take(ReadIndexReply)) == 1
 
 
 def test_a_request_without_an_answer_is_repeated() -> None:
     rig = Rig.make()
     rig.step(Heartbeat(2, 1, 4, 0, 0))
     rig.raft.read_index(9)
-    rig.take(ReadRequest)
+    rig.take(ReadIndexRequest)
 
     rig.tick(3)
-    assert not rig.take(ReadRequest)
+    assert not rig.take(ReadIndexRequest)
     rig.tick()
-    assert rig.take(ReadRequest) == [ReadRequest(1, 2, 4, 9)]
+    assert rig.take(ReadIndexRequest) == [ReadIndexRequest(1, 2, 4, 9)]
 
 
 def test_who_does_not_lead_cannot_tell_and_is_asked_again() -> None:
     rig = Rig.make()
-    rig.step(Heartbeat(2, 1, 4, 0, 0), ReadRequest(3, 1, 4, 5))
-    assert rig.take(ReadReply) == [ReadReply(1, 3, 4, 5, 0)]
+    rig.step(Heartbeat(2, 1, 4, 0, 0), ReadIndexRequest(3, 1, 4, 5))
+    assert rig.take(ReadIndexReply) == [ReadIndexReply(1, 3, 4, 5, 0)]
 
     rig.raft.read_index(9)
-    rig.step(ReadReply(2, 1, 4, 9, 0))
+    rig.step(ReadIndexReply(2, 1, 4, 9, 0))
     assert not rig.reads
     assert not rig.lost_reads
 
@@ -318,11 +318,11 @@ def test_who_does_not_lead_cannot_tell_and_is_asked_again() -> None:
 def test_rounds_wait_for_a_leader_to_be_known() -> None:
     rig = Rig.make()
     rig.raft.read_index(9)
-    assert not rig.take(ReadRequest)
+    assert not rig.take(ReadIndexRequest)
 
     rig.step(Heartbeat(2, 1, 4, 0, 0))
 
-    assert rig.take(ReadRequest) == [ReadRequest(1, 2, 4, 9)]
+    assert rig.take(ReadIndexRequest) == [ReadIndexRequest(1, 2, 4, 9)]
 
 
 def test_rounds_asked_of_a_leader_that_is_gone_are_lost() -> None:
@@ -333,7 +333,7 @@ def test_rounds_asked_of_a_leader_that_is_gone_are_lost() -> None:
     rig.step(Heartbeat(3, 1, 5, 0, 0))
 
     assert rig.lost_reads == [9]
-    rig.step(ReadReply(2, 1, 5, 9, 1))
+    rig.step(ReadIndexReply(2, 1, 5, 9, 1))
     assert not rig.reads
 
 

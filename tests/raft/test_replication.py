@@ -5,7 +5,14 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from coord.protocol.peer.messages import Append, AppendReply, Heartbeat, HeartbeatReply, ReadReply, ReadRequest
+from coord.protocol.peer.messages import (
+    Append,
+    AppendReply,
+    Heartbeat,
+    HeartbeatReply,
+    ReadIndexReply,
+    ReadIndexRequest,
+)
 from coord.raft.types import HardState
 
 from .rig import NOOP, OPTIONS, Rig, voters
@@ -528,11 +535,11 @@ def test_a_read_on_a_follower_comes_with_the_commit_that_it_waits_for() -> None:
     rig = lead_in_step()
     assert commit_one(rig, 1) == []
 
-    rig.step(ReadRequest(2, 1, rig.term, 77))
+    rig.step(ReadIndexRequest(2, 1, rig.term, 77))
     rig.raft.step(HeartbeatReply(3, 1, rig.term, 1, False))
     rig.drain()
 
-    assert [reply.index for reply in rig.sent if isinstance(reply, ReadReply)] == [rig.raft.log.committed]
+    assert [reply.index for reply in rig.sent if isinstance(reply, ReadIndexReply)] == [rig.raft.log.committed]
     assert [(notice.to, notice.commit) for notice in rig.take(Append)] == [(2, rig.raft.log.committed)]
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coord.protocol.peer.messages import Append, AppendReply, CampaignNow, Heartbeat, SnapshotReceived, VoteRequest
+from coord.protocol.peer.messages import Append, AppendReply, Heartbeat, SnapshotReceived, TimeoutNow, VoteRequest
 from coord.raft.types import HardState
 from coord.types import Role
 
@@ -171,7 +171,7 @@ def test_no_entries_and_no_campaign_while_it_is_installed() -> None:
     rig = behind()
     rig.raft.install(SnapshotReceived(2, 1, 3, 9, 2))
 
-    rig.step(Append(2, 1, 3, 9, 2, 10, [(10, 3, b"x")]), CampaignNow(2, 1, 3))
+    rig.step(Append(2, 1, 3, 9, 2, 10, [(10, 3, b"x")]), TimeoutNow(2, 1, 3))
     rig.tick(50)
     rig.sync()
 

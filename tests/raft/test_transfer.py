@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coord.protocol.peer.messages import Append, AppendReply, CampaignNow, Heartbeat, VoteReply, VoteRequest
+from coord.protocol.peer.messages import Append, AppendReply, Heartbeat, TimeoutNow, VoteReply, VoteRequest
 from coord.raft.types import HardState
 from coord.types import Role
 
@@ -16,7 +16,7 @@ def test_who_is_as_far_is_told_at_once() -> None:
 
     assert rig.raft.transfer(3) == 3
 
-    assert rig.take(CampaignNow) == [CampaignNow(1, 3, 1)]
+    assert rig.take(TimeoutNow) == [TimeoutNow(1, 3, 1)]
 
 
 def test_who_is_behind_is_brought_up_to_date_first() -> None:
@@ -25,10 +25,10 @@ def test_who_is_behind_is_brought_up_to_date_first() -> None:
     rig.sync()
 
     rig.raft.transfer(3)
-    assert not rig.take(CampaignNow)
+    assert not rig.take(TimeoutNow)
 
     rig.ack(3)
-    assert rig.take(CampaignNow) == [CampaignNow(1, 3, 1)]
+    assert rig.take(TimeoutNow) == [TimeoutNow(1, 3, 1)]
 
 
 def test_the_core_chooses_who_is_furthest_among_those_heard() -> None:
@@ -94,7 +94,7 @@ def test_who_is_told_campaigns_without_asking_first() -> None:
     rig = Rig.make(terms=[1])
     rig.step(Heartbeat(2, 1, 1, 0, 0))
 
-    rig.step(CampaignNow(2, 1, 1))
+    rig.step(TimeoutNow(2, 1, 1))
     rig.sync()
 
     assert rig.role is Role.CANDIDATE
@@ -108,7 +108,7 @@ def test_who_is_told_first_applies_what_is_committed() -> None:
     rig = Rig.make(terms=[1], state=HardState(1, 0, 1))
     rig.step(Heartbeat(2, 1, 1, 0, 0))
 
-    rig.step(CampaignNow(2, 1, 1))
+    rig.step(TimeoutNow(2, 1, 1))
     assert rig.role is Role.FOLLOWER
     assert not rig.take(VoteReply)
 
@@ -120,7 +120,7 @@ def test_who_stops_says_so_and_another_is_told() -> None:
     """S12: the leader does not know by itself which members are stopping."""
     stopping = Rig.make(terms=[1], member=3)
     stopping.raft.stop_campaigning()
-    stopping.step(CampaignNow(1, 3, 1))
+    stopping.step(TimeoutNow(1, 3, 1))
     refusal = stopping.take(VoteReply)[0]
     assert refusal.refusal == "the node is stopping"
 
@@ -130,11 +130,11 @@ def test_who_stops_says_so_and_another_is_told() -> None:
     rig.ack(3)
     rig.ack(2, 1)
     assert rig.raft.transfer() == 3
-    assert rig.take(CampaignNow)
+    assert rig.take(TimeoutNow)
 
     rig.step(refusal)
     rig.ack(2)
-    assert [message.to for message in rig.take(CampaignNow)] == [2]
+    assert [message.to for message in rig.take(TimeoutNow)] == [2]
 
 
 def test_a_refusal_ends_a_transfer_to_a_named_member() -> None:
@@ -155,11 +155,11 @@ def test_followers_hand_nothing_over() -> None:
 def test_the_call_is_repeated_while_the_next_leader_is_heard() -> None:
     rig = Rig.make().lead(2, 3)
     rig.raft.transfer(3)
-    rig.take(CampaignNow)
+    rig.take(TimeoutNow)
 
     rig.beat(3)
 
-    assert rig.take(CampaignNow) == [CampaignNow(1, 3, 1)]
+    assert rig.take(TimeoutNow) == [TimeoutNow(1, 3, 1)]
 
 
 def test_reads_and_commits_go_on() -> None:

@@ -11,7 +11,7 @@ from coord.protocol.peer.messages import (
     AppendReply,
     Heartbeat,
     HeartbeatReply,
-    ReadRequest,
+    ReadIndexRequest,
     VoteReply,
     VoteRequest,
 )
@@ -117,7 +117,7 @@ def test_it_confirms_nothing_before_it_has_heard_the_others(how: str) -> None:
     else:
         rig.tick()
     rig.sync()
-    assert {type(message) for message in rig.sent} == {VoteReply, HeartbeatReply, AppendReply, ReadRequest}
+    assert {type(message) for message in rig.sent} == {VoteReply, HeartbeatReply, AppendReply, ReadIndexRequest}
     assert [reply.refusal for reply in rig.take(VoteReply)] == [VOTE_GRANTED], "what was held is answered"
 
 

@@ -9,7 +9,7 @@ from attrs import define, field
 
 from coord.codec import encode
 from coord.protocol.entries import Frame, WritesHeader, encode_entry, encode_writes
-from coord.protocol.ops import EntryKind, Op, Settled
+from coord.protocol.ops import EntryKind, Op, Resolved
 from coord.testing.checks.history import History, Kind, Operation, WatchEvents, WatchProgress, WatchRecord
 from coord.testing.checks.ledger import Ledger, ReplayModel, replay
 from simulators.checks.histories import check_history
@@ -63,7 +63,7 @@ class Perfect:
             number, op, _, arguments = operation.request
             settled: dict[int, tuple[Any, ...]] = {}
             if op == Op.LEASE_GRANT:
-                settled = {0: (Settled.LEASE, arguments[1], arguments[0])}
+                settled = {0: (Resolved.LEASE, arguments[1], arguments[0])}
             return self.write(operation.session, max(number - 2, 0), operation.request, settled)
         if operation.kind is Kind.RENEWAL:
             result = [[lease, self.model.leases.get(lease, 0)] for lease in operation.request]

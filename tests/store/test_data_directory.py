@@ -18,7 +18,7 @@ from coord.disk import RealDisk
 from coord.errors import DamageError, DataDirError, DiskError, DiskFullError
 from coord.limits import WAL_BLOCK_BYTES
 from coord.protocol.features import why_unreadable
-from coord.store.data_directory import DataDirectory, Life, open_data_directory
+from coord.store.data_directory import DataDirectory, JoinMode, open_data_directory
 from coord.testing.sim.disk import SimDisk
 from coord.wal.recovery import recover
 
@@ -162,20 +162,20 @@ def test_a_directory_of_the_single_node_release_opens() -> None:
         opened = start(disk)
         found = opened.identity
         opened.close()
-        assert (found.member, found.incarnation, found.life) == (7, 11, Life.BOOTSTRAPPED)
+        assert (found.member, found.incarnation, found.join_mode) == (7, 11, JoinMode.BOOTSTRAPPED)
     assert found.boot == 5
 
 
 def test_how_a_member_came_in_is_decided_once() -> None:
     disk = simulated()
     opened = start(disk)
-    assert opened.identity.life is Life.UNDECIDED
-    opened.decide(Life.JOINED)
-    opened.decide(Life.JOINED)
+    assert opened.identity.join_mode is JoinMode.UNDECIDED
+    opened.decide(JoinMode.JOINED)
+    opened.decide(JoinMode.JOINED)
     with pytest.raises(ValueError, match="JOINED, not BOOTSTRAPPED"):
-        opened.decide(Life.BOOTSTRAPPED)
+        opened.decide(JoinMode.BOOTSTRAPPED)
     opened.close()
-    assert start(disk).identity.life is Life.JOINED
+    assert start(disk).identity.join_mode is JoinMode.JOINED
 
 
 def test_an_id_that_was_told_stays_whatever_the_flags_give() -> None:
@@ -215,19 +215,19 @@ def test_a_start_that_came_to_nothing_binds_nobody() -> None:
     """With an empty log, a member has promised nothing yet, so its next start may use other flags."""
     disk = simulated()
     first = start_with(disk, 7, "wrong")
-    first.decide(Life.BOOTSTRAPPED)
+    first.decide(JoinMode.BOOTSTRAPPED)
     first.close()
     again = start_with(disk, 8)
-    assert (again.identity.member, again.identity.life) == (8, Life.UNDECIDED)
+    assert (again.identity.member, again.identity.join_mode) == (8, JoinMode.UNDECIDED)
     assert (again.identity.incarnation, again.identity.boot) == (first.identity.incarnation, 2)
-    again.decide(Life.BOOTSTRAPPED)
+    again.decide(JoinMode.BOOTSTRAPPED)
     again.close()
 
     # From the first vote, term or entry on, the directory belongs to this member.
     [segment] = [name for name in disk.list(LOG) if name.endswith(".wal")]
     disk.open(LOG / segment).write_synced(WAL_BLOCK_BYTES, [b"a batch"])
     bound = open_data_directory(disk, ROOT, member=9, token="coord", random64=numbers(), log=LOG)
-    assert (bound.identity.member, bound.identity.life) == (8, Life.BOOTSTRAPPED)
+    assert (bound.identity.member, bound.identity.join_mode) == (8, JoinMode.BOOTSTRAPPED)
     bound.close()
     with pytest.raises(DataDirError, match="cluster with another token"):
         start_with(disk, 8, "other")
@@ -237,13 +237,17 @@ def test_a_joined_member_founds_no_cluster_though_its_log_is_unused() -> None:
     disk = simulated()
     first = start_with(disk, 0)
     first.adopt(5)
-    first.decide(Life.JOINED)
+    first.decide(JoinMode.JOINED)
     first.close()
     second = start_with(disk, 7)
-    assert (second.identity.member, second.identity.life) == (5, Life.JOINED), "flags that do not say existing any more"
+    assert (second.identity.member, second.identity.join_mode) == (5, JoinMode.JOINED), (
+        "flags that do not say existing any more"
+    )
     second.close()
     third = start_with(disk, 0)
-    assert (third.identity.member, third.identity.life) == (0, Life.UNDECIDED), "it is told its id again, or another"
+    assert (third.identity.member, third.identity.join_mode) == (0, JoinMode.UNDECIDED), (
+        "it is told its id again, or another"
+    )
 
 
 def test_what_is_told_of_peers_survives_any_crash() -> None:
@@ -253,7 +257,7 @@ def test_what_is_told_of_peers_survives_any_crash() -> None:
         disk, told = simulated(), {}
         opened = start(disk, member=0)
         opened.adopt(9)
-        opened.decide(Life.JOINED)
+        opened.decide(JoinMode.JOINED)
         for boot in range(1, 5):
             for member in (2, 3):
                 opened.remember_peer(member, 100 + member, boot, chance.getrandbits(63) | 1)
@@ -261,7 +265,7 @@ def test_what_is_told_of_peers_survives_any_crash() -> None:
             disk.crash(chance.randrange)
             opened = start(disk, member=0)
             assert opened.peers == told
-            assert (opened.identity.member, opened.identity.life) == (9, Life.JOINED)
+            assert (opened.identity.member, opened.identity.join_mode) == (9, JoinMode.JOINED)
             opened.close()
             opened = start(disk, member=0)
 

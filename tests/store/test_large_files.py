@@ -12,7 +12,7 @@ import pytest
 from coord.disk import RealDisk, RealFile
 from coord.errors import DiskError, DiskFullError
 from coord.limits import MIB
-from coord.store.large_files import copy_in_pieces, free_in_pieces
+from coord.store.large_files import copy_gradually, free_gradually
 
 DATA = os.urandom(MIB) * 3 + b"the end"
 
@@ -41,7 +41,7 @@ def test_each_piece_is_synced_before_the_next(file: RealFile, monkeypatch: pytes
         file.write(offset, buffers)
 
     monkeypatch.setattr(file, "write_synced", write_synced)
-    copy_in_pieces(write_all, file, lambda: True)
+    copy_gradually(write_all, file, lambda: True)
     assert file.path.read_bytes() == DATA
     assert sizes == [MIB, MIB, MIB, len(b"the end")]
 
@@ -50,7 +50,7 @@ def test_each_piece_is_synced_before_the_next(file: RealFile, monkeypatch: pytes
 def test_a_copy_that_nobody_wants_ends(file: RealFile, copy: Callable[[int], None]) -> None:
     before = threading.active_count()
     with pytest.raises(DiskFullError, match="take it again"):
-        copy_in_pieces(copy, file, iter([True, False]).__next__)
+        copy_gradually(copy, file, iter([True, False]).__next__)
     assert threading.active_count() == before
 
 
@@ -60,21 +60,21 @@ def test_what_goes_wrong_on_either_side_is_raised(file: RealFile, monkeypatch: p
         raise ValueError("the store is damaged")
 
     with pytest.raises(ValueError, match="damaged"):
-        copy_in_pieces(broken, file, lambda: True)
+        copy_gradually(broken, file, lambda: True)
 
     def full(offset: int, buffers: Sequence[bytes]) -> None:
         raise DiskFullError("full")
 
     monkeypatch.setattr(file, "write_synced", full)
     with pytest.raises(DiskFullError, match="full"):
-        copy_in_pieces(endless, file, lambda: True)
+        copy_gradually(endless, file, lambda: True)
 
 
 def test_a_large_file_is_freed_piece_by_piece(file: RealFile, monkeypatch: pytest.MonkeyPatch) -> None:
     sizes = []
     file.truncate(100 * MIB)
     monkeypatch.setattr(file, "sync", lambda: sizes.append(file.size() // MIB))
-    free_in_pieces(file)
+    free_gradually(file)
     assert sizes == [92, 84, 76, 68, 60, 52, 44, 36, 28, 20, 12, 4]
     with pytest.raises(DiskError):
         file.size()

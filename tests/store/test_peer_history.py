@@ -7,21 +7,21 @@ import random
 import pytest
 
 from coord.errors import DamageError, DiskFullError
-from coord.store.data_directory import Life
-from coord.store.peer_history import Past
+from coord.store.data_directory import JoinMode
+from coord.store.peer_history import PeerHistory
 from coord.testing.sim.disk import SimDisk
 from tests.store.test_data_directory import ROOT, simulated, start
 
-PAST = Past((5, 6), (3, 40), {2: (22, (2, 17)), 3: (33, (3, 40))}, {2: (21,)})
+PAST = PeerHistory((5, 6), (3, 40), {2: (22, (2, 17)), 3: (33, (3, 40))}, {2: (21,)})
 
 
 def test_it_is_there_again() -> None:
     disk = simulated()
     opened = start(disk)
-    assert opened.past == Past()
-    opened.remember_past(PAST)
+    assert opened.history == PeerHistory()
+    opened.remember_history(PAST)
     opened.close()
-    assert start(disk).past == PAST
+    assert start(disk).history == PAST
 
 
 def test_what_is_no_news_changes_nothing() -> None:
@@ -33,7 +33,7 @@ def test_what_is_no_news_changes_nothing() -> None:
 
 
 def test_a_row_of_release_0_2_has_no_term() -> None:
-    past = Past.from_items([[], [0, 0], [[2, 22, 17]], []])
+    past = PeerHistory.from_items([[], [0, 0], [[2, 22, 17]], []])
     assert past.acknowledged == {2: (22, (0, 17))}
     assert PAST.with_acknowledged(2, 22, (0, 19)).acknowledged[2] == (22, (2, 19)), "the term of an earlier entry stays"
 
@@ -44,13 +44,13 @@ def test_who_was_told_that_it_went_back_knows_so_after_any_crash() -> None:
         chance = random.Random(seed)
         disk = simulated()
         opened = start(disk)
-        opened.decide(Life.BOOTSTRAPPED)
+        opened.decide(JoinMode.BOOTSTRAPPED)
         incarnation = opened.identity.incarnation
         disk.write_budget_bytes = chance.choice((None, None, 0, 60, 150))
         try:
             opened.begin_anew(777)
         except DiskFullError:
-            was_told = bool(opened.past.former)
+            was_told = bool(opened.history.former)
         else:
             was_told = True
         disk.write_budget_bytes = None
@@ -58,8 +58,8 @@ def test_who_was_told_that_it_went_back_knows_so_after_any_crash() -> None:
         opened = start(disk)
         if was_told:
             assert opened.identity.incarnation != incarnation
-            assert opened.identity.life is Life.JOINED
-            assert opened.past.former == (incarnation,)
+            assert opened.identity.join_mode is JoinMode.JOINED
+            assert opened.history.former == (incarnation,)
         opened.close()
 
 
@@ -72,7 +72,7 @@ def test_planted_past_that_is_not_synced(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_changed_bytes_are_damage() -> None:
     disk = simulated()
     opened = start(disk)
-    opened.remember_past(PAST)
+    opened.remember_history(PAST)
     opened.close()
     disk.corrupt(ROOT / "past", 5, b"\xff")
     with pytest.raises(DamageError, match="past is damaged: remove this member"):

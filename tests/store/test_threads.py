@@ -149,7 +149,7 @@ def test_a_snapshot_ends_soon_when_the_node_does(open_lmdb: Open) -> None:
         rests += 1
         store.end_jobs()
 
-    store.new_rest = lambda: rest
+    store.new_pause = lambda: rest
     with pytest.raises(DiskFullError, match="the node ends"):
         store.snapshot_job(store.directory / "snapshots").run()
     assert rests == 1

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import define, evolve, field
 
-from coord.store.throttle import BUSY_S, REST_S_MAX, Courtesy
+from coord.store.throttle import BUSY_S, REST_S_MAX, Throttle
 
 
 @define
@@ -16,8 +16,8 @@ class Machine:
     used: float = 0.0
     rests: list[float] = field(factory=list)
 
-    def courtesy(self, share: float = 1.0) -> Courtesy:
-        return Courtesy(share, lambda: self.now, lambda: self.used, self.sleep)
+    def courtesy(self, share: float = 1.0) -> Throttle:
+        return Throttle(share, lambda: self.now, lambda: self.used, self.sleep)
 
     def sleep(self, seconds: float) -> None:
         self.rests.append(round(seconds, 6))

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from coord.errors import ConnectionFailed, DeadlineExceeded, OutcomeUnknown, Unavailable
-from coord.limits import PING_GIVE_UP_S
+from coord.limits import PING_TIMEOUT_S
 from coord.testing import Cluster, open_cluster, run_seeded
 from coord.testing.deterministic import Trace
 from simulators.nodes.scenes import others, play
@@ -216,7 +216,7 @@ def test_a_partition_takes_programs_in() -> None:
     play(scene)
 
 
-@pytest.mark.parametrize("pause_s", [0.5, PING_GIVE_UP_S - 2])
+@pytest.mark.parametrize("pause_s", [0.5, PING_TIMEOUT_S - 2])
 def test_a_paused_program_takes_no_step_and_goes_on_on_its_links(pause_s: float) -> None:
     async def scene(cluster: Cluster) -> None:
         ticks: list[float] = []

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from coord.protocol.client_protocol import no_seconds
+from coord.protocol.client_protocol import bad_timeout
 
 Clock = Callable[[], float]
 """Returns seconds since some moment; only differences count."""
@@ -29,4 +29,4 @@ def ends_at(timeout: float | None) -> float:
     try:
         return math.inf if timeout is None else time.monotonic() + timeout
     except TypeError:
-        raise no_seconds(timeout) from None
+        raise bad_timeout(timeout) from None

@@ -12,7 +12,7 @@ from coord.client.core.retry import error_of, is_clear_refusal, other_cluster
 from coord.client.driver import Driver
 from coord.client.endpoints import STAGGER_S, Endpoint
 from coord.errors import ApiError, ConnectionFailed, CoordError, ProtocolViolation, Unauthenticated, Unimplemented
-from coord.limits import HANDSHAKE_TIMEOUT_S, SERVER_MESSAGE_BYTES_MAX, TOKEN_LIFE_S_DEFAULT
+from coord.limits import HANDSHAKE_TIMEOUT_S, SERVER_MESSAGE_BYTES_MAX, TOKEN_TTL_S_DEFAULT
 from coord.protocol import client_protocol as protocol
 from coord.protocol.cluster_ids import is_successor
 from coord.protocol.ops import SUBPROTOCOL, Method
@@ -249,7 +249,7 @@ class Reconnector:
         """Get a new token long before the old one ends. So those who come back after days have one that counts."""
         core = self.driver.core
         while True:
-            await self.driver.loop.sleep(TOKEN_LIFE_S_DEFAULT * core.rotation.random.uniform(0.3, 0.5))
+            await self.driver.loop.sleep(TOKEN_TTL_S_DEFAULT * core.rotation.random.uniform(0.3, 0.5))
             try:
                 call = await self.driver.call(False, _AUTHENTICATE, core.credentials.arguments(), None)
                 core.credentials.token = call.reply[2]

@@ -13,11 +13,11 @@ from coord.limits import (
     BACKUP_INTERVAL_S_DEFAULT,
     BACKUPS_KEPT_DEFAULT,
     FINISH_UPGRADE_AFTER_S_DEFAULT,
+    HASH_CHECK_INTERVAL_S_DEFAULT,
     MAX_REQUEST_BYTES_DEFAULT,
     MAX_TXN_OPS_DEFAULT,
     QUOTA_BACKEND_BYTES_DEFAULT,
-    STATE_CHECK_INTERVAL_S_DEFAULT,
-    TOKEN_LIFE_S_DEFAULT,
+    TOKEN_TTL_S_DEFAULT,
     WATCH_PROGRESS_INTERVAL_S_DEFAULT,
 )
 
@@ -47,7 +47,7 @@ class ServeConfig:
     heartbeat_interval_ms: int = 100
     election_timeout_ms: int = 1_000
     snapshot_count: int = 10_000
-    corrupt_check_time_ms: int = int(STATE_CHECK_INTERVAL_S_DEFAULT * 1000)
+    corrupt_check_time_ms: int = int(HASH_CHECK_INTERVAL_S_DEFAULT * 1000)
     max_request_bytes: int = MAX_REQUEST_BYTES_DEFAULT
     max_txn_ops: int = MAX_TXN_OPS_DEFAULT
     quota_backend_bytes: int = QUOTA_BACKEND_BYTES_DEFAULT
@@ -80,7 +80,7 @@ class ServeConfig:
     tls_min_version: str = "tls1.2"
     archive_dir: str = ""
     insecure: bool = False
-    auth_token_ttl_ms: int = int(TOKEN_LIFE_S_DEFAULT * 1000)
+    auth_token_ttl_ms: int = int(TOKEN_TTL_S_DEFAULT * 1000)
     audit: bool = False
     audit_strict: bool = False
     host_whitelist: tuple[str, ...] = ()

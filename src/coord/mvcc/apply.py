@@ -33,7 +33,7 @@ from coord.protocol.bodies import check_body, is_run, writes_of
 from coord.protocol.check import check_write
 from coord.protocol.entries import Frame
 from coord.protocol.features import IMPORTS, USERS, Feature
-from coord.protocol.ops import AUTH_CHANGES, Op, Settled
+from coord.protocol.ops import AUTH_CHANGES, Op, Resolved
 
 _PUT: Final = int(Op.PUT)
 _TXN: Final = int(Op.TXN)
@@ -132,7 +132,7 @@ class WriteApplier:
             current.user = frame.principal
             current.is_checked, current.is_large = frame.is_checked, len(frame.body) > ANSWER_BYTES_KEPT
             for position, write in enumerate(writes_of(body)):
-                current.settled = frame.settled.get(position)
+                current.settled = frame.resolved.get(position)
                 yield from self._apply_one(current, write, client, record)
         self._apply_puts(current)
 
@@ -141,7 +141,7 @@ class WriteApplier:
 
         All other writes are checked one by one.
         """
-        if frame.settled or self.cluster.no_space or self.cluster.corrupt:
+        if frame.resolved or self.cluster.no_space or self.cluster.corrupt:
             return False
         if self.auth.is_enabled and not self.auth.may_put(frame.principal, frame.decoded):
             return False
@@ -256,7 +256,7 @@ class WriteApplier:
         settled = current.settled
         try:
             # S15: what the proposer refused stays refused. The rest gets the same check as before it was proposed.
-            if settled is not None and settled[0] == Settled.REFUSED:
+            if settled is not None and settled[0] == Resolved.REFUSED:
                 raise ApiError.from_wire(settled[1])
             # The proposer does not repeat the check, which gives the same result on all members.
             if not current.is_checked and (refusal := check_write(write, current.max_txn_ops)) is not None:
@@ -348,7 +348,7 @@ class WriteApplier:
         if self.cluster.no_space:
             raise errors.no_space()
         settled = current.settled
-        if settled is not None and settled[0] == Settled.LEASE:
+        if settled is not None and settled[0] == Resolved.LEASE:
             lease, ttl_s = settled[1], settled[2]
         else:
             ttl_s, lease = max(arguments[0], 1), arguments[1] if len(arguments) > 1 else 0

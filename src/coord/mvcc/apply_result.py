@@ -10,7 +10,7 @@ from attrs import define, field
 from coord.codec import NULL
 from coord.mvcc.backend import Position
 from coord.mvcc.key_index import unpack_state
-from coord.protocol.entries import Mark
+from coord.protocol.entries import HashRequest
 from coord.types import EventType
 
 _PUT = int(EventType.PUT)
@@ -139,7 +139,7 @@ class ApplyResult:
     """A user has lacked the right to a write."""
     importer: str = ""
     """The user whose import has made these changes."""
-    mark: Mark | None = None
+    hash_request: HashRequest | None = None
     """The leader asks all members to compare their state after this entry."""
     notes: list[tuple[str, dict[str, Any]]] = field(factory=list)
     """Log events, as `(name, fields)`."""

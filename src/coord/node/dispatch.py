@@ -334,7 +334,7 @@ class Dispatcher:
         if self.machine.auth.is_enabled:
             self.machine.auth.check(sink.login.name, Method.SNAPSHOT, arguments)
         if backup:
-            self.backups.take(sink, request_id, backup, offset)
+            self.backups.fetch(sink, request_id, backup, offset)
             return
         self.audit.admin_request(sink.login, Method.SNAPSHOT, arguments)
         begin = partial(self.backups.begin, sink, is_for_etcd=is_for_etcd)

@@ -37,7 +37,7 @@ async def end_in_order(node: Node) -> None:
     node.leader_proxy.fail_all(errors.server_stopped())
     node.reader.fail_all(errors.server_stopped())
     synced = trio.Event()
-    node.keeper.sync(synced.set)
+    node.flusher.sync(synced.set)
     await synced.wait()
     if node.archiver is not None:
         node.archiver.finish()

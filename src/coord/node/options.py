@@ -17,8 +17,8 @@ from coord.limits import (
     CATCH_UP_ENTRIES_MAX,
     CLIENT_RECORDS_MAX,
     FINISH_UPGRADE_AFTER_S_DEFAULT,
-    STATE_CHECK_INTERVAL_S_DEFAULT,
-    TOKEN_LIFE_S_DEFAULT,
+    HASH_CHECK_INTERVAL_S_DEFAULT,
+    TOKEN_TTL_S_DEFAULT,
     WATCH_PROGRESS_INTERVAL_S_DEFAULT,
 )
 from coord.node.ports import Log, Network, PeerMemory, Worker
@@ -72,7 +72,7 @@ class Options:
     finish_upgrade_after_s: float = FINISH_UPGRADE_AFTER_S_DEFAULT
     has_peer_tls: bool = False
     """Members let nobody speak to them without a certificate of the cluster."""
-    token_life_s: float = TOKEN_LIFE_S_DEFAULT
+    token_life_s: float = TOKEN_TTL_S_DEFAULT
     """How long a login lasts for connections that begin later."""
     is_audited: bool = False
     """Each change of a client is logged."""
@@ -80,7 +80,7 @@ class Options:
     """Writes are refused while the log takes no lines."""
     founds_newest: bool = False
     """A new cluster begins with the newest cluster version that all its first members know."""
-    state_check_interval_s: float = STATE_CHECK_INTERVAL_S_DEFAULT
+    hash_check_interval_s: float = HASH_CHECK_INTERVAL_S_DEFAULT
     """Time between comparisons of the members' states. With 0, only when a member has come back."""
 
     backup_directory: Path | None = None
@@ -143,5 +143,5 @@ class Environment:
     """Writes backups by schedule, perhaps to a slow or dead network disk."""
     is_log_stuck: Callable[[], bool] = lambda: False
     wall_clock: Callable[[], float] = time
-    owed_s: Callable[[], float] = lambda: 0.0
-    """How long to rest after a piece of long work on the loop: see `Courtesy`."""
+    due_pause_s: Callable[[], float] = lambda: 0.0
+    """How long to rest after a piece of long work on the loop: see `Throttle`."""

@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome
     from coord.protocol.peer.knowledge import Knowledge
     from coord.protocol.peer.messages import PeerMessage, SnapshotReceived
-    from coord.store.data_directory import Identity, Life
-    from coord.store.peer_history import Past
+    from coord.store.data_directory import Identity, JoinMode
+    from coord.store.peer_history import PeerHistory
     from coord.transport.link import Link
     from coord.types import Role
 
@@ -306,7 +306,7 @@ class Directory(Protocol):
     def peers(self) -> Mapping[int, BootId]:
         """The incarnation, boot and nonce of each other member."""
 
-    def decide(self, life: Life) -> None:
+    def decide(self, join_mode: JoinMode) -> None:
         """Make durable how this member entered its cluster."""
 
     def adopt(self, member: int) -> None:
@@ -320,10 +320,10 @@ class PastKeeper(Protocol):
     """The data directory, as it remembers the members' past (S1)."""
 
     @property
-    def past(self) -> Past:
+    def history(self) -> PeerHistory:
         """What it remembers."""
 
-    def remember_past(self, past: Past) -> None:
+    def remember_history(self, past: PeerHistory) -> None:
         """Make `past` durable. Blocks for one small write. Raises `DiskFullError`."""
 
     def begin_anew(self, incarnation: int) -> None:

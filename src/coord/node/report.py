@@ -16,8 +16,8 @@ def status_of(node: Node) -> dict[str, Any]:
     """Return the fields of `endpoint status`, with etcd's names and in the order of the wire."""
     return {
         "version": __version__,
-        "dbSize": node.space.size_bytes,
-        "dbSizeInUse": node.space.in_use_bytes,
+        "dbSize": node.quota.size_bytes,
+        "dbSizeInUse": node.quota.in_use_bytes,
         "dbSizeQuota": node.options.quota_bytes,
         "leader": node.raft.leader_id,
         "raftIndex": node.raft.log.committed,
@@ -29,7 +29,7 @@ def status_of(node: Node) -> dict[str, Any]:
         "knownVersion": node.options.release.knows,
         "neededVersion": node.upgrade.needs,
         "risesInSeconds": node.upgrade.rises_in_s(),
-        "backupAgeSeconds": node.schedule.age_s,
+        "backupAgeSeconds": node.backup_schedule.age_s,
         "plainLinks": node.count_plain_links(),
     }
 
@@ -72,7 +72,7 @@ def _errors(node: Node) -> list[str]:
         found.append(node.readiness.no_leader().text)
     elif not _is_joined(node):
         found.append(errors.not_joined().text)
-    found.extend(f"memberID:{member:x} alarm:{AlarmType(kind).name} " for member, kind in node.space.alarms())
+    found.extend(f"memberID:{member:x} alarm:{AlarmType(kind).name} " for member, kind in node.quota.alarms())
     if remedy := _corrupt_remedy(node):
         found.append(errors.corrupt(remedy).text)
     return [*found, *node.warnings.values()]

@@ -36,7 +36,7 @@ _ANSWER_S_MAX: Final = 0.3
 _HELLO: Final = int(ServerMessage.HELLO)
 _REPLIES: Final = int(ServerMessage.REPLIES)
 _NOTIFICATIONS: Final = int(ServerMessage.NOTIFICATIONS)
-_GOODBYE: Final = int(ServerMessage.GOODBYE)
+_SHUTDOWN: Final = int(ServerMessage.SHUTDOWN)
 
 _NOTIFICATIONS_KIND: Final = encode(_NOTIFICATIONS)
 _REQUESTS_HEAD: Final = b"\x82" + encode(int(ClientMessage.REQUESTS))
@@ -73,13 +73,13 @@ _FRAME_ITEMS: Final = len(Frame._fields)
 
 
 @frozen
-class Goodbye:
+class ShutdownNotice:
     """The node stops. Use another endpoint."""
 
     reason: str
 
 
-def no_seconds(timeout: object) -> TypeError:
+def bad_timeout(timeout: object) -> TypeError:
     """Return the error for a timeout that is not a number."""
     return TypeError(f"a timeout is a number of seconds, such as 5 or 0.5, not {timeout!r}")
 
@@ -93,7 +93,7 @@ def milliseconds(seconds: float) -> int:
     try:
         reserve_s = min(max(seconds * _ANSWER_SHARE, _ANSWER_S_MIN), _ANSWER_S_MAX, seconds / 2)
     except TypeError:
-        raise no_seconds(seconds) from None
+        raise bad_timeout(seconds) from None
     return int(min(max((seconds - reserve_s) * 1000, 1), REQUEST_TIMEOUT_MS_MAX))
 
 
@@ -146,7 +146,7 @@ def is_notifications(data: bytes) -> bool:
     return data[1:2] == _NOTIFICATIONS_KIND
 
 
-def decode_message(data: bytes) -> ServerHello | Frame | Goodbye | None:
+def decode_message(data: bytes) -> ServerHello | Frame | ShutdownNotice | None:
     """Decode a node's message. Return None for a kind that this client does not know.
 
     Raises `ProtocolViolation` if the bytes are not a message of coord.v1.
@@ -160,6 +160,6 @@ def decode_message(data: bytes) -> ServerHello | Frame | Goodbye | None:
             return _make_frame(message[:_FRAME_ITEMS])
         if kind == _HELLO:
             return ServerHello(*message[1:9])
-        return Goodbye(message[1]) if kind == _GOODBYE else None
+        return ShutdownNotice(message[1]) if kind == _SHUTDOWN else None
     except (TypeError, IndexError, KeyError) as error:
         raise ProtocolViolation(f"not a message of coord.v1: {error}") from error

@@ -21,12 +21,12 @@ _FRAME_PREFIX: Final = b"\x85"
 _NONE: Final = encode([])
 
 
-Settling = Mapping[int, tuple[Any, ...]]
-"""What the node settled, by the position of a write in its frame: `(Settled.REFUSED, [code, text, details])` or
-`(Settled.LEASE, lease_id, ttl_s)`."""
+Resolutions = Mapping[int, tuple[Any, ...]]
+"""What the node resolved, by the position of a write in its frame: `(Resolved.REFUSED, [code, text, details])` or
+`(Resolved.LEASE, lease_id, ttl_s)`."""
 
-NOTHING: Final[Settling] = {}
-"""Most frames need nothing settled."""
+NOTHING: Final[Resolutions] = {}
+"""Most frames need nothing resolved."""
 
 
 @frozen
@@ -101,7 +101,7 @@ class WritesHeader:
     time_ms: int = 0
 
 
-class Mark(NamedTuple):
+class HashRequest(NamedTuple):
     """A no-op by which a leader asks all members for hashes of their state. It names the leader's process."""
 
     member: int
@@ -113,13 +113,13 @@ class Frame(NamedTuple):
     """A client's writes from one frame. Only `client`, `low` and `body` come from the client.
 
     `decoded` is the decoded `body`, or None if it cannot be read. Then all members refuse the whole frame (S15).
-    `is_checked` is True if this member has checked the writes, and settled the refusals.
+    `is_checked` is True if this member has checked the writes, and resolved the refusals.
     """
 
     client: int
     low: int
     principal: str
-    settled: Settling
+    resolved: Resolutions
     body: bytes
     decoded: Any = None
     is_checked: bool = False
@@ -149,8 +149,8 @@ def encode_writes(header: WritesHeader, frames: Sequence[Frame]) -> bytes:
         encode([header.origin, header.number, [header.max_txn_ops, header.time_ms]]),
         array_head(len(frames)),
     ]
-    for client, low, principal, settled, body, *_ in frames:
-        told = encode([[position, *what] for position, what in settled.items()]) if settled else _NONE
+    for client, low, principal, resolved, body, *_ in frames:
+        told = encode([[position, *what] for position, what in resolved.items()]) if resolved else _NONE
         parts += (_FRAME_PREFIX, uint(client), uint(low), encode(principal), told, bytes_head(len(body)), body)
     return b"".join(parts)
 
@@ -177,14 +177,14 @@ def encode_import_step(lease: int, number: int, time_ms: int) -> bytes:
     return encode_entry(EntryKind.IMPORT_STEP, [time_ms], encode([lease, number]))
 
 
-def encode_mark(mark: Mark) -> bytes:
+def encode_hash_request(mark: HashRequest) -> bytes:
     """Return a no-op that marks a place in the log. Releases that do not know marks ignore it."""
     return encode_entry(EntryKind.NOOP, [NOOP_CHECK, *mark], b"")
 
 
-def read_mark(header: Any) -> Mark | None:
+def read_hash_request(header: Any) -> HashRequest | None:
     """Return the mark in the header of a no-op, or None."""
-    return Mark(*header[1:4]) if type(header) is list and len(header) >= 4 and header[0] == NOOP_CHECK else None
+    return HashRequest(*header[1:4]) if type(header) is list and len(header) >= 4 and header[0] == NOOP_CHECK else None
 
 
 def decode_entry(data: bytes) -> tuple[int, Any, Any]:
@@ -208,8 +208,8 @@ def read_writes(header: Sequence[Any], body: Sequence[Any]) -> tuple[WritesHeade
     """Return the header and the frames of an entry of writes from `decode_entry`."""
     origin, number, (max_txn_ops, *rest) = header
     frames = [
-        Frame(client, low, principal, _read_settled(settled) if settled else NOTHING, data, _read_body(data))
-        for client, low, principal, settled, data in body
+        Frame(client, low, principal, _read_resolved(resolved) if resolved else NOTHING, data, _read_body(data))
+        for client, low, principal, resolved, data in body
     ]
     return WritesHeader(origin, number, max_txn_ops, *rest[:1]), frames
 
@@ -226,7 +226,7 @@ def proposed_at_ms(kind: int, header: Any) -> int | None:
     return None
 
 
-def _read_settled(wire: Sequence[Any]) -> Settling:
+def _read_resolved(wire: Sequence[Any]) -> Resolutions:
     return {item[0]: tuple(item[1:]) for item in wire}
 
 

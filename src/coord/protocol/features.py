@@ -62,9 +62,7 @@ CLUSTER_VERSION: Final = Feature(
         "coord.cddl version-header",
     ),
 )
-STATE_CHECK: Final = Feature(
-    "state-check", 1, ("coord.cddl mark-header", "peer.cddl message", "peer.cddl state-report")
-)
+HASH_CHECK: Final = Feature("state-check", 1, ("coord.cddl mark-header", "peer.cddl message", "peer.cddl state-report"))
 NAMED_RELEASE: Final = Feature("directory-names-its-release", 2, ("file identity at 2",))
 BACKUPS: Final = Feature("backups", 1, ("coord.cddl result", "coord.cddl snapshot", "coord.cddl snapshot-result"))
 USERS: Final = Feature(
@@ -131,7 +129,7 @@ FEATURES: Final = (
     TERMS_AT_HELLO,
     PROGRESS_OF_ALL,
     CLUSTER_VERSION,
-    STATE_CHECK,
+    HASH_CHECK,
     NAMED_RELEASE,
     BACKUPS,
     USERS,

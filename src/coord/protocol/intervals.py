@@ -31,7 +31,7 @@ def interval(key: bytes, range_end: bytes) -> Interval:
 
 
 @define
-class Union:
+class IntervalSet:
     """The keys of several intervals, kept as disjoint intervals in order.
 
     A lookup is a binary search. Comparing each key of a large request with each interval would take minutes.
@@ -61,7 +61,7 @@ class Union:
         """The first of the disjoint intervals, or an empty one."""
         return (self._starts[0], self._ends[0]) if self._starts else (b"", b"")
 
-    def update(self, other: Union) -> None:
+    def update(self, other: IntervalSet) -> None:
         """Add all of another union."""
         for start, end in zip(other._starts, other._ends, strict=True):
             self.add(start, end)

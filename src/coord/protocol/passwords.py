@@ -19,7 +19,7 @@ RESET_FILE: Final = "reset-root"
 """In a data directory: the hash of a new password for root."""
 PASSWORD_BYTES_MAX: Final = 72
 """bcrypt ignores what comes after."""
-NOBODYS: Final = "$2a$10$" + "." * 53
+DUMMY_HASH: Final = "$2a$10$" + "." * 53
 """A hash that fits no password, and takes as long to check as others."""
 _HEAD: Final = b"$2a$10$"
 """One hash takes 60 ms."""

@@ -249,9 +249,9 @@ def hello(cluster: int, member: int, name: str, server_version: str, max_request
     )
 
 
-def goodbye(reason: str) -> bytes:
+def shutdown_notice(reason: str) -> bytes:
     """Return the last message of a node that stops."""
-    return encode([int(ServerMessage.GOODBYE), reason])
+    return encode([int(ServerMessage.SHUTDOWN), reason])
 
 
 @define

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from attrs import define, field, frozen
 
-from coord.protocol.peer.messages import ReadReply, ReadRequest
+from coord.protocol.peer.messages import ReadIndexReply, ReadIndexRequest
 from coord.raft.quorum import completed
 from coord.raft.replication import Replication
 from coord.raft.state import State
@@ -64,18 +64,18 @@ class ReadIndex:
         else:
             self._wait(state.member_id, round_id)
 
-    def asked(self, request: ReadRequest) -> None:
+    def asked(self, request: ReadIndexRequest) -> None:
         """Take a round of a follower. A repeated request is the same round, and gets one answer."""
         if self._state.role is Role.LEADER:
             self._wait(request.sender, request.round)
         else:
             self.refuse(request)
 
-    def refuse(self, request: ReadRequest) -> None:
+    def refuse(self, request: ReadIndexRequest) -> None:
         """Answer that this member cannot confirm the round. The answer also tells the term."""
         self._answer(request.sender, request.round, 0)
 
-    def replied(self, reply: ReadReply) -> None:
+    def replied(self, reply: ReadIndexReply) -> None:
         """Take the leader's answer.
 
         If it has no index, the leader could not confirm the round, and is asked again later.
@@ -214,10 +214,10 @@ class ReadIndex:
     def _request(self, round_id: int) -> None:
         state = self._state
         self._asked[round_id] = state.ticks
-        state.messages.append(ReadRequest(state.member_id, state.leader_id, state.term, round_id))
+        state.messages.append(ReadIndexRequest(state.member_id, state.leader_id, state.term, round_id))
 
     def _answer(self, member: int, round_id: int, index: int) -> None:
         state = self._state
-        state.messages.append(ReadReply(state.member_id, member, state.term, round_id, index))
+        state.messages.append(ReadIndexReply(state.member_id, member, state.term, round_id, index))
         # The read there waits until this index is applied.
         self._replication.await_commit(index, member)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import define, field
 
-from coord.protocol.peer.messages import CampaignNow
+from coord.protocol.peer.messages import TimeoutNow
 from coord.raft.replication import Replication
 from coord.raft.state import State
 
@@ -97,7 +97,7 @@ class Transfer:
     def _nudge(self) -> None:
         state = self._state
         if self._replication.progress[self.to].match == state.log.last_index:
-            state.messages.append(CampaignNow(state.member_id, self.to, state.term))
+            state.messages.append(TimeoutNow(state.member_id, self.to, state.term))
 
     def _fail(self, reason: str) -> None:
         self._state.note("raft.transfer.failed", to=self.to, reason=reason)

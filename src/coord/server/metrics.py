@@ -45,8 +45,8 @@ def collect(metrics: Metrics, node: Node, log: Log) -> None:
     if node.archiver is not None:
         metrics.archive_pending_bytes = node.archiver.pending_bytes
         metrics.archive_missing_entries_total = node.archiver.missing
-    metrics.mvcc_db_total_size_in_bytes = node.space.size_bytes
-    metrics.mvcc_db_total_size_in_use_in_bytes = node.space.in_use_bytes
+    metrics.mvcc_db_total_size_in_bytes = node.quota.size_bytes
+    metrics.mvcc_db_total_size_in_use_in_bytes = node.quota.in_use_bytes
     metrics.mvcc_current_revision = machine.revision
     metrics.mvcc_compact_revision = machine.compact_revision
     metrics.mvcc_keys_total = machine.key_count
@@ -65,7 +65,7 @@ def collect(metrics: Metrics, node: Node, log: Log) -> None:
     metrics.lease_expired_total = node.leases.expired
     metrics.lease_checkpointed_total = node.leases.checkpointed
     metrics.lease_active = node.leases.active
-    _collect_backups(metrics, node.schedule)
+    _collect_backups(metrics, node.backup_schedule)
     metrics.loop_passes_total = node.loop.passes
     metrics.loop_stalls_total = node.loop.stalls
 

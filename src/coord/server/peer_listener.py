@@ -16,8 +16,8 @@ from coord.limits import (
     PEER_DIAL_TIMEOUT_S,
     PEER_FRAME_BYTES_MAX,
     PEER_LINKS_MAX,
-    PEER_PING_GIVE_UP_S,
     PEER_PING_IDLE_S,
+    PEER_PING_TIMEOUT_S,
 )
 from coord.observe.log import Log
 from coord.protocol.features import OLDEST
@@ -30,7 +30,7 @@ from coord.transport.resolver import peer_name
 from coord.transport.tls.context import ReloadingContext
 from coord.transport.websocket.trio_handshake import open_link
 
-PEER_PING_TIMEOUTS: Final = PingTimeouts(PEER_PING_IDLE_S, PEER_PING_GIVE_UP_S)
+PEER_PING_TIMEOUTS: Final = PingTimeouts(PEER_PING_IDLE_S, PEER_PING_TIMEOUT_S)
 _HINT: Final = "this is the port for members of the cluster, clients are served at --advertise-client-urls"
 
 

@@ -19,7 +19,7 @@ from coord.codec import decode, encode
 from coord.disk import Disk, Lock, remove_if_there
 from coord.errors import DamageError, DataDirError, DecodeError
 from coord.protocol.features import NAMED_RELEASE, NEWEST, RELEASES, why_unreadable
-from coord.store.peer_history import PAST_FORMAT, Past
+from coord.store.peer_history import PAST_FORMAT, PeerHistory
 from coord.wal.recovery import clear, is_unused
 
 IDENTITY_FORMAT: Final = 3
@@ -34,7 +34,7 @@ _PEERS: Final = "peers"
 _PAST: Final = "past"
 _PART: Final = ".part"
 LOCK_NAME: Final = "lock"
-OF_FILE_SYSTEM: Final = "lost+found"
+LOST_AND_FOUND: Final = "lost+found"
 """Exists in the root of some file systems. One may be mounted here for this member alone."""
 LOG_NAME: Final = "wal"
 STORE_NAME: Final = "store"
@@ -43,12 +43,12 @@ RESTORED_PART: Final = "restore.part"
 _OF_ETCD: Final = Path("member", "snap", "db")
 """Where etcd keeps its data in a data directory."""
 
-ANEW: Final = (
+REJOIN_REMEDY: Final = (
     "remove this member from the cluster and add it anew with an empty data directory (a single node: restore a backup)"
 )
 
 
-class Life(IntEnum):
+class JoinMode(IntEnum):
     """How the member came into its cluster. It is decided once, and durable before the first vote or append (S1)."""
 
     UNDECIDED = 0
@@ -63,7 +63,7 @@ class Identity:
     """The content of the identity file.
 
     `incarnation` and `nonce` are random numbers from 1 to 2⁶⁴−1, and `boot` counts starts from 1. `member` is 0 for a
-    new member that was not told its id yet. `is_told` is True if the cluster told the id, and not the flags.
+    new member that was not told its id yet. `is_id_assigned` is True if the cluster told the id, and not the flags.
     """
 
     member: int
@@ -72,8 +72,8 @@ class Identity:
     incarnation: int
     boot: int
     nonce: int
-    life: Life = Life.UNDECIDED
-    is_told: bool = False
+    join_mode: JoinMode = JoinMode.UNDECIDED
+    is_id_assigned: bool = False
     needs: int = 1
     """The cluster version that a release must know to start with this directory."""
 
@@ -93,20 +93,20 @@ class DataDirectory:
     _lock: Lock
     _disk: Disk
     _peers: dict[int, tuple[int, int, int]] = field(factory=dict)
-    past: Past = field(factory=Past)
+    history: PeerHistory = field(factory=PeerHistory)
 
     @property
     def peers(self) -> Mapping[int, tuple[int, int, int]]:
         """The incarnation, boot and nonce of each other member."""
         return self._peers
 
-    def decide(self, life: Life) -> None:
+    def decide(self, join_mode: JoinMode) -> None:
         """Save how this member came into its cluster. Raises `ValueError` if it was decided otherwise before."""
-        if self.identity.life is life:
+        if self.identity.join_mode is join_mode:
             return
-        if self.identity.life is not Life.UNDECIDED:
-            raise ValueError(f"member {self.identity.member:x} is {self.identity.life.name}, not {life.name}")
-        self._change(evolve(self.identity, life=life))
+        if self.identity.join_mode is not JoinMode.UNDECIDED:
+            raise ValueError(f"member {self.identity.member:x} is {self.identity.join_mode.name}, not {join_mode.name}")
+        self._change(evolve(self.identity, join_mode=join_mode))
 
     def adopt(self, member: int) -> None:
         """Save the id that the cluster told this member. Raises `ValueError` if it has another one."""
@@ -114,7 +114,7 @@ class DataDirectory:
             return
         if self.identity.member:
             raise ValueError(f"this is member {self.identity.member:x}, not {member:x}")
-        self._change(evolve(self.identity, member=member, is_told=True))
+        self._change(evolve(self.identity, member=member, is_id_assigned=True))
 
     def remember_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
         """Save a member's identity. This comes before the answer to its hello (S1). Raises `DiskFullError`."""
@@ -126,11 +126,11 @@ class DataDirectory:
         # Not earlier, so that a write that failed on a full disk is tried again.
         self._peers = peers
 
-    def remember_past(self, past: Past) -> None:
+    def remember_history(self, past: PeerHistory) -> None:
         """Save what is known of the members' pasts. Raises `DiskFullError`."""
-        if past != self.past:
+        if past != self.history:
             _write(self._disk, self.path / _PAST, [PAST_FORMAT, *past.to_items()])
-            self.past = past
+            self.history = past
 
     def begin_anew(self, incarnation: int) -> None:
         """Save that this disk went back in time. The member joins again, with a new incarnation and its old data (S1).
@@ -138,15 +138,15 @@ class DataDirectory:
         Raises `DiskFullError`.
         """
         # This order matters: a start that finds its own incarnation among the former ones chooses a new one.
-        self.remember_past(self.past.leave_behind(self.identity.incarnation))
-        self._change(evolve(self.identity, incarnation=incarnation, life=Life.JOINED))
+        self.remember_history(self.history.with_former(self.identity.incarnation))
+        self._change(evolve(self.identity, incarnation=incarnation, join_mode=JoinMode.JOINED))
 
     def forget_others(self) -> None:
         """Forget what was known of other members and the past, because this is the first member of a new cluster."""
         for name in (_PEERS, _PAST):
             remove_if_there(self._disk, self.path / name)
         self._disk.sync_directory(self.path)
-        self._peers, self.past = {}, Past()
+        self._peers, self.history = {}, PeerHistory()
 
     def need(self, cluster_version: int) -> None:
         """Save that only releases that know this cluster version may start here. Raises `DiskFullError`."""
@@ -206,17 +206,19 @@ def open_data_directory(
         if found is None:
             identity = Identity(member, token_sha256, incarnation=random64(), boot=1, nonce=random64())
         else:
-            if log is not None and is_unused(disk, log) and (found.life is not Life.JOINED or not member):
+            if log is not None and is_unused(disk, log) and (found.join_mode is not JoinMode.JOINED or not member):
                 # S1: a member that has promised nothing may come into the cluster in another way. The exception is a
                 # member that joined, if its flags do not say any more that a cluster exists. It must not found a new
                 # one.
                 clear(disk, log)
-                found = evolve(found, member=0, token_sha256=token_sha256, life=Life.UNDECIDED, is_told=False)
+                found = evolve(
+                    found, member=0, token_sha256=token_sha256, join_mode=JoinMode.UNDECIDED, is_id_assigned=False
+                )
             _check_owner(path, found, token_sha256)
             identity = evolve(found, member=found.member or member, boot=found.boot + 1, nonce=random64())
         peers, past = _read_peers(disk, path), _read_past(disk, path)
         if identity.incarnation in past.former:
-            identity = evolve(identity, incarnation=random64(), life=Life.JOINED)
+            identity = evolve(identity, incarnation=random64(), join_mode=JoinMode.JOINED)
         # S1: the boot counter is durable before anybody hears of it.
         _write_identity(disk, path, identity)
     except BaseException:
@@ -225,7 +227,7 @@ def open_data_directory(
     return DataDirectory(path, identity, found is None, lock, disk, peers, past)
 
 
-def read_data_directory(disk: Disk, path: Path) -> tuple[Identity, Past]:
+def read_data_directory(disk: Disk, path: Path) -> tuple[Identity, PeerHistory]:
     """Return what a data directory says of itself and its past, and change nothing. Raises as `open_data_directory`."""
     identity = _read_identity(disk, path, NEWEST) if disk.exists(path / IDENTITY_NAME) else None
     if identity is None:
@@ -238,7 +240,7 @@ def read_data_directory(disk: Disk, path: Path) -> tuple[Identity, Past]:
 
 def _read_identity(disk: Disk, path: Path, knows: int) -> Identity | None:
     if not disk.exists(path / IDENTITY_NAME):
-        strangers = [name for name in disk.list(path) if name not in (LOCK_NAME, IDENTITY_NAME + _PART, OF_FILE_SYSTEM)]
+        strangers = [name for name in disk.list(path) if name not in (LOCK_NAME, IDENTITY_NAME + _PART, LOST_AND_FOUND)]
         if RESTORED_PART in strangers:
             raise DataDirError(f"a restore to {path} still runs, or was interrupted: wait for it, or run it again")
         if strangers:
@@ -258,9 +260,9 @@ def _read_identity(disk: Disk, path: Path, knows: int) -> Identity | None:
                 raise DataDirError(f"{path} is not for this release: {why}")
         elif found == 1:
             # Format 1 is from a time when each cluster was one node, made from its flags.
-            items += (Life.BOOTSTRAPPED, False)
-        member, token_sha256, incarnation, boot, nonce, life, is_told, *_ = items
-        return Identity(member, token_sha256, incarnation, boot, nonce, Life(life), is_told, needs)
+            items += (JoinMode.BOOTSTRAPPED, False)
+        member, token_sha256, incarnation, boot, nonce, join_mode, is_id_assigned, *_ = items
+        return Identity(member, token_sha256, incarnation, boot, nonce, JoinMode(join_mode), is_id_assigned, needs)
     except (TypeError, ValueError) as error:
         raise _damage(path / IDENTITY_NAME) from error
 
@@ -272,12 +274,12 @@ def _read_peers(disk: Disk, path: Path) -> dict[int, tuple[int, int, int]]:
     return {member: (incarnation, boot, nonce) for member, incarnation, boot, nonce in rows}
 
 
-def _read_past(disk: Disk, path: Path) -> Past:
+def _read_past(disk: Disk, path: Path) -> PeerHistory:
     if not disk.exists(path / _PAST):
-        return Past()
+        return PeerHistory()
     _, *items = _read_known(disk, path / _PAST, PAST_FORMAT)
     try:
-        return Past.from_items(items)
+        return PeerHistory.from_items(items)
     except (TypeError, ValueError) as error:
         raise _damage(path / _PAST) from error
 
@@ -307,7 +309,7 @@ def _read(disk: Disk, path: Path) -> list[Any]:
 
 
 def _damage(path: Path) -> DamageError:
-    return DamageError(f"{path} is damaged: {ANEW}")
+    return DamageError(f"{path} is damaged: {REJOIN_REMEDY}")
 
 
 def _check_owner(path: Path, found: Identity, token_sha256: bytes) -> None:
@@ -323,7 +325,7 @@ def _write_identity(disk: Disk, path: Path, identity: Identity) -> None:
     if NAMED_RELEASE.is_on(identity.needs):
         head = [IDENTITY_FORMAT, identity.needs, RELEASES[identity.needs]]
     items = [identity.member, identity.token_sha256, identity.incarnation, identity.boot, identity.nonce]
-    _write(disk, path / IDENTITY_NAME, [*head, *items, int(identity.life), identity.is_told])
+    _write(disk, path / IDENTITY_NAME, [*head, *items, int(identity.join_mode), identity.is_id_assigned])
 
 
 def _write(disk: Disk, path: Path, items: list[Any]) -> None:

@@ -18,7 +18,7 @@ _FREED_PARTS: Final = 64
 """Larger files are freed in larger pieces, since a node that ends waits for this."""
 
 
-def copy_in_pieces(copy: Callable[[int], None], file: File, is_wanted: Callable[[], bool]) -> None:
+def copy_gradually(copy: Callable[[int], None], file: File, is_wanted: Callable[[], bool]) -> None:
     """Let `copy` write to a pipe, and write what comes to `file`, synced, with rests between the pieces.
 
     `copy` gets a descriptor, and runs on a thread of its own. Raises what it raises, or `DiskFullError` if the copy is
@@ -60,7 +60,7 @@ def copy_in_pieces(copy: Callable[[int], None], file: File, is_wanted: Callable[
         raise failures[0]
 
 
-def free_in_pieces(file: File) -> None:
+def free_gradually(file: File) -> None:
     """Close a file that nobody needs any more, and free its space bit by bit.
 
     Many systems tell the disk about all space that a file had, and every sync waits for that: a second for 4 GB.

@@ -19,7 +19,7 @@ _FORMER_MAX: Final = 100
 
 
 @frozen
-class Past:
+class PeerHistory:
     """The content of the file.
 
     `former` are the incarnations that this directory had before it went back in time. `committed` is the `(term,
@@ -33,11 +33,11 @@ class Past:
     acknowledged: Mapping[int, tuple[int, EntryId]] = field(factory=dict)
     rolled_back: Mapping[int, tuple[int, ...]] = field(factory=dict)
 
-    def leave_behind(self, incarnation: int) -> Past:
+    def with_former(self, incarnation: int) -> PeerHistory:
         """Return the past with `incarnation` as a former one, for a directory that gets a new one."""
         return evolve(self, former=_with(self.former, incarnation))
 
-    def with_acknowledged(self, member: int, incarnation: int, place: EntryId) -> Past:
+    def with_acknowledged(self, member: int, incarnation: int, place: EntryId) -> PeerHistory:
         """Return the past with what a member acknowledged, or this object if nothing is new."""
         known, (term, index) = self.acknowledged.get(member, (0, (0, 0)))
         if known == incarnation:
@@ -47,7 +47,7 @@ class Past:
                 return self
         return evolve(self, acknowledged={**self.acknowledged, member: (incarnation, place)})
 
-    def with_rolled_back(self, member: int, incarnation: int) -> Past:
+    def with_rolled_back(self, member: int, incarnation: int) -> PeerHistory:
         """Return the past with a member that went back in time, or this object if that is known."""
         known = self.rolled_back.get(member, ())
         if incarnation in known:
@@ -64,7 +64,7 @@ class Past:
         ]
 
     @classmethod
-    def from_items(cls, items: list[Any]) -> Past:
+    def from_items(cls, items: list[Any]) -> PeerHistory:
         """Read the result of `to_items`. Later releases may add items."""
         former, (term, index), acknowledged, rolled_back, *_ = items
         return cls(

@@ -22,7 +22,7 @@ work down so much that a late follower could never catch up."""
 
 
 @define
-class Courtesy:
+class Throttle:
     """Measures the work piece by piece. All calls are on the thread that does it.
 
     While a piece waited, others used the processor, the interpreter or the disk. The work then rests for as long again,
@@ -41,7 +41,7 @@ class Courtesy:
     _busy_until: float = field(init=False, default=float("-inf"))
     _began: tuple[float, float] | None = field(init=False, default=None)
 
-    def owed_s(self) -> float:
+    def due_pause_s(self) -> float:
         """Return how long to rest after the piece that ends now, or 0 at the first call. The next piece begins."""
         before, now = self._began, (self.clock(), self.processor_clock())
         self._began, seen, self._seen = now, self._seen, self.progress()
@@ -56,16 +56,16 @@ class Courtesy:
 
     def rest(self) -> None:
         """Sleep for the time that the piece that ends now requires."""
-        if owed_s := self.owed_s():
-            self.sleep(owed_s)
+        if due_pause_s := self.due_pause_s():
+            self.sleep(due_pause_s)
             self._began = self.clock(), self.processor_clock()
 
 
-def snapshot_rest() -> Callable[[], None]:
+def snapshot_throttle() -> Callable[[], None]:
     """Return the rest for work on a snapshot. A member waits for that, so it gets a large share."""
-    return Courtesy(SNAPSHOT_SHARE).rest
+    return Throttle(SNAPSHOT_SHARE).rest
 
 
-def backup_rest(progress: Callable[[], int]) -> Callable[[], None]:
+def backup_throttle(progress: Callable[[], int]) -> Callable[[], None]:
     """Return the rest for work on a backup. `progress` changes while clients write, and they come first."""
-    return Courtesy(SNAPSHOT_SHARE, busy_share=BACKUP_SHARE, progress=progress).rest
+    return Throttle(SNAPSHOT_SHARE, busy_share=BACKUP_SHARE, progress=progress).rest

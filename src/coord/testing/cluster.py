@@ -27,7 +27,7 @@ from attrs import define, field
 
 from coord.client.client import Client
 from coord.errors import CoordError, DataDirError, DiskError
-from coord.limits import PEER_PING_GIVE_UP_S, PEER_PING_IDLE_S
+from coord.limits import PEER_PING_IDLE_S, PEER_PING_TIMEOUT_S
 from coord.mvcc.auth.store import ANONYMOUS
 from coord.node.node import Node
 from coord.raft.types import Entry
@@ -44,7 +44,7 @@ from coord.transport.link import PingTimeouts
 from coord.transport.memory import MemoryLink
 from coord.types import Role
 
-PING_TIMEOUTS: Final = PingTimeouts(PEER_PING_IDLE_S, PEER_PING_GIVE_UP_S)
+PING_TIMEOUTS: Final = PingTimeouts(PEER_PING_IDLE_S, PEER_PING_TIMEOUT_S)
 FAILURE_WITHIN_S: Final = 2.0
 """A member that writes nothing within this time is killed instead."""
 STOP_WITHIN_S: Final = 10.0

@@ -15,7 +15,7 @@ from typing import Final, Self
 from attrs import frozen
 
 from coord.errors import CoordError
-from coord.limits import PING_GIVE_UP_S, PING_IDLE_S, SEND_BUFFER_HARD_BYTES
+from coord.limits import PING_IDLE_S, PING_TIMEOUT_S, SEND_BUFFER_HARD_BYTES
 
 CLOSE_NORMAL: Final = 1000
 CLOSE_GOING_AWAY: Final = 1001
@@ -84,7 +84,7 @@ class PingTimeouts:
     """Limits for a silent link: it is pinged after `idle_s`, and given up after `give_up_s` (S30)."""
 
     idle_s: float = PING_IDLE_S
-    give_up_s: float = PING_GIVE_UP_S
+    give_up_s: float = PING_TIMEOUT_S
 
 
 CLIENT_PING_TIMEOUTS: Final = PingTimeouts()

@@ -16,7 +16,7 @@ from coord.cli.main import main
 from coord.codec import encode
 from coord.disk import RealDisk
 from coord.store.data_directory import LOG_NAME, open_data_directory
-from coord.store.peer_history import Past
+from coord.store.peer_history import PeerHistory
 from coord.wal.segment import segment_name
 from tests.store.offline.directories import OWN, TOKEN, make_directory, random64
 from tests.store.offline.test_recover import contents
@@ -120,7 +120,7 @@ def test_it_asks_and_tells_what_may_be_missing(made: Path, tmp_path: Path, capfd
     path = tmp_path / "n1"
     shutil.copytree(made, path)
     directory = open_data_directory(RealDisk(), path, member=OWN.id, token=TOKEN, random64=random64)
-    directory.remember_past(Past(committed=(2, 99)))
+    directory.remember_history(PeerHistory(committed=(2, 99)))
     directory.close()
     before = contents(path)
     assert main(["recover", f"--data-dir={path}"]) == 1

@@ -15,7 +15,7 @@ import trio.testing
 from coord.errors import PermissionDenied, no_leader
 from coord.etcd.encoding.protobuf import read, write
 from coord.etcd.services.maintenance import Snapshot
-from coord.limits import BACKUP_IDLE_S, BACKUP_PIECE_BYTES, BACKUPS_MAX, KIB
+from coord.limits import BACKUP_FRAGMENT_BYTES, BACKUP_IDLE_S, BACKUPS_MAX, KIB
 from coord.protocol.ops import Method
 from tests.etcd.files.files import contents, opened, written
 from tests.integration.cluster import NodeProcess
@@ -97,24 +97,24 @@ async def read_slowly() -> None:
     connection = SlowReader(node)
     connection.call = Snapshot(connection, 1, {})  # type: ignore[arg-type]
     connection.call.take(b"")
-    size, kept = BACKUP_PIECE_BYTES + 32, 0
+    size, kept = BACKUP_FRAGMENT_BYTES + 32, 0
     assert node.answer(Method.SNAPSHOT, [7, 0, b""]) == [0, 0, False, True]
     await trio.sleep(1)
     node.answer(Method.SNAPSHOT, [7, 0, b""])
     await trio.sleep(1)
-    node.answer(Method.SNAPSHOT, [7, size, bytes(BACKUP_PIECE_BYTES)])
-    assert node.answer(Method.SNAPSHOT, [7, size, bytes(BACKUP_PIECE_BYTES)]) == [7, 0]
+    node.answer(Method.SNAPSHOT, [7, size, bytes(BACKUP_FRAGMENT_BYTES)])
+    assert node.answer(Method.SNAPSHOT, [7, size, bytes(BACKUP_FRAGMENT_BYTES)]) == [7, 0]
     for _ in range(2 * int(BACKUP_IDLE_S)):
         await trio.sleep(1)
         if node.asked:
             assert node.answer(Method.SNAPSHOT, [7, size, b"again"]) == [7], "the node must not forget it"
             kept += 1
     assert kept >= BACKUP_IDLE_S
-    assert len(connection.told) == BACKUP_PIECE_BYTES // BLOB_BYTES
+    assert len(connection.told) == BACKUP_FRAGMENT_BYTES // BLOB_BYTES
     connection.is_full = False
     await trio.sleep(2)
     if len(node.asked[0][3]) == 1:
         node.answer(Method.SNAPSHOT, [7, size, b"again"])
-    assert node.answer(Method.SNAPSHOT, [7, size, bytes(32)]) == [7, BACKUP_PIECE_BYTES]
+    assert node.answer(Method.SNAPSHOT, [7, size, bytes(32)]) == [7, BACKUP_FRAGMENT_BYTES]
     assert connection.told[-1] == (0, "")
     assert node.answer(Method.SNAPSHOT, [7, size, b""]) == [7, size], "the node can forget it"

@@ -30,7 +30,7 @@ def test_it_comes_back_by_itself() -> None:
         await go_back(trial, "n3")
         await trial.start("n3")
         node = trial.nodes["n3"]
-        await until(lambda: bool(node.env.memory.past.former) and not node.rejoin.is_rejoining)
+        await until(lambda: bool(node.env.memory.history.former) and not node.rejoin.is_rejoining)
         await until(lambda: not node.publication.is_blank)
         await trial.kill("n1")
         await trial.leader()
@@ -49,7 +49,7 @@ def test_all_say_so_at_once_and_it_begins_anew_once() -> None:
         about = returning.incarnation
         for _ in range(2):
             returning.rolled_back("told by each of the others", about)
-        assert returning.memory.past.former == (about,)
+        assert returning.memory.history.former == (about,)
 
     play_three(story)
 

@@ -9,7 +9,7 @@ import pytest
 from coord.errors import PermissionDenied
 from coord.mvcc.slicing import slice_keys
 from coord.node.node import Node
-from coord.protocol.intervals import Union
+from coord.protocol.intervals import IntervalSet
 from coord.protocol.ops import Method, Op
 from coord.testing.sim.node import SimClient, SimHost
 from tests.node.conftest import play
@@ -33,13 +33,13 @@ async def lease_with_keys(node: Node, first: bytes) -> SimClient:
 def judged_by_pass(node: Node, monkeypatch: pytest.MonkeyPatch) -> Counter[int]:
     """Count the keys that are judged in each pass of the loop. Each takes ten microseconds."""
     judged: Counter[int] = Counter()
-    contains, clock = Union.__contains__, node.reader.clock
+    contains, clock = IntervalSet.__contains__, node.reader.clock
 
-    def counted(union: Union, key: bytes) -> bool:
+    def counted(union: IntervalSet, key: bytes) -> bool:
         judged[node.loop.passes] += 1
         return contains(union, key)
 
-    monkeypatch.setattr(Union, "__contains__", counted)
+    monkeypatch.setattr(IntervalSet, "__contains__", counted)
     node.reader.clock = lambda: clock() + judged.total() * 1e-5
     return judged
 

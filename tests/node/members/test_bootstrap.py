@@ -13,7 +13,7 @@ from coord.node.identity.publication import Publication
 from coord.node.members.bootstrap import found_or_join
 from coord.protocol.ops import Method
 from coord.protocol.peer.hello import Refusal, Welcome
-from coord.store.data_directory import Life
+from coord.store.data_directory import JoinMode
 from coord.testing.sim.node import SimHost, peer_url
 from coord.transport.memory import MemoryLink
 from coord.types import Role
@@ -33,7 +33,7 @@ async def settle(host: SimHost) -> None:
 def test_members_of_a_new_cluster_found_it_by_their_flags() -> None:
     async def story(trial: Trial) -> None:
         await trial.leader()
-        assert {host.directory.identity.life for host in trial.hosts.values()} == {Life.BOOTSTRAPPED}
+        assert {host.directory.identity.join_mode for host in trial.hosts.values()} == {JoinMode.BOOTSTRAPPED}
 
     play_three(story)
 
@@ -48,7 +48,7 @@ def test_wiped_member_is_refused_with_the_remedy() -> None:
         trial.hosts["n3"].wipe()
         with pytest.raises(DataDirError, match=r"coord member remove .* add it anew"):
             await settle(trial.hosts["n3"])
-        assert trial.hosts["n3"].directory.identity.life is Life.UNDECIDED
+        assert trial.hosts["n3"].directory.identity.join_mode is JoinMode.UNDECIDED
 
     play_three(story)
 
@@ -86,7 +86,7 @@ def test_initial_member_that_comes_late_joins_blank_and_is_taken_note_of() -> No
         assert trial.nodes[leader].raft.configuration.blank == {late}
         await trial.client(leader).put(b"a", b"1")
         await trial.start("n3")
-        assert trial.hosts["n3"].directory.identity.life is Life.JOINED
+        assert trial.hosts["n3"].directory.identity.join_mode is JoinMode.JOINED
         await until(lambda: not trial.nodes[leader].raft.configuration.blank)
         await trial.agree()
         assert await trial.client("n3").get(b"a") == b"1"

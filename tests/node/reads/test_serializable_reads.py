@@ -13,12 +13,12 @@ from coord.node.node import Node
 from coord.node.peers.handler import NodePeerHandler
 from coord.protocol.ops import Method
 from coord.protocol.peer.frames import PeerMessage
-from coord.protocol.peer.messages import HeartbeatReply, ReadRequest, SpaceReport
+from coord.protocol.peer.messages import HeartbeatReply, ReadIndexRequest, SpaceReport
 from coord.testing.sim.node import SimClient
 from tests.node.cluster_rig import Trial, play_three
 
 STEPS, STEP_S, READS_A_STEP = 1_000, 0.01, 10
-IDLE = {HeartbeatReply, SpaceReport, ReadRequest}
+IDLE = {HeartbeatReply, SpaceReport, ReadIndexRequest}
 """What members send to a leader while nobody asks them for anything."""
 SLACK = 6
 """How many of a follower's hundred heartbeats may fall into the neighbouring window."""
@@ -89,13 +89,13 @@ def test_a_leader_does_not_notice_reads_of_what_a_follower_has(monkeypatch: pyte
         assert trial.nodes[follower].reader.ranges_served >= READS_A_STEP * STEPS
         assert set(reading.heard) <= IDLE
         # S41: each of two followers asks for a round once a second, whether it is read from or not.
-        assert max(quiet.heard[ReadRequest], reading.heard[ReadRequest]) <= 2 * STEPS * STEP_S
+        assert max(quiet.heard[ReadIndexRequest], reading.heard[ReadIndexRequest]) <= 2 * STEPS * STEP_S
         assert reading.ranges == 0
         assert reading.heard.total() == pytest.approx(quiet.heard.total(), abs=SLACK)
         assert reading.passes == pytest.approx(quiet.passes, abs=SLACK)
         assert reading.frames_bytes == pytest.approx(quiet.frames_bytes, rel=SLACK / 100)
         # Check that the counters work: linearizable reads do ask the leader.
-        assert asked.heard[ReadRequest] > quiet.heard[ReadRequest] + SLACK
+        assert asked.heard[ReadIndexRequest] > quiet.heard[ReadIndexRequest] + SLACK
         assert asked.passes > quiet.passes + SLACK
 
     play_three(story)

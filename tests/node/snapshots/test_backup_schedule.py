@@ -35,7 +35,7 @@ class Diary:
     made: list[str] = field(factory=list)
 
     def follow(self, name: str, node: Node) -> None:
-        log = node.schedule.log
+        log = node.backup_schedule.log
 
         def note(event: str, /, **fields: Any) -> None:
             log(event, **fields)
@@ -46,7 +46,7 @@ class Diary:
                 self.making.discard(name)
                 self.made += [name] if event == "backup.file.finished" else []
 
-        node.schedule.log = note
+        node.backup_schedule.log = note
 
 
 async def until(is_so: Callable[[], bool], within_s: float) -> None:
@@ -63,7 +63,7 @@ def with_directory(_: str, node: Node) -> None:
 
 def play(story: Callable[[Trial], Awaitable[None]], **settings: Any) -> Trial:
     # Slow heartbeats, because an hour of them takes long.
-    options = {"heartbeat_s": 1.0, "election_s": 10.0, "state_check_interval_s": 0.0, "founds_newest": True}
+    options = {"heartbeat_s": 1.0, "election_s": 10.0, "hash_check_interval_s": 0.0, "founds_newest": True}
     options |= {"backup_directory": DIRECTORY, "backup_interval_s": INTERVAL_S, "backups_kept": 2}
     return play_three(story, limit_s=1e6, **{"options": options, "on_node": with_directory, **settings})
 
@@ -73,7 +73,7 @@ def slow_down(trial: Trial, diary: Diary, *names: str) -> None:
     for name in names:
         worker = SimWorker(random.Random(name), BACKUP_S)
         trial.nursery.start_soon(worker.run)
-        trial.nodes[name].schedule.worker = worker
+        trial.nodes[name].backup_schedule.worker = worker
         diary.follow(name, trial.nodes[name])
 
 
@@ -140,7 +140,7 @@ def test_a_restarted_member_counts_from_its_last_backup() -> None:
         await trial.kill("n2", power=False)
         await trio.sleep(INTERVAL_S / 2)
         await trial.start("n2")
-        await until(lambda: trial.nodes["n2"].schedule.age_s >= INTERVAL_S / 2, 10)
+        await until(lambda: trial.nodes["n2"].backup_schedule.age_s >= INTERVAL_S / 2, 10)
         await trio.sleep(INTERVAL_S / 3)
         assert len(log.of("backup.file.finished")) == 1
         await until(lambda: len(log.of("backup.file.finished")) == 2, INTERVAL_S / 3)
@@ -170,7 +170,7 @@ def test_a_backup_that_fails_is_told_and_made_later(
     """The data of these nodes is on another disk than the backups."""
 
     async def story(trial: Trial) -> None:
-        schedule, log = trial.nodes["n1"].schedule, trial.hosts["n1"].log
+        schedule, log = trial.nodes["n1"].backup_schedule, trial.hosts["n1"].log
         await until(lambda: bool(log.of("backup.file.finished")), 60)
         disk = schedule.disk = schedule.store.disk = SimDisk()  # type: ignore[attr-defined]
         disk.make_directory(DIRECTORY)
@@ -191,13 +191,13 @@ def test_a_backup_that_fails_is_told_and_made_later(
 def test_a_missing_directory_is_not_made_because_its_disk_may_be_missing() -> None:
     async def story(trial: Trial) -> None:
         node = trial.nodes["n3"]
-        await until(lambda: node.schedule.is_missed, 60)
+        await until(lambda: node.backup_schedule.is_missed, 60)
         assert node.status()["errors"] == [
             f"there is no backup: {DIRECTORY} does not exist: mount or create it, and let this node's user write there"
         ]
         assert node.status()["backupAgeSeconds"] == -1
         node.env.disk.make_directory(DIRECTORY)
-        await until(lambda: not node.schedule.is_missed and node.schedule.age_s >= 0, 2 * INTERVAL_S)
+        await until(lambda: not node.backup_schedule.is_missed and node.backup_schedule.age_s >= 0, 2 * INTERVAL_S)
 
     play(story, on_node=lambda name, node: None)
 
@@ -205,12 +205,12 @@ def test_a_missing_directory_is_not_made_because_its_disk_may_be_missing() -> No
 def test_a_disk_that_does_not_answer_is_told_and_holds_up_nobody_else() -> None:
     async def story(trial: Trial) -> None:
         hanging = trial.nodes["n1"]
-        await until(lambda: all(node.schedule.age_s >= 0 for node in trial.nodes.values()), 60)
-        hanging.schedule.worker = SimWorker(random.Random(1))  # nobody runs its jobs
+        await until(lambda: all(node.backup_schedule.age_s >= 0 for node in trial.nodes.values()), 60)
+        hanging.backup_schedule.worker = SimWorker(random.Random(1))  # nobody runs its jobs
         await trio.sleep(1.9 * INTERVAL_S)
-        assert hanging.schedule.is_missed
+        assert hanging.backup_schedule.is_missed
         assert "a disk that does not answer" in hanging.status()["errors"][0]
         assert trial.hosts["n1"].log.of("backup.schedule.late")
-        assert not any(trial.nodes[name].schedule.is_missed for name in ("n2", "n3"))
+        assert not any(trial.nodes[name].backup_schedule.is_missed for name in ("n2", "n3"))
 
     play(story)

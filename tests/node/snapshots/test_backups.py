@@ -12,12 +12,12 @@ from attrs import define, field
 from coord.codec import decode
 from coord.disk import File, RealDisk
 from coord.errors import DiskFullError, FailedPrecondition, InvalidArgument, NodeError, ResourceExhausted
-from coord.limits import BACKUP_IDLE_S, BACKUP_PIECE_BYTES, BACKUPS_MAX
+from coord.limits import BACKUP_FRAGMENT_BYTES, BACKUP_IDLE_S, BACKUPS_MAX
 from coord.node.clients.outbox import Outbox
 from coord.node.snapshots.backups import WAIT_S, Backups
 from coord.store.engine import View
 from coord.store.lmdb.engine import LmdbEngine
-from coord.store.snapshot.file import no_rest, scan_snapshot
+from coord.store.snapshot.file import no_pause, scan_snapshot
 from coord.store.store import Store, open_store
 
 
@@ -106,7 +106,7 @@ class Bench:
         return backup
 
     def ask(self, backup: int, offset: int = 0) -> tuple[int, bytes]:
-        self.backups.take(self.client, 1, backup, offset)
+        self.backups.fetch(self.client, 1, backup, offset)
         _, size, piece = self.client.last[2]
         return size, piece
 
@@ -114,7 +114,7 @@ class Bench:
         data, size = b"", 1
         while len(data) < size:
             size, piece = self.ask(backup, len(data))
-            assert len(piece) <= BACKUP_PIECE_BYTES
+            assert len(piece) <= BACKUP_FRAGMENT_BYTES
             data += piece
         return data
 
@@ -125,7 +125,7 @@ def bench(tmp_path: Path) -> Bench:
 
 
 def test_a_backup_has_all_that_was_applied_when_it_began(bench: Bench) -> None:
-    bench.put(1, 3 * BACKUP_PIECE_BYTES)
+    bench.put(1, 3 * BACKUP_FRAGMENT_BYTES)
     backup = bench.begin()
     assert bench.ask(backup) == (0, b""), "the store lacks what is applied"
     bench.flush()
@@ -144,11 +144,11 @@ def test_a_backup_takes_no_space_on_the_node(bench: Bench, monkeypatch: pytest.M
     def create(path: Path) -> Any:
         raise DiskFullError(f"create {path}: no space")
 
-    bench.put(1, 3 * BACKUP_PIECE_BYTES)
+    bench.put(1, 3 * BACKUP_FRAGMENT_BYTES)
     backup = bench.begin()
     bench.flush()
     monkeypatch.setattr(bench.store.disk, "create", create)
-    assert len(bench.fetch(backup)) > 3 * BACKUP_PIECE_BYTES
+    assert len(bench.fetch(backup)) > 3 * BACKUP_FRAGMENT_BYTES
 
 
 def test_the_size_is_estimated_early_and_the_last_piece_can_be_asked_for_again(bench: Bench) -> None:
@@ -175,7 +175,7 @@ def test_a_client_is_told_to_ask_again_while_the_worker_is_busy(bench: Bench) ->
     size, first = bench.ask(backup)
     copier, later = bench.backups.copier, LaterWorker()
     bench.backups.copier, bench.client.last = later, []
-    bench.backups.take(bench.client, 1, backup, len(first))
+    bench.backups.fetch(bench.client, 1, backup, len(first))
     bench.backups.check()
     assert not bench.client.last
     bench.now += WAIT_S
@@ -190,7 +190,7 @@ def test_a_client_is_told_to_ask_again_while_the_worker_is_busy(bench: Bench) ->
 def test_a_backup_learns_of_each_write_and_not_only_of_flushes(bench: Bench) -> None:
     """Between two flushes, it would else run at full speed."""
     given: list[Callable[[], int]] = []
-    bench.store.new_backup_rest = lambda progress: given.append(progress) or no_rest  # type: ignore[func-returns-value]
+    bench.store.new_backup_pause = lambda progress: given.append(progress) or no_pause  # type: ignore[func-returns-value]
     bench.store.backup_stream()
     (progress,) = given
     before = progress()

@@ -17,9 +17,9 @@ SLICES = 20
 
 
 class Loading:
-    """An installation that is about to load. Each slice takes a whole turn, and then loading owes `owed_s` of rest."""
+    """An installation that is about to load. Each slice takes a whole turn, and then loading owes `due_pause_s` of rest."""
 
-    def __init__(self, owed_s: float) -> None:
+    def __init__(self, due_pause_s: float) -> None:
         self.now = self.loaded_s = 0.0
         self.woken_at: list[float] = []
         self.installed: list[bool] = []
@@ -31,13 +31,13 @@ class Loading:
             machine=self.machine,  # type: ignore[arg-type]
             store=SimpleNamespace(switch=ignore),
             log_writer=SimpleNamespace(mark=lambda mark, state, done: done()),  # type: ignore[arg-type]
-            keeper=SimpleNamespace(is_idle=True, is_held=False, switched=ignore),  # type: ignore[arg-type]
+            flusher=SimpleNamespace(is_idle=True, is_held=False, switched=ignore),  # type: ignore[arg-type]
             applier=SimpleNamespace(drop=ignore, is_held=False, waiters=SimpleNamespace(skipped_to=ignore)),  # type: ignore[arg-type]
             clock=lambda: self.now,
             log=ignore,
             wake=ignore,
             wake_after=lambda seconds: self.woken_at.append(self.now + seconds),
-            owed_s=lambda: owed_s,
+            due_pause_s=lambda: due_pause_s,
             configuration=lambda: Configuration(frozenset({1})),
             hold=ignore,
             go_on=ignore,
@@ -51,17 +51,17 @@ class Loading:
             yield
 
 
-@pytest.mark.parametrize("owed_s", [0.0, 0.015])
-def test_loading_rests_for_what_it_owes_and_is_woken_after_it(owed_s: float) -> None:
-    loading = Loading(owed_s)
+@pytest.mark.parametrize("due_pause_s", [0.0, 0.015])
+def test_loading_rests_for_what_it_owes_and_is_woken_after_it(due_pause_s: float) -> None:
+    loading = Loading(due_pause_s)
     while not loading.installed:
         before = loading.loaded_s
         if loading.installation.turn() or loading.installed:
-            assert not owed_s or loading.installed
+            assert not due_pause_s or loading.installed
             continue
         assert loading.loaded_s - before <= 2 * TURN_BUDGET_S
         assert not loading.installation.turn()
         assert loading.loaded_s - before <= 2 * TURN_BUDGET_S, "others woke the loop, and it loaded all the same"
         loading.now = loading.woken_at[-1]
     assert loading.installed == [True]
-    assert len(loading.woken_at) == (SLICES if owed_s else 0)
+    assert len(loading.woken_at) == (SLICES if due_pause_s else 0)

@@ -13,7 +13,7 @@ from attrs import define, field
 from trio import sleep
 
 from coord.errors import DiskError
-from coord.limits import KIB, MIB, PEER_PING_GIVE_UP_S
+from coord.limits import KIB, MIB, PEER_PING_TIMEOUT_S
 from coord.mvcc.backend import Table
 from coord.node.snapshots import sender as snapshots_module
 from coord.node.snapshots.sender import RETRY_S, Snapshotter
@@ -140,8 +140,8 @@ async def until(condition: Callable[[], object], limit_s: float = 60.0) -> None:
 def test_member_that_lags_gets_the_whole_state() -> None:
     async def story(place: Place) -> None:
         leader, follower = await pair(place)
-        leader.snapshotter.wanted(2)
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
+        leader.snapshotter.send_to(2)
         await until(lambda: leader.sent)
         assert leader.sent == [(2, 100)]
         assert follower.received == [SnapshotReceived(1, 2, 7, 100, 3)]
@@ -175,7 +175,7 @@ def test_files_are_synced_piece_by_piece(monkeypatch: pytest.MonkeyPatch) -> Non
 
     async def story(place: Place) -> None:
         leader, follower = await pair(place)
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await until(lambda: leader.sent)
         assert state_hash(follower.store) == state_hash(leader.store)
         assert not [path for path in unsynced if path.is_relative_to(DIRECTORY)]
@@ -186,7 +186,7 @@ def test_files_are_synced_piece_by_piece(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_what_is_wanted_before_the_start_is_not_forgotten() -> None:
     async def story(place: Place) -> None:
         leader = await Site.start(place, 1, entries=100)
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await Site.start(place, 2)
         await until(lambda: leader.sent or leader.failed)
 
@@ -199,7 +199,7 @@ def test_the_log_is_held_while_the_file_is_made() -> None:
     async def story(place: Place) -> None:
         leader, _ = await pair(place)
         leader.worker.delay_s_max = 100.0
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await until(lambda: "snapshot.file.started" in leader.events())
         assert "snapshot.file.finished" not in leader.events()
         assert leader.snapshotter.held_index == 100
@@ -213,7 +213,7 @@ def test_label_is_of_what_the_file_holds() -> None:
         # The applier is ahead of what the store has flushed.
         leader.store.append(102, 0, b"later")
         leader.store.seal(101, 9)
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await until(lambda: leader.sent)
         assert [(one.index, one.log_term) for one in follower.received] == [(100, 3)]
 
@@ -225,8 +225,8 @@ def test_two_members_share_one_file() -> None:
         leader, follower = await pair(place)
         third = await Site.start(place, 3)
         await sleep(0.5)
-        leader.snapshotter.wanted(2)
-        leader.snapshotter.wanted(3)
+        leader.snapshotter.send_to(2)
+        leader.snapshotter.send_to(3)
         await until(lambda: leader.events().count("snapshot.transfer.started") == 2)
         assert len(leader.files) == 1
         assert leader.snapshotter.held_index == 100
@@ -245,11 +245,11 @@ def test_file_that_the_log_has_left_behind_is_not_shared() -> None:
         third = await Site.start(place, 3)
         await sleep(0.5)
         follower.install_s = 5.0
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await until(lambda: follower.received)
         fill(leader.store, 50, 100)
         leader.first_index = 120
-        leader.snapshotter.wanted(3)
+        leader.snapshotter.send_to(3)
         await until(lambda: len(leader.sent) == 2)
         assert sorted(leader.sent) == [(2, 100), (3, 150)]
         assert third.store.applied_index == 150
@@ -262,7 +262,7 @@ def test_file_that_the_log_has_left_behind_is_not_shared() -> None:
 def test_transfer_that_breaks_is_told_and_leaves_nothing() -> None:
     async def story(place: Place) -> None:
         leader, follower = await pair(place, entries=400)
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await until(lambda: follower.files)
         broke_at = trio.current_time()
         place.network.reset("n1", "n2")
@@ -274,7 +274,7 @@ def test_transfer_that_breaks_is_told_and_leaves_nothing() -> None:
         assert leader.files == follower.files == []
         assert "snapshot.receipt.failed" in follower.events()
         assert "snapshot.transfer.failed" in leader.events()
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await until(lambda: leader.sent)
         assert state_hash(follower.store) == state_hash(leader.store)
 
@@ -298,13 +298,13 @@ def test_damage_on_the_way_is_found(offset: int) -> None:
                 follower.disk.corrupt(DIRECTORY / "received-1.part", place_of, flipped)
 
         before = state_hash(follower.store)
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await until(lambda: leader.failed)
         assert size > 60_000
         assert not follower.received
         assert state_hash(follower.store) == before
         follower.disk.observer = None
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await until(lambda: leader.sent)
         assert state_hash(follower.store) == state_hash(leader.store)
 
@@ -316,7 +316,7 @@ def test_slow_receiver_is_waited_for_and_messages_go_on() -> None:
         leader, follower = await pair(place)
         follower.worker._delay_s_max = 2.0
         follower.install_s = 20.0
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await until(lambda: leader.sent, 600.0)
         assert state_hash(follower.store) == state_hash(leader.store)
         assert not leader.rig.names("broken")
@@ -329,8 +329,8 @@ def test_all_transfers_share_one_rate(monkeypatch: pytest.MonkeyPatch) -> None:
         leader, _ = await pair(place)
         await Site.start(place, 3)
         await sleep(0.5)
-        leader.snapshotter.wanted(2)
-        leader.snapshotter.wanted(3)
+        leader.snapshotter.send_to(2)
+        leader.snapshotter.send_to(3)
         await until(lambda: "snapshot.transfer.started" in leader.events())
         began = trio.current_time()
         await until(lambda: len(leader.sent) == 2)
@@ -348,12 +348,12 @@ def test_full_disk_is_said_before_anything_is_sent() -> None:
     async def story(place: Place) -> None:
         leader, follower = await pair(place)
         follower.disk.capacity_bytes = 64 * MIB
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await until(lambda: leader.failed)
         assert follower.events() == ["snapshot.receipt.refused"]
         assert "free space" in leader.rig.log.of("snapshot.transfer.failed")[0]["error"].args[0]
         follower.disk.capacity_bytes = None
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await until(lambda: leader.sent)
 
     play(story)
@@ -363,18 +363,18 @@ def test_disk_that_fills_up_or_breaks_meanwhile() -> None:
     async def story(place: Place) -> None:
         leader, follower = await pair(place)
         follower.disk.write_budget_bytes = 20_000
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await until(lambda: leader.failed)
         assert follower.files == []
         follower.disk.write_budget_bytes = None
         leader.disk.write_budget_bytes = 20_000
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await until(lambda: len(leader.failed) == 2)
         assert "snapshot.file.failed" in leader.events()
         leader.disk.write_budget_bytes = None
         # An error of the disk that is not about space ends the node (law 7).
         follower.disk.fail_sync_at = 1
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await sleep(60)
 
     with pytest.RaisesGroup(DiskError, flatten_subgroups=True):
@@ -390,7 +390,7 @@ def test_what_is_of_no_use_is_not_even_fetched(term: int, applied: int, why: str
         if applied:
             fill(follower.store, applied, 10)
         leader.raft_term = term
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await until(lambda: leader.failed)
         assert why in follower.rig.log.of("snapshot.receipt.refused")[0]["reason"]
         assert not follower.received
@@ -402,7 +402,7 @@ def test_what_turns_out_to_be_of_no_use_is_told() -> None:
     async def story(place: Place) -> None:
         leader, follower = await pair(place)
         follower.is_useful = False
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await until(lambda: leader.failed)
         assert follower.received
         assert not follower.snapshotter._receiver.is_installing
@@ -415,12 +415,12 @@ def test_second_leader_takes_the_place_of_the_first() -> None:
         leader, follower = await pair(place, entries=400)
         other = await Site.start(place, 3, entries=500)
         await sleep(0.5)
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await until(lambda: follower.files)
         # The old leader falls silent in the middle.
         place.network.stop("n1")
         other.raft_term = follower.raft_term = 8
-        other.snapshotter.wanted(2)
+        other.snapshotter.send_to(2)
         await until(lambda: other.sent)
         assert other.sent == [(2, 500)]
         assert [one.sender for one in follower.received] == [3]
@@ -438,9 +438,9 @@ def test_one_that_is_being_installed_is_not_disturbed() -> None:
         other = await Site.start(place, 3, entries=500)
         await sleep(0.5)
         follower.install_s = 10.0
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await until(lambda: follower.received)
-        other.snapshotter.wanted(2)
+        other.snapshotter.send_to(2)
         await until(lambda: other.failed)
         assert "being installed" in other.rig.log.of("snapshot.transfer.failed")[0]["error"].args[0]
         await until(lambda: leader.sent)
@@ -453,7 +453,7 @@ def test_sender_that_dies_while_it_is_installed_changes_nothing() -> None:
     async def story(place: Place) -> None:
         leader, follower = await pair(place)
         follower.install_s = 5.0
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await until(lambda: follower.received)
         hash_before = state_hash(leader.store)
         place.kill(1)
@@ -466,7 +466,7 @@ def test_sender_that_dies_while_it_is_installed_changes_nothing() -> None:
 def test_leader_that_leads_no_more_gives_up() -> None:
     async def story(place: Place) -> None:
         leader, follower = await pair(place, entries=400)
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await until(lambda: follower.files)
         leader.snapshotter.stop_sending()
         await until(lambda: leader.failed, 1.0)
@@ -480,8 +480,8 @@ def test_member_that_cannot_be_reached_is_a_failure() -> None:
     async def story(place: Place) -> None:
         leader = await Site.start(place, 1, entries=10)
         await sleep(0.5)
-        leader.snapshotter.wanted(2)
-        leader.snapshotter.wanted(9)
+        leader.snapshotter.send_to(2)
+        leader.snapshotter.send_to(9)
         await until(lambda: len(leader.failed) == 2)
         assert leader.files == []
 
@@ -491,10 +491,10 @@ def test_member_that_cannot_be_reached_is_a_failure() -> None:
 def test_member_that_falls_silent_is_given_up() -> None:
     async def story(place: Place) -> None:
         leader, follower = await pair(place, entries=400)
-        leader.snapshotter.wanted(2)
+        leader.snapshotter.send_to(2)
         await until(lambda: follower.files)
         place.network.stop("n2")
-        await until(lambda: leader.failed, PEER_PING_GIVE_UP_S + RETRY_S + 3)
+        await until(lambda: leader.failed, PEER_PING_TIMEOUT_S + RETRY_S + 3)
 
     play(story)
 
@@ -580,7 +580,7 @@ def test_receiving_cancelled_at_any_step_leaves_nothing() -> None:
         follower.rig.peers.snapshots = cut
         while not cut.outcomes or cut.outcomes[-1]:
             finished = len(leader.failed) + len(leader.sent)
-            leader.snapshotter.wanted(2)
+            leader.snapshotter.send_to(2)
             await until(lambda finished=finished: len(leader.failed) + len(leader.sent) > finished)  # type: ignore[misc]
             await sleep(0.1)
             assert not follower.files + leader.files, f"step {cut.step}"

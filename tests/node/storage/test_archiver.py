@@ -16,7 +16,7 @@ from coord.node.node import Node
 from coord.node.storage.worker import Done, Job
 from coord.raft.types import Entry
 from coord.testing.sim.node import SimClient, SimHost, SimSettings
-from coord.wal.archive.file import Stretch, are_linked, link
+from coord.wal.archive.file import EntryChunk, fingerprint, fingerprints_match
 from coord.wal.archive.reader import ArchiveReader
 from coord.wal.archive.writer import list_files, open_file
 from tests.node.cluster_rig import Trial, play_three
@@ -27,9 +27,9 @@ OPTIONS = {"archive": ARCHIVE}
 SEGMENT_BYTES = 8 * 1024
 
 
-def stretches_of(host: SimHost) -> list[Stretch]:
+def stretches_of(host: SimHost) -> list[EntryChunk]:
     """Return what the archive of a machine holds."""
-    found: list[Stretch] = []
+    found: list[EntryChunk] = []
     for name in list_files(host.disk, ARCHIVE):
         file, archive = open_file(host.disk, ARCHIVE / name.name)
         archive.origin()
@@ -45,7 +45,7 @@ def archived(host: SimHost) -> list[Entry]:
     for stretch in stretches_of(host):
         if found:
             assert stretch.first_index == found[-1][0] + 1
-            assert are_linked(stretch.before, link(found[-1]))
+            assert fingerprints_match(stretch.before, fingerprint(found[-1]))
             assert stretch.before[1], "it is known, since the log has this entry"
         found += stretch.entries
     return found
@@ -246,7 +246,7 @@ def test_a_member_that_gets_a_snapshot_has_a_gap_that_is_told() -> None:
             entry for entry in others if not gap["first_index"] <= entry[0] <= gap["last_index"]
         ]
         (after,) = [stretch for stretch in stretches if stretch.first_index == gap["last_index"] + 1]
-        assert are_linked(after.before, link(others[gap["last_index"] - 1]))
+        assert fingerprints_match(after.before, fingerprint(others[gap["last_index"] - 1]))
 
     options = {**OPTIONS, "catch_up_entries": 20, "catch_up_entries_max": 40}
     play_three(story, options=options, segment_bytes=SEGMENT_BYTES)

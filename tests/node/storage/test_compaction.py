@@ -208,7 +208,7 @@ def test_compaction_takes_a_larger_share_while_the_next_one_waits() -> None:
 
 
 def test_compaction_ends_on_a_slow_disk_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.node.storage.compactor.COMPACTION_REST_S_MAX", 0.1)
+    monkeypatch.setattr("coord.node.storage.compactor.COMPACTION_PAUSE_S_MAX", 0.1)
     paced = Paced(slices=100, removed_a_slice=COMPACTION_FLUSH_RECORDS)
     assert paced.run(is_busy=True) < 100 * (0.001 + 0.05 + 0.1 + 0.002)
 

@@ -44,7 +44,7 @@ def test_who_is_not_as_most_are_differs(hashes: dict[int, list[int]], expected: 
 async def check(trial: Trial) -> Comparison:
     """Run a check on the leader and return its result."""
     results: list[Comparison] = []
-    trial.nodes[await trial.leader()].state_check.begin(results.append)
+    trial.nodes[await trial.leader()].hash_check.begin(results.append)
     await until(lambda: bool(results), 60.0)
     return results[0]
 
@@ -160,7 +160,7 @@ def test_a_member_that_came_back_is_compared_soon_and_once() -> None:
         await trio.sleep(5 * GAP_S)
         assert len(trial.hosts[leader].log.of("state.check.passed")) == before + 1
 
-    play_three(story, options={"state_check_interval_s": 0.0})
+    play_three(story, options={"hash_check_interval_s": 0.0})
 
 
 def test_regular_checks_keep_their_rhythm_over_leaders() -> None:
@@ -179,7 +179,7 @@ def test_regular_checks_keep_their_rhythm_over_leaders() -> None:
         # There is one check every 100 s. A new leader does not restart the interval.
         assert 3 <= passed() <= 5, checks
 
-    play_three(story, options={"state_check_interval_s": 100.0})
+    play_three(story, options={"hash_check_interval_s": 100.0})
 
 
 def test_a_check_begins_anew_when_a_compaction_comes_between(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -192,7 +192,7 @@ def test_a_check_begins_anew_when_a_compaction_comes_between(monkeypatch: pytest
             await client.put(b"k%d" % (number % 5), b"v")
         results: list[Comparison] = []
         node = trial.nodes[leader]
-        node.state_check.begin(results.append)
+        node.hash_check.begin(results.append)
         first = node.raft.log.last_index
         await until(lambda: node.machine.applied_index > first)
         await client.write(Op.COMPACT, [30])
@@ -209,10 +209,10 @@ def test_a_check_ends_with_the_lead_and_says_that_nothing_is_known() -> None:
         leader = await trial.leader()
         follower = trial.followers()[0]
         results: list[Comparison] = []
-        trial.nodes[follower].state_check.begin(results.append)
+        trial.nodes[follower].hash_check.begin(results.append)
         assert [len(found.silent) for found in results] == [3]
         trial.network.cut(leader, follower)
-        trial.nodes[leader].state_check.begin(results.append)
+        trial.nodes[leader].hash_check.begin(results.append)
         trial.nodes[leader].raft.transfer()
         await until(lambda: len(results) == 2)
         assert not results[1].is_equal
@@ -226,17 +226,17 @@ def test_a_report_goes_to_the_process_alone_that_asked() -> None:
 
     async def story(trial: Trial) -> None:
         leader, follower = await trial.leader(), trial.followers()[0]
-        asked = trial.nodes[leader].state_check.own_mark()
+        asked = trial.nodes[leader].hash_check.own_request()
         peers = trial.nodes[follower].peers
         assert peers.is_linked_to(asked)
         assert not peers.is_linked_to(asked._replace(boot=asked.boot - 1))
         assert not peers.is_linked_to(asked._replace(incarnation=1))
         sent: list[object] = []
-        trial.nodes[follower].state_check.send = sent.extend
-        trial.nodes[follower].state_check.marked(asked._replace(boot=asked.boot - 1))
+        trial.nodes[follower].hash_check.send = sent.extend
+        trial.nodes[follower].hash_check.on_request(asked._replace(boot=asked.boot - 1))
         await trio.sleep(1.0)
         assert not sent
-        trial.nodes[follower].state_check.marked(asked)
+        trial.nodes[follower].hash_check.on_request(asked)
         await until(lambda: len(sent) == 1)
 
     play_three(story)

@@ -13,7 +13,7 @@ from coord.limits import ARCHIVE_INTERVAL_S
 from coord.node.node import Node
 from coord.protocol.ops import Op
 from coord.raft.types import Entry
-from coord.store.offline.replay import Moment
+from coord.store.offline.replay import RestorePoint
 from tests.node.cluster_rig import NAMES, Trial, play_three
 from tests.node.storage.test_archiver import ARCHIVE
 from tests.store.offline.test_replay import hashes, moved, state_of
@@ -100,7 +100,7 @@ def test_each_revision_comes_back_equal_in_hash(seed: int, tmp_path: Path) -> No
     assert len(revisions) > 200
     for revision in chance.sample(revisions[1:], 12):
         at = tmp_path / str(revision)
-        reached = moved(file, tmp_path / "archive", Moment(revision=revision), at)
+        reached = moved(file, tmp_path / "archive", RestorePoint(revision=revision), at)
         assert hashes(state_of(reached.file, at)) == witness.first_with(revision)
 
 

@@ -9,7 +9,7 @@ import trio
 
 from coord.errors import ApiError
 from coord.node.node import Node
-from coord.node.storage.quota import SILENT_S, SpaceWatch
+from coord.node.storage.quota import SILENT_S, QuotaMonitor
 from coord.protocol.ops import AlarmAction, Method, Op
 from coord.testing.sim.node import SimClient, SimHost
 from coord.types import AlarmType
@@ -20,21 +20,21 @@ from tests.node.conftest import play
 def test_an_alarm_that_is_disarmed_at_once_is_raised_again(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
-        node.space.quota_bytes = 1
+        node.quota.quota_bytes = 1
         raised = trio.Event()
-        changed = node.space.alarms_changed
+        changed = node.quota.alarms_changed
 
         def tell() -> None:
             changed()
             raised.set()
 
-        monkeypatch.setattr(SpaceWatch, "alarms_changed", lambda space: tell())
+        monkeypatch.setattr(QuotaMonitor, "alarms_changed", lambda space: tell())
         await raised.wait()
         node.log_writer.worker.delay_s_max = 0.0  # type: ignore[attr-defined]
         await client.write(Op.ALARM, [int(AlarmAction.DEACTIVATE), node.member_id, int(AlarmType.NOSPACE)])
-        assert not node.space.is_raised()
+        assert not node.quota.is_raised()
         await trio.sleep(3)
-        assert node.space.is_raised()
+        assert node.quota.is_raised()
         assert await client.request(Method.ALARM_LIST, []) == [[node.member_id, int(AlarmType.NOSPACE)]]
 
     play(scenario)
@@ -57,7 +57,7 @@ def test_an_alarm_that_is_raised_by_hand_can_be_looked_at_and_ends_by_itself(is_
 def test_refusals_while_the_alarm_is_on_cost_no_entries() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
-        node.space.quota_bytes = 1
+        node.quota.quota_bytes = 1
         await trio.sleep(2)
         last = node.raft.log.last_index
         for _ in range(50):
@@ -91,7 +91,7 @@ def test_one_member_with_a_full_disk_is_named_and_stops_nobody(is_leader: bool) 
         disk.capacity_bytes = 0
         named = [[full.member_id, int(AlarmType.NOSPACE)]]
         for other in trial.nodes:
-            await until(lambda other=other: trial.nodes[other].space.alarms() == [tuple(named[0])])
+            await until(lambda other=other: trial.nodes[other].quota.alarms() == [tuple(named[0])])
         await until(lambda: trial.nodes[name].raft.leader_id not in (0, full.member_id))
         others = [other for other in trial.nodes if other != name]
         for number in range(40):
@@ -101,7 +101,7 @@ def test_one_member_with_a_full_disk_is_named_and_stops_nobody(is_leader: bool) 
             assert f"memberID:{full.member_id:x} alarm:NOSPACE " in trial.nodes[other].status()["errors"]
         assert not any(alarms(trial, other) for other in trial.nodes), "it restricts the others"
         disk.capacity_bytes = None
-        await until(lambda: not any(node.space.alarms() for node in trial.nodes.values()), 2 * SILENT_S)
+        await until(lambda: not any(node.quota.alarms() for node in trial.nodes.values()), 2 * SILENT_S)
         await trial.client(name).put(b"a", b"3")
         await trial.agree()
 
@@ -117,16 +117,16 @@ def test_disks_that_leave_no_quorum_restrict_all_until_there_is_one_again() -> N
             trial.hosts[name].disk.capacity_bytes = 0
         expected = [(member, int(AlarmType.NOSPACE)) for member in ids]
         # Each member has to hear from the others that their disks are full.
-        await until(lambda: all(node.space.alarms() == expected for node in trial.nodes.values()))
+        await until(lambda: all(node.quota.alarms() == expected for node in trial.nodes.values()))
         for name in (leader, *full):
             with pytest.raises(ApiError, match="database space exceeded"):
                 await trial.client(name).put(b"a", b"2")
         await trio.sleep(3 * SILENT_S)
-        assert trial.nodes[leader].space.alarms() == expected
+        assert trial.nodes[leader].quota.alarms() == expected
         trial.hosts[full[0]].disk.capacity_bytes = None
         still = [(trial.nodes[full[1]].member_id, int(AlarmType.NOSPACE))]
-        await until(lambda: trial.nodes[leader].space.alarms() == still)
-        await until(lambda: not trial.nodes[leader].space.is_raised())
+        await until(lambda: trial.nodes[leader].quota.alarms() == still)
+        await until(lambda: not trial.nodes[leader].quota.is_raised())
         await trial.client(leader).put(b"a", b"3")
         trial.hosts[full[1]].disk.capacity_bytes = None
         await trial.agree()
@@ -140,24 +140,24 @@ def test_each_member_is_judged_by_its_own_quota_and_reports_no_more_than_needed(
         name = trial.followers()[0]
         node = trial.nodes[name]
         sent: list[float] = []
-        send = node.space.send
+        send = node.quota.send
 
         def count(reports: object) -> None:
             sent.append(trio.current_time())
             send(reports)  # type: ignore[arg-type]
 
-        node.space.send = count
+        node.quota.send = count
         await trio.sleep(1)
-        node.space.quota_bytes = 1
+        node.quota.quota_bytes = 1
         await until(lambda: alarms(trial, leader) == [node.member_id], 2.5)
         sent.clear()
         await trio.sleep(100)
         assert 15 <= len(sent) <= 25
         for number in range(40):
-            node.space.quota_bytes = number % 2
+            node.quota.quota_bytes = number % 2
             await trio.sleep(0.5)
         assert min(later - sooner for sooner, later in pairwise(sent)) > 0.9
-        node.space.quota_bytes = 0
+        node.quota.quota_bytes = 0
         await until(lambda: not alarms(trial, leader), 2.5)
 
     play_three(story)
@@ -169,7 +169,7 @@ def test_the_alarm_of_a_member_that_is_gone_does_not_stay() -> None:
     async def story(trial: Trial) -> None:
         first = await trial.leader()
         name = trial.followers()[0]
-        trial.nodes[name].space.quota_bytes = 1
+        trial.nodes[name].quota.quota_bytes = 1
         full = trial.nodes[name].member_id
         await until(lambda: alarms(trial, first) == [full])
         await trial.kill(first)

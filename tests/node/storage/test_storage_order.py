@@ -9,7 +9,7 @@ from attrs import define, field
 
 from coord.codec import encode
 from coord.mvcc.machine import StateMachine
-from coord.node.storage.flusher import StoreKeeper
+from coord.node.storage.flusher import Flusher
 from coord.node.storage.log_writer import LogWriter
 from coord.observe.log import RecordingLog
 from coord.protocol.entries import NOTHING, Frame, WritesHeader, encode_writes
@@ -182,7 +182,7 @@ class StoreDesk:
     medium: SimBackend = field(init=False)
     store: Store = field(init=False)
     machine: StateMachine = field(init=False)
-    keeper: StoreKeeper = field(init=False)
+    flusher: Flusher = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         disk = SimDisk(1)
@@ -190,7 +190,7 @@ class StoreDesk:
         self.medium = SimBackend(disk, DIRECTORY / "store", 1)
         self.store = self.medium.open()
         self.machine = StateMachine(self.store)
-        self.keeper = StoreKeeper(
+        self.flusher = Flusher(
             store=self.store,
             machine=self.machine,
             raft_log=self.raft_log,
@@ -221,14 +221,14 @@ class StoreDesk:
     def flush(self) -> list[int]:
         """Ask for a flush; return a list that gets the store's applied index when it is done."""
         done: list[int] = []
-        self.keeper.flush(lambda: done.append(self.store.applied_index))
-        self.keeper.turn()
+        self.flusher.flush(lambda: done.append(self.store.applied_index))
+        self.flusher.turn()
         return done
 
     def work(self) -> None:
         while self.worker.jobs:
             self.worker.work()
-            self.keeper.turn()
+            self.flusher.turn()
 
 
 def test_store_stays_behind_the_own_log() -> None:
@@ -244,7 +244,7 @@ def test_store_stays_behind_the_own_log() -> None:
     assert second == []
     assert desk.store.applied_index <= 5
     desk.raft_log.persisted_index = 9
-    desk.keeper.turn()
+    desk.flusher.turn()
     desk.work()
     assert second == [9]
 
@@ -255,7 +255,7 @@ def test_flush_is_done_though_more_is_applied_meanwhile() -> None:
     desk.apply(9, durable=5)
     done = desk.flush()
     desk.apply(20, durable=12)
-    desk.keeper.turn()
+    desk.flusher.turn()
     desk.work()
     assert done == [9]
 
@@ -263,11 +263,11 @@ def test_flush_is_done_though_more_is_applied_meanwhile() -> None:
 def test_keeper_rests_while_the_store_is_switched() -> None:
     desk = StoreDesk()
     desk.apply(3, durable=3)
-    desk.keeper.is_held = True
+    desk.flusher.is_held = True
     done = desk.flush()
     assert not desk.worker.jobs
     assert not done
-    desk.keeper.switched()
+    desk.flusher.switched()
     assert done
 
 

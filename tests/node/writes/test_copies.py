@@ -88,7 +88,7 @@ def test_copies_count_against_the_quota_also_while_they_are_on_their_way() -> No
     async def scenario(host: SimHost, node: Node) -> None:
         await SimClient(node).put(b"k", bytes(10_000))
         await trio.sleep(1)
-        node.space.quota_bytes = node.space.in_use_bytes + 55_000
+        node.quota.quota_bytes = node.quota.in_use_bytes + 55_000
         node.applier.is_held = True
         outcomes: list[str] = []
 

@@ -106,7 +106,7 @@ def test_a_member_that_dies_meanwhile_has_stored_no_part_of_the_entry(pauses: Pa
         await client.put(b"not flushed yet", b"")
         await client.write_many([[0, int(Op.LEASE_GRANT), None, [60, 9]], [0, int(Op.DELETE_RANGE), None, PREFIX]])
         await pauses.reached()
-        trial.nodes[name].keeper.sync(lambda: None)
+        trial.nodes[name].flusher.sync(lambda: None)
         await trio.sleep(2)
         await trial.kill(name, power=False)
         await trial.start(name)
@@ -145,7 +145,7 @@ def test_a_snapshot_replaces_the_entry_and_its_client_learns_that(pauses: Pauses
         client = await filled(trial)
         name = trial.followers()[0]
         node = trial.nodes[name]
-        client.node.keeper.catch_up_entries = client.node.keeper.catch_up_entries_max = 0
+        client.node.flusher.catch_up_entries = client.node.flusher.catch_up_entries_max = 0
 
         async def delete() -> None:
             with pytest.raises(OutcomeUnknown):

@@ -14,9 +14,9 @@ from coord.limits import KIB
 from coord.mvcc.machine import StateMachine
 from coord.protocol.entries import Member, Membership, encode_members
 from coord.raft.types import HardState
-from coord.store.data_directory import LOG_NAME, DataDirectory, Life, open_data_directory
+from coord.store.data_directory import LOG_NAME, DataDirectory, JoinMode, open_data_directory
 from coord.store.offline.reader import open_survivor
-from coord.store.snapshot.file import hand_over
+from coord.store.snapshot.file import copy_pairs
 from coord.store.store import open_store
 from coord.wal.batch import SnapshotMark
 from coord.wal.recovery import Recovery, recover
@@ -58,7 +58,7 @@ def make_directory(
         rig.put(b"key%d" % number, b"%d" % number)
     disk = RealDisk()
     directory = open_data_directory(disk, path, member=OWN.id, token=TOKEN, random64=random64)
-    directory.decide(Life.BOOTSTRAPPED)
+    directory.decide(JoinMode.BOOTSTRAPPED)
     directory.remember_peer(OTHERS[0].id, 6, 1, 1)
     wal, _ = recover(disk, directory.wal, OWN.id, salt=lambda: 1, segment_bytes=SEGMENT_BYTES)
     last = len(rig.entries)
@@ -120,7 +120,7 @@ def install_unswitched(path: Path) -> None:
     with open_survivor(RealDisk(), path) as survivor:
         index, term = survivor.applied
         stage = survivor.engine.stage()
-        hand_over(survivor, stage)
+        copy_pairs(survivor, stage)
         stage.finish(index + 10, term)
         stage.close()
     wal, log = recover(RealDisk(), path / LOG_NAME, OWN.id, salt=lambda: 1, segment_bytes=SEGMENT_BYTES)

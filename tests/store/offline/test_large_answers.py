@@ -11,7 +11,7 @@ from coord.disk import RealDisk
 from coord.limits import MIB
 from coord.raft.types import HardState
 from coord.store.offline.reader import open_survivor
-from coord.store.offline.replay import Moment
+from coord.store.offline.replay import RestorePoint
 from coord.wal.recovery import recover
 from tests.mvcc.drawn_logs import entry_of
 from tests.mvcc.rig import ALL, PUT, RANGE, TXN, frame
@@ -52,4 +52,4 @@ def test_a_replay_makes_no_answer(tmp_path: Path) -> None:
     file = backup(history.entries[:1], tmp_path)
     files = archive(history, tmp_path / "archive", (1, len(history.entries)))
     with little_memory():
-        assert moved(file, files, Moment(), tmp_path / "work").revision == history.machine.revision
+        assert moved(file, files, RestorePoint(), tmp_path / "work").revision == history.machine.revision

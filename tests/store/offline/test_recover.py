@@ -17,7 +17,7 @@ from coord.mvcc.restore import JUMP
 from coord.node.members.bootstrap import forget_old_cluster
 from coord.protocol.cluster_ids import is_successor
 from coord.store.offline.reader import open_survivor
-from coord.store.offline.recover import make_lone
+from coord.store.offline.recover import force_new_cluster
 from coord.wal.recovery import recover
 from tests.killing import kill_at_every_step
 from tests.mvcc.rig import Rig
@@ -27,7 +27,7 @@ from .survivors import OTHERS, OWN, SEGMENT_BYTES, install_unswitched, keys_of, 
 
 def recovered(path: Path) -> None:
     with open_survivor(RealDisk(), path) as survivor:
-        make_lone(RealDisk(), survivor, random64)
+        force_new_cluster(RealDisk(), survivor, random64)
 
 
 def contents(path: Path) -> dict[str, bytes]:

@@ -15,12 +15,12 @@ from coord.mvcc.machine import StateMachine
 from coord.mvcc.state_hash import digest_steps, hash_users
 from coord.protocol.entries import Frame, WritesHeader, encode_entry, encode_version, encode_writes
 from coord.protocol.features import NEWEST
-from coord.protocol.ops import EntryKind, Op, Settled
+from coord.protocol.ops import EntryKind, Op, Resolved
 from coord.raft.types import Entry
-from coord.store.offline.replay import Moment, Reached, replay
+from coord.store.offline.replay import ReplayResult, RestorePoint, replay
 from coord.store.store import Store, open_store
 from coord.testing.model.store import Answer
-from coord.wal.archive.file import Origin, Stretch, link
+from coord.wal.archive.file import EntryChunk, Origin, fingerprint
 from coord.wal.archive.writer import ArchiveWriter
 from tests.mvcc.rig import COMPACT, DELETE, GRANT, PUT, TXN, Rig, frame, opened, run
 
@@ -93,7 +93,7 @@ def fill(history: History) -> None:
     history.of_leases(EntryKind.EXPIRY, [5, 6])
     history.write(COMPACT, history.machine.revision - 2)
     history.write(Op.ROLE_ADD, "app")
-    history.entry([0, int(Op.AUTH_ENABLE), None, []], settled={0: (int(Settled.TOKEN_KEY), TOKEN_KEY)}, user="root")
+    history.entry([0, int(Op.AUTH_ENABLE), None, []], settled={0: (int(Resolved.TOKEN_KEY), TOKEN_KEY)}, user="root")
     history.entry(*([0, PUT, None, [b"f", b"%d" % number]] for number in range(3)), user="root")
     history.entry([0, PUT, None, [b"f", b"denied"]], user="nobody")
     history.entry([0, DELETE, None, [b"\0", b"\0"]], user="root")
@@ -135,15 +135,15 @@ def archive(history: History, path: Path, *parts: tuple[int, int], member: int =
         for begin in range(first, last + 1, 4):
             entries = history.entries[begin - 1 : min(begin + 3, last)]
             index = entries[-1][0]
-            before = link(history.entries[begin - 2]) if begin > 1 else (0, 0)
+            before = fingerprint(history.entries[begin - 2]) if begin > 1 else (0, 0)
             written_ms = history.times[index] + 900
-            stretch = Stretch(written_ms, history.revisions[index], before, entries)
+            stretch = EntryChunk(written_ms, history.revisions[index], before, entries)
             writer.write(Origin(CLUSTER, member), stretch)
         writer.close()
     return path
 
 
-def moved(file: Path, files: Path, moment: Moment, work: Path) -> Reached:
+def moved(file: Path, files: Path, moment: RestorePoint, work: Path) -> ReplayResult:
     work.mkdir(exist_ok=True)
     with file.open("rb") as opened_file:
         return replay(RealDisk(), opened_file.read, "the backup", files, moment, work)
@@ -169,7 +169,7 @@ def made(history: History, tmp_path_factory: pytest.TempPathFactory) -> tuple[Pa
     return backup(history.entries[:4], path), archive(history, path / "archive", (1, 9), (10, len(history.entries)))
 
 
-def state_after(reached: Reached, work: Path) -> object:
+def state_after(reached: ReplayResult, work: Path) -> object:
     machine = state_of(reached.file, work)
     if machine.auth.is_enabled:
         assert machine.auth.token_key == b"", "a backup leaves out the key that signs logins"
@@ -182,7 +182,7 @@ def test_a_time_gives_the_state_after_the_last_entry_before_it(
     index: int, history: History, made: tuple[Path, Path], tmp_path: Path
 ) -> None:
     assert len(history.entries) == END
-    reached = moved(*made, Moment(time_ms=history.times[index] + 500), tmp_path)
+    reached = moved(*made, RestorePoint(time_ms=history.times[index] + 500), tmp_path)
     assert reached.revision == history.revisions[index]
     assert state_after(reached, tmp_path) == history.hashes[index]
 
@@ -190,7 +190,7 @@ def test_a_time_gives_the_state_after_the_last_entry_before_it(
 def test_a_moment_before_the_first_entry_after_the_backup_is_the_backup(history: History, tmp_path: Path) -> None:
     files = archive(history, tmp_path / "archive", (1, 1), (2, END))
     file = backup(history.entries[:1], tmp_path)
-    reached = moved(file, files, Moment(time_ms=history.times[1] + 950), tmp_path / "1")
+    reached = moved(file, files, RestorePoint(time_ms=history.times[1] + 950), tmp_path / "1")
     assert (reached.revision, reached.time_ms) == (1, 0)
 
 
@@ -202,12 +202,12 @@ def test_a_time_within_entries_of_an_older_release_is_kept_by_the_second(tmp_pat
     files = archive(history, tmp_path / "archive", (1, 13))
     file = backup(history.entries[:2], tmp_path)
     # The stretch after the one of entries 5 to 8 was archived later than this moment.
-    reached = moved(file, files, Moment(time_ms=history.times[8]), tmp_path / "1")
+    reached = moved(file, files, RestorePoint(time_ms=history.times[8]), tmp_path / "1")
     assert state_after(reached, tmp_path / "1") == history.hashes[8]
 
 
 def test_without_a_moment_it_is_all_of_the_archive(history: History, made: tuple[Path, Path], tmp_path: Path) -> None:
-    reached = moved(*made, Moment(), tmp_path)
+    reached = moved(*made, RestorePoint(), tmp_path)
     assert (reached.revision, reached.time_ms, reached.damage) == (history.revisions[END], history.times[END], "")
     assert state_after(reached, tmp_path) == history.hashes[END]
 
@@ -216,7 +216,7 @@ def test_a_replay_that_often_makes_room_in_memory_gives_the_same(
     history: History, made: tuple[Path, Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("coord.store.offline.replay.FLUSH_BYTES", 1)
-    assert state_after(moved(*made, Moment(), tmp_path), tmp_path) == history.hashes[END]
+    assert state_after(moved(*made, RestorePoint(), tmp_path), tmp_path) == history.hashes[END]
 
 
 def test_a_revision_within_an_entry_is_a_state_too(history: History, made: tuple[Path, Path], tmp_path: Path) -> None:
@@ -226,7 +226,7 @@ def test_a_revision_within_an_entry_is_a_state_too(history: History, made: tuple
     leases = set()
     for revision in range(first, last + 1):
         work = tmp_path / str(revision)
-        reached = moved(*made, Moment(revision=revision), work)
+        reached = moved(*made, RestorePoint(revision=revision), work)
         machine = state_of(reached.file, work)
         assert machine.revision == reached.revision == revision
         assert run(machine.hash_kv(revision)) == history.past[revision]
@@ -234,7 +234,7 @@ def test_a_revision_within_an_entry_is_a_state_too(history: History, made: tuple
     assert leases == {(), (5, 6), (6,)}, "leases that end in one entry end one after the other"
 
 
-def refusal(file: Path, files: Path, moment: Moment, work: Path) -> str:
+def refusal(file: Path, files: Path, moment: RestorePoint, work: Path) -> str:
     with pytest.raises(NodeError) as caught:
         moved(file, files, moment, work)
     return str(caught.value).replace(str(files), "DIR")
@@ -244,11 +244,15 @@ def test_another_member_fills_a_gap(history: History, made: tuple[Path, Path], t
     files = archive(history, tmp_path / "archive", (1, 7), (13, END))
     told = "the archive in DIR lacks the entries 8 to 12 of the log. Possible is --at {}, the state of {}; or add"
     time = "2027-01-15 08:00:06Z"
-    for moment in (Moment(), Moment(revision=history.revisions[20]), Moment(time_ms=history.times[20])):
+    for moment in (
+        RestorePoint(),
+        RestorePoint(revision=history.revisions[20]),
+        RestorePoint(time_ms=history.times[20]),
+    ):
         assert refusal(made[0], files, moment, tmp_path / "1").startswith(told.format(history.revisions[7], time))
         (tmp_path / "1" / "store").rename(tmp_path / str(moment))
     archive(history, files, (6, 16), member=8)
-    reached = moved(made[0], files, Moment(), tmp_path / "2")
+    reached = moved(made[0], files, RestorePoint(), tmp_path / "2")
     assert state_after(reached, tmp_path / "2") == history.hashes[END]
 
 
@@ -260,15 +264,15 @@ def test_damage_is_named_if_no_other_member_has_the_entries(
     data = bytearray(file.read_bytes())
     data[-30] ^= 1
     file.write_bytes(data)
-    told = refusal(made[0], files, Moment(), tmp_path / "1")
+    told = refusal(made[0], files, RestorePoint(), tmp_path / "1")
     assert "lacks the entries 9 to 9 of the log" in told
     assert f"({file.name} is of no use from offset " in told.replace("DIR/", "")
     archive(history, files, (9, 9), member=8)
-    assert moved(made[0], files, Moment(), tmp_path / "2").damage == ""
+    assert moved(made[0], files, RestorePoint(), tmp_path / "2").damage == ""
     # At the end of the archive, nobody knows how much is missing.
     last = max(files.iterdir())
     last.write_bytes(last.read_bytes()[:-1])
-    reached = moved(made[0], files, Moment(), tmp_path / "3")
+    reached = moved(made[0], files, RestorePoint(), tmp_path / "3")
     assert reached.revision < history.revisions[END]
     assert reached.damage.endswith("what is there is cut off")
 
@@ -277,14 +281,17 @@ def test_each_moment_that_is_impossible_is_refused_with_one_that_is_possible(
     history: History, made: tuple[Path, Path], tmp_path: Path
 ) -> None:
     end = f"Possible is --at {history.revisions[END]}, the state of 2027-01-15 08:00:20Z; or add later files"
-    assert refusal(*made, Moment(revision=999), tmp_path / "1") == f"the archive in DIR ends before revision 999. {end}"
-    later = Moment(time_ms=history.times[END] + 60_000)
+    assert (
+        refusal(*made, RestorePoint(revision=999), tmp_path / "1")
+        == f"the archive in DIR ends before revision 999. {end}"
+    )
+    later = RestorePoint(time_ms=history.times[END] + 60_000)
     assert refusal(*made, later, tmp_path / "2") == f"the archive in DIR ends before 2027-01-15 08:01:20Z. {end}"
-    assert refusal(*made, Moment(revision=1), tmp_path / "3") == (
+    assert refusal(*made, RestorePoint(revision=1), tmp_path / "3") == (
         f"the backup has revision {history.revisions[4]} already: for revision 1, take an older backup"
     )
     for number, files in enumerate((made[1], archive(history, tmp_path / "archive", (5, END)))):
-        told = refusal(made[0], files, Moment(time_ms=history.times[3] + 500), tmp_path / f"4{number}")
+        told = refusal(made[0], files, RestorePoint(time_ms=history.times[3] + 500), tmp_path / f"4{number}")
         assert told == "the backup is from after 2027-01-15 08:00:02Z: take an older backup"
 
 
@@ -300,13 +307,13 @@ def test_entries_of_another_log_do_not_follow(
         other.put(b"other")
     files = archive(other, tmp_path / "archive", (9, 22))
     archive(history, files, (1, 8))
-    told = refusal(made[0], files, Moment(), tmp_path / "1")
+    told = refusal(made[0], files, RestorePoint(), tmp_path / "1")
     assert "lacks the entries 9 to" in told
 
 
 def test_files_of_another_cluster_do_not_count(history: History, made: tuple[Path, Path], tmp_path: Path) -> None:
     files = tmp_path / "archive"
-    stretch = Stretch(history.times[END], 1, (1, 0), history.entries[4:])
+    stretch = EntryChunk(history.times[END], 1, (1, 0), history.entries[4:])
     ArchiveWriter(RealDisk(), files).write(Origin(CLUSTER + 1, 7), stretch)
-    told = refusal(made[0], files, Moment(revision=20), tmp_path / "1")
+    told = refusal(made[0], files, RestorePoint(revision=20), tmp_path / "1")
     assert told.startswith("the archive in DIR has no files of the cluster that the backup is from")

@@ -18,9 +18,9 @@ from coord.mvcc.restore import JUMP
 from coord.protocol.cluster_ids import is_successor
 from coord.protocol.entries import Member, encode_version
 from coord.protocol.features import NEWEST, OLDEST, USERS
-from coord.protocol.ops import Op, Settled
-from coord.store.data_directory import LOG_NAME, Life, open_data_directory
-from coord.store.offline.restore import Founders, restore
+from coord.protocol.ops import Op, Resolved
+from coord.store.data_directory import LOG_NAME, JoinMode, open_data_directory
+from coord.store.offline.restore import NewCluster, restore
 from coord.store.snapshot.contents import Contents, inspect
 from coord.store.store import open_store
 from coord.wal.recovery import recover
@@ -30,7 +30,7 @@ from tests.mvcc.rig import DELETE, GRANT, Rig, run
 OWN = Member(1, "n1", ("http://127.0.0.1:1",), ("http://127.0.0.1:2",))
 OTHER = Member(2, "n2", ("http://127.0.0.1:3",), ())
 TOKEN_KEY = b"signs the tokens of many logins."
-FOUNDERS = Founders("token", OWN, (OTHER,))
+FOUNDERS = NewCluster("token", OWN, (OTHER,))
 
 
 def random64() -> int:
@@ -51,7 +51,7 @@ def make_snapshot(path: Path, version: int = NEWEST) -> tuple[Path, Rig]:
         () if version < USERS.since else ((Op.USER_ADD, "root", ""), (Op.USER_GRANT, "root", "root"), (Op.AUTH_ENABLE,))
     )
     for op, *arguments in users:
-        rig.entry([0, int(op), None, arguments], settled={0: (int(Settled.TOKEN_KEY), TOKEN_KEY)}, user="root")
+        rig.entry([0, int(op), None, arguments], settled={0: (int(Resolved.TOKEN_KEY), TOKEN_KEY)}, user="root")
     rig.machine.flush_rows()
     store = open_store(RealDisk(), path / "store", reserve_bytes=0)
     machine, store_machine = rig.machine, StateMachine(store)
@@ -83,7 +83,7 @@ def opened(path: Path) -> tuple[StateMachine, Callable[[], None]]:
     """Open a data directory as a node does. Return its state, and what closes it."""
     disk = RealDisk()
     directory = open_data_directory(disk, path, member=OWN.id, token="token", random64=random64, log=path / LOG_NAME)
-    assert directory.identity.life is Life.BOOTSTRAPPED
+    assert directory.identity.join_mode is JoinMode.BOOTSTRAPPED
     wal, recovery = recover(disk, directory.wal, OWN.id, salt=lambda: 1)
     assert recovery.snapshot is not None
     store = open_store(disk, directory.store, (recovery.snapshot.index, recovery.snapshot.term), reserve_bytes=0)

@@ -13,10 +13,10 @@ from coord.protocol.entries import Membership, encode_import_step, encode_member
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import Op
 from coord.raft.types import Entry, HardState
-from coord.store.data_directory import Life, open_data_directory
+from coord.store.data_directory import JoinMode, open_data_directory
 from coord.store.offline.reader import open_survivor
-from coord.store.offline.recover import make_lone
-from coord.store.offline.replay import Moment
+from coord.store.offline.recover import force_new_cluster
+from coord.store.offline.replay import RestorePoint
 from coord.store.store import open_store
 from coord.wal.recovery import recover
 from tests.mvcc.rig import DELETE, GRANT
@@ -66,11 +66,11 @@ def keys_in(path: Path) -> list[bytes]:
         close()
 
 
-def moments(history: History) -> Iterator[tuple[Moment, list[bytes]]]:
+def moments(history: History) -> Iterator[tuple[RestorePoint, list[bytes]]]:
     first = history.machine.revision - len(STATES) + 1
-    yield from ((Moment(revision=first + number), keys) for number, keys in enumerate(STATES))
+    yield from ((RestorePoint(revision=first + number), keys) for number, keys in enumerate(STATES))
     for end, keys in ((COMMITTED, BEFORE), (BEGUN, STATES[3])):
-        yield Moment(time_ms=history.times[len(history.entries) + end] + 500), keys
+        yield RestorePoint(time_ms=history.times[len(history.entries) + end] + 500), keys
 
 
 @pytest.mark.parametrize("end", [3, COMMITTED])
@@ -96,7 +96,7 @@ def test_a_backup_and_a_recovery_leave_nothing_or_all_and_say_which(
     assert [note in one for one in notes] == [True] * bool(note)
     leave_directory(history.entries[:end], tmp_path / "left")
     with open_survivor(RealDisk(), tmp_path / "left") as survivor:
-        assert make_lone(RealDisk(), survivor, random64) == notes
+        assert force_new_cluster(RealDisk(), survivor, random64) == notes
     with started(tmp_path / "left") as found:
         assert settled(found.machine) == keys
 
@@ -104,7 +104,7 @@ def test_a_backup_and_a_recovery_leave_nothing_or_all_and_say_which(
 def leave_directory(entries: list[Entry], path: Path) -> None:
     """Make the directory of a member that has these entries in its log."""
     directory = open_data_directory(RealDisk(), path, member=OWN.id, token=TOKEN, random64=random64)
-    directory.decide(Life.BOOTSTRAPPED)
+    directory.decide(JoinMode.BOOTSTRAPPED)
     wal, _ = recover(RealDisk(), directory.wal, OWN.id, salt=lambda: 1, segment_bytes=SEGMENT_BYTES)
     wal.plan(entries, HardState(entries[-1][1], 0, len(entries))).run()
     wal.close()

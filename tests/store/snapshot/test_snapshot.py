@@ -198,13 +198,13 @@ def test_a_chunk_is_what_the_codec_makes_of_it() -> None:
 def test_jobs_on_a_snapshot_rest_between_its_chunks(store: Store) -> None:
     """The maker writes each chunk and reads it again. The receiver reads each chunk once."""
     rests: list[str] = []
-    store.new_rest = lambda: lambda: rests.append("maker")
+    store.new_pause = lambda: lambda: rests.append("maker")
     fill(store, 40, size=40_000)
     job = take(store)
     chunks = rests.count("maker") // 2
     assert chunks > 4
     other = SimMedium(3).open()
-    other.new_rest = lambda: lambda: rests.append("taker")
+    other.new_pause = lambda: lambda: rests.append("taker")
     staging = other.install_job(bring(store.disk, job.path, other), job.index, job.term)
     assert staging is not None
     staging.run()

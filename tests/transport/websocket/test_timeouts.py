@@ -6,7 +6,7 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from coord.limits import MESSAGE_COMPLETE_TIMEOUT_S, PING_GIVE_UP_S, PING_IDLE_S, WRITE_STALL_TIMEOUT_S
+from coord.limits import MESSAGE_COMPLETE_TIMEOUT_S, PING_IDLE_S, PING_TIMEOUT_S, WRITE_STALL_TIMEOUT_S
 from coord.transport.link import LinkClosed, LinkEnd
 
 from .helpers import BINARY, CLOSE, PING, PONG, close_payload, frame, pass_time, receive_all, run, server_and_raw
@@ -30,7 +30,7 @@ def test_idle_link_is_pinged_and_a_dead_one_given_up() -> None:
                 raw.recv(100)
             await pass_time(clock, 1)
             assert raw.recv(100) == bytes((0x80 | PING, 0))
-            await pass_time(clock, PING_GIVE_UP_S - PING_IDLE_S - 1)
+            await pass_time(clock, PING_TIMEOUT_S - PING_IDLE_S - 1)
             assert link.closed is None
             await pass_time(clock, 1)
             assert link.closed is not None
@@ -85,7 +85,7 @@ def test_owner_that_does_not_read_concludes_nothing_from_silence() -> None:
 
     async def main() -> None:
         link, raw = server_and_raw()
-        await pass_time(clock, 3 * PING_GIVE_UP_S)
+        await pass_time(clock, 3 * PING_TIMEOUT_S)
         assert link.closed is None
         link.abort()
         raw.close()

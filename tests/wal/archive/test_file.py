@@ -10,16 +10,16 @@ from hypothesis import strategies as st
 
 from coord.codec import encode
 from coord.errors import DamageError, DataDirError
-from coord.wal.archive.file import MAGIC, ArchiveFile, Origin, Stretch, _chunk, encode_head, encode_stretch
+from coord.wal.archive.file import MAGIC, ArchiveFile, EntryChunk, Origin, _chunk, encode_chunk, encode_head
 
 ORIGIN = Origin(2**64 - 1, 7)
-FIRST = Stretch(1_700_000_000_000, 5, (2, 0), [(7, 3, b"one"), (8, 3, b""), (9, 4, b"three" * 100)])
-SECOND = Stretch(1_700_000_001_000, 6, (4, 2**32 - 1), [(12, 4, b"four")])
+FIRST = EntryChunk(1_700_000_000_000, 5, (2, 0), [(7, 3, b"one"), (8, 3, b""), (9, 4, b"three" * 100)])
+SECOND = EntryChunk(1_700_000_001_000, 6, (4, 2**32 - 1), [(12, 4, b"four")])
 HEAD = encode_head(ORIGIN)
-WHOLE = HEAD + encode_stretch(FIRST) + encode_stretch(SECOND)
+WHOLE = HEAD + encode_chunk(FIRST) + encode_chunk(SECOND)
 
 
-def read(data: bytes) -> tuple[Origin, list[Stretch], str]:
+def read(data: bytes) -> tuple[Origin, list[EntryChunk], str]:
     """Return the origin, the good stretches, and what is wrong behind them."""
     file = ArchiveFile(BytesIO(data).read, "a.archive")
     origin, found = file.origin(), []
@@ -34,13 +34,13 @@ def read(data: bytes) -> tuple[Origin, list[Stretch], str]:
 
 @given(st.lists(st.tuples(st.integers(1, 2**60), st.binary(max_size=300)), min_size=1), st.integers(1, 2**60))
 def test_a_stretch_is_read_as_it_was_written(entries: list[tuple[int, bytes]], first: int) -> None:
-    stretch = Stretch(1, 2, (3, 4), [(index, term, data) for index, (term, data) in enumerate(entries, first)])
-    assert read(HEAD + encode_stretch(stretch)) == (ORIGIN, [stretch], "")
+    stretch = EntryChunk(1, 2, (3, 4), [(index, term, data) for index, (term, data) in enumerate(entries, first)])
+    assert read(HEAD + encode_chunk(stretch)) == (ORIGIN, [stretch], "")
 
 
 def test_each_cut_leaves_the_stretches_before_it_and_is_named_by_its_place() -> None:
     assert read(WHOLE) == (ORIGIN, [FIRST, SECOND], "")
-    ends = [len(HEAD), len(HEAD + encode_stretch(FIRST)), len(WHOLE)]
+    ends = [len(HEAD), len(HEAD + encode_chunk(FIRST)), len(WHOLE)]
     for size in range(len(HEAD), len(WHOLE)):
         _, found, error = read(WHOLE[:size])
         good = sum(end <= size for end in ends) - 1
@@ -61,13 +61,13 @@ def test_each_changed_byte_is_found() -> None:
                 read(bytes(changed))
             continue
         _, found, error = read(bytes(changed))
-        is_second = place >= len(HEAD + encode_stretch(FIRST))
+        is_second = place >= len(HEAD + encode_chunk(FIRST))
         assert found == ([FIRST] if is_second else [])
-        assert f"from offset {len(HEAD + encode_stretch(FIRST)) if is_second else len(HEAD)} on" in error
+        assert f"from offset {len(HEAD + encode_chunk(FIRST)) if is_second else len(HEAD)} on" in error
 
 
 def test_earlier_entries_behind_later_ones_are_damage() -> None:
-    _, found, error = read(HEAD + encode_stretch(SECOND) + encode_stretch(FIRST))
+    _, found, error = read(HEAD + encode_chunk(SECOND) + encode_chunk(FIRST))
     assert found == [SECOND]
     assert error.endswith("malformed: earlier entries follow later ones")
 

@@ -8,16 +8,16 @@ import pytest
 
 from coord.disk import RealDisk
 from coord.limits import ARCHIVE_FILE_S
-from coord.wal.archive.file import Origin, Stretch
+from coord.wal.archive.file import EntryChunk, Origin
 from coord.wal.archive.writer import ArchiveWriter, find_end, list_files
 
 DISK, NOW_MS = RealDisk(), 1_800_000_000_123
 ORIGIN, OTHER = Origin(99, 7), Origin(99, 2**64 - 1)
 
 
-def stretch(index: int, *, after_s: float = 0.0, size_bytes: int = 10) -> Stretch:
+def stretch(index: int, *, after_s: float = 0.0, size_bytes: int = 10) -> EntryChunk:
     """Return a stretch of one entry."""
-    return Stretch(NOW_MS + int(after_s * 1000), 5, (1, 0), [(index, 1, bytes(size_bytes))])
+    return EntryChunk(NOW_MS + int(after_s * 1000), 5, (1, 0), [(index, 1, bytes(size_bytes))])
 
 
 def first_indexes(path: Path) -> list[int]:

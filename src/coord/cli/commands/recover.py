@@ -23,7 +23,7 @@ from coord.disk import ReadOnlyDisk, RealDisk
 from coord.errors import ConfigError
 from coord.mvcc.restore import JUMP
 from coord.store.offline.reader import Survivor, open_survivor
-from coord.store.offline.recover import check_recoverable, make_lone
+from coord.store.offline.recover import check_recoverable, force_new_cluster
 from coord.store.offline.replay import time_text
 from coord.tools.errors import CommandError, bad_arguments
 
@@ -41,7 +41,7 @@ def _recover(line: Parsed, settings: Settings) -> None:
     with telling(), open_survivor(RealDisk(), path) as survivor:
         check_recoverable(survivor)
         _ask(survivor, is_sure=line.on("yes"))
-        notes = make_lone(RealDisk(), survivor, lambda: chance.randrange(1, 2**64))
+        notes = force_new_cluster(RealDisk(), survivor, lambda: chance.randrange(1, 2**64))
         names, revision, keys = _others(survivor), survivor.machine.revision + JUMP, survivor.keys
     words = [f"Recovered {keys} keys in {path}. The revision is now {revision}.", *notes]
     if names:
@@ -85,7 +85,7 @@ def _doubts(survivor: Survivor) -> Iterator[str]:
         f"Writes that only {names} had are lost. If enough of them can start again for a majority, start them instead. "
         "'coord recover --show' tells for each data directory how new it is"
     )
-    term, index = survivor.past.committed
+    term, index = survivor.history.committed
     if (term, index) > survivor.place:
         yield f"Missing is at least entry {index} of term {term}: another member had it"
     if survivor.uncertain:

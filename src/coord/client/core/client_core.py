@@ -365,7 +365,7 @@ class ClientCore:
                     self._take_replies(connection, message, now)
                 else:
                     self.revision = max(self.revision, self.watches.take(connection, message.items, now))
-            elif type(message) is protocol.Goodbye:
+            elif type(message) is protocol.ShutdownNotice:
                 connection.is_leaving = True
         except (TypeError, ValueError, IndexError, KeyError, AttributeError) as error:
             raise ProtocolViolation(f"not a message of coord.v1: {error}") from error

@@ -27,7 +27,7 @@ from coord.client.requests import Request
 from coord.client.sync import threads
 from coord.client.sync.portal import Portal
 from coord.errors import ClientClosed
-from coord.protocol.client_protocol import no_seconds
+from coord.protocol.client_protocol import bad_timeout
 from coord.types import Revision
 
 if TYPE_CHECKING:
@@ -118,7 +118,7 @@ class BlockingDriver(forks.Unpicklable):
         try:
             return min(self.timeout if timeout is None else timeout, LONGEST_S)
         except TypeError:
-            raise no_seconds(self.timeout if timeout is None else timeout) from None
+            raise bad_timeout(self.timeout if timeout is None else timeout) from None
 
     def _here(self) -> Portal | None:
         """Return the portal that this thread may wait for. Raises `Failed` if the client is closed.

@@ -23,7 +23,7 @@ from coord.protocol.features import OLDEST, USERS
 from coord.protocol.passwords import is_hash
 from coord.store.layout import RECORDS, seal_value, stored_records
 from coord.store.snapshot.contents import Contents
-from coord.store.snapshot.file import Packing, Read, no_rest
+from coord.store.snapshot.file import Read, SnapshotEncoder, no_pause
 
 FINISHED: Final = b"finishedCompactRev"
 _GRANTED: Final = 1
@@ -158,7 +158,7 @@ class EtcdSnapshot:
     _read: Read = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._read = joined(b"".join(buffers) for buffers in Packing(self.view, no_rest).chunks())
+        self._read = joined(b"".join(buffers) for buffers in SnapshotEncoder(self.view, no_pause).chunks())
 
     def __call__(self, length: int) -> bytes:
         """See `Read`."""

@@ -21,8 +21,8 @@ from coord.mvcc.restore import read_meta
 from coord.store.engine import View
 from coord.store.layout import CHECKSUM_BYTES, CONTENT, RECORDS, check_values
 from coord.store.offline.unfinished_imports import UnfinishedImports
-from coord.store.snapshot.contents import Contents, Counter
-from coord.store.snapshot.file import Read, Rest, batches, no_rest, scan_snapshot
+from coord.store.snapshot.contents import Contents, ContentsCollector
+from coord.store.snapshot.file import Pause, Read, batches, no_pause, scan_snapshot
 from coord.types import NEVER_COMPACTED
 
 _BUCKETS: Final = b"alarm auth authRoles authUsers cluster key lease members members_removed meta".split()
@@ -42,7 +42,7 @@ class _Rows:
     _imports: UnfinishedImports = field(factory=UnfinishedImports)
 
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """See `Taker`."""
+        """See `PairConsumer`."""
         rows = [value[CHECKSUM_BYTES:] for value in values]
         if name == RECORDS:
             self.counts.changes += len(rows)
@@ -59,7 +59,7 @@ class _Rows:
         elif name == Table.META:
             self.compact_revision = read_meta(rows[0]).compact_revision
 
-    def finish(self, rest: Rest) -> None:
+    def finish(self, rest: Pause) -> None:
         """Add what belongs to the whole, and the SHA-256 of all before it."""
         bucket, auth = self.writer.bucket, self.auth
         roles = list(role_rows(auth))
@@ -83,7 +83,7 @@ class _Rows:
         file.write_synced(size, [digest.digest()])
 
 
-def write_view(view: View, file: File, rest: Rest = no_rest) -> None:
+def write_view(view: View, file: File, rest: Pause = no_pause) -> None:
     """Write a store's data into a new file that `etcdctl snapshot restore` takes. See `Translate`."""
     rows = _Rows(BoltWriter(file))
     for name in CONTENT:
@@ -97,9 +97,9 @@ def write_view(view: View, file: File, rest: Rest = no_rest) -> None:
 def write_etcd(read: Read, name: str, file: File) -> tuple[Contents, Counts]:
     """Write a snapshot into a new file that `etcdctl snapshot restore` takes. Raises as `scan_snapshot`."""
     rows = _Rows(BoltWriter(file))
-    counter = Counter(name, rows)
+    counter = ContentsCollector(name, rows)
     contents = counter.result(scan_snapshot(read, name, counter))
-    rows.finish(no_rest)
+    rows.finish(no_pause)
     notes = list(notes_for_etcd(rows.auth))
     if rows.is_within_import:
         notes.append("An import was written in part, and the file lacks its rest. Export again when it has ended.")

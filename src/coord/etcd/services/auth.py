@@ -10,7 +10,7 @@ from coord.etcd.encoding.protobuf import Message
 from coord.etcd.services.multi_step import Ask, Program, Steps
 from coord.etcd.status import status_of
 from coord.protocol.ops import Method, Op
-from coord.protocol.passwords import NOBODYS, is_hash
+from coord.protocol.passwords import DUMMY_HASH, is_hash
 
 
 class _OfUsers(Program):
@@ -63,7 +63,7 @@ class UserChangePassword(_OfUsers):
         # After this read, the node knows of each change that was acknowledged before the call.
         yield Ask(Method.USER_GET, [name])
         if not self.connection.node.logins.has_password(name):
-            if hashed != NOBODYS:
+            if hashed != DUMMY_HASH:
                 raise FailedPrecondition(f"coord: user {name!r} has no password: give it one with 'coord user passwd'")
             hashed = ""
         revision, _ = yield Ask(Op.USER_PASSWORD, [name, hashed])
@@ -83,6 +83,6 @@ def _hash_of(password: str, hashed: str) -> Steps[str]:
         raise InvalidArgument("coord: hashedPassword must be the base64 of a bcrypt hash with a cost of 4 to 16")
     if not password:
         # S42: the hash of the empty text would let in anybody who knows the name.
-        return NOBODYS
+        return DUMMY_HASH
     _, made = yield Ask(Method.PASSWORD_HASH, [password])
     return str(made)

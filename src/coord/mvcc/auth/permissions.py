@@ -13,7 +13,7 @@ from attrs import define, field
 
 from coord.mvcc.leases import NEVER, LeaseTable, Mark
 from coord.mvcc.slicing import SliceBudget, Steps
-from coord.protocol.intervals import FROM_KEY, Interval, Union
+from coord.protocol.intervals import FROM_KEY, Interval, IntervalSet
 from coord.protocol.ops import Method, Op
 from coord.protocol.requests import Access
 from coord.types import PermissionType
@@ -34,8 +34,8 @@ class MergedPermissions:
     """The keys that a user may read and write. Call `settle` after the last permission is added."""
 
     leases: LeaseTable
-    reads: Union = field(factory=Union)
-    writes: Union = field(factory=Union)
+    reads: IntervalSet = field(factory=IntervalSet)
+    writes: IntervalSet = field(factory=IntervalSet)
     is_root: bool = False
     may_copy: bool = False
     """The user may save the whole state."""

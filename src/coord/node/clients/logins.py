@@ -18,7 +18,7 @@ from attrs import Factory, define, field
 from coord import errors
 from coord.codec import encode
 from coord.errors import ApiError, FailedPrecondition, InvalidArgument, ResourceExhausted
-from coord.limits import LOGIN_FAILURES_KEPT, LOGIN_PASSWORD_LENGTH_MAX, TOKEN_LIFE_S_DEFAULT, USER_NAME_BYTES_MAX
+from coord.limits import LOGIN_FAILURES_KEPT, LOGIN_PASSWORD_LENGTH_MAX, TOKEN_TTL_S_DEFAULT, USER_NAME_BYTES_MAX
 from coord.mvcc.auth.store import Login, invalid_token
 from coord.mvcc.machine import StateMachine
 from coord.node.clients import tokens
@@ -30,8 +30,8 @@ from coord.node.ports import Log, Sink, Worker
 from coord.node.reads.reader import Read, Reader, Serve
 from coord.node.watches.watcher import Watch
 from coord.protocol.id_run import Ids
-from coord.protocol.ops import Method, Op, Settled
-from coord.protocol.passwords import NOBODYS, SALT_BYTES, hash_password, is_password
+from coord.protocol.ops import Method, Op, Resolved
+from coord.protocol.passwords import DUMMY_HASH, SALT_BYTES, hash_password, is_password
 
 FREE_FAILURES: Final = 5
 """So many wrong passwords in a row are answered at once."""
@@ -68,7 +68,7 @@ class Logins:
     new_id: Callable[[], int]
     are_members_open: Callable[[], bool]
     """Tells whether strangers could speak as a member. Then users keep nobody out."""
-    token_life_s: float = TOKEN_LIFE_S_DEFAULT
+    token_life_s: float = TOKEN_TTL_S_DEFAULT
     connected: ConnectedClients = field(default=Factory(lambda logins: ConnectedClients(logins.clock), takes_self=True))
     _secret: bytes = b""
     """The key of these digests. It is drawn when the first password comes."""
@@ -176,7 +176,7 @@ class Logins:
         if user is None and not auth.is_enabled:
             return encode("")  # clients may name their user before there is one
         # The time of an answer must not tell whether there is such a user. So a wrong password is always hashed.
-        passwords = {0: NOBODYS} if user is None else user.passwords
+        passwords = {0: DUMMY_HASH} if user is None else user.passwords
         tries, key = self._tries.get(who, {}), digest + encode(list(passwords))
         self._hold_back(who, 0 if key in tries else len(tries))
         if generation := self._recall(name, digest, passwords):
@@ -222,7 +222,7 @@ class Logins:
     def _check(self, name: str, password: str, digest: bytes, passwords: dict[int, str]) -> int:
         """Return the generation of a password, or 0 if it is wrong. This runs in the thread."""
         # A login of this user from another address may have been checked meanwhile.
-        fitting = (one for one, hashed in passwords.items() if is_password(password, hashed or NOBODYS))
+        fitting = (one for one, hashed in passwords.items() if is_password(password, hashed or DUMMY_HASH))
         found = self._recall(name, digest, passwords) or next(fitting, 0)
         if found:
             known = self._known.get(name, {})
@@ -366,8 +366,8 @@ class Logins:
                 "coord: members speak without TLS, so users would keep nobody out: give them certificates, "
                 "or say 'coord auth enable --insecure'"
             )
-            return Settled.REFUSED, FailedPrecondition(text).to_wire()
-        return Settled.TOKEN_KEY, self._random(32)
+            return Resolved.REFUSED, FailedPrecondition(text).to_wire()
+        return Resolved.TOKEN_KEY, self._random(32)
 
     def _random(self, size: int) -> bytes:
         return b"".join(self.new_id().to_bytes(8, "big") for _ in range(-(-size // 7)))[:size]

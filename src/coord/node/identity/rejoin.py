@@ -27,7 +27,7 @@ from coord.node.ports import Log, PastKeeper
 from coord.protocol.entries import Member
 from coord.protocol.peer.knowledge import EntryId, Knowledge
 from coord.raft.core import Raft
-from coord.store.peer_history import Past
+from coord.store.peer_history import PeerHistory
 
 LISTEN_S: Final = 1.5 * PEER_REDIAL_S_MAX
 """How long one of few voters waits after a restart for members that it does not know (S34)."""
@@ -69,14 +69,14 @@ class Rejoin:
 
     def __attrs_post_init__(self) -> None:
         self._members = self.machine.members
-        self.raft.on_knowledge(0, Knowledge(self.memory.past.committed))
+        self.raft.on_knowledge(0, Knowledge(self.memory.history.committed))
         if self.is_rejoining:
             self.why = "its disk was put back to an older copy before this start"
 
     @property
     def is_rejoining(self) -> bool:
         """True from when this member is told of its past until the cluster has published its new incarnation."""
-        has_rolled_back = bool(self.memory.past.former) and self._incarnation_of(self.member_id) != self.incarnation
+        has_rolled_back = bool(self.memory.history.former) and self._incarnation_of(self.member_id) != self.incarnation
         return self._is_unwritten or (has_rolled_back and not self.is_published())
 
     def start(self, options: Options, readmit: Callable[[int, int, int], None]) -> None:
@@ -113,7 +113,7 @@ class Rejoin:
     def heard(self, member: int, knowledge: Knowledge | None) -> None:
         """Take what another member said at a hello. It is None if that member's release says nothing."""
         knowledge = knowledge or Knowledge()
-        past = self.memory.past
+        past = self.memory.history
         for about, incarnation, place in knowledge.acknowledged:
             if about != self.member_id and self._incarnation_of(about) == incarnation:
                 past = past.with_acknowledged(about, incarnation, place)
@@ -133,7 +133,7 @@ class Rejoin:
     def parted(self, member: int) -> None:
         """Learn that a link with a member broke. It may have died, and may come back with an older disk."""
         past = self._past()
-        if past.acknowledged.get(member) != self.memory.past.acknowledged.get(member):
+        if past.acknowledged.get(member) != self.memory.history.acknowledged.get(member):
             self._remember(past)
             self.pass_on()
 
@@ -159,8 +159,8 @@ class Rejoin:
 
     def other_rolled_back(self, member: int, incarnation: int) -> None:
         """Learn that the disk of another member went back in time. The member was known by this incarnation."""
-        past = self.memory.past.with_rolled_back(member, incarnation)
-        if past is not self.memory.past:
+        past = self.memory.history.with_rolled_back(member, incarnation)
+        if past is not self.memory.history:
             self._remember(past)
             self.on_others()
 
@@ -200,7 +200,7 @@ class Rejoin:
     def follow_members(self) -> None:
         """Forget what was known of data directories that no longer belong to the members."""
         before, self._members = self._members, self.machine.members
-        past = self.memory.past
+        past = self.memory.history
         for member, row in self._members.items():
             if member in before and before[member].incarnation not in (0, row.incarnation):
                 self.raft.forget(member)
@@ -218,7 +218,7 @@ class Rejoin:
         """Return the members whose disks went back in time, and that are not published anew."""
         gone = {
             member
-            for member, incarnations in self.memory.past.rolled_back.items()
+            for member, incarnations in self.memory.history.rolled_back.items()
             if self._incarnation_of(member) in incarnations
         }
         return frozenset(gone | {self.member_id} if self.is_rejoining else gone)
@@ -230,9 +230,9 @@ class Rejoin:
                 self.log("node.past.needed", members=sorted(self._rolled_back()))
             self.on_others()
 
-    def _past(self) -> Past:
+    def _past(self) -> PeerHistory:
         """Return what the disk remembers, and what this member has learned since as a leader."""
-        past = self.memory.past
+        past = self.memory.history
         for member, place in self.raft.acknowledged().items():
             if incarnation := self._incarnation_of(member):
                 past = past.with_acknowledged(member, incarnation, place)
@@ -242,9 +242,9 @@ class Rejoin:
         row = self.machine.members.get(member)
         return row.incarnation if row is not None else 0
 
-    def _remember(self, past: Past) -> None:
+    def _remember(self, past: PeerHistory) -> None:
         try:
-            self.memory.remember_past(past)
+            self.memory.remember_history(past)
         except DiskFullError as error:
             # S16: a full disk does not end the node. This is written with the next thing that is learned.
             self.log("node.past.unwritten", error=error)

@@ -29,7 +29,7 @@ from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome
 from coord.protocol.peer.knowledge import Knowledge
 from coord.protocol.peer.messages import PeerMessage
 from coord.protocol.release import OWN, Release
-from coord.store.data_directory import DataDirectory, Identity, Life
+from coord.store.data_directory import DataDirectory, Identity, JoinMode
 from coord.wal.recovery import Recovery
 
 RETRY_S = 1.0
@@ -64,7 +64,7 @@ class Flags:
 
     def is_of(self, identity: Identity) -> bool:
         """Tell whether these flags fit the id in the data directory. Flags that give no id fit any."""
-        return self.member_id in (0, identity.member) or identity.is_told
+        return self.member_id in (0, identity.member) or identity.is_id_assigned
 
     @property
     def other_urls(self) -> list[str]:
@@ -112,7 +112,7 @@ def _first_members(log: Recovery) -> tuple[Member, ...]:
 
 def options_of(flags: Flags, identity: Identity, members: tuple[Member, ...], **settings: Any) -> Options:
     """Return the options of a member that has arrived. `settings` are those that `flags` do not have."""
-    is_joining = identity.life is Life.JOINED
+    is_joining = identity.join_mode is JoinMode.JOINED
     return Options(
         name=flags.name,
         member_id=identity.member,
@@ -208,9 +208,9 @@ class _Stranger:
 
 def try_decide_alone(directory: Directory, flags: Flags) -> bool:
     """Tell whether nobody has to be asked. A node whose flags name no other member founds its cluster at once."""
-    if directory.identity.life is Life.UNDECIDED and not flags.is_existing and not flags.other_urls:
-        directory.decide(Life.BOOTSTRAPPED)
-    return directory.identity.life is not Life.UNDECIDED
+    if directory.identity.join_mode is JoinMode.UNDECIDED and not flags.is_existing and not flags.other_urls:
+        directory.decide(JoinMode.BOOTSTRAPPED)
+    return directory.identity.join_mode is not JoinMode.UNDECIDED
 
 
 async def found_or_join(
@@ -243,7 +243,7 @@ async def found_or_join(
             _join(directory, welcomes, log)
             return
         if not flags.is_existing:
-            directory.decide(Life.BOOTSTRAPPED)
+            directory.decide(JoinMode.BOOTSTRAPPED)
             return
         if not is_told:
             reasons = sorted({refusal.text for refusal in refusals})
@@ -257,5 +257,5 @@ def _join(directory: Directory, welcomes: Sequence[Welcome], log: Log) -> None:
     welcome = welcomes[0]
     # The order matters: a directory with an id but without a decision asks again.
     directory.adopt(welcome.your_member)
-    directory.decide(Life.JOINED)
+    directory.decide(JoinMode.JOINED)
     log("node.arrival.joined", member=welcome.your_member, cluster_id=welcome.cluster_id, answered=welcome.member)

@@ -16,10 +16,10 @@ from coord.protocol.peer.messages import (
     BackupClaim,
     Call,
     CallReply,
+    HashReport,
     PeerMessage,
     SnapshotReceived,
     SpaceReport,
-    StateReport,
 )
 
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ class NodePeerHandler:
             leader_id=node.raft.leader_id,
             acknowledged=node.rejoin.acknowledged(),
             knowledge=node.rejoin.knowledge(),
-            rolled_back=node.env.memory.past.rolled_back,
+            rolled_back=node.env.memory.history.rolled_back,
             went_on_without=node.raft.log.went_on_without,
             cluster_version=max(machine.version, node.upgrade.needs),  # S36: the log may still hold newer entries
             release=node.upgrade.own_release(),
@@ -99,11 +99,11 @@ class NodePeerHandler:
             if isinstance(message, (Call, CallReply)):
                 node.leader_proxy.receive(message)
             elif isinstance(message, SpaceReport):
-                node.space.take(message)
-            elif isinstance(message, StateReport):
-                node.state_check.take(message)
+                node.quota.on_report(message)
+            elif isinstance(message, HashReport):
+                node.hash_check.on_report(message)
             elif isinstance(message, BackupClaim):
-                node.schedule.take(message)
+                node.backup_schedule.on_claim(message)
             else:
                 node.consensus.received(message)
 
@@ -113,7 +113,7 @@ class NodePeerHandler:
         if peer.knowledge is not None and peer.knowledge.is_rejoining:
             node.consensus.enqueue(node.rejoin.other_returns, peer.member, peer.incarnation)
         node.meet(Member(peer.member, peer.name, peer.peer_urls, peer.client_urls))
-        node.state_check.introduced(peer.member, peer.incarnation, peer.boot)
+        node.hash_check.on_hello(peer.member, peer.incarnation, peer.boot)
         node.membership.introduced(peer.member, peer.incarnation, peer.name, peer.client_urls)
         node.upgrade.introduced(peer.member, peer.release)
         node.consensus.enqueue(node.upgrade.begin)

@@ -33,7 +33,7 @@ from coord.node.identity.hello_check import (
 from coord.node.peers.certificates import check_certificate_names
 from coord.node.peers.dialer import Dialer, HelloRefused
 from coord.node.ports import Log, Network, PeerHandler, SnapshotTaker
-from coord.protocol.entries import Mark
+from coord.protocol.entries import HashRequest
 from coord.protocol.peer.frames import decode_frame
 from coord.protocol.peer.hello import (
     Claimant,
@@ -167,7 +167,7 @@ class Peers:
         dialer = self._dialers.get(member)
         return dialer is not None and dialer.link is not None
 
-    def is_linked_to(self, mark: Mark) -> bool:
+    def is_linked_to(self, mark: HashRequest) -> bool:
         """Tell whether this node's link goes to exactly the process that a mark names."""
         dialer = self._dialers.get(mark.member)
         if dialer is None or dialer.link is None:

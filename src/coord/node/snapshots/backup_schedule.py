@@ -38,7 +38,7 @@ HEARD_S: Final = 5.0
 
 
 @define
-class Claims:
+class BackupTurns:
     """What this member, and others, said of their backups. Times are those of the caller's clock."""
 
     member: int
@@ -92,7 +92,7 @@ class BackupSchedule:
     last_bytes: int = 0
     last_took_s: float = 0.0
     failures: int = 0
-    _claims: Claims = field(init=False)
+    _claims: BackupTurns = field(init=False)
     _last_at: float | None = None
     """When the last good backup was begun, by `clock`."""
     _due_at: float = 0.0
@@ -109,7 +109,7 @@ class BackupSchedule:
     _untidy: str = ""
 
     def __attrs_post_init__(self) -> None:
-        self._claims = Claims(self.member)
+        self._claims = BackupTurns(self.member)
 
     @property
     def age_s(self) -> int:
@@ -126,7 +126,7 @@ class BackupSchedule:
         patience_s = min(self.interval_s / 2, PATIENCE_S_MAX)
         return self._due_since is not None and self.clock() - self._due_since >= patience_s
 
-    def take(self, claim: BackupClaim) -> None:
+    def on_claim(self, claim: BackupClaim) -> None:
         """Learn that another member makes a backup, or wants to."""
         self._claims.heard(claim.sender, self.clock(), is_under_way=claim.is_under_way)
 

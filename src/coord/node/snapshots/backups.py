@@ -20,16 +20,16 @@ from attrs import Factory, define, field
 from coord.codec import encode
 from coord.disk import Disk, File
 from coord.errors import FailedPrecondition, InvalidArgument, NodeError, ResourceExhausted
-from coord.limits import BACKUP_IDLE_S, BACKUP_LEFT_S, BACKUP_PIECE_BYTES, BACKUPS_MAX
+from coord.limits import BACKUP_DISCONNECTED_S, BACKUP_FRAGMENT_BYTES, BACKUP_IDLE_S, BACKUPS_MAX
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_value
 from coord.node.ports import Log, Sink, Worker
 from coord.node.storage.worker import ignore
 from coord.store.engine import View
-from coord.store.large_files import free_in_pieces
+from coord.store.large_files import free_gradually
 from coord.store.port import StorePort
 from coord.store.snapshot.backup_stream import BackupStream
-from coord.store.snapshot.file import Rest
+from coord.store.snapshot.file import Pause
 from coord.store.snapshot.jobs import Translate, clean_snapshots
 
 WAIT_S: Final = 1.0
@@ -96,7 +96,7 @@ class Backups:
         self.flush(partial(self._flushed, backup))
         return encode([backup.id, 0, b""])
 
-    def take(self, sink: Sink, request_id: int, backup_id: int, offset: int) -> None:
+    def fetch(self, sink: Sink, request_id: int, backup_id: int, offset: int) -> None:
         """Answer with the piece at `offset`. It is empty if it is not made yet, and at the end, which drops the backup.
 
         An offset beyond the size that was told also drops it: nobody waits for it any more.
@@ -133,7 +133,7 @@ class Backups:
         """Answer those who wait, and drop the backups that nobody has asked for in a while. Call it every second."""
         now = self.clock()
         for backup in list(self._backups.values()):
-            is_left = backup.left_at is not None and now - backup.left_at >= BACKUP_LEFT_S
+            is_left = backup.left_at is not None and now - backup.left_at >= BACKUP_DISCONNECTED_S
             if is_left or now - backup.asked_at > BACKUP_IDLE_S:
                 self._drop(backup)
             elif now - backup.asked_at >= WAIT_S:
@@ -227,7 +227,7 @@ class Backups:
             self.outbox.reply(sink, reply_error(request_id, self.revision(), refusal))
             self.wake()
 
-        self.reader.submit(lambda: pieces.append(file.read(offset, BACKUP_PIECE_BYTES)), done)
+        self.reader.submit(lambda: pieces.append(file.read(offset, BACKUP_FRAGMENT_BYTES)), done)
 
     def _write_file(self, backup: _Backup) -> None:
         job = self.store.export_job(self.directory, partial(self._translate, backup))
@@ -249,7 +249,7 @@ class Backups:
 
         self.copier.submit(run, done)
 
-    def _translate(self, backup: _Backup, view: View, file: File, rest: Rest) -> None:
+    def _translate(self, backup: _Backup, view: View, file: File, rest: Pause) -> None:
         """Write the file on the worker. End when its client has gone, because others may wait for the worker."""
 
         def go_on() -> None:
@@ -262,4 +262,4 @@ class Backups:
         self.write_for_etcd(view, file, go_on)
 
     def _free(self, file: File) -> None:
-        self.copier.submit(partial(free_in_pieces, file), ignore)
+        self.copier.submit(partial(free_gradually, file), ignore)

@@ -40,7 +40,7 @@ def connect_snapshots(node: Node) -> None:
         log=env.log,
         outbox=node.outbox,
         revision=lambda: node.machine.revision,
-        flush=node.keeper.flush,
+        flush=node.flusher.flush,
         write_for_etcd=env.write_for_etcd,
     )
     node.installation = Installation(
@@ -48,13 +48,13 @@ def connect_snapshots(node: Node) -> None:
         machine=node.machine,
         store=node.store,
         log_writer=node.log_writer,
-        keeper=node.keeper,
+        flusher=node.flusher,
         applier=node.applier,
         clock=env.clock,
         log=env.log,
         wake=node.loop.wake,
         wake_after=node.wake_after,
-        owed_s=env.owed_s,
+        due_pause_s=env.due_pause_s,
         configuration=node.configuration,
         hold=node.hold,
         go_on=node.go_on,
@@ -64,7 +64,7 @@ def connect_snapshots(node: Node) -> None:
 
 def _connect_schedule(node: Node) -> None:
     options, env = node.options, node.env
-    node.schedule = BackupSchedule(
+    node.backup_schedule = BackupSchedule(
         directory=options.backup_directory,
         interval_s=options.backup_interval_s,
         keep=options.backups_kept,
@@ -79,6 +79,6 @@ def _connect_schedule(node: Node) -> None:
         log=env.log,
         warnings=node.warnings,
         send=node.peers.send,
-        flush=node.keeper.flush,
+        flush=node.flusher.flush,
         is_current=lambda: node.readiness.has_caught_up,
     )

@@ -15,7 +15,7 @@ from attrs import define
 from coord.limits import TURN_BUDGET_S
 from coord.mvcc.machine import StateMachine
 from coord.node.ports import Log
-from coord.node.storage.flusher import StoreKeeper
+from coord.node.storage.flusher import Flusher
 from coord.node.storage.log_writer import LogWriter
 from coord.node.writes.applier import Applier
 from coord.protocol.peer.messages import SnapshotReceived
@@ -33,13 +33,13 @@ class Installation:
     machine: StateMachine
     store: StorePort
     log_writer: LogWriter
-    keeper: StoreKeeper
+    flusher: Flusher
     applier: Applier
     clock: Callable[[], float]
     log: Log
     wake: Callable[[], None]
     wake_after: Callable[[float], None]
-    owed_s: Callable[[], float]
+    due_pause_s: Callable[[], float]
     configuration: Callable[[], Configuration]
     hold: Callable[[], None]
     go_on: Callable[[int], None]
@@ -73,7 +73,7 @@ class Installation:
         self._revision_before = self.machine.revision
         # The snapshot holds everything that waits to be applied.
         self.applier.drop()
-        self.applier.is_held = self.keeper.is_held = True
+        self.applier.is_held = self.flusher.is_held = True
         self.hold()
         mark = SnapshotMark(message.index, message.log_term, b"")
         self.log_writer.mark(mark, self.raft.state_to_save(), self._marked)
@@ -87,12 +87,12 @@ class Installation:
         if self._message is None or not self._is_marked or self.clock() < self._rests_until:
             return False
         if self._loading is None:
-            if not self.keeper.is_idle:
+            if not self.flusher.is_idle:
                 return False
             # S6: not earlier, because from here on a restart would find the mark and switch too.
             self.store.switch()
             self._loading = self.machine.reload()
-        self.owed_s()
+        self.due_pause_s()
         ends = self.clock() + TURN_BUDGET_S
         # The first step belongs to the turn of the switch: it loads the cluster's identity, which links ask for.
         while next(self._loading, self) is not self:
@@ -103,16 +103,16 @@ class Installation:
 
     def _is_to_go_on(self) -> bool:
         """Return True if the next slice may follow at once. Otherwise schedule it."""
-        if not (owed_s := self.owed_s()):
+        if not (due_pause_s := self.due_pause_s()):
             return True
-        self._rests_until = self.clock() + owed_s
-        self.wake_after(owed_s)
+        self._rests_until = self.clock() + due_pause_s
+        self.wake_after(due_pause_s)
         return False
 
     def _finish(self, message: SnapshotReceived) -> None:
         self._message = self._loading = None
         self.installed += 1
-        self.keeper.switched()
+        self.flusher.switched()
         self.applier.is_held = False
         self.applier.waiters.skipped_to(message.index)
         # S6: acknowledge only after the switch, because the leader then counts on it.

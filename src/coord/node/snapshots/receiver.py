@@ -25,7 +25,7 @@ from coord.errors import (
 )
 from coord.limits import PEER_DIAL_TIMEOUT_S, SPACE_RESERVE_BYTES
 from coord.node.ports import Log, ReceivingNode, Worker
-from coord.node.storage.worker import ignore, work
+from coord.node.storage.worker import ignore, run_on_worker
 from coord.protocol.peer.messages import SnapshotReceived
 from coord.protocol.peer.snapshot import (
     SnapshotChunk,
@@ -39,7 +39,7 @@ from coord.store.snapshot.file import PART_SUFFIX
 from coord.transport.link import CLOSE_INVALID_DATA, CLOSE_POLICY, Link, LinkClosed
 
 
-class NotTakenError(CoordError):
+class SnapshotRejectedError(CoordError):
     """This member does not take the snapshot, or did not get all of it. The text says why."""
 
 
@@ -110,7 +110,7 @@ class SnapshotReceiver:
         refusal = ""
         try:
             self._judge(head)
-        except NotTakenError as error:
+        except SnapshotRejectedError as error:
             refusal = str(error)
             self.log("snapshot.receipt.refused", member=sender, index=head.index, term=head.term, reason=refusal)
         else:
@@ -119,17 +119,19 @@ class SnapshotReceiver:
 
     def _judge(self, head: SnapshotHead) -> None:
         if head.term < self.node.raft_term:
-            raise NotTakenError(f"its term {head.term} is over, this member is in term {self.node.raft_term}")
+            raise SnapshotRejectedError(f"its term {head.term} is over, this member is in term {self.node.raft_term}")
         if head.index <= self.node.applied_index:
-            raise NotTakenError(f"entries up to {self.node.applied_index} are applied here already")
+            raise SnapshotRejectedError(f"entries up to {self.node.applied_index} are applied here already")
         if self.is_installing:
-            raise NotTakenError("another snapshot is being installed here")
+            raise SnapshotRejectedError("another snapshot is being installed here")
         # Room for the file, for the store that is built from it, and for deletes meanwhile (S16).
         needed = 2 * head.size_bytes + SPACE_RESERVE_BYTES
         self.disk.make_directory(self.directory)
         free = self.disk.free_bytes(self.directory)
         if free < needed:
-            raise NotTakenError(f"the disk has {free} free bytes and {needed} are needed: free space, or grow it")
+            raise SnapshotRejectedError(
+                f"the disk has {free} free bytes and {needed} are needed: free space, or grow it"
+            )
 
     async def _take(self, link: Link, head: SnapshotHead) -> str:
         """Fetch and install the snapshot. Return why that failed, or an empty text."""
@@ -150,7 +152,14 @@ class SnapshotReceiver:
                 self._fetching = None
                 await self._install_while_listening(link, head, part, began)
                 refusal = ""
-        except (LinkClosed, ProtocolViolation, NotTakenError, DiskFullError, DamageError, DataDirError) as error:
+        except (
+            LinkClosed,
+            ProtocolViolation,
+            SnapshotRejectedError,
+            DiskFullError,
+            DamageError,
+            DataDirError,
+        ) as error:
             # Only the file is damaged, too large or of a newer release. This node's own data are untouched.
             refusal = str(error)
         finally:
@@ -162,7 +171,7 @@ class SnapshotReceiver:
         return refusal
 
     async def _fetch(self, link: Link, head: SnapshotHead, part: _Part) -> None:
-        await work(self.worker, part.create)
+        await run_on_worker(self.worker, part.create)
         offset = 0
         while offset < head.size_bytes:
             for data in await link.recv_many():
@@ -173,7 +182,7 @@ class SnapshotReceiver:
                     raise ProtocolViolation(
                         f"the snapshot is longer than the {head.size_bytes} bytes that were announced"
                     )
-                await work(self.worker, partial(part.write, offset, frame.data))
+                await run_on_worker(self.worker, partial(part.write, offset, frame.data))
                 offset += len(frame.data)
 
     async def _install_while_listening(self, link: Link, head: SnapshotHead, part: _Part, began: float) -> None:
@@ -185,7 +194,7 @@ class SnapshotReceiver:
                 nursery.start_soon(_listen, link)
                 try:
                     await self._install(head, part, began)
-                except (NodeError, NotTakenError) as error:
+                except (NodeError, SnapshotRejectedError) as error:
                     failure = error
                 nursery.cancel_scope.cancel()
         finally:
@@ -194,11 +203,11 @@ class SnapshotReceiver:
             raise failure
 
     async def _install(self, head: SnapshotHead, part: _Part, began: float) -> None:
-        await work(self.worker, part.finish)
+        await run_on_worker(self.worker, part.finish)
         job = self.store.install_job(part.path, head.index, head.log_term)
         if job is None:
-            raise NotTakenError("this member has caught up meanwhile")
-        await work(self.store_worker, job.run)
+            raise SnapshotRejectedError("this member has caught up meanwhile")
+        await run_on_worker(self.store_worker, job.run)
         took_ms = round((self.clock() - began) * 1000, 1)
         self.log("snapshot.receipt.finished", member=head.sender, index=head.index, bytes=head.size_bytes, ms=took_ms)
         is_installed: list[bool] = []
@@ -212,7 +221,7 @@ class SnapshotReceiver:
         self.node.snapshot_received(message, done)
         await is_done.wait()
         if not is_installed[0]:
-            raise NotTakenError("this member no longer needs it")
+            raise SnapshotRejectedError("this member no longer needs it")
 
 
 def _head(frame: object, sender: int, own_id: int) -> SnapshotHead:

@@ -14,8 +14,8 @@ from coord.disk import Disk, File, remove_if_there
 from coord.errors import CoordError, DamageError, DiskFullError, ProtocolViolation
 from coord.limits import SNAPSHOT_BYTES_PER_S, SNAPSHOT_CHUNK_BYTES
 from coord.node.ports import Log, SnapshotLinks, SnapshotNode, Worker
-from coord.node.snapshots.receiver import NotTakenError, SnapshotReceiver
-from coord.node.storage.worker import ignore, work
+from coord.node.snapshots.receiver import SnapshotReceiver, SnapshotRejectedError
+from coord.node.storage.worker import ignore, run_on_worker
 from coord.protocol.peer.snapshot import (
     SnapshotChunk,
     SnapshotHead,
@@ -101,7 +101,7 @@ class Snapshotter:
             self.log,
         )
 
-    def wanted(self, member: int) -> None:
+    def send_to(self, member: int) -> None:
         """Send `member` a snapshot, unless that is under way. It ends with `snapshot_sent` or `snapshot_failed`."""
         if member in self._transfers:
             return
@@ -126,7 +126,7 @@ class Snapshotter:
 
     async def run(self) -> None:
         """Serve until cancelled. Files that an earlier process left are removed first."""
-        await work(self.worker, partial(clean_snapshots, self.disk, self.directory, keep=0))
+        await run_on_worker(self.worker, partial(clean_snapshots, self.disk, self.directory, keep=0))
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             for member, scope in self._transfers.items():
@@ -141,7 +141,14 @@ class Snapshotter:
             with scope:
                 try:
                     index = await self._bring(member)
-                except (LinkFailed, LinkClosed, ProtocolViolation, NotTakenError, DiskFullError, DamageError) as error:
+                except (
+                    LinkFailed,
+                    LinkClosed,
+                    ProtocolViolation,
+                    SnapshotRejectedError,
+                    DiskFullError,
+                    DamageError,
+                ) as error:
                     self.log("snapshot.transfer.failed", member=member, error=error)
                     await trio.sleep(RETRY_S)
         finally:
@@ -159,7 +166,7 @@ class Snapshotter:
         try:
             await file.is_made.wait()
             if file.failure is not None:
-                raise NotTakenError(str(file.failure))
+                raise SnapshotRejectedError(str(file.failure))
             source.path = file.path
             link = await self.links.open_snapshot_link(member)
             try:
@@ -181,7 +188,7 @@ class Snapshotter:
         self.log("snapshot.transfer.started", member=member, index=file.index, bytes=file.size_bytes)
         head = SnapshotHead(self.node.member_id, member, term, file.index, file.log_term, file.size_bytes)
         link.send(encode_snapshot_frame(head))
-        outcome: SnapshotResult | CoordError = NotTakenError("the transfer ended without a result")
+        outcome: SnapshotResult | CoordError = SnapshotRejectedError("the transfer ended without a result")
 
         async with trio.open_nursery() as nursery:
 
@@ -197,7 +204,7 @@ class Snapshotter:
             nursery.start_soon(listen)
             offset = 0
             while offset < file.size_bytes and link.closed is None:
-                data = await work(self.worker, partial(source.read, offset))
+                data = await run_on_worker(self.worker, partial(source.read, offset))
                 await self._wait_turn(len(data))
                 link.send(encode_snapshot_frame(SnapshotChunk(offset, data)))
                 offset += len(data)
@@ -205,7 +212,7 @@ class Snapshotter:
         if isinstance(outcome, CoordError):
             raise outcome
         if outcome.refusal:
-            raise NotTakenError(f"the member did not take it: {outcome.refusal}")
+            raise SnapshotRejectedError(f"the member did not take it: {outcome.refusal}")
         took_ms = round((self.clock() - began) * 1000, 1)
         self.log("snapshot.transfer.finished", member=member, index=file.index, bytes=file.size_bytes, ms=took_ms)
 
@@ -233,10 +240,10 @@ class Snapshotter:
         job = self.store.snapshot_job(self.directory)
         self.log("snapshot.file.started")
         try:
-            await work(self.worker, job.run)
+            await run_on_worker(self.worker, job.run)
             # S6: index and term come from the file, and were read inside the transaction that it was copied from.
             file.index, file.log_term, file.path = job.index, job.term, job.path
-            file.size_bytes = await work(self.worker, partial(_size, self.disk, job.path))
+            file.size_bytes = await run_on_worker(self.worker, partial(_size, self.disk, job.path))
         except (DiskFullError, DamageError) as error:
             file.failure = error
             self.log("snapshot.file.failed", error=error)

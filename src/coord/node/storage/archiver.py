@@ -13,11 +13,11 @@ from typing import Final
 from attrs import define, evolve, field, frozen
 
 from coord.errors import NodeError
-from coord.limits import ARCHIVE_INTERVAL_S, ARCHIVE_PENDING_BYTES_MAX, ARCHIVE_STRETCH_BYTES
+from coord.limits import ARCHIVE_CHUNK_BYTES, ARCHIVE_INTERVAL_S, ARCHIVE_PENDING_BYTES_MAX
 from coord.mvcc.machine import StateMachine
 from coord.node.ports import Log, Worker
 from coord.raft.types import Entry
-from coord.wal.archive.file import Link, Origin, Stretch, link
+from coord.wal.archive.file import EntryChunk, Fingerprint, Origin, fingerprint
 from coord.wal.archive.writer import ArchiveWriter, find_end
 
 _RETRY_S: Final = 5.0
@@ -32,7 +32,7 @@ _GAP_TOLD_S: Final = 86_400.0
 class _Collected:
     """Entries that wait to be written. The time of the stretch is set when that happens."""
 
-    stretch: Stretch
+    stretch: EntryChunk
     size_bytes: int
 
     def after(self, index: int, term: int) -> _Collected | None:
@@ -44,7 +44,7 @@ class _Collected:
         old = sum(1 for entry in entries if entry[0] <= index and entry[1] <= term)
         if old == len(entries):
             return None
-        return evolve(self, stretch=evolve(self.stretch, before=link(entries[old - 1]), entries=entries[old:]))
+        return evolve(self, stretch=evolve(self.stretch, before=fingerprint(entries[old - 1]), entries=entries[old:]))
 
 
 @define(eq=False)
@@ -68,8 +68,8 @@ class Archiver:
     missing: int = 0
     """How many entries this member could not archive since its start."""
     _next_index: int = 1
-    _before: Link = (0, 0)
-    """The link to the entry before the current stretch."""
+    _before: Fingerprint = (0, 0)
+    """The fingerprint to the entry before the current stretch."""
     _revision: int = 0
     """The revision after the last entry that was collected, or 0 for entries from before the start."""
     _first_index: int = 1
@@ -112,7 +112,7 @@ class Archiver:
         self._close()
         self._pending_bytes_max += self._pending_bytes
 
-    def take(self, entry: Entry) -> None:
+    def append(self, entry: Entry) -> None:
         """Take an entry that was just applied."""
         if entry[0] != self._next_index:
             self._skip(entry[0])
@@ -123,7 +123,7 @@ class Archiver:
         self._next_index += 1
         self._open.append(entry)
         self._open_bytes += len(entry[2]) + _ENTRY_OVERHEAD_BYTES
-        if self._open_bytes >= ARCHIVE_STRETCH_BYTES:
+        if self._open_bytes >= ARCHIVE_CHUNK_BYTES:
             self._close()
 
     def _skip(self, index: int) -> None:
@@ -173,9 +173,9 @@ class Archiver:
         entries, size_bytes = self._open, self._open_bytes
         if entries:
             self._open, self._open_bytes = [], 0
-            self._waiting.append(_Collected(Stretch(0, self._revision, self._before, entries), size_bytes))
+            self._waiting.append(_Collected(EntryChunk(0, self._revision, self._before, entries), size_bytes))
             self._pending_bytes += size_bytes
-            self._before = link(entries[-1])
+            self._before = fingerprint(entries[-1])
 
     def _look(self) -> None:
         """Find out where the archive ends."""

@@ -13,7 +13,7 @@ from attrs import define, field
 from coord.codec import encode
 from coord.limits import (
     COMPACTION_FLUSH_RECORDS,
-    COMPACTION_REST_S_MAX,
+    COMPACTION_PAUSE_S_MAX,
     COMPACTION_SHARE,
     COMPACTION_SHARE_BEHIND,
     COMPACTION_TURN_S,
@@ -153,7 +153,7 @@ class Compactor:
     def _rest(self, took_s: float) -> None:
         """Leave the others their share of the time. A rest is bounded, so compaction ends even on the slowest disk."""
         share = COMPACTION_SHARE_BEHIND if self._next else COMPACTION_SHARE
-        rest_s = min(took_s * (1 / share - 1), COMPACTION_REST_S_MAX)
+        rest_s = min(took_s * (1 / share - 1), COMPACTION_PAUSE_S_MAX)
         self._goes_on_at = self.clock() + rest_s
 
     def _remove(self, positions: Sequence[Position]) -> None:

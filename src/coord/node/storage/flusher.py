@@ -28,7 +28,7 @@ _SLOW_S = 0.5
 
 
 @define
-class StoreKeeper:
+class Flusher:
     """Owns flushes and syncs. `release_wal(index)` lets the log writer drop segments."""
 
     store: StorePort

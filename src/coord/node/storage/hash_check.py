@@ -14,14 +14,14 @@ from typing import Final
 from attrs import define, evolve, field, frozen
 
 from coord.codec import encode
-from coord.limits import STATE_CHECK_INTERVAL_S_DEFAULT, STATE_HASH_SHARE, STATE_HASH_SLICE_RECORDS
+from coord.limits import HASH_CHECK_INTERVAL_S_DEFAULT, STATE_HASH_SHARE, STATE_HASH_SLICE_RECORDS
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.state_hash import PARTS, StateCopy, digest_steps, hash_users
 from coord.node.ports import Log
-from coord.protocol.entries import Mark, encode_entry, encode_mark
+from coord.protocol.entries import HashRequest, encode_entry, encode_hash_request
 from coord.protocol.features import USERS
 from coord.protocol.ops import AlarmAction, EntryKind
-from coord.protocol.peer.messages import StateReport
+from coord.protocol.peer.messages import HashReport
 from coord.types import AlarmType
 
 _CORRUPT: Final = int(AlarmType.CORRUPT)
@@ -76,14 +76,14 @@ class StateHasher:
     machine: StateMachine
     clock: Callable[[], float]
     wake: Callable[[], None]
-    report: Callable[[Mark, int, list[int]], None]
+    report: Callable[[HashRequest, int, list[int]], None]
     """Takes the hashes of the state at an index. There are none if that state is gone."""
     _steps: Generator[None, None, list[int]] | None = None
     _tell: Callable[[list[int]], None] = field(init=False)
     _compact_revision: int = 0
     _goes_on_at: float = 0.0
 
-    def begin(self, mark: Mark) -> None:
+    def begin(self, mark: HashRequest) -> None:
         """Start to hash the current state, which is the state at the mark."""
         machine = self.machine
         self._tell = partial(self.report, mark, machine.applied_index)
@@ -126,7 +126,7 @@ class StateHasher:
 
 
 @define
-class StateCheck:
+class HashCheck:
     """Starts checks on the leader, regularly and when a member has come back. Every member hashes with `hasher`."""
 
     machine: StateMachine
@@ -134,18 +134,18 @@ class StateCheck:
     wake: Callable[[], None]
     log: Log
     propose: Callable[[bytes], bool]
-    own_mark: Callable[[], Mark]
+    own_request: Callable[[], HashRequest]
     """Returns a mark that names this process."""
     is_leading: Callable[[], bool]
     is_current: Callable[[], bool]
     """Tells whether the last applied entry is of the current term. If not, nobody waits for hashes of that state."""
-    reaches: Callable[[Mark], bool]
+    reaches: Callable[[HashRequest], bool]
     """Tells whether there is a link to exactly the process that a mark names."""
-    send: Callable[[Sequence[StateReport]], None]
+    send: Callable[[Sequence[HashReport]], None]
     is_linked: Callable[[int], bool]
     has_caught_up: Callable[[int], bool]
     """Tells a leader whether another member has almost everything that is committed."""
-    interval_s: float = STATE_CHECK_INTERVAL_S_DEFAULT
+    interval_s: float = HASH_CHECK_INTERVAL_S_DEFAULT
     """The time between regular checks. With 0 there are none."""
     hasher: StateHasher = field(init=False)
     _asked: list[Callable[[Comparison], None]] = field(factory=list)
@@ -157,7 +157,7 @@ class StateCheck:
     _tries: int = 0
     _ends_at: float = 0.0
     """When the time of the others is up. It begins when this member has reported."""
-    _reports: dict[int, StateReport] = field(factory=dict)
+    _reports: dict[int, HashReport] = field(factory=dict)
     _lives: dict[int, tuple[int, int]] = field(factory=dict)
     _returned: dict[int, float] = field(factory=dict)
     """Members that run in a new process, and since when. No check has begun since they caught up."""
@@ -185,36 +185,36 @@ class StateCheck:
         """Start what is due, and end what has had its time. Call it about once a second."""
         self._was_corrupt |= self.machine.is_corrupt
         if not self.is_leading():
-            self.unlead()
+            self.on_stepping_down()
         elif self._is_under_way:
             self._judge()
         elif self._asked or self._waiting or self._is_due():
             self._tries = 0
             self._begin()
 
-    def introduced(self, member: int, incarnation: int, boot: int) -> None:
+    def on_hello(self, member: int, incarnation: int, boot: int) -> None:
         """Learn from a hello which process a member runs in."""
         if self._lives.get(member) != (incarnation, boot):
             self._lives[member] = (incarnation, boot)
             self._returned[member] = self.clock()
 
-    def marked(self, mark: Mark) -> None:
+    def on_request(self, mark: HashRequest) -> None:
         """Learn that a mark was applied just now."""
         self._last_at = now = self.clock()
-        if mark == self.own_mark():
+        if mark == self.own_request():
             self.hasher.begin(mark)
         elif self.is_current():
             self._returned = {member: at for member, at in self._returned.items() if now - at < SETTLED_S}
             self._was_corrupt = False
             self.hasher.begin(mark)
 
-    def take(self, report: StateReport) -> None:
+    def on_report(self, report: HashReport) -> None:
         """Take a member's report."""
         if self._is_under_way:
             self._reports[report.sender] = report
             self._judge()
 
-    def unlead(self) -> None:
+    def on_stepping_down(self) -> None:
         """End the check, because this member does not lead."""
         self._is_under_way = False
         if self._asked or self._waiting:
@@ -239,7 +239,7 @@ class StateCheck:
     def _begin(self) -> None:
         """Propose a mark. If there is no room for it now, the next `check` tries again."""
         now = self.clock()
-        self._is_under_way = self.propose(encode_mark(self.own_mark()))
+        self._is_under_way = self.propose(encode_hash_request(self.own_request()))
         if self._is_under_way:
             self._waiting += self._asked
             self._asked = []
@@ -252,19 +252,19 @@ class StateCheck:
                 if member in self.machine.members and not self._has_returned(member, now)
             }
 
-    def _report(self, mark: Mark, index: int, hashes: list[int]) -> None:
-        own = self.own_mark()
-        report = StateReport(own.member, mark.member, index, hashes)
+    def _report(self, mark: HashRequest, index: int, hashes: list[int]) -> None:
+        own = self.own_request()
+        report = HashReport(own.member, mark.member, index, hashes)
         if mark == own:
             now = self.clock()
             self._ends_at = now + PATIENCE_S + 2 * (now - self._began_at)
-            self.take(report)
+            self.on_report(report)
         elif self.reaches(mark):
             self.send([report])
 
     def _judge(self) -> None:
         """End the check if all members that can report have done so, or if their time is up."""
-        own = self._reports.get(self.own_mark().member)
+        own = self._reports.get(self.own_request().member)
         if own is None:
             return
         members = self.machine.members

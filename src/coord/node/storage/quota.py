@@ -30,7 +30,7 @@ SILENT_S = 3 * SPACE_REPORT_INTERVAL_S
 
 
 @define
-class SpaceWatch:
+class QuotaMonitor:
     """Compares the store's size with the quota. If `quota_bytes` is not positive, only the size of the map is a bound.
 
     `clock` is in seconds. `send` takes messages for other members, which may be lost.
@@ -81,7 +81,7 @@ class SpaceWatch:
             return True
         return self.in_use_bytes + self.store.overlay_bytes + growth_bytes <= self.quota_bytes
 
-    def refused(self) -> bool:
+    def on_refusal(self) -> bool:
         """Learn that a write is refused for lack of space, and look at the sizes at once. Return False."""
         if self.is_raised() or self._pending:
             return False
@@ -105,12 +105,12 @@ class SpaceWatch:
         if report.is_full and self._is_dispensable() and self.hand_over():
             self.log("raft.leader.full")
 
-    def take(self, report: SpaceReport) -> None:
+    def on_report(self, report: SpaceReport) -> None:
         """Take another member's report. A leader acts on it at its next `check`."""
         self._reports[report.sender] = (self.clock(), report)
         self._count_room()
 
-    def lead(self) -> None:
+    def on_leading(self) -> None:
         """Begin to act on reports. Reports from an earlier leadership no longer count, except of full disks."""
         self._led_since = self.clock()
         self._reports = {member: found for member, found in self._reports.items() if found[1].is_full}

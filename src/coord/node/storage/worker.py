@@ -39,7 +39,7 @@ def ignore(_: BaseException | None) -> None:
     """Ignore how a job ended. This is for jobs that clean up: the next start removes what they leave."""
 
 
-async def work(worker: Worker, job: Callable[[], T]) -> T:
+async def run_on_worker(worker: Worker, job: Callable[[], T]) -> T:
     """Run `job` on a worker. Return what it returns, or raise what it raises.
 
     If this call is cancelled, the job still runs. To undo it, submit another job after it.

@@ -32,10 +32,10 @@ from coord.node.writes.forwarder import Forwarder
 from coord.node.writes.waiters import Waiter, Waiters, Waiting
 from coord.protocol.bodies import is_run, writes_of
 from coord.protocol.check import check_write
-from coord.protocol.entries import NOTHING, Frame, Settling
+from coord.protocol.entries import NOTHING, Frame, Resolutions
 from coord.protocol.features import IMPORTS, USERS, Feature
 from coord.protocol.id_run import IdRun, Ids
-from coord.protocol.ops import AUTH_CHANGES, IMPORTING, Op, Settled
+from coord.protocol.ops import AUTH_CHANGES, IMPORTING, Op, Resolved
 from coord.protocol.peer.messages import PeerMessage, Propose, Proposed, RaftMessage
 from coord.raft.core import Raft, Ready
 from coord.raft.types import Entry, HardState
@@ -297,7 +297,7 @@ class Consensus:
 
     def _judge(
         self, sink: Sink, ids: Ids, decoded: list[Any], size: int
-    ) -> tuple[Settling | None, dict[int, Copied] | None]:
+    ) -> tuple[Resolutions | None, dict[int, Copied] | None]:
         """Return what is settled for a frame, and what its writes copy. If none can be proposed, answer them."""
         refusal = self._refusal(size)
         if refusal is not None:
@@ -305,7 +305,7 @@ class Consensus:
             self.outbox.refuse(sink, ids, refusal)
             return None, None
         settled, copied = self._settle(decoded, len(ids), size)
-        if len(settled) == len(ids) and all(what[0] == Settled.REFUSED for what in settled.values()):
+        if len(settled) == len(ids) and all(what[0] == Resolved.REFUSED for what in settled.values()):
             # No entry is needed: what the check refuses once, it refuses always.
             for position, (request_id, _) in enumerate(ids):
                 self.outbox.reply(sink, reply_error(request_id, 0, ApiError.from_wire(settled[position][1])))
@@ -320,7 +320,7 @@ class Consensus:
             return errors.too_many_requests()
         return None
 
-    def _settle(self, decoded: list[Any], count: int, size: int) -> tuple[Settling, dict[int, Copied] | None]:
+    def _settle(self, decoded: list[Any], count: int, size: int) -> tuple[Resolutions, dict[int, Copied] | None]:
         """Check each of `count` writes, and settle what depends on this node, by position (S15).
 
         S16: without space, only writes that grow the store are refused. Deletes in the same frame go on.
@@ -346,12 +346,12 @@ class Consensus:
                     has_space = self.has_space(size + 256 * count)
                 error = None if has_space else errors.no_space()
             if error is not None:
-                settled[position] = (Settled.REFUSED, error.to_wire())
+                settled[position] = (Resolved.REFUSED, error.to_wire())
             elif write[1] == Op.LEASE_GRANT:
                 arguments = write[3]
                 lease = arguments[1] if len(arguments) > 1 else 0
                 ttl_s = max(arguments[0], self.settings.lease_ttl_s_min)
-                settled[position] = (Settled.LEASE, lease or self.new_lease_id(), ttl_s)
+                settled[position] = (Resolved.LEASE, lease or self.new_lease_id(), ttl_s)
             elif write[1] in AUTH_CHANGES and (what := self.resolve_auth_change(write[1], write[3])) is not None:
                 settled[position] = what
         return settled, self._copies.judge(decoded, settled) if has_space and not is_run(decoded) else None

@@ -17,8 +17,8 @@ from coord.codec import decode_trusted, encode
 from coord.errors import ResourceExhausted
 from coord.limits import ENTRY_COPIED_BYTES_MAX, MIB
 from coord.node.writes.waiters import Waiter
-from coord.protocol.entries import Settling
-from coord.protocol.ops import Op, Settled
+from coord.protocol.entries import Resolutions
+from coord.protocol.ops import Op, Resolved
 
 _PUT: Final = int(Op.PUT)
 _TXN: Final = int(Op.TXN)
@@ -63,9 +63,9 @@ class Copies:
                 self._pending_bytes = sum(waiter.copied_bytes for waiter in self.pending())
             size_bytes = sum(map(self._size, keys))
             if size_bytes > ENTRY_COPIED_BYTES_MAX:
-                settled[position] = (Settled.REFUSED, _TOO_MUCH.to_wire())
+                settled[position] = (Resolved.REFUSED, _TOO_MUCH.to_wire())
             elif not self.has_space(self._pending_bytes + size_bytes):
-                settled[position] = (Settled.REFUSED, errors.no_space().to_wire())
+                settled[position] = (Resolved.REFUSED, errors.no_space().to_wire())
             else:
                 self._pending_bytes += size_bytes
                 copied[position] = Copied(size_bytes, len(keys) * self.max_request_bytes)
@@ -96,8 +96,8 @@ def _part(whole: Waiter, begin: int, end: int, size_bytes: int, worst_bytes: int
     frame = whole.frame
     if end - begin < len(whole.ids):
         body = encode(frame.decoded[begin:end])
-        settled: Settling = {at - begin: frame.settled[at] for at in range(begin, end) if at in frame.settled}
-        frame = frame._replace(settled=settled, body=body, decoded=decode_trusted(body))
+        settled: Resolutions = {at - begin: frame.resolved[at] for at in range(begin, end) if at in frame.resolved}
+        frame = frame._replace(resolved=settled, body=body, decoded=decode_trusted(body))
     return Waiter(0, whole.sink, list(whole.ids)[begin:end], frame, whole.address, size_bytes, worst_bytes)
 
 

@@ -21,16 +21,16 @@ from coord.protocol.peer.messages import (
     BackupClaim,
     Call,
     CallReply,
-    CampaignNow,
+    HashReport,
     Heartbeat,
     HeartbeatReply,
     PeerMessage,
     Propose,
     Proposed,
-    ReadReply,
-    ReadRequest,
+    ReadIndexReply,
+    ReadIndexRequest,
     SpaceReport,
-    StateReport,
+    TimeoutNow,
     VoteReply,
     VoteRequest,
 )
@@ -71,9 +71,9 @@ _PLAIN: Final[dict[PeerKind, tuple[type[Any], tuple[Field, ...]]]] = {
         HeartbeatReply,
         (_KIND, Field("term", UINT), Field("round", UINT), Field("is_watched", BOOL)),
     ),
-    PeerKind.READ_REQUEST: (ReadRequest, (_KIND, Field("term", UINT), Field("round", UINT))),
-    PeerKind.READ_REPLY: (ReadReply, (_KIND, Field("term", UINT), Field("round", UINT), Field("index", UINT))),
-    PeerKind.CAMPAIGN_NOW: (CampaignNow, (_KIND, Field("term", UINT))),
+    PeerKind.READ_REQUEST: (ReadIndexRequest, (_KIND, Field("term", UINT), Field("round", UINT))),
+    PeerKind.READ_REPLY: (ReadIndexReply, (_KIND, Field("term", UINT), Field("round", UINT), Field("index", UINT))),
+    PeerKind.CAMPAIGN_NOW: (TimeoutNow, (_KIND, Field("term", UINT))),
     PeerKind.SPACE_REPORT: (
         SpaceReport,
         (_KIND, Field("in_use_bytes", UINT), Field("quota_bytes", UINT), Field("is_full", BOOL)),
@@ -192,7 +192,7 @@ def _encode_call_reply(message: CallReply, parts: list[bytes]) -> None:
     parts.append(encode([int(PeerKind.CALL_REPLY), message.id, message.is_unhandled, message.result, error]))
 
 
-def _encode_state_report(message: StateReport, parts: list[bytes]) -> None:
+def _encode_state_report(message: HashReport, parts: list[bytes]) -> None:
     parts.append(encode([int(PeerKind.STATE_REPORT), message.index, message.hashes]))
 
 
@@ -264,10 +264,10 @@ def _decode_call_reply(item: list[Any], sender: int, to: int) -> CallReply:
     return CallReply(sender, to, call_id, result, error, is_unhandled)
 
 
-def _decode_state_report(item: list[Any], sender: int, to: int) -> StateReport:
+def _decode_state_report(item: list[Any], sender: int, to: int) -> HashReport:
     _, index, hashes = read_fields("state-report", item, _STATE_REPORT)
     _check_all("state-report's hashes", hashes, int)
-    return StateReport(sender, to, index, hashes)
+    return HashReport(sender, to, index, hashes)
 
 
 def _check_all(what: str, items: list[Any], kind: type[Any]) -> None:
@@ -286,7 +286,7 @@ _ENCODERS: Final[dict[type[Any], Callable[[Any, list[bytes]], None]]] = {
     Proposed: _encode_proposed,
     Call: _encode_call,
     CallReply: _encode_call_reply,
-    StateReport: _encode_state_report,
+    HashReport: _encode_state_report,
 }
 _DECODERS: Final[dict[int, Callable[[list[Any], int, int], PeerMessage]]] = {
     int(kind): _decode_plain(kind, make, fields) for kind, (make, fields) in _PLAIN.items()

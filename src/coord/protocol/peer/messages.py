@@ -105,7 +105,7 @@ class HeartbeatReply:
 
 
 @frozen
-class ReadRequest:
+class ReadIndexRequest:
     """A follower asks for a current index for its reads. `round` is unique over all its boots (S8)."""
 
     sender: int
@@ -115,7 +115,7 @@ class ReadRequest:
 
 
 @frozen
-class ReadReply:
+class ReadIndexReply:
     """Round `round` is confirmed at `index`.
 
     With index 0, this member cannot confirm it, and the follower asks again.
@@ -129,7 +129,7 @@ class ReadReply:
 
 
 @frozen
-class CampaignNow:
+class TimeoutNow:
     """The leader tells a voter to campaign at once (thesis §3.10, TimeoutNow)."""
 
     sender: int
@@ -158,9 +158,9 @@ RaftMessage = (
     | AppendReply
     | Heartbeat
     | HeartbeatReply
-    | ReadRequest
-    | ReadReply
-    | CampaignNow
+    | ReadIndexRequest
+    | ReadIndexReply
+    | TimeoutNow
     | SnapshotReceived
 )
 
@@ -237,7 +237,7 @@ class SpaceReport:
 
 
 @frozen
-class StateReport:
+class HashReport:
     """Hashes of the sender's state after entry `index`, in the order of `coord.mvcc.state_hash.PARTS`.
 
     They are missing if a compaction or a snapshot came in between. The report goes only to the process that asked for
@@ -259,4 +259,4 @@ class BackupClaim:
     is_under_way: bool
 
 
-PeerMessage = RaftMessage | Propose | Proposed | Call | CallReply | SpaceReport | StateReport | BackupClaim
+PeerMessage = RaftMessage | Propose | Proposed | Call | CallReply | SpaceReport | HashReport | BackupClaim

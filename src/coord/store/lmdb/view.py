@@ -22,7 +22,7 @@ from coord.disk import Disk
 from coord.errors import DiskError, DiskFullError, NodeError
 from coord.limits import KIB, MIB
 from coord.store.engine import Pair
-from coord.store.large_files import copy_in_pieces, free_in_pieces
+from coord.store.large_files import copy_gradually, free_gradually
 from coord.store.layout import APPLIED_KEY, CONTENT, DATABASES, OWN, unpack_applied
 from coord.store.lmdb.env import open_databases, translated
 
@@ -117,7 +117,7 @@ class LmdbView:
         file = self._disk.create(self._copy_path)
         try:
             copy = partial(self._env.copyfd, compact=True, txn=self._txn)
-            copy_in_pieces(copy, file, lambda: self._failure is None)
+            copy_gradually(copy, file, lambda: self._failure is None)
             size = file.size()
         finally:
             file.close()
@@ -141,5 +141,5 @@ class LmdbView:
         """Free the space of the copy, if there is one. Call it after `end`. It takes a while."""
         if self._mover is not None:
             with suppress(DiskError):
-                free_in_pieces(self._disk.open(self._copy_path))
+                free_gradually(self._disk.open(self._copy_path))
             self._copy_path.unlink(missing_ok=True)

@@ -22,19 +22,19 @@ from coord.mvcc.machine import StateMachine
 from coord.protocol.entries import Member, decode_entry, read_writes
 from coord.protocol.ops import EntryKind
 from coord.raft.types import Entry
-from coord.store.data_directory import ANEW, LOCK_NAME, LOG_NAME, STORE_NAME, Identity, read_data_directory
+from coord.store.data_directory import LOCK_NAME, LOG_NAME, REJOIN_REMEDY, STORE_NAME, Identity, read_data_directory
 from coord.store.engine import Pair
 from coord.store.layout import DATABASES, OWN, RECORDS, REMEDY, seal_value, stored_records
 from coord.store.lmdb.engine import DATA_FILE, STAGED_FILE, LmdbEngine, switch_files
 from coord.store.lmdb.env import map_bytes_allowed, translated
-from coord.store.peer_history import Past
+from coord.store.peer_history import PeerHistory
 from coord.store.port import REVISION_MAX
 from coord.store.reserve import Reserve
 from coord.store.store import Store
 from coord.wal.recovery import Recovery, read_log
 from coord.wal.segment import REMEDY as LOG_REMEDY
 
-_OF_MAJORITIES: Final = (f": {ANEW}", f"; {REMEDY}", f". {LOG_REMEDY}")
+_OF_MAJORITIES: Final = (f": {REJOIN_REMEDY}", f"; {REMEDY}", f". {LOG_REMEDY}")
 """How errors end that say what to do while the others have a majority."""
 _REMEDY: Final = ": take the directory of another member, or restore a backup"
 
@@ -89,7 +89,7 @@ class Survivor:
 
     path: Path
     identity: Identity
-    past: Past
+    history: PeerHistory
     log: Recovery
     engine: ReadOnlyEngine
     store: Store

@@ -17,8 +17,8 @@ from coord.protocol.entries import Membership
 from coord.raft.types import HardState
 from coord.store.data_directory import LOG_NAME
 from coord.store.offline.reader import Survivor
-from coord.store.offline.restore import Renewal, give_to_owner
-from coord.store.snapshot.file import hand_over
+from coord.store.offline.restore import NewClusterWriter, chown_to_owner
+from coord.store.snapshot.file import copy_pairs
 from coord.wal.batch import SnapshotMark
 from coord.wal.recovery import recover as recover_log
 
@@ -34,7 +34,7 @@ def check_recoverable(survivor: Survivor) -> None:
         raise DataDirError(f"{survivor.path} is of a member that its cluster has removed: take that of another member")
 
 
-def make_lone(disk: Disk, survivor: Survivor, random64: Callable[[], int]) -> list[str]:
+def force_new_cluster(disk: Disk, survivor: Survivor, random64: Callable[[], int]) -> list[str]:
     """Make the survivor the only voter of a new cluster. All is durable on return. This blocks.
 
     The other members stay in the list, and join with empty data directories. `random64` returns random numbers from 1
@@ -46,8 +46,8 @@ def make_lone(disk: Disk, survivor: Survivor, random64: Callable[[], int]) -> li
     index, term = survivor.applied
     stage = survivor.engine.stage()
     try:
-        renewal = Renewal.begin(stage, random64)
-        hand_over(survivor, renewal)
+        renewal = NewClusterWriter.begin(stage, random64)
+        copy_pairs(survivor, renewal)
         index = renewal.finish(_membership(survivor), index, term)
     finally:
         stage.close()
@@ -58,7 +58,7 @@ def make_lone(disk: Disk, survivor: Survivor, random64: Callable[[], int]) -> li
         if (spare := wal.prepare_job()) is not None:
             spare.run()
         # The next step may put the spare file to use. From then on, the node must be able to read everything.
-        give_to_owner(survivor.path)
+        chown_to_owner(survivor.path)
         state = HardState(log.hard_state.term, log.hard_state.vote, index)
         wal.plan((), state, SnapshotMark(index, term, b"")).run()
     finally:

@@ -23,18 +23,18 @@ from coord.protocol.bodies import check_body, writes_of
 from coord.protocol.entries import NOTHING, Frame, proposed_at_ms
 from coord.protocol.ops import EntryKind
 from coord.store.lmdb.engine import open_engine
-from coord.store.snapshot.contents import Counter
+from coord.store.snapshot.contents import ContentsCollector
 from coord.store.snapshot.file import Read, scan_snapshot
 from coord.store.store import Store, open_store
-from coord.wal.archive.file import Stretch
+from coord.wal.archive.file import EntryChunk
 from coord.wal.archive.reader import ArchiveReader
 
-Show = Callable[[int], object]
+ReportProgress = Callable[[int], object]
 """Takes the time of what was applied last."""
 
 
 @frozen
-class Moment:
+class RestorePoint:
     """When to stop: behind the last entry up to a time, or at a revision. Without both, at the end of the archive."""
 
     time_ms: int = 0
@@ -45,7 +45,7 @@ class Moment:
 
 
 @frozen
-class Reached:
+class ReplayResult:
     """The state that a replay has made. `time_ms` is that of its last change, or 0 if the backup had all."""
 
     file: Path
@@ -63,8 +63,14 @@ def time_text(time_ms: int) -> str:
 
 
 def replay(
-    disk: Disk, read: Read, name: str, archive: Path, moment: Moment, work: Path, show: Show = lambda time_ms: None
-) -> Reached:
+    disk: Disk,
+    read: Read,
+    name: str,
+    archive: Path,
+    moment: RestorePoint,
+    work: Path,
+    show: ReportProgress = lambda time_ms: None,
+) -> ReplayResult:
     """Make a snapshot of a later moment in the new directory `work`, which the caller removes. This blocks.
 
     `read` returns the backup, and `name` is for errors. `show` is told now and then how far the replay is. Raises
@@ -74,7 +80,7 @@ def replay(
     try:
         stage = engine.stage()
         try:
-            counter = Counter(name, stage)
+            counter = ContentsCollector(name, stage)
             head = scan_snapshot(read, name, counter)
             meta = counter.result(head).meta
             stage.finish(head.index, head.term)
@@ -95,7 +101,7 @@ def replay(
     finally:
         store.close()
     shutil.rmtree(work / "store")
-    return Reached(job.path, machine.revision, run.time_ms, run.archive.damage, run.is_within_import)
+    return ReplayResult(job.path, machine.revision, run.time_ms, run.archive.damage, run.is_within_import)
 
 
 @define
@@ -104,8 +110,8 @@ class _Replay:
     store: Store
     archive: ArchiveReader
     name: str
-    moment: Moment
-    show: Show
+    moment: RestorePoint
+    show: ReportProgress
     time_ms: int = 0
     """The time of the last entry that was applied and has one."""
     is_within_import: bool = False
@@ -122,7 +128,7 @@ class _Replay:
             )
         if not self._has_arrived() and not self._apply_all():
             self._check_end()
-        if moment != Moment():
+        if moment != RestorePoint():
             # The new cluster would write the rest of an import, which is from after the moment.
             self.is_within_import |= machine.imports.abandon()
         self._flush()
@@ -181,7 +187,7 @@ class _Replay:
             job.run()
             store.flushed(job)
 
-    def _check(self, stretch: Stretch) -> None:
+    def _check(self, stretch: EntryChunk) -> None:
         if stretch.revision and stretch.revision != self.machine.revision:
             raise DamageError(
                 f"{self.name} and the archive in {self.archive.directory} do not fit: entry {stretch.last_index} made "
@@ -216,13 +222,13 @@ class _Replay:
                 f"the archive in {archive.directory} lacks the entries {missing} to {later - 1} of the log{damage}. "
                 f"{possible}; or add the files of other members, or take a later backup"
             )
-        if moment != Moment():
+        if moment != RestorePoint():
             raise NodeError(
                 f"the archive in {archive.directory} ends before {moment}{damage}. {possible}; or add later files"
             )
 
 
-def _time_of(entry: Decoded, stretch: Stretch, unknown_ms: int) -> int:
+def _time_of(entry: Decoded, stretch: EntryChunk, unknown_ms: int) -> int:
     """Return when an entry was proposed, or 0 for one that changes no key.
 
     `unknown_ms` stands for the time that an older release did not write.
@@ -259,6 +265,6 @@ def _parts_of(frame: Frame) -> Sequence[Frame]:
     except ApiError:
         return [frame]  # nothing of it is applied
     return [
-        frame._replace(settled={0: frame.settled[place]} if place in frame.settled else NOTHING, decoded=[write])
+        frame._replace(resolved={0: frame.resolved[place]} if place in frame.resolved else NOTHING, decoded=[write])
         for place, write in enumerate(writes_of(frame.decoded))
     ]

@@ -27,18 +27,18 @@ from coord.store.data_directory import (
     IDENTITY_NAME,
     LOCK_NAME,
     LOG_NAME,
-    OF_FILE_SYSTEM,
+    LOST_AND_FOUND,
     RESTORED_PART,
     STORE_NAME,
     DataDirectory,
-    Life,
+    JoinMode,
     open_data_directory,
 )
 from coord.store.engine import Stage
 from coord.store.layout import CHECKSUM_BYTES, seal_value
 from coord.store.lmdb.engine import open_engine
 from coord.store.offline.unfinished_imports import UnfinishedImports
-from coord.store.snapshot.contents import Contents, Counter
+from coord.store.snapshot.contents import Contents, ContentsCollector
 from coord.store.snapshot.file import Read, scan_snapshot
 from coord.wal.batch import SnapshotMark
 from coord.wal.recovery import recover
@@ -52,7 +52,7 @@ _MADE: Final = frozenset((RESTORED_PART, LOCK_NAME, LOG_NAME, STORE_NAME))
 
 
 @frozen
-class Founders:
+class NewCluster:
     """The new cluster: the member whose directory is made, and those that join it with empty ones.
 
     `jump` is what its revision is ahead of the backup's.
@@ -70,7 +70,7 @@ class Founders:
 
 
 @define
-class Renewal:
+class NewClusterWriter:
     """Passes pairs to a new store, as those of a new cluster. Tables that it does not know stay.
 
     `chance` is a random number, from which the id of the new cluster follows. `token_key` signs its logins.
@@ -83,12 +83,12 @@ class Renewal:
     imports: UnfinishedImports = field(factory=UnfinishedImports)
 
     @classmethod
-    def begin(cls, stage: Stage, random64: Callable[[], int], jump: int = JUMP) -> Renewal:
+    def begin(cls, stage: Stage, random64: Callable[[], int], jump: int = JUMP) -> NewClusterWriter:
         """Return one that has drawn its random numbers."""
         return cls(stage, random64(), b"".join(random64().to_bytes(8, "big") for _ in range(4)), jump)
 
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """See `Taker`."""
+        """See `PairConsumer`."""
         if name in _LEFT_OUT:
             return
         if name == Table.META:
@@ -116,7 +116,9 @@ class Renewal:
         self.stage.put(name, [key for key, _ in rows], [seal_value(key, value) for key, value in rows])
 
 
-def restore(disk: Disk, read: Read, name: str, path: Path, founders: Founders, random64: Callable[[], int]) -> Contents:
+def restore(
+    disk: Disk, read: Read, name: str, path: Path, founders: NewCluster, random64: Callable[[], int]
+) -> Contents:
     """Make the data directory `path` from a snapshot. This blocks.
 
     `random64` returns random numbers from 1 to 2⁶⁴−1. Raises `DataDirError` if `path` is not free, and errors as
@@ -134,7 +136,7 @@ def restore(disk: Disk, read: Read, name: str, path: Path, founders: Founders, r
         directory = open_data_directory(disk, part, member=founders.own.id, token=founders.token, random64=random64)
         try:
             contents = _fill(disk, read, name, directory, founders, random64)
-            give_to_owner(path)
+            chown_to_owner(path)
             _move_up(disk, part, path)
         finally:
             directory.close()
@@ -151,7 +153,7 @@ def check_free(disk: Disk, path: Path) -> None:
     """Raise `DataDirError` if a restore cannot make the directory `path`."""
     if not disk.exists(path):
         return
-    names = set(disk.list(path)) - {OF_FILE_SYSTEM} if path.is_dir() else {path.name}
+    names = set(disk.list(path)) - {LOST_AND_FOUND} if path.is_dir() else {path.name}
     if names and not (RESTORED_PART in names and names <= _MADE):
         raise DataDirError(
             f"{path} is not empty, and a restore makes a new data directory: choose another --data-dir. To replace one "
@@ -183,14 +185,14 @@ def _move_up(disk: Disk, part: Path, path: Path) -> None:
 
 
 def _fill(
-    disk: Disk, read: Read, name: str, directory: DataDirectory, founders: Founders, random64: Callable[[], int]
+    disk: Disk, read: Read, name: str, directory: DataDirectory, founders: NewCluster, random64: Callable[[], int]
 ) -> Contents:
     engine = open_engine(disk, directory.store)
     try:
         stage = engine.stage()
         try:
-            renewal = Renewal.begin(stage, random64, founders.jump)
-            counter = Counter(name, renewal)
+            renewal = NewClusterWriter.begin(stage, random64, founders.jump)
+            counter = ContentsCollector(name, renewal)
             head = scan_snapshot(read, name, counter)
             contents = evolve(counter.result(head), notes=renewal.imports.notes)
             index = renewal.finish(founders.membership(directory.identity.incarnation), head.index, head.term)
@@ -205,15 +207,15 @@ def _fill(
         wal.plan((), HardState(head.term, 0, index), SnapshotMark(index, head.term, b"")).run()
     finally:
         wal.close()
-    directory.decide(Life.BOOTSTRAPPED)
+    directory.decide(JoinMode.BOOTSTRAPPED)
     directory.need(contents.meta.cluster_version)
     return contents
 
 
-def give_to_owner(path: Path) -> None:
+def chown_to_owner(path: Path) -> None:
     """Give all files in a directory to its owner. Root often works for another user."""
     owner = path.stat()
     if os.geteuid() == 0:
         for each in path.rglob("*"):
-            if OF_FILE_SYSTEM not in each.parts:
+            if LOST_AND_FOUND not in each.parts:
                 os.chown(each, owner.st_uid, owner.st_gid, follow_symlinks=False)

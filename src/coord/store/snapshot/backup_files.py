@@ -16,7 +16,7 @@ from coord.mvcc.backend import Table
 from coord.mvcc.restore import Meta, read_meta
 from coord.store.engine import Engine
 from coord.store.layout import CHECKSUM_BYTES
-from coord.store.snapshot.file import PART_SUFFIX, SUFFIX, Rest, read_snapshot, write_snapshot
+from coord.store.snapshot.file import PART_SUFFIX, SUFFIX, Pause, read_snapshot, write_snapshot
 
 _TIME: Final = "%Y%m%dT%H%M%SZ"
 _PLAIN_NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
@@ -80,7 +80,7 @@ class _MetaReader:
     meta: Meta | None = None
 
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """See `Taker`."""
+        """See `PairConsumer`."""
         if name == Table.META:
             self.meta = read_meta(values[0][CHECKSUM_BYTES:])
 
@@ -97,7 +97,7 @@ class BackupJob:
     series: Series
     made_at: int
     keep: int
-    rest: Rest
+    rest: Pause
     step: Callable[[], None]
     backup: Backup | None = None
     size_bytes: int = 0

@@ -6,9 +6,9 @@ from collections.abc import Generator
 
 from attrs import define, field
 
-from coord.limits import BACKUP_PIECE_BYTES
+from coord.limits import BACKUP_FRAGMENT_BYTES
 from coord.store.engine import Engine
-from coord.store.snapshot.file import Packing, Rest, SnapshotHead
+from coord.store.snapshot.file import Pause, SnapshotEncoder, SnapshotHead
 
 
 @define(eq=False)
@@ -19,7 +19,7 @@ class BackupStream:
     """
 
     _engine: Engine
-    _rest: Rest
+    _rest: Pause
     offset: int = 0
     piece: bytes = b""
     """The bytes at `offset`."""
@@ -47,14 +47,14 @@ class BackupStream:
 
     def _make(self) -> Generator[bytes, None, None]:
         with self._engine.view() as view:
-            packing = Packing(view, self._rest, is_backup=True)
+            packing = SnapshotEncoder(view, self._rest, is_backup=True)
             for buffers in packing.chunks():
                 chunk = b"".join(buffers)
                 if packing.head is not None:
                     break
                 guess = packing.size_bytes * view.pair_count // max(1, packing.pairs)
                 self.size_bytes = max(guess if packing.pairs else 0, packing.size_bytes + 1)
-                for at in range(0, len(chunk), BACKUP_PIECE_BYTES):
-                    yield chunk[at : at + BACKUP_PIECE_BYTES]
+                for at in range(0, len(chunk), BACKUP_FRAGMENT_BYTES):
+                    yield chunk[at : at + BACKUP_FRAGMENT_BYTES]
         self.head, self.size_bytes = packing.head, packing.size_bytes
         yield chunk

@@ -14,7 +14,7 @@ from coord.mvcc.backend import Table
 from coord.mvcc.restore import Meta, read_meta
 from coord.protocol.features import NEWEST, RELEASES
 from coord.store.layout import CHECKSUM_BYTES, RECORDS
-from coord.store.snapshot.file import Read, SnapshotHead, Taker, TooNewError, scan_snapshot
+from coord.store.snapshot.file import PairConsumer, Read, SnapshotHead, TooNewError, scan_snapshot
 
 
 @frozen
@@ -74,16 +74,16 @@ def _living(part: array[int]) -> set[int]:
 
 
 @define
-class Counter:
+class ContentsCollector:
     """Takes the pairs of a snapshot, notes the facts, and passes the pairs on."""
 
     name: str
-    taker: Taker | None = None
+    taker: PairConsumer | None = None
     meta: Meta | None = None
     _keys: KeyCount = field(factory=KeyCount)
 
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """See `Taker`. Raises `DataDirError` if only a later release can read the data."""
+        """See `PairConsumer`. Raises `DataDirError` if only a later release can read the data."""
         if name == RECORDS:
             self._count(values)
         elif name == Table.META:
@@ -110,5 +110,5 @@ class Counter:
 
 def inspect(read: Read, name: str) -> Contents:
     """Check a whole snapshot, and return what it holds. Raises as `scan_snapshot`."""
-    counter = Counter(name)
+    counter = ContentsCollector(name)
     return counter.result(scan_snapshot(read, name, counter))

@@ -32,7 +32,7 @@ from coord.limits import BACKUP_CHUNK_BYTES, MIB, SNAPSHOT_CHUNK_BYTES
 from coord.protocol.features import NEWEST, RELEASES
 from coord.store.engine import Pair, View
 from coord.store.layout import CONTENT, check_values
-from coord.store.snapshot.redaction import Discreet
+from coord.store.snapshot.redaction import WithoutTokenKey
 
 SNAPSHOT_FORMAT: Final = 1
 MAGIC: Final = b"coord-snapshot\r\n"
@@ -42,7 +42,7 @@ _FRAME: Final = Struct(">II")
 _CHUNK_BYTES_MAX: Final = SNAPSHOT_CHUNK_BYTES + 16 * MIB
 """The last pair of a chunk can exceed its size, and can be a record of the largest request."""
 
-Rest = Callable[[], object]
+Pause = Callable[[], object]
 """Called between two chunks. It may sleep."""
 
 Read = Callable[[int], bytes]
@@ -53,7 +53,7 @@ class TooNewError(DataDirError):
     """Only a later release can read a file. `scan_snapshot` adds which one."""
 
 
-class Taker(Protocol):
+class PairConsumer(Protocol):
     """Takes what a snapshot holds, such as a `Stage`."""
 
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
@@ -76,19 +76,19 @@ def file_name(index: int, term: int) -> str:
     return f"snapshot-{index:020d}-{term:020d}{SUFFIX}"
 
 
-def no_rest() -> None:
+def no_pause() -> None:
     """Do not rest between chunks."""
 
 
 @define
-class Packing:
+class SnapshotEncoder:
     """Makes the bytes of a snapshot file from a view, chunk by chunk. `head` comes with the last one.
 
     A backup has smaller chunks, names its release, and lacks the key that signs logins.
     """
 
     view: View
-    rest: Rest
+    rest: Pause
     is_backup: bool = False
     head: SnapshotHead | None = None
     pairs: int = 0
@@ -98,7 +98,7 @@ class Packing:
 
     def chunks(self) -> Iterator[tuple[bytes, ...]]:
         """Yield the buffers of each chunk."""
-        view = Discreet(self.view) if self.is_backup else self.view
+        view = WithoutTokenKey(self.view) if self.is_backup else self.view
         index, term = view.applied
         release = [RELEASES[NEWEST]] if self.is_backup else []
         yield self._counted(MAGIC)
@@ -126,12 +126,12 @@ class Packing:
 
 
 def write_snapshot(
-    disk: Disk, path: Path, view: View, rest: Rest = no_rest, *, is_backup: bool = False
+    disk: Disk, path: Path, view: View, rest: Pause = no_pause, *, is_backup: bool = False
 ) -> SnapshotHead:
     """Write a view into a new file and sync it. An unfinished file is removed."""
     file = disk.create(path)
     try:
-        packing, offset = Packing(view, rest, is_backup), 0
+        packing, offset = SnapshotEncoder(view, rest, is_backup), 0
         for buffers in packing.chunks():
             # Each chunk is synced. The log would have to wait for one large sync at the end.
             file.write_synced(offset, buffers)
@@ -146,7 +146,7 @@ def write_snapshot(
     return packing.head
 
 
-def hand_over(view: View, taker: Taker) -> None:
+def copy_pairs(view: View, taker: PairConsumer) -> None:
     """Give all pairs of a view to `taker`, without a file."""
     for name in CONTENT:
         for keys, values in batches(view.pairs(name)):
@@ -194,7 +194,7 @@ def _unpack(sizes: Sequence[int], data: bytes) -> list[bytes]:
     return list(map(BytesIO(data).read, sizes))
 
 
-def read_snapshot(disk: Disk, path: Path, taker: Taker | None = None, rest: Rest = no_rest) -> SnapshotHead:
+def read_snapshot(disk: Disk, path: Path, taker: PairConsumer | None = None, rest: Pause = no_pause) -> SnapshotHead:
     """Check a whole snapshot file, and give its pairs to `taker`. Raises as `scan_snapshot`."""
     file = disk.open(path)
     offset = 0
@@ -211,7 +211,7 @@ def read_snapshot(disk: Disk, path: Path, taker: Taker | None = None, rest: Rest
         file.close()
 
 
-def scan_snapshot(read: Read, name: str, taker: Taker | None = None, rest: Rest = no_rest) -> SnapshotHead:
+def scan_snapshot(read: Read, name: str, taker: PairConsumer | None = None, rest: Pause = no_pause) -> SnapshotHead:
     """Check a whole snapshot from its first byte on, and give its pairs to `taker`. `name` is for errors.
 
     Raises `DamageError` if it is cut off, damaged or no snapshot, and `DataDirError` if a newer release wrote it.
@@ -222,7 +222,7 @@ def scan_snapshot(read: Read, name: str, taker: Taker | None = None, rest: Rest 
         raise DamageError(f"{name} is not a complete snapshot: {error}; fetch or take it again") from error
 
 
-def _scan(read: Read, name: str, taker: Taker | None, rest: Rest) -> SnapshotHead:
+def _scan(read: Read, name: str, taker: PairConsumer | None, rest: Pause) -> SnapshotHead:
     digest = hashlib.sha256()
     chunks = _chunks(read, digest)
     _, head, size = next(chunks, (b"", b"", 0))
@@ -243,7 +243,7 @@ def _scan(read: Read, name: str, taker: Taker | None, rest: Rest) -> SnapshotHea
 
 
 def _scan_chunks(
-    chunks: Iterator[tuple[bytes, bytes, int]], size: int, name: str, taker: Taker | None, rest: Rest
+    chunks: Iterator[tuple[bytes, bytes, int]], size: int, name: str, taker: PairConsumer | None, rest: Pause
 ) -> tuple[int, int, bytes]:
     """Check what follows the head, which ends at `size`. Return the count of pairs, the size and the SHA-256."""
     count = 0

@@ -10,10 +10,10 @@ from attrs import define
 from coord.disk import Disk, File, remove_if_there
 from coord.errors import DamageError
 from coord.store.engine import Engine, View
-from coord.store.snapshot.file import PART_SUFFIX, SUFFIX, Rest, SnapshotHead, file_name, read_snapshot, write_snapshot
-from coord.store.snapshot.redaction import ForItsVersion
+from coord.store.snapshot.file import PART_SUFFIX, SUFFIX, Pause, SnapshotHead, file_name, read_snapshot, write_snapshot
+from coord.store.snapshot.redaction import ForOldestRelease
 
-Translate = Callable[[View, File, Rest], None]
+Translate = Callable[[View, File, Pause], None]
 """Writes the data in a view into a new file, in the format of another product."""
 
 
@@ -24,7 +24,7 @@ class SnapshotJob:
     _engine: Engine
     _disk: Disk
     _directory: Path
-    _new_rest: Callable[[], Rest]
+    _new_pause: Callable[[], Pause]
     _is_backup: bool = False
     _head: SnapshotHead | None = None
 
@@ -52,13 +52,13 @@ class SnapshotJob:
 
     def run(self) -> None:
         """Write the store as it is now (S6). Then check and rename the file. It rests between the chunks."""
-        rest = self._new_rest()
+        rest = self._new_pause()
         self._disk.make_directory(self._directory)
         part = self._directory / f"snapshot{PART_SUFFIX}"
         remove_if_there(self._disk, part)
         with self._engine.view() as view:
             # S6: index and term come from the view itself. The applied state in memory is newer.
-            head = write_snapshot(self._disk, part, ForItsVersion(view), rest, is_backup=self._is_backup)
+            head = write_snapshot(self._disk, part, ForOldestRelease(view), rest, is_backup=self._is_backup)
         publish(self._disk, part, head, rest)
         self._head = head
 
@@ -70,7 +70,7 @@ class ExportJob:
     path: Path
     _engine: Engine
     _disk: Disk
-    _new_rest: Callable[[], Rest]
+    _new_pause: Callable[[], Pause]
     _translate: Translate
     index: int = 0
     term: int = 0
@@ -83,7 +83,7 @@ class ExportJob:
         try:
             with self._engine.view() as view:
                 self.index, self.term = view.applied
-                self._translate(view, file, self._new_rest())
+                self._translate(view, file, self._new_pause())
         except BaseException:
             self._disk.remove(self.path)
             raise
@@ -100,13 +100,13 @@ class InstallJob:
     _path: Path
     _index: int
     _term: int
-    _new_rest: Callable[[], Rest]
+    _new_pause: Callable[[], Pause]
 
     def run(self) -> None:
         """Build and sync the new store. The one in use does not change."""
         stage = self._engine.stage()
         try:
-            head = read_snapshot(self._disk, self._path, stage, self._new_rest())
+            head = read_snapshot(self._disk, self._path, stage, self._new_pause())
             if (head.index, head.term) != (self._index, self._term):
                 raise DamageError(
                     f"{self._path} is a snapshot at index {head.index} of term {head.term}, not at index "
@@ -117,7 +117,7 @@ class InstallJob:
             stage.close()
 
 
-def publish(disk: Disk, part: Path, head: SnapshotHead, rest: Rest) -> Path:
+def publish(disk: Disk, part: Path, head: SnapshotHead, rest: Pause) -> Path:
     """Read a new file back, and give it its final name. If it is wrong, it is removed."""
     try:
         found = read_snapshot(disk, part, rest=rest)

@@ -16,7 +16,7 @@ from coord.store.layout import open_value, seal_value
 
 
 @frozen
-class Discreet:
+class WithoutTokenKey:
     """A `View` without the key that signs logins. A restored cluster makes a new one."""
 
     view: View
@@ -38,7 +38,7 @@ def _without_token_key(pairs: Iterator[Pair]) -> Iterator[Pair]:
 
 
 @frozen
-class ForItsVersion:
+class ForOldestRelease:
     """A `View` without the row that deleted users leave, at a cluster version without users. Release 0.1 refuses it."""
 
     view: View

@@ -17,7 +17,7 @@ from coord.codec import decode
 from coord.protocol.bodies import writes_of
 from coord.protocol.entries import decode_entry, read_writes
 from coord.protocol.features import NEWEST, OLDEST, USERS
-from coord.protocol.ops import AUTH_CHANGES, IMPORTING, NOOP_VERSION, EntryKind, Op, Settled
+from coord.protocol.ops import AUTH_CHANGES, IMPORTING, NOOP_VERSION, EntryKind, Op, Resolved
 from coord.testing.model.auth import ROOT, Users, require
 from coord.testing.model.imports import Imports
 from coord.testing.model.store import Answer, Model, Refused
@@ -99,7 +99,7 @@ class ReplayModel(Model):
 
     def write(self, op: int, guard: Any, arguments: list[Any]) -> Answer:
         """See `Model.write`."""
-        if self.settled is not None and self.settled[0] == Settled.REFUSED:
+        if self.settled is not None and self.settled[0] == Resolved.REFUSED:
             return Answer(self.revision, False, tuple(self.settled[1][:2]))
         try:
             require(self.users.allows(self.user, op, arguments, self.attached), "rights")
@@ -269,7 +269,7 @@ def _apply(played: Replay, index: int, term: int, data: bytes) -> bool:
             for position, write in enumerate(writes_of(frame.decoded)):
                 if model.revision == model.last_revision:
                     return False
-                model.settled, model.user = frame.settled.get(position), frame.principal
+                model.settled, model.user = frame.resolved.get(position), frame.principal
                 (answer,) = model.frame(frame.client, frame.low, [write])
                 judged = Judged(index, position, frame.client, write[0], write[1], write[3], answer)
                 played.writes.append(judged)

@@ -27,16 +27,16 @@ from crc32c import crc32c
 
 from coord.codec import array_head, bytes_head, decode, encode
 from coord.errors import DamageError, DataDirError, DecodeError
-from coord.limits import ARCHIVE_STRETCH_BYTES, WAL_BATCH_BYTES_MAX
+from coord.limits import ARCHIVE_CHUNK_BYTES, WAL_BATCH_BYTES_MAX
 from coord.raft.types import Entry
 
 ARCHIVE_FORMAT: Final = 1
 MAGIC: Final = b"coord-archive\r\n"
 _FRAME: Final = Struct(">II")
-_CHUNK_BYTES_MAX: Final = 2 * (ARCHIVE_STRETCH_BYTES + WAL_BATCH_BYTES_MAX)
+_CHUNK_BYTES_MAX: Final = 2 * (ARCHIVE_CHUNK_BYTES + WAL_BATCH_BYTES_MAX)
 """The last entry of a stretch can exceed its size. The rest is for lengths and terms."""
 
-Link = tuple[int, int]
+Fingerprint = tuple[int, int]
 """Term of an entry, and the CRC32C of its data or 0 if that is not known."""
 Read = Callable[[int], bytes]
 """Returns the next bytes of a file: as many as asked for, or fewer at the end."""
@@ -51,16 +51,16 @@ class Origin:
 
 
 @frozen
-class Stretch:
+class EntryChunk:
     """Consecutive entries, at least one.
 
     `time_ms` is the Unix time at which the node archived them, so none was proposed later. `revision` is that of the
-    store after the last one, or 0 if the node did not know it. `before` is the `link` to the entry before them.
+    store after the last one, or 0 if the node did not know it. `before` is the `fingerprint` to the entry before them.
     """
 
     time_ms: int
     revision: int
-    before: Link
+    before: Fingerprint
     entries: Sequence[Entry]
 
     @property
@@ -74,12 +74,12 @@ class Stretch:
         return self.entries[-1][0]
 
 
-def link(entry: Entry) -> Link:
+def fingerprint(entry: Entry) -> Fingerprint:
     """Return what the next stretch says of an entry, so that parts of different logs are not put together."""
     return entry[1], crc32c(entry[2])
 
 
-def are_linked(one: Link, other: Link) -> bool:
+def fingerprints_match(one: Fingerprint, other: Fingerprint) -> bool:
     """Return True if both can be of the same entry, at the same index.
 
     The term alone would do (Log Matching, thesis §3.5), but for a single node whose data directory was put back to an
@@ -93,7 +93,7 @@ def encode_head(origin: Origin) -> bytes:
     return MAGIC + _chunk(encode(["head", ARCHIVE_FORMAT, origin.cluster_id, origin.member]))
 
 
-def encode_stretch(stretch: Stretch) -> bytes:
+def encode_chunk(stretch: EntryChunk) -> bytes:
     """Return a stretch as it stands in a file."""
     entries = stretch.entries
     terms = [[term, len(list(group))] for term, group in groupby(entries, itemgetter(1))]
@@ -145,7 +145,7 @@ class ArchiveFile:
         self.offset += _FRAME.size + len(payload)
         return Origin(cluster_id, member)
 
-    def stretches(self) -> Iterator[Stretch]:
+    def stretches(self) -> Iterator[EntryChunk]:
         """Yield the stretches. Raises `DamageError` at one that is cut off or damaged. All before it are good."""
         last_index = 0
         while payload := self._payload():
@@ -180,7 +180,7 @@ class ArchiveFile:
         return DamageError(f"{self.name} is of no use from offset {self.offset} on: what is there {what}")
 
 
-def _decode_stretch(payload: bytes) -> Stretch:
+def _decode_stretch(payload: bytes) -> EntryChunk:
     time_ms, revision, index, (term, checksum), runs, lengths, data = decode(payload, is_counted=False)
     sizes = struct_unpack(f">{len(lengths) // 4}I", lengths)
     terms = (run_term for run_term, count in runs for _ in repeat(None, count))
@@ -188,4 +188,4 @@ def _decode_stretch(payload: bytes) -> Stretch:
         raise ValueError("lengths do not add up")
     datas = map(BytesIO(data).read, sizes)
     entries = list(zip(range(index, index + len(sizes)), terms, datas, strict=True))
-    return Stretch(time_ms, revision, (term, checksum), entries)
+    return EntryChunk(time_ms, revision, (term, checksum), entries)

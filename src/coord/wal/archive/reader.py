@@ -11,7 +11,7 @@ from attrs import define, evolve, field
 
 from coord.disk import RealDisk
 from coord.errors import DamageError, DataDirError
-from coord.wal.archive.file import ArchiveFile, Link, Stretch, are_linked, link
+from coord.wal.archive.file import ArchiveFile, EntryChunk, Fingerprint, fingerprint, fingerprints_match
 from coord.wal.archive.writer import FileName, list_files
 
 
@@ -35,7 +35,7 @@ class ArchiveReader:
         """True if there is nothing of this cluster."""
         return not any(map(self._belongs, self._files))
 
-    def after(self, index: int, term: int) -> Iterator[Stretch]:
+    def after(self, index: int, term: int) -> Iterator[EntryChunk]:
         """Yield what follows an entry, without gaps, as far as any member has it."""
         before, has_more = (term, 0), True
         while has_more:
@@ -47,13 +47,13 @@ class ArchiveReader:
                     rest = _rest(stretch, index, before)
                     if rest is None:
                         break
-                    index, before, has_more = rest.last_index, link(rest.entries[-1]), True
+                    index, before, has_more = rest.last_index, fingerprint(rest.entries[-1]), True
                     self.damage = ""
                     yield rest
                 if has_more:
                     break
 
-    def before(self, index: int) -> Iterator[Stretch]:
+    def before(self, index: int) -> Iterator[EntryChunk]:
         """Yield stretches that a member has shortly before an entry, up to the one with the entry."""
         for name in self._near(index)[:1]:
             for stretch in self._read(name):
@@ -91,7 +91,7 @@ class ArchiveReader:
                 self._is_own[name.name] = self._is_of_cluster(archive)
         return self._is_own[name.name]
 
-    def _read(self, name: FileName) -> Iterator[Stretch]:
+    def _read(self, name: FileName) -> Iterator[EntryChunk]:
         with self._open(name) as archive:
             if self._is_of_cluster(archive):
                 try:
@@ -113,9 +113,11 @@ class ArchiveReader:
             return False
 
 
-def _rest(stretch: Stretch, index: int, before: Link) -> Stretch | None:
+def _rest(stretch: EntryChunk, index: int, before: Fingerprint) -> EntryChunk | None:
     """Return the entries of a stretch that follow an entry, or None if they do not."""
     known = index + 1 - stretch.first_index
-    if known < 0 or not are_linked(before, link(stretch.entries[known - 1]) if known else stretch.before):
+    if known < 0 or not fingerprints_match(
+        before, fingerprint(stretch.entries[known - 1]) if known else stretch.before
+    ):
         return None
     return evolve(stretch, before=before, entries=stretch.entries[known:])

@@ -16,7 +16,7 @@ from attrs import define, field, frozen
 from coord.disk import Disk, File
 from coord.errors import DamageError, DataDirError, DiskError
 from coord.limits import ARCHIVE_FILE_BYTES, ARCHIVE_FILE_S
-from coord.wal.archive.file import ArchiveFile, Origin, Stretch, encode_head, encode_stretch
+from coord.wal.archive.file import ArchiveFile, EntryChunk, Origin, encode_chunk, encode_head
 
 SUFFIX: Final = ".archive"
 _NAME: Final = re.compile(rf"[\dTZ.]+-(\d{{20}})-([0-9a-f]{{16}}){re.escape(SUFFIX)}")
@@ -95,12 +95,12 @@ class ArchiveWriter:
     _is_there: bool = field(default=False)
     """The directory is there, as far as this process knows."""
 
-    def write(self, origin: Origin, stretch: Stretch) -> None:
+    def write(self, origin: Origin, stretch: EntryChunk) -> None:
         """Write a stretch and sync it. After a `DiskError`, it may be written again, and then begins a new file."""
         if self._file is not None and (self._is_full(origin, stretch.time_ms) or not self.disk.exists(self._file.path)):
             # Somebody may have removed the file. What is written to it then would be lost.
             self.close()
-        data = encode_stretch(stretch)
+        data = encode_chunk(stretch)
         try:
             if self._file is None:
                 self._begin(origin, stretch, data)
@@ -122,7 +122,7 @@ class ArchiveWriter:
         is_old = not 0 <= time_ms - self._began_ms < ARCHIVE_FILE_S * 1000
         return is_old or self._offset >= ARCHIVE_FILE_BYTES or origin != self._origin
 
-    def _begin(self, origin: Origin, stretch: Stretch, data: bytes) -> None:
+    def _begin(self, origin: Origin, stretch: EntryChunk, data: bytes) -> None:
         if not self._is_there:
             self.disk.make_directory(self.directory)
             self.disk.sync_directory(self.directory.parent)

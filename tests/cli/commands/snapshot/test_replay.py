@@ -13,7 +13,7 @@ from coord.cli.flags import parse
 from coord.errors import DataDirError, NodeError
 from coord.limits import KIB
 from coord.mvcc.restore import JUMP
-from coord.store.offline.replay import Moment
+from coord.store.offline.replay import RestorePoint
 from coord.tools.errors import CommandError
 from coord.wal.recovery import recover
 from tests.killing import kill_at_every_step
@@ -43,12 +43,12 @@ def restore(file: Path, path: Path, *flags: str) -> list[str]:
 @pytest.mark.parametrize(
     ("text", "moment"),
     [
-        ("17", Moment(revision=17)),
-        ("2027-01-15T08:00:20Z", Moment(time_ms=1_800_000_020_000)),
-        ("2027-01-15 09:00:20.5+01:00", Moment(time_ms=1_800_000_020_500)),
+        ("17", RestorePoint(revision=17)),
+        ("2027-01-15T08:00:20Z", RestorePoint(time_ms=1_800_000_020_000)),
+        ("2027-01-15 09:00:20.5+01:00", RestorePoint(time_ms=1_800_000_020_500)),
     ],
 )
-def test_a_moment_is_a_revision_or_a_time(text: str, moment: Moment) -> None:
+def test_a_moment_is_a_revision_or_a_time(text: str, moment: RestorePoint) -> None:
     assert parse(["--at", text], REPLAY_FLAGS).given["at"] == moment
 
 

@@ -15,7 +15,7 @@ from coord.cli.global_flags import Settings, show
 from coord.cli.output.printer import Report
 from coord.codec import decode_trusted
 from coord.store.layout import CHECKSUM_BYTES, RECORDS
-from coord.store.snapshot.contents import Counter
+from coord.store.snapshot.contents import ContentsCollector
 from coord.store.snapshot.file import scan_snapshot
 from coord.tools.errors import CommandError, bad_arguments
 
@@ -34,7 +34,7 @@ class _Living:
     values: dict[bytes, int] = field(factory=dict)
 
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """See `Taker`."""
+        """See `PairConsumer`."""
         if name != RECORDS:
             return
         for record in values:
@@ -82,7 +82,7 @@ def _diff(line: Parsed, settings: Settings) -> None:
 def _in_file(name: str, prefix: bytes) -> Values:
     with telling(), reading(name) as (read, shown):
         living = _Living(prefix)
-        counter = Counter(shown, living)
+        counter = ContentsCollector(shown, living)
         counter.result(scan_snapshot(read, shown, counter))
     return living.values
 

@@ -14,17 +14,17 @@ from typing import Final
 from coord.cli.flags import Flag, Parsed
 from coord.disk import RealDisk
 from coord.errors import NodeError
-from coord.store.offline.replay import Moment, replay, time_text
+from coord.store.offline.replay import RestorePoint, replay, time_text
 from coord.store.offline.restore import check_free
 from coord.store.snapshot.file import Read
 from coord.tools.errors import bad_arguments
 
 
-def _moment_value(text: str) -> Moment | None:
+def _moment_value(text: str) -> RestorePoint | None:
     if text.isascii() and text.isdigit():
-        return Moment(revision=int(text))
+        return RestorePoint(revision=int(text))
     try:
-        return Moment(time_ms=int(datetime.fromisoformat(text).timestamp() * 1000))
+        return RestorePoint(time_ms=int(datetime.fromisoformat(text).timestamp() * 1000))
     except (ValueError, OverflowError):
         raise ValueError("allowed are a revision, and a time such as 2027-01-31T09:55:00Z") from None
 
@@ -65,7 +65,7 @@ def moved_on(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[
     with _work_beside(disk, path) as work:
         gc.disable()  # nothing here has cycles, and each collection would scan the index of all keys
         try:
-            reached = replay(disk, read, name, directory, moment or Moment(), work, _show)
+            reached = replay(disk, read, name, directory, moment or RestorePoint(), work, _show)
         finally:
             gc.enable()
             if sys.stderr.isatty():

@@ -19,7 +19,7 @@ from coord.config import load, read_file
 from coord.disk import RealDisk
 from coord.errors import ConfigError
 from coord.mvcc.restore import JUMP
-from coord.store.offline.restore import Founders
+from coord.store.offline.restore import NewCluster
 from coord.store.offline.restore import restore as restore_snapshot
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.importer.etcd_snapshot import compare
@@ -59,7 +59,7 @@ def _restore(line: Parsed, settings: Settings) -> None:
     flags = flags_of(config)
     own = next(member for member in flags.members if member.id == flags.member_id)
     others = [member for member in flags.members if member.id != own.id]
-    founders = Founders(flags.token, evolve(own, client_urls=flags.client_urls), others, jump)
+    founders = NewCluster(flags.token, evolve(own, client_urls=flags.client_urls), others, jump)
     chance = random.SystemRandom()
     path = Path(config.data_dir)
     with (

@@ -6,7 +6,7 @@ from typing import NoReturn
 
 from coord.client.recipes.lock.steps import Contender
 from coord.errors import OwnershipLost
-from coord.protocol.client_protocol import no_seconds
+from coord.protocol.client_protocol import bad_timeout
 
 
 class Held:
@@ -69,7 +69,7 @@ class Shareable:
 
     def __init__(self, wish: Contender, wait: float | None) -> None:
         if wait is not None and not isinstance(wait, int | float):
-            raise no_seconds(wait)
+            raise bad_timeout(wait)
         self._wish = wish
         """The template for the contender of each block."""
         self._wait = wait
