@@ -19,7 +19,14 @@ from coord.errors import ApiError
 from coord.mvcc.auth.store import ANONYMOUS, Login
 from coord.mvcc.machine import StateMachine
 from coord.node.identity.clone_check import check_not_a_clone
-from coord.node.members.bootstrap import Flags, arrive, forget_old_cluster, founders, is_settled, options_of
+from coord.node.members.bootstrap import (
+    Flags,
+    forget_old_cluster,
+    found_or_join,
+    founders,
+    options_of,
+    try_decide_alone,
+)
 from coord.node.node import Node
 from coord.node.options import Environment
 from coord.node.ports import Network
@@ -141,7 +148,7 @@ class SimHost:
     def recover(self, workers: Workers) -> Node:
         """Start a process on the disk, as `coord serve` does for a single member. Raises `NodeError`."""
         self.open_directory()
-        assert is_settled(self.directory, self.settings.flags)
+        assert try_decide_alone(self.directory, self.settings.flags)
         return self.recover_node(workers)
 
     def recover_node(self, workers: Workers) -> Node:
@@ -198,7 +205,7 @@ class SimHost:
         workers = self.workers()
         self.open_directory()
         network = self._network()
-        await arrive(
+        await found_or_join(
             self.directory,
             settings.flags,
             network,

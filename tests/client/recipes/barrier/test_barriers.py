@@ -287,7 +287,7 @@ def test_a_round_that_is_written_late_does_not_end_another() -> None:
     first.go_on()
     assert first.is_done
     Walker(node, one.leave()).go_on()
-    waiting = Walker(node, one.await_peers())
+    waiting = Walker(node, one.await_others())
     waiting.go_on()
     assert not waiting.is_done, "the third is inside"
     Walker(node, three.leave()).go_on()
@@ -333,7 +333,7 @@ def test_in_every_order_nobody_enters_alone_and_nobody_is_forgotten(seed: int) -
         elif stages[number] == "inside":
             walkers[number], stages[number] = Walker(node, parties[number].leave()), "leaving"
         elif stages[number] == "leaving":
-            walkers[number], stages[number] = Walker(node, parties[number].await_peers()), "waiting"
+            walkers[number], stages[number] = Walker(node, parties[number].await_others()), "waiting"
         else:
             others = [other for other, of in gathered.items() if of == gathered[number]]
             assert all(stages[other] in ("leaving", "waiting", "out") for other in others)
