@@ -14,8 +14,10 @@ from coord.client.endpoints import parse_endpoints
 from coord.errors import Compacted
 from coord.limits import MIB
 from coord.tools.mirror import engine
-from coord.tools.mirror.changes import MARKS, Mark, Room, Route
+from coord.tools.mirror.changes import Room
+from coord.tools.mirror.checkpoint import MARKS, Mark
 from coord.tools.mirror.cluster import Cluster, Json, Stream, Trouble, text
+from coord.tools.mirror.key_filter import Route
 
 
 class Stopped(Exception):

@@ -41,7 +41,9 @@ OF_CLIENTS = {"protocol", "transport", "runtime", "_version", "types", "errors",
 RUNNING_NODES = {
     "cli.commands.serve",
     "cli.output.dev_screen",
-    "cli.commands.upgrade.options",
+    "cli.commands.upgrade.command",
+    "cli.commands.import_export.to_etcd_file",
+    "cli.commands.import_export.from_running_etcd",
     "cli.commands.snapshot.command",
     "cli.commands.snapshot.diff",
     "cli.commands.snapshot.download",
@@ -202,7 +204,7 @@ def test_the_blocking_client_loads_no_trio() -> None:
     # The same holds for the recipes, and for the commands that use them.
     recipes = [module.name for module in MODULES if re.fullmatch(r"client\.recipes\.\w+\.sync", module.name)]
     assert len(recipes) >= 10
-    commands = ["cli.commands.lock", "cli.commands.elect", "cli.commands.register"]
+    commands = ["cli.commands.lock", "cli.commands.elect", "cli.commands.register", "cli.commands.discover"]
     statement = "; ".join(f"import coord.{name}" for name in [*recipes, *commands])
     assert not loaded_by(statement) & {"trio", "lmdb", "structlog", "asyncio"}
 

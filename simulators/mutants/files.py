@@ -25,7 +25,7 @@ MUTANTS: Final = (
     _mutant("trust a watch after a compaction", "etcd", "mirrors:try_compactions",
             "tools.mirror.engine", "kept=whole)", "kept=whole + 1 if whole < self.lag.newest else 0)"),
     _mutant("let a page jump to its full size", "etcd", "mirrors:try_pages",
-            "tools.mirror.changes", "self.keys + max(self.keys // 8, 1), ", ""),
+            "tools.mirror.cluster", "self.keys + max(self.keys // 8, 1), ", ""),
     _mutant("give up a page that is late", "etcd", "mirrors:try_pages",
             "tools.mirror.cluster", "            except Trouble:\n", "            except ():\n"),
 )  # fmt: skip

@@ -17,7 +17,6 @@ import click
 import pytest
 
 from coord.cli.command import Command, Group
-from coord.cli.explain import explain
 from coord.cli.flags import Parsed, parse
 from coord.cli.global_flags import GLOBAL_FLAGS, settings_of
 from coord.cli.main import COMMANDS, root
@@ -32,7 +31,7 @@ from coord.errors import (
     no_space,
 )
 from coord.node.members.conf_change import transfer_failed, unhealthy
-from coord.tools.errors import CommandError
+from coord.tools.errors import CommandError, explain
 from tests.cli import runners
 from tests.cli.runners import clean_environ, run_here
 

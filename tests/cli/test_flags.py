@@ -10,7 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.cli.commands.get import GET_FLAGS, PUT_FLAGS, get_line, put_line
+from coord.cli.commands.get import GET_FLAGS, get_line
+from coord.cli.commands.put import PUT_FLAGS, put_line
 from coord.cli.flags import (
     Flag,
     Parsed,

@@ -96,7 +96,7 @@ def test_it_is_refused_in_a_sentence(files: Path, line: str, told: str) -> None:
 
 
 def test_a_command_without_memory_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.cli.commands.import_export.command.read_pairs", lambda *_: bytearray(1 << 62))
+    monkeypatch.setattr("coord.cli.commands.import_export.import_.read_pairs", lambda *_: bytearray(1 << 62))
     status, _, stderr = run_here(["import", "-"], clean_environ())
     assert (status, stderr.splitlines()[0]) == (1, b"Error: the command has run out of memory")
 

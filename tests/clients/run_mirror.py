@@ -5,7 +5,7 @@ from __future__ import annotations
 import tempfile
 from pathlib import Path
 
-from tests.integration import test_import_running_etcd as test_following
+from tests.integration import test_import_running_etcd
 from tests.integration.mirrors import Side, emptied, mirror, run, wait_equal
 from tests.integration.processes import ProcessCluster
 
@@ -30,7 +30,7 @@ def move(etcd: str, cluster: ProcessCluster) -> None:
             real.start()
             two = Side(real), Side(cluster)
             follow(*two)
-            test_following.move(*emptied(two))
+            test_import_running_etcd.move(*emptied(two))
         finally:
             real.cleanup()
 

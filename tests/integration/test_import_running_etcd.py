@@ -18,7 +18,7 @@ import pytest
 import coord
 from coord.errors import NotFound, PermissionDenied
 from coord.tools.importer import batch
-from coord.tools.mirror.changes import Mark
+from coord.tools.mirror.checkpoint import Mark
 from tests.cli.runners import clean_environ, run_here
 
 from .mirrors import TIMEOUT_S, Side, interval, mirror, sides, text, wait_equal

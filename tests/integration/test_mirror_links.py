@@ -16,9 +16,10 @@ import coord
 from coord.client.endpoints import parse_endpoints
 from coord.tools.errors import CommandError
 from coord.tools.mirror import engine
-from coord.tools.mirror.changes import Change, Room, Route
+from coord.tools.mirror.changes import Change, Room
 from coord.tools.mirror.cluster import Cluster, Json, Trouble
 from coord.tools.mirror.engine import Mirror, Overtaken
+from coord.tools.mirror.key_filter import Route
 from coord.tools.mirror.preflight import beginning
 
 from .cluster import free_port

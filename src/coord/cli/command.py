@@ -11,10 +11,13 @@ import click
 
 from coord.cli.flags import HELP, Flag, Parsed, list_value, parse, repeated
 from coord.cli.global_flags import GLOBAL_FLAGS, Settings, settings_of
-from coord.tools.errors import CommandError, report_ignored
+from coord.cli.stdio import report_ignored
+from coord.tools.errors import CommandError
 from coord.tools.quoting import quote
 
 Run = Callable[[Parsed, Settings], None]
+COMPLETE_VARIABLE: Final = "_COORD_COMPLETE"
+"""Set by the shell when it asks for completions."""
 _HELP_COLUMN: Final = 30
 
 

@@ -12,10 +12,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from attrs import field, frozen
 
-from coord.cli.explain import explain
 from coord.cli.flags import Flag, Parsed, duration_value, list_value, text_value
 from coord.errors import ApiError, ClientError
-from coord.tools.errors import EXIT_ARGUMENTS, EXIT_CONNECTION, EXIT_ERROR, EXIT_FEATURE, CommandError
+from coord.tools.errors import EXIT_ARGUMENTS, EXIT_CONNECTION, EXIT_ERROR, EXIT_FEATURE, CommandError, explain
 
 if TYPE_CHECKING:
     from coord.cli.output.printer import Printer
@@ -225,13 +224,3 @@ def _tls_of(ca_file: str, cert_file: str, key_file: str, is_unchecked: bool) -> 
 
 def _variable(flag: Flag) -> str:
     return ENVIRONMENT_PREFIX + flag.name.upper().replace("-", "_")
-
-
-def show(data: bytes) -> None:
-    """Print what a printer returned, at once."""
-    out = sys.stdout.buffer
-    left = memoryview(data)
-    while left:
-        # Where Python was told not to buffer this is the file itself, which may take only a part.
-        left = left[out.write(left) :]
-    out.flush()

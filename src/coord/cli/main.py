@@ -10,35 +10,33 @@ from typing import Final
 
 import click
 
-from coord.cli.command import Group
+from coord.cli.command import COMPLETE_VARIABLE, Group
 from coord.cli.stdio import discard, mend_standard_files
 from coord.tools.errors import SHOWN_MAX, CommandError
 
-COMPLETE_VARIABLE: Final = "_COORD_COMPLETE"
-"""Set by the shell when it asks for completions."""
 _OUT_OF_MEMORY: Final = -1
 COMMANDS: Final = {
     "alarm": ("coord.cli.commands.alarm:alarm", "List or disarm alarms."),
     "auth": ("coord.cli.commands.auth:auth", "Let only users in, or everybody."),
     "cert": ("coord.cli.commands.cert:cert", "Make certificates for TLS, and check them."),
     "check": ("coord.cli.commands.check:check", "Test whether a cluster can take a load."),
-    "compaction": ("coord.cli.commands.get:compaction", "Remove the history before a revision."),
+    "compaction": ("coord.cli.commands.compaction:compaction", "Remove the history before a revision."),
     "completion": ("coord.cli.commands.completion:completion", "Print a completion script for bash, zsh or fish."),
-    "del": ("coord.cli.commands.get:delete", "Delete a key or a range of keys."),
+    "del": ("coord.cli.commands.delete:delete", "Delete a key or a range of keys."),
     "dev": ("coord.cli.commands.dev:dev", "Run a cluster on this machine, in one terminal."),
-    "discover": ("coord.cli.commands.register:discover", "List the instances of a service."),
+    "discover": ("coord.cli.commands.discover:discover", "List the instances of a service."),
     "elect": ("coord.cli.commands.elect:elect", "Take part in an election, or show who leads."),
     "endpoint": ("coord.cli.commands.endpoint:endpoint", "Show the status and health of nodes."),
-    "export": ("coord.cli.commands.import_export.command:export", "Print keys and values as JSON lines."),
+    "export": ("coord.cli.commands.import_export.export:export", "Print keys and values as JSON lines."),
     "get": ("coord.cli.commands.get:get", "Get a key or a range of keys."),
-    "help": ("coord.cli.commands.completion:help_", "Show the help of a command."),
-    "import": ("coord.cli.commands.import_export.command:import_", "Put keys from JSON lines, or move from etcd."),
+    "help": ("coord.cli.commands.help:help_", "Show the help of a command."),
+    "import": ("coord.cli.commands.import_export.import_:import_", "Put keys from JSON lines, or move from etcd."),
     "lease": ("coord.cli.commands.lease:lease", "Grant, renew, list and revoke leases."),
     "lock": ("coord.cli.commands.lock:lock", "Hold a lock, alone or while a command runs."),
     "member": ("coord.cli.commands.member:member", "List, add, remove, update and promote members."),
     "mirror": ("coord.cli.commands.mirror:mirror", "Copy keys to another cluster, and keep them equal."),
-    "move-leader": ("coord.cli.commands.member:move_leader", "Make another member the leader."),
-    "put": ("coord.cli.commands.get:put", "Put a key."),
+    "move-leader": ("coord.cli.commands.move_leader:move_leader", "Make another member the leader."),
+    "put": ("coord.cli.commands.put:put", "Put a key."),
     "recover": ("coord.cli.commands.recover:recover", "Make a cluster of one when most members are lost."),
     "register": ("coord.cli.commands.register:register", "Register an instance of a service while this runs."),
     "role": ("coord.cli.commands.role:role", "Say what users with a role may do."),
@@ -47,7 +45,7 @@ COMMANDS: Final = {
     "txn": ("coord.cli.commands.txn:txn", "Run a transaction: compare, then put, get and delete."),
     "upgrade": ("coord.cli.commands.upgrade.command:upgrade", "Upgrade to another release, or go back."),
     "user": ("coord.cli.commands.user:user", "Add, change and delete users."),
-    "version": ("coord.cli.commands.completion:version", "Print the version."),
+    "version": ("coord.cli.commands.version:version", "Print the version."),
     "watch": ("coord.cli.commands.watch:watch", "Print changes of keys as they happen."),
 }
 """Where each command lives, and its line in the list; a module is loaded when its command is used."""

@@ -13,7 +13,7 @@ import signal
 import stat
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
 from coord.tools.errors import EXIT_INPUT, CommandError
@@ -39,6 +39,27 @@ def mend_standard_files() -> None:
     sys.stdin = io.TextIOWrapper(io.BufferedReader(_Input(0)))
     sys.stdout = io.TextIOWrapper(io.BufferedWriter(_Output(1)), line_buffering=os.isatty(1))
     sys.stderr = io.TextIOWrapper(io.BufferedWriter(_Messages(2)), errors="backslashreplace", line_buffering=True)
+
+
+def show(data: bytes) -> None:
+    """Print what a printer returned, at once."""
+    out = sys.stdout.buffer
+    left = memoryview(data)
+    while left:
+        # Where Python was told not to buffer this is the file itself, which may take only a part.
+        left = left[out.write(left) :]
+    out.flush()
+
+
+def tell(text: str) -> None:
+    """Say something that is no output."""
+    print(text, file=sys.stderr, flush=True)
+
+
+def report_ignored(texts: Iterable[str]) -> None:
+    """S42: say on standard error what was written and has no effect."""
+    for text in texts:
+        print(f"Warning: {text}", file=sys.stderr, flush=True)
 
 
 def discard(number: int) -> None:

@@ -15,9 +15,10 @@ from typing import Any, cast
 import pytest
 from attrs import define, field
 
-from coord.cli.commands.import_export.command import import_
+from coord.cli.commands.import_export.import_ import import_
 from coord.cli.flags import parse
 from coord.cli.global_flags import settings_of
+from coord.cli.stdio import report_ignored
 from coord.client.requests import Request
 from coord.client.sync.client import BlockingClient
 from coord.client.txn import Operation, nested
@@ -33,7 +34,7 @@ from tests.mvcc.rig import Rig
 
 
 def read_pairs(data: bytes, name: str) -> tuple[dict[bytes, bytes], int]:
-    return json_lines.read_pairs(io.BytesIO(data), name)
+    return json_lines.read_pairs(io.BytesIO(data), name, report_ignored)
 
 
 def test_text_and_bytes_are_read_and_leased_keys_left_out() -> None:

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from coord.cli import stdin as reading
+from coord.cli import stdin as cli_stdin
 from coord.cli.commands.txn import parse_compare, parse_operation, read_transaction, split_words
 from coord.client import op
 from coord.client.txn import Compare
@@ -128,7 +128,7 @@ def test_whatever_is_added_is_obeyed_or_refused() -> None:
 def test_a_pipe_that_stays_open_is_reported(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(reading, "END_WAIT_S", 0)
+    monkeypatch.setattr(cli_stdin, "END_WAIT_S", 0)
     ours, theirs = os.pipe()
     with os.fdopen(ours) as stdin, os.fdopen(theirs, "wb", buffering=0) as pipe:
         monkeypatch.setattr(sys, "stdin", stdin)

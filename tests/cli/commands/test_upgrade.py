@@ -12,8 +12,8 @@ from attrs import define, field
 
 from coord import __version__
 from coord.cli.commands.upgrade import command as upgrade
-from coord.cli.commands.upgrade import members as upgrade_look
-from coord.cli.commands.upgrade.options import unfit_options
+from coord.cli.commands.upgrade import members as survey
+from coord.cli.commands.upgrade.command import unfit_options
 from coord.errors import ApiError, FailedPrecondition, OutcomeUnknown, Unimplemented, no_leader
 from coord.protocol.ops import Method
 from tests.cli.runners import clean_environ, run_here
@@ -100,7 +100,7 @@ class Trial:
 
 @pytest.fixture
 def trial(monkeypatch: pytest.MonkeyPatch) -> Iterator[Trial]:
-    monkeypatch.setattr(upgrade_look, "LAG_S", 0.2)
+    monkeypatch.setattr(survey, "LAG_S", 0.2)
     nodes = [Member(member_id=LEADER + number, name=f"n{number + 1}", leader_id=LEADER) for number in range(3)]
     with listening(*nodes) as listeners:
         for node, listener in zip(nodes, listeners, strict=True):

@@ -16,7 +16,7 @@ from coord.cli.signals import interruptible
 from coord.client.clock import boot_time
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.tools.errors import CommandError
-from coord.tools.guardian import launcher as guarding
+from coord.tools.guardian import launcher
 from coord.types import LeaseId
 
 TTL_S = 6
@@ -32,7 +32,7 @@ def test_a_signal_while_the_command_is_being_started_leaves_it_no_life_beyond_th
         os.kill(os.getpid(), signal.SIGTERM)
         return started[0]
 
-    monkeypatch.setattr(guarding, "subprocess", SimpleNamespace(Popen=start, DEVNULL=subprocess.DEVNULL))
+    monkeypatch.setattr(launcher, "subprocess", SimpleNamespace(Popen=start, DEVNULL=subprocess.DEVNULL))
     tenure = LeaseDeadline(boot_time, LeaseId(7))
     tenure.acknowledged(boot_time(), TTL_S)
     lock: Any = SimpleNamespace(key=b"a/7", fence=9, lost=threading.Event())

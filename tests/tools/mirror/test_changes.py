@@ -8,7 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.tools.mirror.changes import Backlog, Change, Gathering, Lag, Mark, Room, Route, Step, differences
+from coord.tools.mirror.changes import Backlog, Change, Gathering, Room, Step, differences
+from coord.tools.mirror.checkpoint import Lag, Mark
+from coord.tools.mirror.key_filter import Route
 
 KEYS = [b"%d" % number for number in range(5)]
 PAIRS = st.dictionaries(st.sampled_from(KEYS), st.sampled_from([b"x", b"y"]))

@@ -14,8 +14,7 @@ from coord.client.responses import RangeResponse
 from coord.errors import DeadlineExceeded, ResourceExhausted, answer_too_large
 from coord.limits import MIB
 from coord.tools.importer.keys import _current
-from coord.tools.mirror.changes import PAGE_KEYS_MAX, PageSize
-from coord.tools.mirror.cluster import Trouble, _body
+from coord.tools.mirror.cluster import PAGE_KEYS_MAX, PageSize, Trouble, _body
 from simulators.mirrors import InMemory, try_compactions, try_pages
 
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from coord.cli.command import Command, Group
 from coord.cli.flags import Parsed
-from coord.cli.global_flags import Settings, show
+from coord.cli.global_flags import Settings
+from coord.cli.stdio import show
 from coord.tools.errors import bad_arguments
 
 

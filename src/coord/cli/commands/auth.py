@@ -11,8 +11,9 @@ from coord.cli.command import Command, Group
 from coord.cli.commands.user import INTERACTIVE, new_password
 from coord.cli.connected_clients import callers
 from coord.cli.flags import Flag, Parsed, text_value
-from coord.cli.global_flags import Settings, show
+from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
+from coord.cli.stdio import show
 from coord.errors import FailedPrecondition
 from coord.protocol.passwords import RESET_FILE, SALT_BYTES, hash_password
 from coord.tools.errors import CommandError, bad_arguments

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed, int_value, text_value
-from coord.cli.global_flags import Settings, show
+from coord.cli.global_flags import Settings
+from coord.cli.stdio import show
 from coord.tools.cert_subjects import AUTHORITY_DAYS, CERTIFICATE_DAYS, read_client, read_cluster, read_days, read_hosts
 from coord.tools.errors import CommandError, bad_arguments
 

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Final
 
 from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed, duration_value, refuse_surplus, text_value
-from coord.cli.global_flags import Settings, failing, show
+from coord.cli.global_flags import Settings, failing
+from coord.cli.stdio import show
 from coord.tools.errors import EXIT_ERROR, EXIT_FEATURE, EXIT_INPUT, CommandError
 from coord.tools.quoting import quote
 

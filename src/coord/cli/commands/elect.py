@@ -8,10 +8,10 @@ from typing import Final
 
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed
-from coord.cli.global_flags import Settings, show
+from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Printer
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
-from coord.cli.stdio import end_with_reader
+from coord.cli.stdio import end_with_reader, show
 from coord.client import responses as r
 from coord.client.recipes.cache.sync import BlockingRangeCache
 from coord.client.recipes.lock.steps import interval_of, is_contender

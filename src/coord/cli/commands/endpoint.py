@@ -7,13 +7,13 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from coord.cli.command import Command, Group
-from coord.cli.explain import explain
 from coord.cli.flags import Flag, Parsed, int_value, refuse_surplus
-from coord.cli.global_flags import Settings, failing, show
+from coord.cli.global_flags import Settings, failing
 from coord.cli.output.printer import EndpointHash, EndpointStatus
+from coord.cli.stdio import show
 from coord.client.sync.client import BlockingClient
 from coord.errors import ApiError, ClientError
-from coord.tools.errors import EXIT_ERROR, CommandError
+from coord.tools.errors import EXIT_ERROR, CommandError, explain
 
 T = TypeVar("T")
 

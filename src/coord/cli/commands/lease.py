@@ -7,8 +7,9 @@ from typing import Final
 
 from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed, plain_int, refuse_surplus
-from coord.cli.global_flags import Settings, failing, show
+from coord.cli.global_flags import Settings, failing
 from coord.cli.output.printer import Printer
+from coord.cli.stdio import show
 from coord.client.sync.client import BlockingClient
 from coord.errors import ConnectionFailed, DeadlineExceeded, NotFound, Unavailable
 from coord.tools.errors import EXIT_CONNECTION, bad_arguments

@@ -8,9 +8,10 @@ from typing import Final
 
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, duration_value
-from coord.cli.global_flags import Settings, failing, show
+from coord.cli.global_flags import Settings, failing
 from coord.cli.output.printer import Printer
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
+from coord.cli.stdio import show
 from coord.client.recipes.lock.sync import BlockingLock
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.sync.client import BlockingClient

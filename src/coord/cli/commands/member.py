@@ -1,25 +1,26 @@
-"""`coord member`: list, add, remove, update, promote; and `coord move-leader`."""
+"""`coord member`: list, add, remove, update, promote."""
 
 from __future__ import annotations
 
 from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed, list_value, plain_uint, refuse_surplus
-from coord.cli.global_flags import Settings, show
-from coord.tools.errors import CommandError, bad_arguments
+from coord.cli.global_flags import Settings
+from coord.cli.stdio import show
+from coord.tools.errors import bad_arguments
 
-_WHERE_IDS_ARE = "'coord member list' prints the ids"
+IDS_HINT = "'coord member list' prints the ids"
 
 
 def _member_id(word: str) -> int:
     try:
         return plain_uint(word, 16)
     except ValueError as error:
-        raise bad_arguments(f"bad member ID arg ({error}), expecting ID in Hex", _WHERE_IDS_ARE) from None
+        raise bad_arguments(f"bad member ID arg ({error}), expecting ID in Hex", IDS_HINT) from None
 
 
 def _only_id(line: Parsed) -> int:
     if len(line.words) != 1:
-        raise bad_arguments("member ID is not provided", _WHERE_IDS_ARE)
+        raise bad_arguments("member ID is not provided", IDS_HINT)
     return _member_id(line.words[0])
 
 
@@ -53,7 +54,7 @@ def _add(line: Parsed, settings: Settings) -> None:
 
 def _remove(line: Parsed, settings: Settings) -> None:
     if not line.words:
-        raise bad_arguments("member ID is not provided", _WHERE_IDS_ARE)
+        raise bad_arguments("member ID is not provided", IDS_HINT)
     ids = [_member_id(word) for word in line.words]
     printer = settings.printer("member_remove")
     with settings.client() as client:
@@ -75,23 +76,6 @@ def _promote(line: Parsed, settings: Settings) -> None:
     with settings.client() as client:
         response = client.member_promote(member_id)
     show(printer.member_promote(member_id, response))
-
-
-def _move_leader(line: Parsed, settings: Settings) -> None:
-    if len(line.words) != 1:
-        raise bad_arguments("move-leader command needs 1 argument", _WHERE_IDS_ARE)
-    try:
-        to = plain_uint(line.words[0], 16)
-    except ValueError as error:
-        raise bad_arguments(str(error), _WHERE_IDS_ARE) from None
-    if not to:
-        # For the cluster 0 is any member; on a command line it is more likely a mistake.
-        raise CommandError("etcdserver: bad leader transferee", hint=_WHERE_IDS_ARE)
-    printer = settings.printer("move_leader")
-    with settings.client() as client:
-        before = client.status().leader_id
-        response = client.move_leader(to)
-    show(printer.move_leader(before, response))
 
 
 _PEER_URLS = Flag("peer-urls", "URLs where other members reach it, comma separated.", (), list_value, "URL,…")
@@ -173,18 +157,4 @@ member = Group(
             """,
         ),
     ),
-)
-move_leader = Command(
-    "move-leader",
-    _move_leader,
-    usage="<id> [flags]",
-    text="""
-    Make another member the leader.
-
-    You can ask any endpoint. No write is lost, and clients hardly notice.
-    """,
-    examples="""
-    coord endpoint status --cluster -w table
-    coord move-leader 8e9e05c52164694d
-    """,
 )

@@ -13,18 +13,20 @@ from attrs import define, evolve, field
 
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, duration_value, int_value, text_value
-from coord.cli.global_flags import Settings, settings_of, show
+from coord.cli.global_flags import Settings, settings_of
 from coord.cli.output.printer import Printer, Report
-from coord.cli.signals import tell
+from coord.cli.stdio import show, tell
 from coord.client.endpoints import parse_endpoints
 from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.importer.atomic_mirror import troubles
 from coord.tools.importer.batch import settle
-from coord.tools.mirror.changes import Mark, Room, Route
+from coord.tools.mirror.changes import Room
+from coord.tools.mirror.checkpoint import Mark
 from coord.tools.mirror.cluster import Cluster
 from coord.tools.mirror.cutover import end_mirror, finish
 from coord.tools.mirror.engine import Mirror
+from coord.tools.mirror.key_filter import Route
 from coord.tools.mirror.metrics import served
 from coord.tools.mirror.preflight import beginning
 

@@ -11,13 +11,12 @@ from pathlib import Path
 from attrs import frozen
 
 from coord.cli.command import Command
-from coord.cli.commands.snapshot.files import telling
 from coord.cli.commands.snapshot.restore import WAIT_FOR_HOLDERS
 from coord.cli.flags import Flag, Parsed, text_value
-from coord.cli.global_flags import Settings, show
+from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
-from coord.cli.signals import tell
 from coord.cli.stdin import LINE_BYTES_MAX
+from coord.cli.stdio import show, tell
 from coord.config import load, read_file
 from coord.disk import ReadOnlyDisk, RealDisk
 from coord.errors import ConfigError
@@ -25,7 +24,7 @@ from coord.mvcc.restore import JUMP
 from coord.store.offline.reader import Survivor, open_survivor
 from coord.store.offline.recover import check_recoverable, force_new_cluster
 from coord.store.offline.replay import time_text
-from coord.tools.errors import CommandError, bad_arguments
+from coord.tools.errors import CommandError, bad_arguments, telling
 
 _COLUMNS = ("directory", "member", "last term", "last entry", "revision", "keys", "last write")
 

@@ -1,4 +1,4 @@
-"""`coord register` and `coord discover`: be found as an instance of a service, and see who serves."""
+"""`coord register`: register an instance of a service while the command runs."""
 
 from __future__ import annotations
 
@@ -9,18 +9,15 @@ from typing import Final
 
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, duration_value, list_value, text_value
-from coord.cli.global_flags import Settings, show
-from coord.cli.output.printer import RegistrationNews, ServiceNews
-from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, tell, ttl_of
-from coord.cli.stdio import end_with_reader
-from coord.client.recipes.discovery.sync import BlockingDiscovery
+from coord.cli.global_flags import Settings
+from coord.cli.output.printer import RegistrationNews
+from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
+from coord.cli.stdio import show
 from coord.client.recipes.registration.sync import BlockingRegistration
 from coord.tools.errors import bad_arguments
 from coord.tools.quoting import quote
 
 _LOOK_S: Final = 0.2
-_AWAY: Final = "the cluster cannot be heard: this is the last that is known"
-_BACK: Final = "the cluster is heard again"
 
 
 def _register(line: Parsed, settings: Settings) -> None:
@@ -77,38 +74,6 @@ def _show_registration(
         threading.Event().wait(_LOOK_S)
 
 
-def _discover(line: Parsed, settings: Settings) -> None:
-    if len(line.words) != 1:
-        raise bad_arguments("discover takes a service", "coord discover api")
-    service = os.fsencode(line.words[0])
-    printer = settings.printer("instances")
-    try:
-        with interruptible(), settings.client() as client, client.discover(service) as view:
-            if line.on("watch"):
-                end_with_reader()
-                _follow(view, lambda news: show(printer.changes(news)))
-            show(printer.instances(ServiceNews(view.instances, view.instances, ())))
-    except Interrupted:
-        return
-
-
-def _follow(view: BlockingDiscovery, show_news: Callable[[ServiceNews], None]) -> None:
-    """Show who is there, and then each change; for ever."""
-    show_news(ServiceNews(view.instances, view.instances, ()))
-    before, is_stale = view.instances, False
-    while True:
-        instances = view.instances
-        if instances != before:
-            addresses = {one.address for one in instances}
-            gone = [one for one in before if one.address not in addresses]
-            show_news(ServiceNews(instances, [one for one in instances if one not in before], gone))
-            before = instances
-        if view.is_stale != is_stale:
-            is_stale = not is_stale
-            tell(_AWAY if is_stale else _BACK)
-        threading.Event().wait(_LOOK_S)
-
-
 register = Command(
     "register",
     _register,
@@ -137,21 +102,4 @@ register = Command(
         Flag("check-interval", "Time between two checks.", 2.0, duration_value, "DURATION"),
         TTL,
     ),
-)
-discover = Command(
-    "discover",
-    _discover,
-    usage="<service> [flags]",
-    text="""
-    Print the instances of a service, one a line: the address, then the metadata as JSON.
-
-    With --watch it goes on and prints changes: '+' for a new or changed instance, '-' for one that is gone. With
-    '-w json' it prints all instances again at each change.
-    """,
-    examples="""
-    coord discover api
-    coord discover api --watch
-    coord discover api -w json                   # {"instances":[{"address":"10.0.0.5:80",…}]}
-    """,
-    flags=(Flag("watch", "Go on, and print changes."),),
 )

@@ -6,7 +6,8 @@ import os
 
 from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed
-from coord.cli.global_flags import Settings, show
+from coord.cli.global_flags import Settings
+from coord.cli.stdio import show
 from coord.tools.errors import bad_arguments
 
 _TYPES = ("read", "write", "readwrite")

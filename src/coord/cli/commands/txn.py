@@ -9,13 +9,16 @@ from contextlib import suppress
 from typing import Final, TypeVar
 
 from coord.cli.command import Command
-from coord.cli.commands.get import DELETE_FLAGS, GET_FLAGS, PUT_FLAGS, delete_line, get_line, put_line
+from coord.cli.commands.delete import DELETE_FLAGS, delete_line
+from coord.cli.commands.get import GET_FLAGS, get_line
+from coord.cli.commands.put import PUT_FLAGS, put_line
 from coord.cli.flags import Flag, Parsed, parse, plain_int
-from coord.cli.global_flags import Settings, show
+from coord.cli.global_flags import Settings
 from coord.cli.stdin import Lines
+from coord.cli.stdio import report_ignored, show
 from coord.client import op
 from coord.client.txn import Compare, Operation
-from coord.tools.errors import EXIT_INPUT, SHOWN_MAX, CommandError, bad_arguments, report_ignored
+from coord.tools.errors import EXIT_INPUT, SHOWN_MAX, CommandError, bad_arguments
 from coord.tools.quoting import quote, unquote
 from coord.types import CompareResult, CompareTarget
 

@@ -7,8 +7,9 @@ from getpass import getpass
 from coord.cli.command import Command, Group
 from coord.cli.connected_clients import callers
 from coord.cli.flags import Flag, Parsed, text_value
-from coord.cli.global_flags import Settings, show
+from coord.cli.global_flags import Settings
 from coord.cli.stdin import read_line
+from coord.cli.stdio import show
 from coord.client.sync.client import BlockingClient
 from coord.errors import Unimplemented
 from coord.tools.errors import bad_arguments

@@ -15,16 +15,16 @@ from attrs import evolve, frozen
 from coord.cli.command import Command
 from coord.cli.commands.txn import parse_words, split_words
 from coord.cli.flags import Flag, Parsed, int_value, refuse_surplus
-from coord.cli.global_flags import Settings, failing, show
+from coord.cli.global_flags import Settings, failing
 from coord.cli.output.jsonl import LinesPrinter
 from coord.cli.output.printer import Printer, WatchEvents
 from coord.cli.stdin import TEXT_BYTES_MAX, read_line
-from coord.cli.stdio import end_with_reader
+from coord.cli.stdio import end_with_reader, report_ignored, show
 from coord.client.responses import Batch, Header
 from coord.client.sync.client import BlockingClient
 from coord.client.sync.watch import BlockingWatch
 from coord.errors import ApiError, Compacted
-from coord.tools.errors import EXIT_ARGUMENTS, EXIT_INPUT, EXIT_INTERRUPTED, CommandError, bad_arguments, report_ignored
+from coord.tools.errors import EXIT_ARGUMENTS, EXIT_INPUT, EXIT_INTERRUPTED, CommandError, bad_arguments
 from coord.tools.quoting import quote
 from coord.types import Event, Revision
 

@@ -1,1 +1,1 @@
-"""dev."""
+"""The engine of `coord dev`: local nodes, with proxies between them that inject faults."""

@@ -19,7 +19,7 @@ from attrs import frozen
 from coord.client.recipes.lease.deadline import LeaseDeadline, margin_s
 from coord.client.recipes.lock.sync import BlockingLock
 from coord.tools.errors import CommandError
-from coord.tools.guardian import process as guardian
+from coord.tools.guardian import process
 from coord.tools.quoting import quote
 
 _KILL_SHARE: Final = 0.8
@@ -87,7 +87,7 @@ class Guarded:
         grace_s = margin_s(self._lease_deadline.ttl_s) * _KILL_SHARE
         arguments = [self._guardians_end, report, self._told, grace_s]
         self._guardian = subprocess.Popen(
-            [sys.executable, "-I", "-S", guardian.__file__, *map(str, arguments), *self._command],
+            [sys.executable, "-I", "-S", process.__file__, *map(str, arguments), *self._command],
             env=self._environ,
             stdin=subprocess.DEVNULL,
             pass_fds=(self._guardians_end, report),

@@ -6,7 +6,7 @@ mark names it first, and whoever takes over settles it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from itertools import chain, islice
 from typing import Final
@@ -14,7 +14,6 @@ from typing import Final
 from attrs import define, evolve, field
 
 from coord import errors
-from coord.cli.signals import tell
 from coord.client.sync.client import BlockingClient
 from coord.errors import (
     ClientExpired,
@@ -40,6 +39,8 @@ class WholeMirror(Mirror):
     """A mirror to coord. `client` is connected to the target."""
 
     client: BlockingClient = field(kw_only=True)
+    notify: Callable[[str], None] = field(kw_only=True)
+    """Gets advice for the operator."""
 
     @contextmanager
     def batch(self) -> Iterator[Batch]:
@@ -49,7 +50,9 @@ class WholeMirror(Mirror):
                 self.write((), evolve(self.mark, batch=changes.lease()))
                 yield changes
         except Compacted:
-            tell(f"The source has compacted the moment that was being copied. If that happens again: {_BY_PARTS}.")
+            self.notify(
+                f"The source has compacted the moment that was being copied. If that happens again: {_BY_PARTS}."
+            )
             raise
 
     def _write_all(self, changes: Iterable[Change], revision: int) -> None:

@@ -6,13 +6,13 @@ import codecs
 import json
 import re
 from base64 import b64decode
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, BinaryIO, Final
 
 from attrs import define
 
 from coord.limits import IMPORT_BYTES_MAX, MIB
-from coord.tools.errors import EXIT_INPUT, CommandError, report_ignored
+from coord.tools.errors import EXIT_INPUT, CommandError
 
 HEAD_BYTES: Final = 16
 TEXT_BYTES_MAX: Final = 2 * IMPORT_BYTES_MAX
@@ -40,10 +40,10 @@ def is_binary(data: bytes) -> bool:
     return start == _OF_COORD or (b"\0" in start and not start.startswith(_OF_UTF16))
 
 
-def read_pairs(file: BinaryIO, name: str) -> tuple[dict[bytes, bytes], int]:
+def read_pairs(file: BinaryIO, name: str, warn: Callable[[list[str]], None]) -> tuple[dict[bytes, bytes], int]:
     """Return the pairs in a file of `coord export`, and how many were left out because they had a lease.
 
-    Raises `CommandError`, which names the first wrong line. `name` is that of the file.
+    Raises `CommandError`, which names the first wrong line. `name` is that of the file. `warn` gets what is ignored.
     """
     text = _Text(file, name)
     pairs: dict[bytes, bytes] = {}
@@ -62,7 +62,7 @@ def read_pairs(file: BinaryIO, name: str) -> tuple[dict[bytes, bytes], int]:
             if len(known) == _FIELDS_MAX:
                 raise text.wrong("has too many fields that an import does not know", _EXAMPLE)
             known.add(unknown)
-            report_ignored([f"{name}, from line {text.line()} on: the field {unknown[:_FIELDS_MAX]!r} is ignored"])
+            warn([f"{name}, from line {text.line()} on: the field {unknown[:_FIELDS_MAX]!r} is ignored"])
         if str(item.get("lease") or "").strip("0"):
             leased += 1
             continue

@@ -3,56 +3,22 @@
 from __future__ import annotations
 
 import tempfile
-from contextlib import closing
 from functools import partial
 
-from attrs import evolve
-
-from coord.cli.commands.mirror import begun, cluster_of, settings_with, settle_in
-from coord.cli.commands.snapshot.files import telling
-from coord.cli.flags import Parsed
-from coord.cli.global_flags import Settings, show
-from coord.cli.output.printer import Report
-from coord.cli.signals import tell
 from coord.errors import PermissionDenied
 from coord.etcd.files.bolt_reader import open_bolt
 from coord.etcd.files.from_etcd import EtcdView
-from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
 from coord.mvcc.auth.rows import StoredAuth
-from coord.tools.errors import CommandError, bad_arguments
+from coord.tools.errors import CommandError, telling
 from coord.tools.importer.atomic_mirror import WholeMirror
 from coord.tools.importer.etcd_snapshot import compare_counts, tell_of_auth
 from coord.tools.importer.keys import Done, Leases
 from coord.tools.importer.users import bring_users
-from coord.tools.mirror.changes import Room, Route
 from coord.tools.mirror.cluster import Cluster, Json, Trouble
 from coord.tools.mirror.cutover import finish, leased, ttl_s_of
 
 
-def import_running(line: Parsed, settings: Settings) -> None:
-    """Follow the cluster that the line names, or end that with `--finish`."""
-    if line.on("dry-run"):
-        raise bad_arguments("--dry-run takes a file", "save one with 'etcdctl snapshot save', and import that")
-    printer = settings.printer("report")
-    # The password is asked for once, though several connections need it.
-    settings = evolve(settings, password=settings.credentials[1])
-    source = cluster_of("source", line.words[0], settings_with("source-", line, settings), "source-")
-    target = cluster_of("target", ",".join(settings.endpoints), settings)
-    with closing(source), closing(target):
-        # Also long before the switch, so that what would fail then fails while the programs still run.
-        auth = _users_of(source)
-        _ask_as_root(target, "auth/user/list")  # the switch needs that role
-        with settings.client(exactly_once=True) as client:
-            room, settle = Room(MAX_TXN_OPS_DEFAULT - 1, MIB), partial(settle_in, settings)
-            make = partial(WholeMirror, source, target, Route(b"", b""), room, settle, client=client)
-            with begun(make, line, printer) as mirror:
-                if line.on("finish"):
-                    show(printer.report(_switch(mirror, auth)))
-                else:
-                    _follow(mirror, auth)
-
-
-def _ask_as_root(cluster: Cluster, path: str) -> Json:
+def call_as_root(cluster: Cluster, path: str) -> Json:
     """Ask what only root may. A refusal says so, because no permission on keys would help."""
     try:
         return cluster.ask(path, {})
@@ -63,16 +29,9 @@ def _ask_as_root(cluster: Cluster, path: str) -> Json:
         raise
 
 
-def _follow(mirror: WholeMirror, auth: StoredAuth) -> None:
-    tell("To switch, stop the programs that write to the source, and repeat this with --finish.")
-    if auth.is_enabled:
-        tell("That etcd lets only users in. They come along then. Who may connect here can read the copies.")
-    mirror.run()
-
-
-def _users_of(source: Cluster) -> StoredAuth:
+def read_auth(source: Cluster) -> StoredAuth:
     """Return the users and roles of a cluster. Only its snapshot has the hashes of the passwords."""
-    if not _ask_as_root(source, "auth/user/list").get("users") and not source.ask("auth/role/list", {}).get("roles"):
+    if not call_as_root(source, "auth/user/list").get("users") and not source.ask("auth/role/list", {}).get("roles"):
         return StoredAuth()
     # The file has no name, so that no kill leaves the secrets on the disk.
     with telling(), tempfile.TemporaryFile() as file:
@@ -85,8 +44,8 @@ def _users_of(source: Cluster) -> StoredAuth:
         return EtcdView(bolt, 1).auth()
 
 
-def _switch(mirror: WholeMirror, auth: StoredAuth) -> Report:
-    """Copy all that is missing, and compare."""
+def cut_over(mirror: WholeMirror, auth: StoredAuth) -> tuple[int, Done]:
+    """Copy all that is missing, and compare both sides. Return the revision of the source, and the result."""
     done = Done(is_trial=False)
     ended = finish(mirror, lambda: _end(mirror, auth, done))
     done.words.append(f"Both sides have the same keys and values, at the source's revision {ended.revision}.")
@@ -94,7 +53,7 @@ def _switch(mirror: WholeMirror, auth: StoredAuth) -> Report:
         done.words.append("Leases have ended since, or somebody has deleted here.")
     tell_of_auth(mirror.client, done, auth)
     done.words.append("The import has ended. Start your programs with the endpoints of coord.")
-    return Report("import", (), (), {"revision": ended.revision, **done.counts}, done.words)
+    return ended.revision, done
 
 
 def _end(mirror: WholeMirror, auth: StoredAuth, done: Done) -> int:

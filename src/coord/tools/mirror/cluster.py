@@ -16,7 +16,6 @@ from typing import Any, Final, TypeVar
 
 from attrs import define, field
 
-from coord.cli.explain import explain
 from coord.client.endpoints import Endpoint
 from coord.errors import (
     ApiError,
@@ -29,8 +28,7 @@ from coord.errors import (
     Unavailable,
 )
 from coord.limits import MIB
-from coord.tools.errors import CommandError
-from coord.tools.mirror.changes import PageSize
+from coord.tools.errors import CommandError, explain
 from coord.transport.tls.context import Tls
 from coord.transport.tls.socket import explain as tls_reason
 from coord.types import prefix_end
@@ -56,6 +54,30 @@ _SILENCE_S: Final = 900.0
 """Nodes tell a quiet watch their revision every ten minutes. One that does not is dead."""
 _MESSAGES_WAITING: Final = 4
 """Each has up to 2 MB."""
+
+
+PAGE_BYTES: Final = MIB
+PAGE_KEYS_MAX: Final = 500
+
+
+@define
+class PageSize:
+    """How many keys the next page of a range asks for, to get about `PAGE_BYTES`.
+
+    etcd limits a page only by its keys, and tells no sizes beforehand. Small values say little of the next ones, so a
+    page grows slowly, and shrinks at once.
+    """
+
+    keys: int = 8
+
+    def saw(self, size_bytes: int) -> None:
+        """Take the size of a page that was full."""
+        fitting = PAGE_BYTES * self.keys // max(size_bytes, 1)
+        self.keys = max(min(fitting, self.keys + max(self.keys // 8, 1), PAGE_KEYS_MAX), 1)
+
+    def shrink(self) -> None:
+        """Take that a page has not come."""
+        self.keys = max(self.keys // 8, 1)
 
 
 class Trouble(CommandError):

@@ -7,9 +7,10 @@ from collections.abc import Callable, Iterator
 from attrs import frozen
 
 from coord.tools.errors import CommandError
-from coord.tools.mirror.changes import MARKS, Change
+from coord.tools.mirror.changes import Change
 from coord.tools.mirror.cluster import Cluster, Pair, Trouble, text
 from coord.tools.mirror.engine import Mirror, Overtaken
+from coord.tools.mirror.key_filter import is_skipped
 
 _ROUNDS = 5
 
@@ -50,7 +51,7 @@ def leased(mirror: Mirror) -> Iterator[Pair]:
     """Yield the copies that have a lease in the source. Until the end, the source alone decides when they go."""
     # With their values, because etcd 3.7 leaves out the leases too if only keys are asked for.
     for key, value, lease in mirror.source.pairs(mirror.route.source, mirror.mark.revision):
-        if lease and not key.startswith(MARKS):
+        if lease and not is_skipped(key):
             yield mirror.route.key(key), value, lease
 
 

@@ -11,8 +11,10 @@ from attrs import define, evolve, field
 
 from coord.errors import Compacted, ResourceExhausted
 from coord.tools.errors import CommandError
-from coord.tools.mirror.changes import MARKS, Backlog, Change, Gathering, Lag, Mark, Room, Route, Step, differences
+from coord.tools.mirror.changes import Backlog, Change, Gathering, Room, Step, differences
+from coord.tools.mirror.checkpoint import Lag, Mark
 from coord.tools.mirror.cluster import Cluster, Json, Stream, Trouble, text
+from coord.tools.mirror.key_filter import Route, is_skipped
 
 TICK_S: Final = 1.0
 """How often the source is asked for its revision. If its watch says nothing for so long, nothing has changed."""
@@ -126,14 +128,14 @@ class Mirror:
 
     def _wanted(self, revision: int) -> Iterator[tuple[bytes, bytes]]:
         for key, value, _ in self.source.pairs(self.route.source, revision):
-            if not key.startswith(MARKS):
+            if not is_skipped(key):
                 self.keys += 1
                 yield self.route.key(key), value
 
     def _present(self) -> Iterator[tuple[bytes, bytes | None]]:
         # Not at one revision, which could be compacted: nobody else writes here.
         for key, value, lease in self.target.pairs(self.route.target):
-            if not key.startswith(MARKS):
+            if not is_skipped(key):
                 # An old lease would take the copy away when it ends. So such a key is written again.
                 yield key, None if lease else value
 
@@ -184,7 +186,7 @@ class Mirror:
     def _changes(self, events: Iterable[Any]) -> Iterator[tuple[int, Change]]:
         for event in events:
             pair = event["kv"]
-            if not (key := b64decode(pair["key"])).startswith(MARKS):
+            if not is_skipped(key := b64decode(pair["key"])):
                 value = None if event.get("type") == "DELETE" else b64decode(pair.get("value", ""))
                 yield int(pair["mod_revision"]), Change(self.route.key(key), value)
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from coord.tools.errors import CommandError
-from coord.tools.mirror.changes import MARKS, Mark, Route, overlap, shown
+from coord.tools.mirror.checkpoint import MARKS, Mark
 from coord.tools.mirror.cluster import Cluster, Trouble, text
+from coord.tools.mirror.key_filter import Route, is_skipped, overlap, shown
 
 _PROBES = MARKS + b"\0"
 _PROBE_TTL_S = 60
@@ -49,7 +50,7 @@ def _foreign(route: Route, why: str) -> CommandError:
 
 
 def _check_empty(target: Cluster, route: Route) -> None:
-    if any(not key.startswith(MARKS) for key, _, _ in target.pairs(route.target, keys_only=True)):
+    if any(not is_skipped(key) for key, _, _ in target.pairs(route.target, keys_only=True)):
         raise _foreign(route, "are not from a mirror, or from one that --finish has ended")
 
 

@@ -94,7 +94,9 @@ def test_an_export_names_a_place_that_it_cannot_write(
     name: str, told: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     file, _ = make_snapshot(tmp_path)
-    monkeypatch.setattr("coord.tools.importer.etcd_snapshot.fetch", lambda *_, **__: iter([file.read_bytes()]))
+    monkeypatch.setattr(
+        "coord.cli.commands.import_export.to_etcd_file.fetch", lambda *_, **__: iter([file.read_bytes()])
+    )
     monkeypatch.chdir(tmp_path)
     assert main(["export", f"--etcd={name}"])
     assert told in capfd.readouterr().err

@@ -1,1 +1,1 @@
-"""import_export."""
+"""`coord import` and `coord export`. Their engine is `coord.tools.importer`."""

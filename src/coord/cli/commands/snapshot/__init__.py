@@ -1,1 +1,1 @@
-"""snapshot."""
+"""`coord snapshot`: save, verify, status, diff and restore."""

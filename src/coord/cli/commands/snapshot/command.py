@@ -11,16 +11,16 @@ from typing import Any, Final
 from coord.cli.command import Command, Group
 from coord.cli.commands.snapshot.diff import diff
 from coord.cli.commands.snapshot.download import fetch, to_file, to_pipe
-from coord.cli.commands.snapshot.files import PIPE, file_of, reading, telling
+from coord.cli.commands.snapshot.files import PIPE, file_of, inspect, reading
 from coord.cli.commands.snapshot.restore import restore
 from coord.cli.flags import Flag, Parsed, text_value
-from coord.cli.global_flags import Settings, show
+from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.output.rows import human_bytes
-from coord.cli.signals import Interrupted, interruptible, tell
+from coord.cli.signals import Interrupted, interruptible
+from coord.cli.stdio import show, tell
 from coord.store.snapshot.contents import Contents
-from coord.tools.errors import CommandError, bad_arguments
-from coord.tools.importer.etcd_snapshot import inspect
+from coord.tools.errors import CommandError, bad_arguments, telling
 
 _NICE: Final = 5
 """To check a backup takes a processor for a while. Nodes on the same host come first."""

@@ -9,15 +9,16 @@ from attrs import define, field
 
 from coord.cli.command import Command
 from coord.cli.commands.get import pages_of
-from coord.cli.commands.snapshot.files import reading, telling
+from coord.cli.commands.snapshot.files import reading
 from coord.cli.flags import Flag, Parsed, text_value
-from coord.cli.global_flags import Settings, show
+from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
+from coord.cli.stdio import show
 from coord.codec import decode_trusted
 from coord.store.layout import CHECKSUM_BYTES, RECORDS
 from coord.store.snapshot.contents import ContentsCollector
 from coord.store.snapshot.file import scan_snapshot
-from coord.tools.errors import CommandError, bad_arguments
+from coord.tools.errors import CommandError, bad_arguments, telling
 
 _DIFFERENT: Final = 1
 _TROUBLE: Final = 2

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import random
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -11,13 +12,19 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from coord.cli.flags import Parsed
-from coord.errors import NodeError
+from coord.disk import RealDisk
+from coord.errors import DamageError
 from coord.etcd.files.bolt_pages import is_like_meta
-from coord.etcd.files.bolt_reader import size_of
+from coord.etcd.files.bolt_reader import open_bolt, size_of
+from coord.etcd.files.from_etcd import Counts, EtcdSnapshot, EtcdView
 from coord.limits import MIB
+from coord.mvcc.auth.rows import StoredAuth
+from coord.mvcc.backend import Table
+from coord.store.lmdb.engine import open_engine
+from coord.store.snapshot.contents import Contents
+from coord.store.snapshot.contents import inspect as inspect_snapshot
 from coord.store.snapshot.file import Read
 from coord.tools.errors import CommandError, bad_arguments
-from coord.tools.importer.etcd_snapshot import read_etcd
 
 PIPE: Final = "-"
 
@@ -38,20 +45,6 @@ _FOREIGN: Final = (
     (16, b"\xde\xc0\xef\xbe", "it is the store of a data directory", "coord recover --data-dir=DIR"),
 )
 """Files that are often taken for snapshots: where they have which bytes, what they are, and who takes them."""
-
-
-@contextmanager
-def telling() -> Iterator[None]:
-    """Turn errors of files and disks into the end of the command."""
-    try:
-        yield
-    except NodeError as error:
-        raise CommandError(str(error)) from error
-    except BrokenPipeError:
-        raise
-    except OSError as error:
-        where = f"{error.filename}: " if error.filename else ""
-        raise CommandError(f"{where}{error.strerror or error}") from error
 
 
 @contextmanager
@@ -107,3 +100,36 @@ def _refuse_foreign(name: str, start: bytes, file: str) -> None:
     for offset, mark, what, remedy in _FOREIGN:
         if start.startswith(mark, offset):
             raise CommandError(f"{name} is no snapshot: {what}", hint=remedy.format(file))
+
+
+def read_etcd(file: BinaryIO, name: str, *, is_checked: bool) -> EtcdSnapshot | None:
+    """Return how to read a file of etcd like a snapshot of coord, or None if it is another one."""
+    bolt = open_bolt(file, name) if file.seekable() else None
+    if bolt is None:
+        return None
+    if is_checked:
+        bolt.check()
+    return EtcdSnapshot(EtcdView(bolt, random.SystemRandom().randrange(1, 2**64)))
+
+
+def inspect(read: Read, name: str) -> Contents:
+    """Check a whole snapshot of coord or etcd, and return what it holds."""
+    contents = inspect_snapshot(read, name)
+    return read.with_own_size(contents) if isinstance(read, EtcdSnapshot) else contents
+
+
+def compare(read: Read, path: Path) -> list[str]:
+    """Compare a new data directory with the file of etcd that it was made from. Return what to tell about it."""
+    if not isinstance(read, EtcdSnapshot):
+        return []
+    engine = open_engine(RealDisk(), path / "store")
+    try:
+        auth = StoredAuth()
+        auth.load((key, row) for key, row in engine.rows(Table.AUTH).items())
+        changes = sum(1 for _ in engine.scan(0, 1 << 95))
+        found = Counts(changes, len(engine.rows(Table.LEASES)), len(auth.users), len(auth.roles))
+    finally:
+        engine.close()
+    if found != read.view.counts:
+        raise DamageError(f"{path} has {found}, but the file has {read.view.counts}: remove it, and restore again")
+    return [f"It has all that etcd's file has: {found}."]

@@ -10,19 +10,19 @@ from typing import Any, Final
 from attrs import evolve
 
 from coord.cli.command import Command
-from coord.cli.commands.snapshot.files import file_of, reading, telling
+from coord.cli.commands.snapshot.files import compare, file_of, reading
 from coord.cli.commands.snapshot.replay import REPLAY_FLAGS, moved_on
 from coord.cli.flags import Flag, Parsed, int_value, list_value, text_value
-from coord.cli.global_flags import Settings, show
+from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
+from coord.cli.stdio import show
 from coord.config import load, read_file
 from coord.disk import RealDisk
 from coord.errors import ConfigError
 from coord.mvcc.restore import JUMP
 from coord.store.offline.restore import NewCluster
 from coord.store.offline.restore import restore as restore_snapshot
-from coord.tools.errors import CommandError, bad_arguments
-from coord.tools.importer.etcd_snapshot import compare
+from coord.tools.errors import CommandError, bad_arguments, telling
 
 _OPTIONS = (
     "config-file",

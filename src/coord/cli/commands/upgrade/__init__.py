@@ -1,1 +1,1 @@
-"""upgrade."""
+"""`coord upgrade`: status, check, finish and lower."""

@@ -5,19 +5,19 @@ from __future__ import annotations
 import time
 from typing import Final
 
+from coord import __version__
 from coord.cli.command import Command, Group
 from coord.cli.commands.upgrade.members import View, hashes, lags, look
-from coord.cli.commands.upgrade.plan import Goal, about, findings, next_step, to_replace, waits_for
-from coord.cli.explain import explain
+from coord.cli.commands.upgrade.plan import Finding, Goal, about, findings, next_step, to_replace, waits_for
 from coord.cli.flags import Flag, Parsed, text_value
-from coord.cli.global_flags import Settings, show
+from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
-from coord.cli.signals import tell
+from coord.cli.stdio import show, tell
 from coord.client.sync.client import BlockingClient
-from coord.errors import ApiError, OutcomeUnknown
+from coord.errors import ApiError, ConfigError, OutcomeUnknown
 from coord.protocol.features import OLDEST, RELEASES
 from coord.protocol.release import known_by
-from coord.tools.errors import CommandError, bad_arguments
+from coord.tools.errors import CommandError, bad_arguments, explain
 
 ASK_S: Final = 60.0
 CHANGE_S: Final = 1800.0
@@ -71,9 +71,6 @@ def _check(line: Parsed, settings: Settings) -> None:
         late = lags(client, view)
         found = findings(view, goal, late, hashes(client, view, late) if is_led else {}, alarms)
     if path := line.text("config-file"):
-        # Only here: no other command that talks to nodes has to know their options.
-        from coord.cli.commands.upgrade.options import unfit_options
-
         found += unfit_options(path)
     left = to_replace(view, goal)
     may = f"coord {goal.release} may be installed on {left[0]} now" if left else f"all run coord {goal.release}"
@@ -83,6 +80,18 @@ def _check(line: Parsed, settings: Settings) -> None:
     show(printer.report(Report("findings", ("member", "problem", "remedy"), rows, summary, words)))
     if found:
         raise CommandError("")
+
+
+def unfit_options(path: str) -> list[Finding]:
+    """Return what this release would not take of a file, such as an option that is gone."""
+    from coord.config import load, read_file  # only here: other commands of clients do not load a node's options
+
+    try:
+        load({"config-file": path}, {}, read_file)
+    except ConfigError as error:
+        remedy = f"correct it before coord {__version__} is installed there"
+        return [Finding(path, problem, remedy) for problem in str(error).splitlines()]
+    return []
 
 
 def _finish(line: Parsed, settings: Settings) -> None:

@@ -11,12 +11,12 @@ from typing import Final
 
 from attrs import frozen
 
-from coord.cli.explain import explain
 from coord.client.endpoints import parse_endpoint
 from coord.client.responses import HashKVResponse, StatusResponse
 from coord.client.sync.client import BlockingClient
 from coord.errors import ApiError, ClientError, DeadlineExceeded, Unavailable
 from coord.protocol.entries import Member
+from coord.tools.errors import explain
 
 LAG_S: Final = 2.0
 """Who has not applied by then what was committed at first lags."""

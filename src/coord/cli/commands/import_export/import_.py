@@ -1,4 +1,4 @@
-"""`coord export` and `coord import`: keys and values as JSON lines, and all that an etcd has."""
+"""`coord import`: put keys from JSON lines, from a snapshot file of etcd, or from a running etcd."""
 
 from __future__ import annotations
 
@@ -8,14 +8,12 @@ from contextlib import nullcontext
 from pathlib import Path
 from typing import Final
 
-from attrs import evolve
-
 from coord.cli.command import Command
-from coord.cli.commands.get import GET_FLAGS
-from coord.cli.commands.get import get as get_command
 from coord.cli.flags import Flag, Parsed, duration_value, text_value
-from coord.cli.global_flags import Settings, show
+from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
+from coord.cli.stdio import report_ignored, show
+from coord.errors import NodeError
 from coord.tools.errors import EXIT_INPUT, CommandError, bad_arguments
 from coord.tools.importer.batch import batch
 from coord.tools.importer.json_lines import HEAD_BYTES, is_binary, read_pairs
@@ -35,32 +33,13 @@ _OF_RUNNING: Final = (
 """The flags for a running etcd."""
 
 
-def _export(line: Parsed, settings: Settings) -> None:
-    if file := line.text("etcd"):
-        if line.words or line.given.keys() & {"prefix", "from-key", "rev", "consistency"}:
-            raise bad_arguments("a file of etcd always holds everything", "coord export --etcd=etcd.snapshot")
-        if file == "-":
-            raise bad_arguments("a file of etcd cannot go to a pipe", "coord export --etcd=etcd.snapshot")
-        from coord.cli.commands.snapshot.files import telling  # both load parts of a node
-        from coord.tools.importer.etcd_snapshot import export_etcd
-
-        with telling():
-            export_etcd(Path(file), settings)
-        return
-    given = {**line.given, "prefix": True} if not line.words else line.given
-    asked = evolve(
-        line, words=line.words or ("",), given=given, defaults={flag.name: flag.default for flag in GET_FLAGS}
-    )
-    get_command.run(asked, evolve(settings, format="jsonl"))
-
-
 def _import(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 1:
         raise bad_arguments("import takes one file or URL", "coord import cfg.jsonl, or - for standard input")
     printer = settings.printer("report")
     name, is_trial = line.words[0], line.on("dry-run")
     if "://" in name:
-        from coord.tools.importer.running_etcd import import_running  # it loads parts of a node
+        from coord.cli.commands.import_export.from_running_etcd import import_running  # it loads parts of a node
 
         import_running(line, settings)
         return
@@ -72,14 +51,16 @@ def _import(line: Parsed, settings: Settings) -> None:
         if name != "-" and _is_snapshot(Path(name)):
             from coord.tools.importer.etcd_snapshot import import_etcd  # it loads parts of a node
 
-            done = import_etcd(name, settings, is_trial)
+            done = import_etcd(name, lambda: settings.client(exactly_once=True), is_trial)
         else:
             with nullcontext(sys.stdin.buffer) if name == "-" else Path(name).open("rb") as file:
-                found, leased = read_pairs(file, "standard input" if name == "-" else name)
+                found, leased = read_pairs(file, "standard input" if name == "-" else name, report_ignored)
             with settings.client(exactly_once=True) as client, batch(client) as changes:
                 items = ((key, value, 0) for key, value in found.items())
                 done = bring(client, changes, items, is_trial)
             done.left_out = leased
+    except NodeError as error:
+        raise CommandError(str(error)) from error
     except OSError as error:
         hint = f"a running etcd needs its scheme: coord import http://{name}" if re.search(r":\d+$", name) else ""
         raise CommandError(f"{name}: {error.strerror}", status=EXIT_INPUT, hint=hint) from error
@@ -100,23 +81,6 @@ def _is_snapshot(path: Path) -> bool:
         return is_binary(file.read(HEAD_BYTES))
 
 
-export = Command(
-    "export",
-    _export,
-    usage="[key] [range_end] [flags]",
-    text="""
-    Print keys and values as text, one JSON object a line: all, or those that 'coord get' would find.
-
-    All lines are of one revision. Keys and values that are no text are in Base64.
-    """,
-    examples="""
-    coord export --prefix cfg/ > cfg.jsonl
-    """,
-    flags=[
-        *(flag for flag in GET_FLAGS if flag.name in ("prefix", "from-key", "rev", "consistency")),
-        Flag("etcd", "Write everything to a snapshot file of etcd instead.", "", text_value, "FILE"),
-    ],
-)
 import_ = Command(
     "import",
     _import,

@@ -1,0 +1,72 @@
+"""`coord discover`: list the instances of a service, and watch them."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Callable
+from typing import Final
+
+from coord.cli.command import Command
+from coord.cli.flags import Flag, Parsed
+from coord.cli.global_flags import Settings
+from coord.cli.output.printer import ServiceNews
+from coord.cli.signals import Interrupted, interruptible
+from coord.cli.stdio import end_with_reader, show, tell
+from coord.client.recipes.discovery.sync import BlockingDiscovery
+from coord.tools.errors import bad_arguments
+
+_LOOK_S: Final = 0.2
+_AWAY: Final = "the cluster cannot be heard: this is the last that is known"
+_BACK: Final = "the cluster is heard again"
+
+
+def _discover(line: Parsed, settings: Settings) -> None:
+    if len(line.words) != 1:
+        raise bad_arguments("discover takes a service", "coord discover api")
+    service = os.fsencode(line.words[0])
+    printer = settings.printer("instances")
+    try:
+        with interruptible(), settings.client() as client, client.discover(service) as view:
+            if line.on("watch"):
+                end_with_reader()
+                _follow(view, lambda news: show(printer.changes(news)))
+            show(printer.instances(ServiceNews(view.instances, view.instances, ())))
+    except Interrupted:
+        return
+
+
+def _follow(view: BlockingDiscovery, show_news: Callable[[ServiceNews], None]) -> None:
+    """Show who is there, and then each change; for ever."""
+    show_news(ServiceNews(view.instances, view.instances, ()))
+    before, is_stale = view.instances, False
+    while True:
+        instances = view.instances
+        if instances != before:
+            addresses = {one.address for one in instances}
+            gone = [one for one in before if one.address not in addresses]
+            show_news(ServiceNews(instances, [one for one in instances if one not in before], gone))
+            before = instances
+        if view.is_stale != is_stale:
+            is_stale = not is_stale
+            tell(_AWAY if is_stale else _BACK)
+        threading.Event().wait(_LOOK_S)
+
+
+discover = Command(
+    "discover",
+    _discover,
+    usage="<service> [flags]",
+    text="""
+    Print the instances of a service, one a line: the address, then the metadata as JSON.
+
+    With --watch it goes on and prints changes: '+' for a new or changed instance, '-' for one that is gone. With
+    '-w json' it prints all instances again at each change.
+    """,
+    examples="""
+    coord discover api
+    coord discover api --watch
+    coord discover api -w json                   # {"instances":[{"address":"10.0.0.5:80",…}]}
+    """,
+    flags=(Flag("watch", "Go on, and print changes."),),
+)

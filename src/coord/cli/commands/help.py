@@ -1,0 +1,36 @@
+"""`coord help`."""
+
+from __future__ import annotations
+
+import click
+
+from coord.cli.command import Command, Group
+from coord.cli.flags import Parsed
+from coord.cli.global_flags import Settings
+from coord.cli.stdio import show
+from coord.tools.errors import CommandError
+from coord.tools.quoting import quote
+
+
+def _help(line: Parsed, settings: Settings) -> None:
+    context = click.get_current_context().find_root()
+    for word in line.words:
+        group = context.command
+        command = group.get_command(context, word) if isinstance(group, Group) else None
+        if command is None:
+            topic = quote(" ".join(line.words), "'")
+            raise CommandError(f"unknown help topic {topic}", hint="Run 'coord --help' for all commands.")
+        context = click.Context(command, parent=context, info_name=command.name)
+    show(context.get_help().encode() + b"\n")
+
+
+help_ = Command(
+    "help",
+    _help,
+    usage="[command]",
+    text="Show the help of a command.",
+    examples="""
+    coord help get
+    coord help lease grant
+    """,
+)

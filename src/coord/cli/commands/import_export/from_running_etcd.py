@@ -1,0 +1,52 @@
+"""`coord import URL`: mirror a running etcd, and switch to coord with `--finish`."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from functools import partial
+
+from attrs import evolve
+
+from coord.cli.commands.mirror import begun, cluster_of, settings_with, settle_in
+from coord.cli.flags import Parsed
+from coord.cli.global_flags import Settings
+from coord.cli.output.printer import Report
+from coord.cli.stdio import show, tell
+from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
+from coord.mvcc.auth.rows import StoredAuth
+from coord.tools.errors import bad_arguments
+from coord.tools.importer.atomic_mirror import WholeMirror
+from coord.tools.importer.running_etcd import call_as_root, cut_over, read_auth
+from coord.tools.mirror.changes import Room
+from coord.tools.mirror.key_filter import Route
+
+
+def import_running(line: Parsed, settings: Settings) -> None:
+    """Follow the cluster that the line names, or end that with `--finish`."""
+    if line.on("dry-run"):
+        raise bad_arguments("--dry-run takes a file", "save one with 'etcdctl snapshot save', and import that")
+    printer = settings.printer("report")
+    # The password is asked for once, though several connections need it.
+    settings = evolve(settings, password=settings.credentials[1])
+    source = cluster_of("source", line.words[0], settings_with("source-", line, settings), "source-")
+    target = cluster_of("target", ",".join(settings.endpoints), settings)
+    with closing(source), closing(target):
+        # Also long before the switch, so that what would fail then fails while the programs still run.
+        auth = read_auth(source)
+        call_as_root(target, "auth/user/list")  # the switch needs that role
+        with settings.client(exactly_once=True) as client:
+            room, settle = Room(MAX_TXN_OPS_DEFAULT - 1, MIB), partial(settle_in, settings)
+            make = partial(WholeMirror, source, target, Route(b"", b""), room, settle, client=client, notify=tell)
+            with begun(make, line, printer) as mirror:
+                if line.on("finish"):
+                    revision, done = cut_over(mirror, auth)
+                    show(printer.report(Report("import", (), (), {"revision": revision, **done.counts}, done.words)))
+                else:
+                    _follow(mirror, auth)
+
+
+def _follow(mirror: WholeMirror, auth: StoredAuth) -> None:
+    tell("To switch, stop the programs that write to the source, and repeat this with --finish.")
+    if auth.is_enabled:
+        tell("That etcd lets only users in. They come along then. Who may connect here can read the copies.")
+    mirror.run()

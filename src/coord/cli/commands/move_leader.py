@@ -1,0 +1,43 @@
+"""`coord move-leader`: transfer the leadership."""
+
+from __future__ import annotations
+
+from coord.cli.command import Command
+from coord.cli.commands.member import IDS_HINT
+from coord.cli.flags import Parsed, plain_uint
+from coord.cli.global_flags import Settings
+from coord.cli.stdio import show
+from coord.tools.errors import CommandError, bad_arguments
+
+
+def _move_leader(line: Parsed, settings: Settings) -> None:
+    if len(line.words) != 1:
+        raise bad_arguments("move-leader command needs 1 argument", IDS_HINT)
+    try:
+        to = plain_uint(line.words[0], 16)
+    except ValueError as error:
+        raise bad_arguments(str(error), IDS_HINT) from None
+    if not to:
+        # For the cluster 0 is any member; on a command line it is more likely a mistake.
+        raise CommandError("etcdserver: bad leader transferee", hint=IDS_HINT)
+    printer = settings.printer("move_leader")
+    with settings.client() as client:
+        before = client.status().leader_id
+        response = client.move_leader(to)
+    show(printer.move_leader(before, response))
+
+
+move_leader = Command(
+    "move-leader",
+    _move_leader,
+    usage="<id> [flags]",
+    text="""
+    Make another member the leader.
+
+    You can ask any endpoint. No write is lost, and clients hardly notice.
+    """,
+    examples="""
+    coord endpoint status --cluster -w table
+    coord move-leader 8e9e05c52164694d
+    """,
+)

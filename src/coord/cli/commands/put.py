@@ -1,0 +1,95 @@
+"""`coord put`. `parse_put` also reads the puts of `coord txn`."""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+
+from attrs import frozen
+
+from coord.cli.command import Command
+from coord.cli.flags import Flag, Parsed, plain_int, refuse_surplus, text_value
+from coord.cli.global_flags import Settings
+from coord.cli.stdin import read_value
+from coord.cli.stdio import show
+from coord.tools.errors import bad_arguments
+
+PUT_FLAGS: Final = (
+    Flag("lease", "Attach the key to this lease (its id in hexadecimal).", "0", text_value, "ID"),
+    Flag("prev-kv", "Print the previous key and value."),
+    Flag("ignore-value", "Keep the value, and change only the lease."),
+    Flag("ignore-lease", "Keep the lease, and change only the value."),
+)
+
+
+@frozen
+class PutLine:
+    """What a `put` asks for."""
+
+    key: bytes
+    value: bytes
+    lease: int
+    prev_kv: bool
+    ignore_value: bool
+    ignore_lease: bool
+
+
+def put_line(line: Parsed, *, may_read_stdin: bool) -> PutLine:
+    """Read a `put`; the value comes from standard input if it may and none is given.
+
+    Raises `CommandError` if the arguments are wrong.
+    """
+    words = [os.fsencode(word) for word in line.words]
+    usage = "put command needs 1 argument and input from stdin or 2 arguments"
+    if not words:
+        raise bad_arguments(usage, "coord put <key> <value>, or: echo value | coord put <key>")
+    ignore_value = line.on("ignore-value")
+    if ignore_value and len(words) > 1:
+        raise bad_arguments("put command needs only 1 argument when 'ignore-value' is set")
+    refuse_surplus(line, 2, "a value of several words stands in quotes")
+    value = b""
+    if not ignore_value:
+        value = words[1] if len(words) > 1 else read_value() if may_read_stdin else b""
+        if len(words) == 1 and not value:
+            raise bad_arguments(usage, "an empty value is written '': coord put <key> ''")
+    try:
+        lease = plain_int(line.text("lease"), 16)
+    except ValueError as error:
+        raise bad_arguments(f"bad lease ID ({error}), expecting ID in Hex") from None
+    return PutLine(words[0], value, lease, line.on("prev-kv"), ignore_value, line.on("ignore-lease"))
+
+
+def _put(line: Parsed, settings: Settings) -> None:
+    asked = put_line(line, may_read_stdin=True)
+    printer = settings.printer("put")
+    with settings.client() as client:
+        response = client.put_response(
+            asked.key,
+            asked.value,
+            lease=asked.lease,
+            prev_kv=asked.prev_kv,
+            ignore_value=asked.ignore_value,
+            ignore_lease=asked.ignore_lease,
+        )
+    show(printer.put(response))
+
+
+put = Command(
+    "put",
+    _put,
+    usage="<key> <value> [flags]     (without <value> it is read from standard input)",
+    text="""
+    Put a key.
+
+    Prints OK, and with --prev-kv the previous key and value. A value that begins with '-' needs a '--' before it, or
+    it is read as a flag.
+    """,
+    examples="""
+    coord put cfg/color blue
+    coord put cfg/motd < /etc/motd           # the value from standard input
+    coord put -- cfg/offset -5               # a value that begins with '-'
+    coord put cfg/color red --prev-kv
+    coord put node/7 up --lease=694d71ddacfda227
+    """,
+    flags=PUT_FLAGS,
+)

@@ -1,0 +1,23 @@
+"""`coord version`."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from coord.cli.command import Command
+from coord.cli.flags import Parsed, refuse_surplus
+from coord.cli.global_flags import Settings
+from coord.cli.stdio import show
+
+API_VERSION: Final = "1.0"
+"""Of the client protocol: `coord.v1`."""
+
+
+def _version(line: Parsed, settings: Settings) -> None:
+    refuse_surplus(line)
+    import coord
+
+    show(f"coord version: {coord.__version__}\nAPI version: {API_VERSION}\n".encode())
+
+
+version = Command("version", _version, usage="", text="Print the version.", examples="coord version")

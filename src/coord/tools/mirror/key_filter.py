@@ -1,0 +1,46 @@
+"""Which keys a mirror copies, which it skips, and what they are called in the target. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from attrs import frozen
+
+from coord.tools.mirror.checkpoint import MARKS
+
+SKIPPED_PREFIXES: Final = (MARKS,)
+
+
+def is_skipped(key: bytes) -> bool:
+    """Return True for a key that no mirror copies from the source, or compares or deletes in the target."""
+    return key.startswith(SKIPPED_PREFIXES)
+
+
+@frozen
+class Route:
+    """Which keys are mirrored: those with the prefix `source`. In the target, they have the prefix `target` instead."""
+
+    source: bytes
+    target: bytes
+
+    def key(self, key: bytes) -> bytes:
+        """Return the name of a key in the target. Raises `ValueError` if it cannot have that name."""
+        found = self.target + key[len(self.source) :]
+        if not found or is_skipped(found):
+            raise ValueError(f"{shown(key)} cannot become {shown(found)} in the target: choose another --dest-prefix")
+        return found
+
+    @property
+    def mark(self) -> bytes:
+        """The key of the target that says how far the mirror is."""
+        return MARKS + self.target
+
+
+def shown(key: bytes) -> str:
+    """Return a key or a prefix for people."""
+    return f"'{key.decode('utf-8', 'backslashreplace')}'"
+
+
+def overlap(one: bytes, other: bytes) -> bool:
+    """Tell whether a key can have both prefixes."""
+    return one.startswith(other) or other.startswith(one)
