@@ -82,12 +82,12 @@ def declaration(name: str, function: Any) -> str:
 def members(kind: type) -> dict[str, Any]:
     """Return the public methods and properties of a class, with those that it has from classes of coord."""
     found: dict[str, Any] = {}
-    for base in kind.__mro__:
+    for base in reversed(kind.__mro__):
         if base.__module__.startswith("coord."):
             for name, value in vars(base).items():
                 is_public = not name.startswith("_") and INTERNAL.isdisjoint((name, f"{kind.__name__}.{name}"))
                 if is_public and (isinstance(value, property) or inspect.isfunction(value)):
-                    found.setdefault(name, value)
+                    found[name] = value
     return found
 
 

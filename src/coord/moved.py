@@ -10,6 +10,7 @@ from types import ModuleType
 from typing import Any, Final
 
 MOVED: Final[dict[str, str]] = {
+    "client.many": "coord.client.requests",
     "transport.certificates": "coord.transport.tls.context",
     "testing.cluster_programs": "coord.testing.programs",
     "client.blocking_watch": "coord.client.sync.watch",

@@ -8,7 +8,7 @@ import bcrypt
 import pytest
 import trio
 
-from coord.client import user_verbs as verbs
+from coord.client import requests
 from coord.client.client import Client
 from coord.errors import PermissionDenied
 from coord.protocol.ops import OldPassword, Op
@@ -23,7 +23,9 @@ def hashed(password: str) -> str:
 
 
 async def set_password(root: Client, name: str, password: str, *old: OldPassword) -> None:
-    await root._run(verbs.change(Op.USER_PASSWORD, name, hashed(password) if password else "", *map(int, old)), None)
+    await root._driver.send(
+        requests.auth_change(Op.USER_PASSWORD, name, hashed(password) if password else "", *map(int, old)), None
+    )
 
 
 def play(scene: Callable[[Cluster, Client], Awaitable[None]]) -> None:
@@ -36,7 +38,7 @@ def play(scene: Callable[[Cluster, Client], Awaitable[None]]) -> None:
                 await nobody.role_add("app")
                 await nobody.role_grant("app", "readwrite", "app/", prefix=True)
                 for name, role in (("root", "root"), ("ann", "app"), ("bob", "app")):
-                    await nobody._run(verbs.change(Op.USER_ADD, name, hashed("old")), None)
+                    await nobody._driver.send(requests.auth_change(Op.USER_ADD, name, hashed("old")), None)
                     await nobody.user_grant(name, role)
             async with cluster.client("admin", user="root", password="old") as root:
                 await scene(cluster, root)

@@ -9,7 +9,6 @@ import trio
 from attrs import define
 
 import coord
-from coord.client import requests
 from coord.client.client import Client
 from coord.errors import ClientError, FenceLost
 
@@ -83,7 +82,7 @@ def test_nothing_is_sent_for_an_ownership_that_is_known_to_be_lost(write: Write)
 def test_the_blocking_client_sends_the_guard_too() -> None:
     with listening(FakeNode()) as [one], coord.connect_sync(one.endpoint) as client:
         fence = client.put("lock/1", b"")
-        client._call(requests.put("k", b"v", 0, False, False, False, [b"lock/1", fence]), None)
+        client.put("k", b"v", fence=Owner(b"lock/1", fence))
         with pytest.raises(FenceLost):
-            client._call(requests.put("k", b"w", 0, False, False, False, [b"lock/1", fence + 1]), None)
+            client.put("k", b"w", fence=Owner(b"lock/1", fence + 1))
         assert one.node.keys[b"k"][5] == b"v"

@@ -10,7 +10,7 @@ import bcrypt
 import pytest
 import trio
 
-from coord.client import user_verbs as verbs
+from coord.client import requests
 from coord.client.client import Client
 from coord.errors import Unauthenticated
 from coord.protocol.ops import Op
@@ -34,7 +34,7 @@ def play(scene: Callable[[Cluster, Client], Awaitable[None]], **options: Any) ->
             async with cluster.client("admin") as nobody:
                 await until(lambda: all(cluster.node(name).machine.version > 1 for name in cluster.names))
                 for name in ("root", *map(str, range(CLIENTS))):
-                    await nobody._run(verbs.change(Op.USER_ADD, name, hashed("old")), None)
+                    await nobody._driver.send(requests.auth_change(Op.USER_ADD, name, hashed("old")), None)
                 await nobody.role_add("all")
                 await nobody.role_grant("all", "readwrite", "", prefix=True)
                 for name in map(str, range(CLIENTS)):
@@ -85,14 +85,14 @@ def test_a_client_whose_password_was_set_again_comes_back_by_itself() -> None:
     async def scene(cluster: Cluster, root: Client) -> None:
         async with cluster.client("c", user="1", password="old") as client:
             await client.put("k", b"1")
-            await root._run(verbs.change(Op.USER_PASSWORD, "1", hashed("old")), None)
+            await root._driver.send(requests.auth_change(Op.USER_PASSWORD, "1", hashed("old")), None)
             # The token was refused while no call was under way.
             for name in cluster.names:
                 await cluster.kill(name)
                 await cluster.start(name)
                 await cluster.leader()
             await client.put("k", b"2")
-            await root._run(verbs.change(Op.USER_PASSWORD, "1", hashed("new")), None)
+            await root._driver.send(requests.auth_change(Op.USER_PASSWORD, "1", hashed("new")), None)
             with pytest.raises(Unauthenticated):
                 await client.put("k", b"3")
 

@@ -164,7 +164,7 @@ def test_so_does_a_blocking_one() -> None:
 def test_a_blocking_client_tries_until_its_time_is_over() -> None:
     """The pauses between tries must not make the client miss a cluster that is back before the deadline."""
     with listening(FakeNode()) as (listener,), test_blocking.a_client(listener, timeout=3.0) as client:
-        rotation = client._calls.rotation
+        rotation = client._driver.rotation
         for _ in range(20):
             rotation.failed(rotation.endpoints[0], "refused")
         assert rotation.pause_s() > 0.9

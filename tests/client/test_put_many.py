@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import trio
 
-from coord.client.many import put_many_arguments
+from coord.client.requests import put_many_arguments
 from coord.errors import ClientClosed, FenceLost, NotFound, OutcomeUnknown, PutsFailed, no_leader
 from coord.limits import CLIENT_WINDOW, PUTS_AT_ONCE_MAX
 

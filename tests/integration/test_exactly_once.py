@@ -283,7 +283,7 @@ def test_a_client_that_was_evicted_registers_anew(cluster: ProcessCluster) -> No
                 message = protocol.decode_message(link.recv(TIMEOUT_S))
                 assert isinstance(message, protocol.Frame)
                 answered += len(message.items)
-        once = client._calls._core.once
+        once = client._driver.core.once
         before = once.numbering.client_id
         # A write would wait behind all the registrations and be sent again, and its outcome would be unknown.
         client.get("evicted")

@@ -2,28 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from random import Random
 from types import TracebackType
-from typing import TYPE_CHECKING, TypeVar, Unpack
+from typing import TYPE_CHECKING
 
-from coord.client import requests
 from coord.client import responses as r
 from coord.client.clock import Clock, boot_time
-from coord.client.cluster import ClusterVerbs
 from coord.client.core.client_core import ClientCore
-from coord.client.core.counters import Counters
 from coord.client.core.credentials import Credentials
 from coord.client.core.retry import TIMEOUT_DEFAULT_S, unreachable
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.endpoints import Rotation, parse_endpoints
-from coord.client.fence import Fence, guard_of
-from coord.client.many import Pairs, put_many_arguments, revisions
+from coord.client.methods import Methods
 from coord.client.misuse import EnteredAsync
-from coord.client.pages import Cursor, Pages, is_too_large, read_all, read_async
+from coord.client.pages import Cursor, Pages
 from coord.client.recipes.barrier.aio import Barrier
 from coord.client.recipes.discovery.aio import Discovery
 from coord.client.recipes.lease.keepalive import TTL_S_DEFAULT, KeepAlive
@@ -34,21 +30,15 @@ from coord.client.recipes.session.aio import Session
 from coord.client.recipes.settings.aio import Settings
 from coord.client.recipes.settings.state import Model
 from coord.client.reconnect import Dial, Reconnector, dial_websocket
-from coord.client.requests import RangeOptions, Request
-from coord.client.txn import Compare, Key, Operation, interval, key_bytes, value_bytes
+from coord.client.requests import RangeOptions
+from coord.client.txn import Key, interval
 from coord.client.watch import Watch
-from coord.errors import CoordError, PermissionDenied, ResourceExhausted
-from coord.protocol.ops import Method, Op
+from coord.errors import CoordError, PermissionDenied
 from coord.runtime.current import current_loop
 from coord.runtime.loop import Event, Nursery
-from coord.types import KeyValue, LeaseId, Revision
 
 if TYPE_CHECKING:
     from coord.transport.tls.context import Tls
-
-Answer = TypeVar("Answer")
-_PUT = int(Op.PUT)
-_RANGE = int(Method.RANGE)
 
 
 class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N801  # it is called, as a function would be
@@ -136,7 +126,7 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         await self._nursery_manager.__aexit__(None, None, None)
 
 
-class Client(ClusterVerbs):
+class Client(Methods):
     """A client of the cluster for any number of tasks; `connect` opens it.
 
     Reads are linearizable. With `serializable`, a node answers from its own state, which is faster and may be old.
@@ -153,7 +143,7 @@ class Client(ClusterVerbs):
     """
 
     def __init__(self, driver: Driver, nursery: Nursery, name: str, dial: Dial, clock: Clock) -> None:
-        self._driver = driver
+        super().__init__(driver)
         self._core = driver.core
         self._nursery = nursery
         self._keepalive = KeepAlive(driver, nursery, clock)
@@ -162,111 +152,6 @@ class Client(ClusterVerbs):
         self._dial = dial
         self.clock = clock
         """The clock of sessions; it goes on while the machine is suspended (S24)."""
-
-    @property
-    def revision(self) -> Revision:
-        """The highest revision that this client has seen; 0 before its first answer."""
-        return Revision(self._core.revision)
-
-    @property
-    def endpoints(self) -> list[str]:
-        """The endpoints that were given."""
-        return [str(endpoint) for endpoint in self._core.rotation.endpoints]
-
-    @property
-    def counters(self) -> Counters:
-        """What has happened to this client, in numbers for the metrics of your program."""
-        return self._core.counters
-
-    # -- keys
-
-    async def put(
-        self,
-        key: Key,
-        value: bytes,
-        *,
-        lease: int = 0,
-        ignore_value: bool = False,
-        ignore_lease: bool = False,
-        fence: Fence | None = None,
-        timeout: float | None = None,
-    ) -> Revision:
-        """Put a key, and return the revision of the write.
-
-        `lease` attaches the key to a lease; 0 detaches it. `ignore_value` and `ignore_lease` keep the present value or
-        lease.
-
-        `fence` is a lock or a leadership. The write is applied only while that is held; otherwise `LockLost`,
-        `LeadershipLost` or `FenceLost` is raised.
-        """
-        if lease or ignore_value or ignore_lease:
-            arguments = requests.put_arguments(key, value, lease, False, ignore_value, ignore_lease)
-        else:
-            arguments = [key_bytes(key), value_bytes(value)]
-        call = await self._driver.call(True, _PUT, arguments, timeout, guard_of(fence))
-        revision: Revision = call.reply[1]
-        return revision
-
-    async def put_many(
-        self,
-        pairs: Pairs,
-        *,
-        lease: int = 0,
-        fence: Fence | None = None,
-        timeout: float | None = None,
-    ) -> list[Revision]:
-        """Put many keys, and return the revision of each write, in the given order.
-
-        `pairs` is a mapping, or pairs of key and value. The puts are not a transaction: each is a write of its own and
-        can fail alone, and they are applied in any order. `lease` and `fence` are as for `put`; `timeout` is for all
-        puts together.
-
-        Raises `PutsFailed`, with the outcome of each put, if some failed. Raises `ValueError` before anything is sent
-        if a key is given twice, or if there are more than 10 000.
-        """
-        arguments = put_many_arguments(pairs, lease)
-        calls = await self._driver.call_all(_PUT, arguments, timeout, guard_of(fence))
-        return revisions(arguments, [call.error or Revision(call.reply[1]) for call in calls])
-
-    async def put_response(
-        self,
-        key: Key,
-        value: bytes,
-        *,
-        lease: int = 0,
-        prev_kv: bool = False,
-        ignore_value: bool = False,
-        ignore_lease: bool = False,
-        fence: Fence | None = None,
-        timeout: float | None = None,
-    ) -> r.PutResponse:
-        """Put a key as `put` does, and return the whole response; `prev_kv` adds the previous pair."""
-        request = requests.put(key, value, lease, prev_kv, ignore_value, ignore_lease, guard_of(fence))
-        return await self._run(request, timeout)
-
-    async def get(
-        self, key: Key, *, revision: int = 0, serializable: bool = False, timeout: float | None = None
-    ) -> KeyValue | None:
-        """Return the pair of a key, at present or at `revision`; None if the key is absent."""
-        arguments = requests.get(key, revision, serializable, self._core.revision)
-        call = await self._driver.call(False, _RANGE, arguments, timeout)
-        kvs = call.reply[2][0]
-        return r.key_value(kvs[0]) if kvs else None
-
-    async def range_response(
-        self, key: Key, *, timeout: float | None = None, **options: Unpack[RangeOptions]
-    ) -> r.RangeResponse:
-        """Read a key or an interval, with all options of `RangeOptions`.
-
-        If the result is too large for one answer, the client reads it in pages.
-        """
-        deadline = self._driver.loop.now() + (self._driver.timeout if timeout is None else timeout)
-        try:
-            return await self._run(requests.range_(key, options, self._core.revision), timeout)
-        except ResourceExhausted as error:
-            if not is_too_large(error):
-                raise
-        return await read_async(read_all(key, options), lambda first, some: self._page(first, some, deadline))
 
     def range(
         self,
@@ -289,121 +174,7 @@ class Client(ClusterVerbs):
         options["serializable"] = serializable
         if range_end is not None:
             options["range_end"] = range_end
-        seconds = self._driver.timeout if timeout is None else timeout
-        return Pages(
-            Cursor.of(key, options, page),
-            lambda first, some: self._page(first, some, self._driver.loop.now() + seconds),
-        )
-
-    async def delete(
-        self,
-        key: Key,
-        *,
-        prefix: bool = False,
-        range_end: Key | None = None,
-        fence: Fence | None = None,
-        timeout: float | None = None,
-    ) -> int:
-        """Delete a key or an interval, and return the number of deleted keys; `fence` is as for `put`."""
-        return (await self._run(requests.delete(key, prefix, range_end, False, guard_of(fence)), timeout)).deleted
-
-    async def delete_response(
-        self,
-        key: Key,
-        *,
-        prefix: bool = False,
-        range_end: Key | None = None,
-        prev_kv: bool = False,
-        fence: Fence | None = None,
-        timeout: float | None = None,
-    ) -> r.DeleteResponse:
-        """Delete as `delete` does, and return the whole response; `prev_kv` adds the deleted pairs."""
-        return await self._run(requests.delete(key, prefix, range_end, prev_kv, guard_of(fence)), timeout)
-
-    async def txn(
-        self,
-        *,
-        when: Sequence[Compare] = (),
-        then: Sequence[Operation] = (),
-        orelse: Sequence[Operation] = (),
-        fence: Fence | None = None,
-        timeout: float | None = None,
-    ) -> r.TxnResponse:
-        """Run `then` if all compares in `when` are true, else `orelse`, at one revision.
-
-        `fence` is as for `put`: if it is lost, neither branch runs.
-        """
-        return await self._run(requests.txn(when, then, orelse, self._core.revision, guard_of(fence)), timeout)
-
-    async def update(
-        self, key: Key, change: Callable[[bytes | None], bytes | None], *, timeout: float | None = None
-    ) -> Revision:
-        """Replace the value of `key` with `change(value)`, and return the revision of the write.
-
-        `change` gets None for an absent key, and may return None to delete the key. If another write comes first,
-        `change` is called again with the new value. The key keeps its lease.
-        """
-        deadline = self._driver.loop.now() + (self._driver.timeout if timeout is None else timeout)
-        current = await self.get(key, timeout=timeout)
-        while True:
-            request = requests.compare_and_set(key, current, change(None if current is None else current.value))
-            response = await self._run(request, deadline - self._driver.loop.now())
-            if response.succeeded:
-                return response.header.revision
-            current = requests.current_of(response)
-
-    async def compact(
-        self, revision: int, *, physical: bool = False, timeout: float | None = None
-    ) -> r.CompactResponse:
-        """Discard the history before `revision`; with `physical`, wait until its space is free."""
-        return await self._run(requests.compact(revision, physical), timeout)
-
-    # -- leases
-
-    async def lease_grant(self, ttl_s: int, *, lease: int = 0, timeout: float | None = None) -> r.LeaseGrantResponse:
-        """Grant a lease of at least `ttl_s` seconds; `lease` is its id, and with 0 the node chooses one."""
-        return await self._run(requests.lease_grant(ttl_s, lease), timeout)
-
-    async def lease_revoke(self, lease: int, *, timeout: float | None = None) -> r.LeaseRevokeResponse:
-        """End a lease, and delete its keys. Raises `NotFound`."""
-        return await self._run(requests.lease_revoke(lease), timeout)
-
-    async def lease_keep_alive_once(
-        self, lease: int, *, ttl_s: float = 0, timeout: float | None = None
-    ) -> r.LeaseKeepAliveResponse:
-        """Renew a lease for its whole TTL. Raises `NotFound`.
-
-        If you give the TTL as `ttl_s`, the client asks another node after a sixth of it without an answer.
-        A lease of 5 s or more that is renewed so, three times per TTL, survives the loss of any one node.
-        """
-        return await self._run(requests.lease_keep_alive(lease, ttl_s), timeout)
-
-    async def lease_time_to_live(
-        self, lease: int, *, keys: bool = False, timeout: float | None = None
-    ) -> r.LeaseTimeToLiveResponse:
-        """Return the remaining time of a lease, with its keys if `keys` is set.
-
-        If there is no such lease, `ttl_s` of the response is -1.
-        """
-        return await self._run(requests.lease_time_to_live(lease, keys), timeout)
-
-    async def leases(self, *, timeout: float | None = None) -> list[LeaseId]:
-        """Return the ids of all leases."""
-        return (await self.leases_response(timeout=timeout)).leases
-
-    async def leases_response(self, *, timeout: float | None = None) -> r.LeaseLeasesResponse:
-        """Return the ids of all leases, with the header of the response."""
-        return await self._run(requests.lease_leases(), timeout)
-
-    def session(self, ttl: int = TTL_S_DEFAULT) -> Session:
-        """Return a session: a lease of at least `ttl` seconds that is kept alive. Use it with `async with`.
-
-        With a short TTL, others take over sooner after a crash, but a short interruption can end the session. From 5 s
-        on, a session survives the silent failure of the node that the client talks to.
-        """
-        return Session(self._driver, self._nursery, self._keepalive, self._key_watchers, self.clock, ttl)
-
-    # -- watches
+        return Pages(Cursor.of(key, options, page), lambda first, some: self._page(first, some, timeout))
 
     def watch(
         self,
@@ -429,7 +200,28 @@ class Client(ClusterVerbs):
         state = WatchState(0, start, end, since, no_put, no_delete, prev_kv, progress_notify)
         return Watch(self._driver, state, timeout)
 
+    async def health(self, endpoint: str, *, timeout: float | None = None) -> r.Health:
+        """Check one endpoint: make a linearizable read there, and look for alarms."""
+        started = self._driver.now()
+        error = ""
+        try:
+            async with self._probe(endpoint, timeout) as probe:
+                with suppress(PermissionDenied):  # the node has read before it judges the user
+                    await probe.get("health")
+                error = r.describe_alarms((await probe.alarms()).alarms)
+        except CoordError as failure:
+            error = str(failure)
+        return r.Health(endpoint, not error, self._driver.now() - started, error)
+
     # -- recipes
+
+    def session(self, ttl: int = TTL_S_DEFAULT) -> Session:
+        """Return a session: a lease of at least `ttl` seconds that is kept alive. Use it with `async with`.
+
+        With a short TTL, others take over sooner after a crash, but a short interruption can end the session. From 5 s
+        on, a session survives the silent failure of the node that the client talks to.
+        """
+        return Session(self._driver, self._nursery, self._keepalive, self._key_watchers, self.clock, ttl)
 
     def observe(self, name: Key, *, timeout: float | None = None) -> Observation:
         """Observe who owns an election or a lock: enter it with `async with`, then iterate with `async for`.
@@ -463,40 +255,8 @@ class Client(ClusterVerbs):
         """Return the queue `name`; its items are the keys below `name/`."""
         return Queue(self._driver, name, self._core.rotation.random)
 
-    # -- the cluster: see `ClusterVerbs`
-
-    async def health(self, endpoint: str, *, timeout: float | None = None) -> r.Health:
-        """Check one endpoint: make a linearizable read there, and look for alarms."""
-        started = self._driver.loop.now()
-        error = ""
-        try:
-            async with self._probe(endpoint, timeout) as probe:
-                with suppress(PermissionDenied):  # the node has read before it judges the user
-                    await probe.get("health")
-                error = r.describe_alarms((await probe.alarms()).alarms)
-        except CoordError as failure:
-            error = str(failure)
-        return r.Health(endpoint, not error, self._driver.loop.now() - started, error)
-
-    # -- how calls are made
-
-    async def _page(self, first: bytes, options: RangeOptions, deadline: float) -> r.RangeResponse:
-        return await self._run(requests.range_(first, options, self._core.revision), deadline - self._driver.loop.now())
-
-    async def _run(self, request: Request[Answer], timeout: float | None) -> Answer:
-        call = await self._driver.call(
-            request.is_write, request.code, request.arguments, timeout, request.guard, request.attempt_timeout_s
-        )
-        return request.parse(call.header(), call.reply[2])
-
-    async def _at(self, endpoint: str | None, request: Request[Answer], timeout: float | None) -> Answer:
-        if endpoint is None:
-            return await self._run(request, timeout)
-        async with self._probe(endpoint, timeout) as probe:
-            return await probe._run(request, timeout)
-
-    def _probe(self, endpoints: str | Sequence[str], timeout: float | None) -> connect:
-        seconds = self._driver.timeout if timeout is None else timeout
-        opened = connect(endpoints, timeout=seconds, name=self._name, dial=self._dial, clock=self.clock)
+    def _probe(self, endpoint: str, timeout: float | None) -> connect:
+        seconds = self._driver.seconds(timeout)
+        opened = connect(endpoint, timeout=seconds, name=self._name, dial=self._dial, clock=self.clock)
         opened._core.credentials = self._core.credentials
         return opened

@@ -2,31 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+import os
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from math import inf
 from typing import Any, Final, Generic, TypedDict, TypeVar
 
 from attrs import frozen
 
 from coord.client import responses as r
-from coord.client.fence import Guard
-from coord.client.txn import (
-    Compare,
-    Key,
-    Operation,
-    integer,
-    interval,
-    key_bytes,
-    txn_arguments,
-    value_bytes,
-)
+from coord.client.fence import Fence
+from coord.client.txn import Compare, Key, Operation, integer, interval, key_bytes, txn_arguments, value_bytes
 from coord.codec import array_head, bytes_head, uint
-from coord.errors import lease_not_found
+from coord.errors import PutsFailed, lease_not_found
+from coord.limits import PUTS_AT_ONCE_MAX
 from coord.protocol.entries import Member
-from coord.protocol.ops import CLUSTER_CHANGES, AlarmAction, Method, Op
-from coord.types import AlarmType, CompareResult, CompareTarget, KeyValue, SortOrder, SortTarget
+from coord.protocol.ops import CLUSTER_CHANGES, AlarmAction, Method, OldPassword, Op
+from coord.types import (
+    AlarmType,
+    CompareResult,
+    CompareTarget,
+    KeyValue,
+    PermissionType,
+    Revision,
+    SortOrder,
+    SortTarget,
+)
 
 Answer = TypeVar("Answer")
+Pairs = Mapping[str, bytes] | Mapping[bytes, bytes] | Iterable[tuple[Key, bytes]]
 KEEP_ALIVE_PATIENCE: Final = 6
 """S30: another node is asked after this share of a TTL. So a silent node ends no lease of 5 s or more."""
 
@@ -52,8 +55,8 @@ class Request(Generic[Answer]):
     parse: Callable[[r.Header, Any], Answer]
     attempt_timeout_s: float = inf
     """After this time without an answer, another node is asked; only for calls that may be repeated."""
-    guard: Guard | None = None
-    """For a write: it is done only if this key has this create revision; otherwise the answer is `FenceLost` (S27)."""
+    fence: Fence | None = None
+    """For a write: it is applied only while this lock or leadership is held; otherwise the answer is `FenceLost` (S27)."""
 
     @property
     def is_change(self) -> bool:
@@ -99,6 +102,38 @@ def put_arguments(
     if prev_kv:
         return [*arguments, integer(lease), True]
     return [*arguments, integer(lease)] if lease else arguments
+
+
+def put_many_arguments(pairs: Pairs, lease: int) -> list[list[Any]]:
+    """Return coord.cddl's `put` for each of `pairs`.
+
+    Raises `TypeError` for a wrong key or value. Raises `ValueError` for a key that is given twice: a put that is sent
+    again comes after the others, so it would be unknown which value stays.
+    """
+    items: Iterable[tuple[Key, bytes]] = pairs.items() if isinstance(pairs, Mapping) else pairs
+    arguments: list[list[Any]] = []
+    keys: set[bytes] = set()
+    for key, value in items:
+        put = put_arguments(key, value, lease, False, False, False)
+        if put[0] in keys:
+            raise ValueError(f"key {put[0]!r} is given twice")
+        if len(arguments) == PUTS_AT_ONCE_MAX:
+            raise ValueError(f"more than {PUTS_AT_ONCE_MAX} puts in one call")
+        keys.add(put[0])
+        arguments.append(put)
+    return arguments
+
+
+def put_many_revisions(arguments: Sequence[Sequence[Any]], outcomes: Sequence[Revision | Exception]) -> list[Revision]:
+    """Return the revisions of the puts if all succeeded. Raises `PutsFailed`."""
+    done = [outcome for outcome in outcomes if not isinstance(outcome, Exception)]
+    if len(done) == len(outcomes):
+        return done
+    key, error = next(
+        (put[0], outcome) for put, outcome in zip(arguments, outcomes, strict=True) if isinstance(outcome, Exception)
+    )
+    text = f"{len(outcomes) - len(done)} of {len(outcomes)} puts failed, the first of {key!r}: {error}"
+    raise PutsFailed(text, outcomes)
 
 
 def delete_arguments(key: Key, prefix: bool, range_end: Key | None, prev_kv: bool) -> list[Any]:
@@ -161,18 +196,18 @@ def put(
     prev_kv: bool,
     ignore_value: bool,
     ignore_lease: bool,
-    guard: Guard | None = None,
+    fence: Fence | None = None,
 ) -> Request[r.PutResponse]:
     """Put a key."""
     arguments = put_arguments(key, value, lease, prev_kv, ignore_value, ignore_lease)
-    return Request(True, Op.PUT, arguments, _put, guard=guard)
+    return Request(True, Op.PUT, arguments, _put, fence=fence)
 
 
 def delete(
-    key: Key, prefix: bool, range_end: Key | None, prev_kv: bool, guard: Guard | None = None
+    key: Key, prefix: bool, range_end: Key | None, prev_kv: bool, fence: Fence | None = None
 ) -> Request[r.DeleteResponse]:
     """Delete a key or an interval."""
-    return Request(True, Op.DELETE_RANGE, delete_arguments(key, prefix, range_end, prev_kv), _delete, guard=guard)
+    return Request(True, Op.DELETE_RANGE, delete_arguments(key, prefix, range_end, prev_kv), _delete, fence=fence)
 
 
 def range_(key: Key, options: RangeOptions, seen: int) -> Request[r.RangeResponse]:
@@ -185,18 +220,18 @@ def txn(
     then: Sequence[Operation],
     orelse: Sequence[Operation],
     seen: int = 0,
-    guard: Guard | None = None,
+    fence: Fence | None = None,
 ) -> Request[r.TxnResponse]:
     """Run a transaction.
 
-    One that only reads is a request, which can be repeated, unless a guard needs the log's order. `seen` is the highest
+    One that only reads is a request, which can be repeated, unless a fence needs the log's order. `seen` is the highest
     revision that this client has seen.
     """
-    is_write = guard is not None or any(operation.code is not Op.RANGE for operation in (*then, *orelse))
+    is_write = fence is not None or any(operation.code is not Op.RANGE for operation in (*then, *orelse))
     if not is_write:
         then, orelse = ([_not_before(seen, operation) for operation in branch] for branch in (then, orelse))
     arguments = txn_arguments(when, then, orelse)
-    return Request(is_write, Op.TXN if is_write else Method.TXN, arguments, _txn, guard=guard)
+    return Request(is_write, Op.TXN if is_write else Method.TXN, arguments, _txn, fence=fence)
 
 
 def _not_before(seen: int, operation: Operation) -> Operation:
@@ -313,10 +348,7 @@ def status() -> Request[r.StatusResponse]:
 def cluster_version(version: int) -> Request[r.ClusterVersionResponse]:
     """Change the cluster version."""
     return Request(
-        False,
-        Method.CLUSTER_VERSION,
-        [integer(version)],
-        lambda header, wire: r.ClusterVersionResponse(header, wire),
+        False, Method.CLUSTER_VERSION, [integer(version)], lambda header, wire: r.ClusterVersionResponse(header, wire)
     )
 
 
@@ -399,6 +431,73 @@ def alarm_list() -> Request[r.AlarmResponse]:
 def alarm(action: AlarmAction, member_id: int, alarm_type: AlarmType) -> Request[r.AlarmResponse]:
     """Switch alarms on or off."""
     return Request(True, Op.ALARM, [int(action), member_id, int(alarm_type)], _alarms)
+
+
+def auth_change(op: Op, *arguments: Any) -> Request[r.AuthResponse]:
+    """Change users or roles."""
+    return Request(True, op, list(arguments), lambda header, _: r.AuthResponse(header))
+
+
+def password_hash(password: str) -> str:
+    """Return the hash of a password, so that no node gets the password itself; empty for no password."""
+    from coord.protocol.passwords import SALT_BYTES, hash_password  # it loads bcrypt, which few clients need
+
+    return hash_password(password, os.urandom(SALT_BYTES)) if password else ""
+
+
+def user_password(name: str, new: str, keep_old: bool) -> Request[r.AuthResponse]:
+    """Change the password of a user."""
+    return auth_change(Op.USER_PASSWORD, name, password_hash(new), *([int(OldPassword.STAYS)] if keep_old else []))
+
+
+def user_end_old_password(name: str) -> Request[r.AuthResponse]:
+    """End the password before the present one."""
+    return auth_change(Op.USER_PASSWORD, name, "", int(OldPassword.ENDS_ALONE))
+
+
+def names(method: Method, *arguments: str) -> Request[r.NamesResponse]:
+    """List the users, the roles, or the roles of a user."""
+    return Request(False, method, list(arguments), r.NamesResponse)
+
+
+def client_list(user: str) -> Request[r.ClientListResponse]:
+    """List who is connected to the node that answers, or only the clients of a user."""
+    return Request(
+        False,
+        Method.CLIENT_LIST,
+        [user] if user else [],
+        lambda header, wire: r.ClientListResponse(header, wire[0], [r.ConnectedClient(*item[:7]) for item in wire[1]]),
+    )
+
+
+def auth_status() -> Request[r.AuthStatusResponse]:
+    """Tell whether users count."""
+    return Request(False, Method.AUTH_STATUS, [], lambda header, wire: r.AuthStatusResponse(header, wire[0], wire[1]))
+
+
+def role_get(name: str) -> Request[r.RoleResponse]:
+    """Show the permissions of a role."""
+    return Request(
+        False,
+        Method.ROLE_GET,
+        [name],
+        lambda header, wire: r.RoleResponse(
+            header, [r.Permission(PermissionType(item[2]), item[0], item[1]) for item in wire]
+        ),
+    )
+
+
+def role_grant(name: str, allows: str, key: Key, prefix: bool, range_end: Key | None) -> Request[r.AuthResponse]:
+    """Add a permission to a role. Raises `ValueError` for an unknown type."""
+    kinds = {kind.name.lower(): kind for kind in PermissionType}
+    if allows not in kinds:
+        raise ValueError(f"a permission is one of {', '.join(kinds)}, not {allows!r}")
+    return auth_change(Op.ROLE_GRANT, name, int(kinds[allows]), *interval(key, prefix, range_end))
+
+
+def role_revoke(name: str, key: Key, prefix: bool, range_end: Key | None) -> Request[r.AuthResponse]:
+    """Take a permission from a role."""
+    return auth_change(Op.ROLE_REVOKE, name, *interval(key, prefix, range_end))
 
 
 def _member(member_id: int) -> int:

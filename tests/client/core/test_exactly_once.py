@@ -418,7 +418,7 @@ def test_after_fork_each_process_has_a_client_id_and_a_connection_of_its_own() -
         if not child:
             try:
                 client.put("child", b"v")
-                os.write(writing, b"%d" % client._calls._core.once.numbering.client_id)
+                os.write(writing, b"%d" % client._driver.core.once.numbering.client_id)
             finally:
                 os._exit(0)
         os.close(writing)
@@ -426,7 +426,7 @@ def test_after_fork_each_process_has_a_client_id_and_a_connection_of_its_own() -
         theirs = int(os.read(reading, 100))
         os.close(reading)
         client.put("parent", b"v")
-        ours = client._calls._core.once.numbering.client_id
+        ours = client._driver.core.once.numbering.client_id
         assert theirs != ours
         assert {(ours, 1), (ours, 2), (theirs, 1)} == set(state.applied)
         assert set(state.keys) == {b"k", b"child", b"parent"}

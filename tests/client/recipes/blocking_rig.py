@@ -27,7 +27,7 @@ class HandClock:
     def advance(self, client: BlockingClient, seconds: float) -> None:
         """Move the clock and wake the client's keepalive, which sleeps by the real clock."""
         self.now += seconds
-        portal = client._calls._portal
+        portal = client._driver._portal
         if portal is not None:
             portal.post(lambda: portal.keepalive._news.set())
 

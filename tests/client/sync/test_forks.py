@@ -170,7 +170,7 @@ def test_workers_of_multiprocessing_may_be_given_a_client() -> None:
         with multiprocessing.get_context("fork").Pool(2) as workers:
             assert len(set(workers.map(put_from_worker, [client] * 3, chunksize=1))) == 3
         copy = pickle.loads(pickle.dumps(client))
-        assert (copy.endpoints, copy._calls.name) == (client.endpoints, "given")
+        assert (copy.endpoints, copy._driver.name) == (client.endpoints, "given")
 
 
 def test_a_fork_leaves_no_thread_of_a_look_up_to_wait_for(monkeypatch: pytest.MonkeyPatch) -> None:

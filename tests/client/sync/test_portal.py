@@ -20,7 +20,7 @@ from .threaded_fakes import listening
 
 
 def carrier_of(client: BlockingClient) -> Portal:
-    portal = client._calls._portal
+    portal = client._driver._portal
     assert portal is not None
     return portal
 

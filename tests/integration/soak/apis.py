@@ -52,7 +52,9 @@ class OwnDoor:
         """Return the revision and the result of a write, a range or a keep-alive."""
         is_write = code not in (Method.RANGE, Method.LEASE_KEEP_ALIVE)
         try:
-            return self.client._call(Request(is_write, code, arguments, lambda at, result: (at.revision, result)), None)
+            return self.client._driver.send(
+                Request(is_write, code, arguments, lambda at, result: (at.revision, result)), None
+            )
         except ConnectionFailed as error:
             raise Unavailable(str(error)) from None
 

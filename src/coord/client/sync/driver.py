@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import threading
+import time
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import closing
 from functools import partial
@@ -21,20 +22,18 @@ from coord.client.core.credentials import Credentials
 from coord.client.core.retry import Failed, unreachable
 from coord.client.driver import Driver
 from coord.client.endpoints import Rotation
-from coord.client.fence import Fence, Guard, guard_of
+from coord.client.fence import Fence, guard_of
 from coord.client.reconnect import dial_websocket
-from coord.client.requests import Request
+from coord.client.requests import Answer, Request
 from coord.client.sync import threads
 from coord.client.sync.portal import Portal
 from coord.errors import ClientClosed
 from coord.protocol.client_protocol import bad_timeout
-from coord.types import Revision
 
 if TYPE_CHECKING:
     from coord.client.recipes.lease.keepalive import Lessee
     from coord.transport.tls.context import Tls
 
-Answer = TypeVar("Answer")
 Outcome = TypeVar("Outcome")
 LONGEST_S: Final = 1e6
 
@@ -58,13 +57,13 @@ class BlockingDriver(forks.Unpicklable):
     credentials: Credentials = field(factory=Credentials)
     counters: Counters = field(factory=Counters, init=False)
     is_closed: bool = field(default=False, init=False)
-    _core: ClientCore = field(init=False)
+    core: ClientCore = field(init=False)
     _portal: Portal | None = field(default=None, init=False)
     _turn: threading.RLock = field(factory=threading.RLock, init=False)
     """Held while a portal is made."""
 
     def __attrs_post_init__(self) -> None:
-        self._core = self._new_core(0, 0)
+        self.core = self._new_core(0, 0)
         forks.register(self)
 
     def __del__(self) -> None:
@@ -81,11 +80,6 @@ class BlockingDriver(forks.Unpicklable):
         if portal is not None:
             portal.let_go()
 
-    @property
-    def revision(self) -> int:
-        """The highest revision seen (S29)."""
-        return self._core.revision
-
     def _new_core(self, cluster_id: int, revision: int) -> ClientCore:
         random = self.rotation.random
         rotation = Rotation(self.rotation.endpoints, Random(random.random()))
@@ -94,7 +88,7 @@ class BlockingDriver(forks.Unpicklable):
         )
 
     def _new_portal(self, *, has_thread: bool) -> Portal:
-        core = self._new_core(self._core.cluster_id, self._core.revision)
+        core = self._new_core(self.core.cluster_id, self.core.revision)
         dial = dial_websocket if self.tls is None else partial(dial_websocket, tls=self.tls)
         return Portal(core, self.timeout, self.name, self.clock, dial, has_thread=has_thread)
 
@@ -107,10 +101,12 @@ class BlockingDriver(forks.Unpicklable):
                 portal = self._portal
                 if portal is None or not (portal.is_running or self.is_closed):
                     portal = self._portal = self._new_portal(has_thread=True)
-                    self._core = portal.core
+                    self.core = portal.core
         return portal
 
     # ---- for callers
+
+    now = staticmethod(time.monotonic)
 
     def seconds(self, timeout: float | None) -> float:
         """Return the timeout for a call that was given `timeout`; None means the client's."""
@@ -146,56 +142,56 @@ class BlockingDriver(forks.Unpicklable):
         with self._aside() as aside:
             return aside.run(function, aside.driver, *arguments, poll=poll)
 
-    def make(
+    def send(self, request: Request[Answer], timeout: float | None) -> Answer:
+        """Make the call for a request, and return its parsed answer. Raises what `Driver.call` raises."""
+        try:
+            return self.send_wrapped(request, timeout)
+        except Failed as failed:
+            raise failed.error from failed.error.__cause__
+
+    def send_wrapped(self, request: Request[Answer], timeout: float | None) -> Answer:
+        """Do the same as `send`, but wrap errors in `Failed`."""
+        call = self._call(
+            request.is_write, request.code, request.arguments, timeout, request.fence, request.attempt_timeout_s
+        )
+        return request.parse(call.header(), call.reply[2])
+
+    def call(
+        self, is_write: bool, code: int, arguments: Sequence[Any], timeout: float | None, fence: Fence | None = None
+    ) -> Call:
+        """Do the same as `Driver.call`."""
+        try:
+            return self._call(is_write, code, arguments, timeout, fence, NEVER)
+        except Failed as failed:
+            raise failed.error from failed.error.__cause__
+
+    def call_all(
+        self, code: int, arguments: Sequence[Sequence[Any]], timeout: float | None, fence: Fence | None
+    ) -> list[Call]:
+        """Do the same as `Driver.call_all`."""
+        try:
+            return self.run(Driver.call_all, code, arguments, self.seconds(timeout), fence)
+        except Failed as failed:
+            raise failed.error from failed.error.__cause__
+
+    def _call(
         self,
         is_write: bool,
         code: int,
         arguments: Sequence[Any],
         timeout: float | None,
-        guard: Guard | None = None,
-        patience: float = NEVER,
-        fence: Fence | None = None,
+        fence: Fence | None,
+        attempt_s: float,
     ) -> Call:
-        """Make a write (`code` is an op) or a request, and return it once it is answered: see `Portal.call`.
-
-        `timeout` is in seconds, and None means the client's.
-        """
+        # S24: the lock may be lost on the way from this thread to the client's, which therefore checks it again.
+        guard, check = (None, None) if fence is None else (guard_of(fence), fence.check)
         seconds = self.seconds(timeout)
-        # S24: the lock may have been lost since the program's thread has looked.
-        check = None if fence is None else fence.check
         if (portal := self._here()) is None:
             with self._aside() as aside:
-                return aside.call(is_write, code, arguments, seconds, guard, patience, check)
+                return aside.call(is_write, code, arguments, seconds, guard, attempt_s, check)
         if self.connect_timeout is not None and portal.core.active is None:
             portal.run(_reach, portal.driver, min(self.connect_timeout, seconds))
-        return portal.call(is_write, code, arguments, seconds, guard, patience, check)
-
-    def call(self, request: Request[Answer], timeout: float | None, fence: Fence | None = None) -> Answer:
-        """Return the answer to a request.
-
-        Raises the `ApiError` of the answer, or `OutcomeUnknown`, `DeadlineExceeded`, `ConnectionFailed`,
-        `ClientClosed`.
-        """
-        try:
-            return self.send_wrapped(request, timeout, fence)
-        except Failed as failed:
-            raise failed.error from failed.error.__cause__
-
-    def send_wrapped(self, request: Request[Answer], timeout: float | None, fence: Fence | None = None) -> Answer:
-        """Return the answer to a request. Errors are wrapped in `Failed`."""
-        call = self.make(
-            request.is_write, request.code, request.arguments, timeout, request.guard, request.attempt_timeout_s, fence
-        )
-        return request.parse(call.header(), call.reply[2])
-
-    def ask_many(
-        self, op: int, arguments: Sequence[Sequence[Any]], timeout: float | None, fence: Fence | None
-    ) -> list[Revision | Exception]:
-        """Make many writes of one kind, and return the revision or the error of each. Raises `ClientClosed`."""
-        try:
-            return self.run(_ask_many, op, arguments, self.seconds(timeout), fence)
-        except Failed as failed:
-            raise failed.error from failed.error.__cause__
+        return portal.call(is_write, code, arguments, seconds, guard, attempt_s, check)
 
     def start(self, function: Callable[..., Coroutine[Any, Any, object]], *arguments: Any) -> Callable[[], object]:
         """Run `function(driver, *arguments)` without waiting for it. Return a function that cancels it."""
@@ -235,10 +231,3 @@ async def _reach(driver: Driver, seconds: float) -> None:
         raise core.refusal
     if core.active is None and not core.rotation.why_turned_away:
         raise unreachable(seconds, core.rotation)
-
-
-async def _ask_many(
-    driver: Driver, op: int, arguments: Sequence[Sequence[Any]], timeout: float, fence: Fence | None
-) -> list[Revision | Exception]:
-    calls = await driver.call_all(op, arguments, timeout, guard_of(fence))
-    return [call.error or Revision(call.reply[1]) for call in calls]

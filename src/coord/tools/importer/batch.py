@@ -128,7 +128,7 @@ def _wait(client: BlockingClient, lease: int) -> None:
 
 
 def _ask(client: BlockingClient, op: Op, arguments: list[Any]) -> Any:
-    return client._call(Request(True, op, arguments, lambda _, wire: wire), None)
+    return client._driver.send(Request(True, op, arguments, lambda _, wire: wire), None)
 
 
 def _parts(puts: list[Item]) -> Iterator[list[list[Any]]]:

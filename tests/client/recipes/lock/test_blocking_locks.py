@@ -96,7 +96,7 @@ def test_a_write_that_waited_for_its_turn_is_not_sent_once_the_lock_is_lost() ->
     with served() as (node, listener), a_client(listener, clock=clock) as client, client.session(ttl=9) as session:
         with pytest.raises(LockLost), session.lock("a") as lock:
             frames, is_free = len(node.frames), threading.Event()
-            client._calls.post(lambda: is_free.wait(5))  # the client's thread is busy
+            client._driver.post(lambda: is_free.wait(5))  # the client's thread is busy
             writing, raised = in_thread(lambda: client.put("k", b"v", fence=lock))
             time.sleep(0.05)  # the write has passed its first check, and waits for its turn
             clock.now += 9
@@ -289,7 +289,7 @@ def child_story(session: BlockingSession, lock: coord.BlockingLock, client: Bloc
     told.append("a" if kv is not None else "gone")
     # A new session of the child is kept alive by a thread of the child.
     with client.session() as own, own.lock("b") as other:
-        wait_until(lambda: client._calls._portal.keepalive._is_running)
+        wait_until(lambda: client._driver._portal.keepalive._is_running)
         told.append("b/1")
         other.check()
     session.close()
@@ -313,7 +313,7 @@ def test_a_renewal_that_is_not_answered_does_not_hold_up_the_end_of_its_client()
     with served() as (node, listener):
         client = a_client(listener, clock=clock)
         client.session(ttl=60).__enter__()
-        wait_until(lambda: client._calls._portal.keepalive._is_running)
+        wait_until(lambda: client._driver._portal.keepalive._is_running)
         node.is_silent = True
         clock.advance(client, 21)
         wait_until(lambda: len(node.renewals) == 1)

@@ -37,7 +37,7 @@ class BlockingRangeCache:
     """
 
     def __init__(self, client: BlockingClient, start: bytes, end: bytes, timeout: float | None) -> None:
-        self._calls = client._calls
+        self._calls = client._driver
         self._start = start
         self._end = end
         self._timeout = timeout
@@ -108,7 +108,7 @@ class BlockingRangeCache:
         seconds = self._calls.seconds(timeout)
         deadline = time.monotonic() + seconds
         options: RangeOptions = {"range_end": self._end}
-        response = self._calls.send_wrapped(requests.range_(self._start, options, self._calls.revision), seconds)
+        response = self._calls.send_wrapped(requests.range_(self._start, options, self._calls.core.revision), seconds)
         self._mirror.listed(response)
         self._header = response.header
         # The watch starts right after the revision of the read, so nothing is missed.
@@ -140,7 +140,7 @@ class Following:
     ) -> None:
         self.live = BlockingRangeCache(client, prefix, prefix_end(prefix), timeout)
         self.is_over = False
-        self._calls = client._calls
+        self._calls = client._driver
         self._name = name
         self._take = take
         self._on_end = on_end

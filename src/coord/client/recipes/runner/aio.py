@@ -62,7 +62,7 @@ async def _ask(
         request.code,
         request.arguments,
         timeout,
-        request.guard,
+        request.fence,
         request.attempt_timeout_s,
         is_shielded=is_shielded,
         when_sent=when_sent,

@@ -1,0 +1,428 @@
+"""The plain calls of both clients, each written once. `make generate` makes `sync/methods.py` from this file.
+
+Use only what `Driver` and `BlockingDriver` both offer. A method that differs between the clients by more than `await`
+is written by hand, in `client.py` and `sync/client.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import Final, Unpack
+
+from coord.client import requests
+from coord.client import responses as r
+from coord.client.core.counters import Counters
+from coord.client.driver import Driver
+from coord.client.fence import Fence
+from coord.client.pages import is_too_large, read_all, read_async
+from coord.client.requests import Answer, Pairs, RangeOptions, Request
+from coord.client.txn import Compare, Key, Operation, key_bytes, value_bytes
+from coord.errors import ResourceExhausted
+from coord.protocol.ops import AlarmAction, Method, Op
+from coord.types import AlarmType, KeyValue, LeaseId, Revision
+
+_PUT: Final = int(Op.PUT)
+_RANGE: Final = int(Method.RANGE)
+
+
+class Methods:
+    """The calls for keys, leases, members, users and roles."""
+
+    def __init__(self, driver: Driver) -> None:
+        self._driver = driver
+
+    @property
+    def revision(self) -> Revision:
+        """The highest revision that this client has seen; 0 before its first answer."""
+        return Revision(self._driver.core.revision)
+
+    @property
+    def endpoints(self) -> list[str]:
+        """The endpoints that were given."""
+        return [str(endpoint) for endpoint in self._driver.core.rotation.endpoints]
+
+    @property
+    def counters(self) -> Counters:
+        """What has happened to this client, in numbers for the metrics of your program."""
+        return self._driver.core.counters
+
+    # -- keys
+
+    async def put(
+        self,
+        key: Key,
+        value: bytes,
+        *,
+        lease: int = 0,
+        ignore_value: bool = False,
+        ignore_lease: bool = False,
+        fence: Fence | None = None,
+        timeout: float | None = None,
+    ) -> Revision:
+        """Put a key, and return the revision of the write.
+
+        `lease` attaches the key to a lease; 0 detaches it. `ignore_value` and `ignore_lease` keep the present value or
+        lease.
+
+        `fence` is a lock or a leadership. The write is applied only while that is held; otherwise `LockLost`,
+        `LeadershipLost` or `FenceLost` is raised.
+        """
+        if lease or ignore_value or ignore_lease:
+            arguments = requests.put_arguments(key, value, lease, False, ignore_value, ignore_lease)
+        else:
+            arguments = [key_bytes(key), value_bytes(value)]
+        call = await self._driver.call(True, _PUT, arguments, timeout, fence)
+        revision: Revision = call.reply[1]
+        return revision
+
+    async def put_many(
+        self,
+        pairs: Pairs,
+        *,
+        lease: int = 0,
+        fence: Fence | None = None,
+        timeout: float | None = None,
+    ) -> list[Revision]:
+        """Put many keys, and return the revision of each write, in the given order.
+
+        `pairs` is a mapping, or pairs of key and value. The puts are not a transaction: each is a write of its own and
+        can fail alone, and they are applied in any order. `lease` and `fence` are as for `put`; `timeout` is for all
+        puts together.
+
+        Raises `PutsFailed`, with the outcome of each put, if some failed. Raises `ValueError` before anything is sent
+        if a key is given twice, or if there are more than 10 000.
+        """
+        arguments = requests.put_many_arguments(pairs, lease)
+        calls = await self._driver.call_all(_PUT, arguments, timeout, fence)
+        return requests.put_many_revisions(arguments, [call.error or Revision(call.reply[1]) for call in calls])
+
+    async def put_response(
+        self,
+        key: Key,
+        value: bytes,
+        *,
+        lease: int = 0,
+        prev_kv: bool = False,
+        ignore_value: bool = False,
+        ignore_lease: bool = False,
+        fence: Fence | None = None,
+        timeout: float | None = None,
+    ) -> r.PutResponse:
+        """Put a key as `put` does, and return the whole response; `prev_kv` adds the previous pair."""
+        request = requests.put(key, value, lease, prev_kv, ignore_value, ignore_lease, fence)
+        return await self._driver.send(request, timeout)
+
+    async def get(
+        self, key: Key, *, revision: int = 0, serializable: bool = False, timeout: float | None = None
+    ) -> KeyValue | None:
+        """Return the pair of a key, at present or at `revision`; None if the key is absent."""
+        arguments = requests.get(key, revision, serializable, self._driver.core.revision)
+        kvs = (await self._driver.call(False, _RANGE, arguments, timeout)).reply[2][0]
+        return r.key_value(kvs[0]) if kvs else None
+
+    async def range_response(
+        self, key: Key, *, timeout: float | None = None, **options: Unpack[RangeOptions]
+    ) -> r.RangeResponse:
+        """Read a key or an interval, with all options of `RangeOptions`.
+
+        If the result is too large for one answer, the client reads it in pages.
+        """
+        deadline = self._driver.now() + self._driver.seconds(timeout)
+        try:
+            return await self._driver.send(requests.range_(key, options, self._driver.core.revision), timeout)
+        except ResourceExhausted as error:
+            if not is_too_large(error):
+                raise
+        reading = read_all(key, options)
+        return await read_async(reading, lambda first, some: self._page(first, some, deadline - self._driver.now()))
+
+    async def delete(
+        self,
+        key: Key,
+        *,
+        prefix: bool = False,
+        range_end: Key | None = None,
+        fence: Fence | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Delete a key or an interval, and return the number of deleted keys; `fence` is as for `put`."""
+        return (await self._driver.send(requests.delete(key, prefix, range_end, False, fence), timeout)).deleted
+
+    async def delete_response(
+        self,
+        key: Key,
+        *,
+        prefix: bool = False,
+        range_end: Key | None = None,
+        prev_kv: bool = False,
+        fence: Fence | None = None,
+        timeout: float | None = None,
+    ) -> r.DeleteResponse:
+        """Delete as `delete` does, and return the whole response; `prev_kv` adds the deleted pairs."""
+        return await self._driver.send(requests.delete(key, prefix, range_end, prev_kv, fence), timeout)
+
+    async def txn(
+        self,
+        *,
+        when: Sequence[Compare] = (),
+        then: Sequence[Operation] = (),
+        orelse: Sequence[Operation] = (),
+        fence: Fence | None = None,
+        timeout: float | None = None,
+    ) -> r.TxnResponse:
+        """Run `then` if all compares in `when` are true, else `orelse`, at one revision.
+
+        `fence` is as for `put`: if it is lost, neither branch runs.
+        """
+        return await self._driver.send(requests.txn(when, then, orelse, self._driver.core.revision, fence), timeout)
+
+    async def update(
+        self, key: Key, change: Callable[[bytes | None], bytes | None], *, timeout: float | None = None
+    ) -> Revision:
+        """Replace the value of `key` with `change(value)`, and return the revision of the write.
+
+        `change` gets None for an absent key, and may return None to delete the key. If another write comes first,
+        `change` is called again with the new value. The key keeps its lease.
+        """
+        deadline = self._driver.now() + self._driver.seconds(timeout)
+        current = await self.get(key, timeout=timeout)
+        while True:
+            request = requests.compare_and_set(key, current, change(None if current is None else current.value))
+            response = await self._driver.send(request, deadline - self._driver.now())
+            if response.succeeded:
+                return response.header.revision
+            current = requests.current_of(response)
+
+    async def compact(
+        self, revision: int, *, physical: bool = False, timeout: float | None = None
+    ) -> r.CompactResponse:
+        """Discard the history before `revision`; with `physical`, wait until its space is free."""
+        return await self._driver.send(requests.compact(revision, physical), timeout)
+
+    # -- leases
+
+    async def lease_grant(self, ttl_s: int, *, lease: int = 0, timeout: float | None = None) -> r.LeaseGrantResponse:
+        """Grant a lease of at least `ttl_s` seconds; `lease` is its id, and with 0 the node chooses one."""
+        return await self._driver.send(requests.lease_grant(ttl_s, lease), timeout)
+
+    async def lease_revoke(self, lease: int, *, timeout: float | None = None) -> r.LeaseRevokeResponse:
+        """Revoke a lease, and delete its keys. Raises `NotFound`."""
+        return await self._driver.send(requests.lease_revoke(lease), timeout)
+
+    async def lease_keep_alive_once(
+        self, lease: int, *, ttl_s: float = 0, timeout: float | None = None
+    ) -> r.LeaseKeepAliveResponse:
+        """Renew a lease for its whole TTL. Raises `NotFound`.
+
+        If you give the TTL as `ttl_s`, the client asks another node after a sixth of it without an answer.
+        A lease of 5 s or more that is renewed so, three times per TTL, survives the loss of any one node.
+        """
+        return await self._driver.send(requests.lease_keep_alive(lease, ttl_s), timeout)
+
+    async def lease_time_to_live(
+        self, lease: int, *, keys: bool = False, timeout: float | None = None
+    ) -> r.LeaseTimeToLiveResponse:
+        """Return the remaining time of a lease, with its keys if `keys` is set.
+
+        If there is no such lease, `ttl_s` of the response is -1.
+        """
+        return await self._driver.send(requests.lease_time_to_live(lease, keys), timeout)
+
+    async def leases(self, *, timeout: float | None = None) -> list[LeaseId]:
+        """Return the ids of all leases."""
+        return (await self.leases_response(timeout=timeout)).leases
+
+    async def leases_response(self, *, timeout: float | None = None) -> r.LeaseLeasesResponse:
+        """Return the ids of all leases, with the header of the response."""
+        return await self._driver.send(requests.lease_leases(), timeout)
+
+    # -- members and maintenance
+
+    async def status(self, endpoint: str | None = None, *, timeout: float | None = None) -> r.StatusResponse:
+        """Return the state of the member at `endpoint`; None means the one that this client is connected to."""
+        return await self._send_to(endpoint, requests.status(), timeout)
+
+    async def client_list(
+        self, endpoint: str | None = None, *, user: str = "", timeout: float | None = None
+    ) -> r.ClientListResponse:
+        """Return who is connected to the member at `endpoint`, or was within the last hour.
+
+        With `user`, only the clients of that user. Users may ask for their own, and those with the role `root` for all.
+        """
+        return await self._send_to(endpoint, requests.client_list(user), timeout)
+
+    async def member_list(self, *, linearizable: bool = True, timeout: float | None = None) -> r.MemberListResponse:
+        """Return the members of the cluster."""
+        return await self._driver.send(requests.member_list(linearizable), timeout)
+
+    async def member_add(
+        self, peer_urls: Sequence[str], *, is_learner: bool = False, timeout: float | None = None
+    ) -> r.MemberAddResponse:
+        """Add a member with the given peer URLs. Start its node afterwards, with the same URLs.
+
+        The member starts as a learner, and gets a vote once it has caught up. With `is_learner`, it stays a learner
+        until `member_promote`.
+        """
+        return await self._driver.send(requests.member_add(peer_urls, is_learner), timeout)
+
+    async def member_remove(self, *ids: int, timeout: float | None = None) -> r.MemberRemoveResponse:
+        """Remove members, all in one step; their nodes stop. Raises `NotFound`."""
+        return await self._driver.send(requests.member_remove(ids), timeout)
+
+    async def member_update(
+        self, member_id: int, peer_urls: Sequence[str], *, timeout: float | None = None
+    ) -> r.MemberUpdateResponse:
+        """Change the peer URLs of a member. Raises `NotFound`."""
+        return await self._driver.send(requests.member_update(member_id, peer_urls), timeout)
+
+    async def member_promote(self, member_id: int, *, timeout: float | None = None) -> r.MemberPromoteResponse:
+        """Promote a learner to a voter. Raises `NotFound`, or `FailedPrecondition` if it has not caught up."""
+        return await self._driver.send(requests.member_promote(member_id), timeout)
+
+    async def move_leader(self, member_id: int = 0, *, timeout: float | None = None) -> r.MoveLeaderResponse:
+        """Transfer the leadership to another voter; with 0, the leader chooses."""
+        return await self._driver.send(requests.move_leader(member_id), timeout)
+
+    async def hash_kv(
+        self, endpoint: str | None = None, *, revision: int = 0, timeout: float | None = None
+    ) -> r.HashKVResponse:
+        """Return a member's hash of its history up to `revision`; 0 means all of it."""
+        return await self._send_to(endpoint, requests.hash_kv(revision), timeout)
+
+    async def snapshot(
+        self, backup: int = 0, offset: int = 0, *, serializable: bool = False, timeout: float | None = None
+    ) -> r.SnapshotResponse:
+        """Begin a backup of the whole state, or return its chunk at `offset`. `coord snapshot save` uses this.
+
+        `backup` is 0 at first, and then the id in the answer. Ask a single node for the chunks in order, until
+        `offset` is the size. With `serializable`, the backup has what that node has, even without a leader.
+        """
+        return await self._driver.send(requests.snapshot(backup, offset, serializable), timeout)
+
+    async def alarms(self, *, timeout: float | None = None) -> r.AlarmResponse:
+        """Return the active alarms."""
+        return await self._driver.send(requests.alarm_list(), timeout)
+
+    async def alarm_disarm(
+        self,
+        member_id: int = 0,
+        alarm: AlarmType = AlarmType.NONE,
+        *,
+        timeout: float | None = None,
+    ) -> r.AlarmResponse:
+        """Disarm alarms, by default all, and return those that were active."""
+        return await self._driver.send(requests.alarm(AlarmAction.DEACTIVATE, member_id, alarm), timeout)
+
+    async def set_cluster_version(self, version: int = 0, *, timeout: float | None = None) -> r.ClusterVersionResponse:
+        """Change the cluster version: the formats that all members write. 0 means the newest that all of them know.
+
+        Raises `FailedPrecondition`, with the names of the members that do not know the version or cannot be asked.
+        """
+        return await self._driver.send(requests.cluster_version(version), timeout)
+
+    # -- users and roles
+
+    async def auth_status(self, *, timeout: float | None = None) -> r.AuthStatusResponse:
+        """Return whether authentication is enabled, and the revision of users and roles, which each change raises."""
+        return await self._driver.send(requests.auth_status(), timeout)
+
+    async def auth_enable(self, *, insecure: bool = False, timeout: float | None = None) -> r.AuthResponse:
+        """Enable authentication. The user `root` must exist, with the role `root`.
+
+        With `insecure`, also if the members' links have no TLS. Then anybody in their network can do everything.
+        """
+        return await self._driver.send(requests.auth_change(Op.AUTH_ENABLE, *([True] if insecure else [])), timeout)
+
+    async def auth_disable(self, *, timeout: float | None = None) -> r.AuthResponse:
+        """Disable authentication. Users and roles stay."""
+        return await self._driver.send(requests.auth_change(Op.AUTH_DISABLE), timeout)
+
+    async def user_add(self, name: str, password: str = "", *, timeout: float | None = None) -> r.AuthResponse:
+        """Add a user. Without a password, it can only log in with a certificate for this name."""
+        return await self._driver.send(
+            requests.auth_change(Op.USER_ADD, name, requests.password_hash(password)), timeout
+        )
+
+    async def user_delete(self, name: str, *, timeout: float | None = None) -> r.AuthResponse:
+        """Delete a user. Its logins and watches end."""
+        return await self._driver.send(requests.auth_change(Op.USER_DELETE, name), timeout)
+
+    async def user_password(
+        self, name: str, password: str, *, keep_old: bool = False, timeout: float | None = None
+    ) -> r.AuthResponse:
+        """Set the password of a user. Its logins with the old one end.
+
+        With `keep_old`, both passwords are valid until `user_end_old_password`, so programs can change one by one.
+        """
+        return await self._driver.send(requests.user_password(name, password, keep_old), timeout)
+
+    async def user_end_old_password(self, name: str, *, timeout: float | None = None) -> r.AuthResponse:
+        """End the password that `keep_old` has kept, and the logins with it."""
+        return await self._driver.send(requests.user_end_old_password(name), timeout)
+
+    async def user_grant(self, name: str, role: str, *, timeout: float | None = None) -> r.AuthResponse:
+        """Grant a role to a user."""
+        return await self._driver.send(requests.auth_change(Op.USER_GRANT, name, role), timeout)
+
+    async def user_revoke(self, name: str, role: str, *, timeout: float | None = None) -> r.AuthResponse:
+        """Revoke a role from a user."""
+        return await self._driver.send(requests.auth_change(Op.USER_REVOKE, name, role), timeout)
+
+    async def user_get(self, name: str, *, timeout: float | None = None) -> r.NamesResponse:
+        """Return the roles of a user. Each user may ask for its own."""
+        return await self._driver.send(requests.names(Method.USER_GET, name), timeout)
+
+    async def user_list(self, *, timeout: float | None = None) -> r.NamesResponse:
+        """Return the names of all users."""
+        return await self._driver.send(requests.names(Method.USER_LIST), timeout)
+
+    async def role_add(self, name: str, *, timeout: float | None = None) -> r.AuthResponse:
+        """Add a role, which allows nothing yet."""
+        return await self._driver.send(requests.auth_change(Op.ROLE_ADD, name), timeout)
+
+    async def role_delete(self, name: str, *, timeout: float | None = None) -> r.AuthResponse:
+        """Delete a role, and revoke it from all users."""
+        return await self._driver.send(requests.auth_change(Op.ROLE_DELETE, name), timeout)
+
+    async def role_grant(
+        self,
+        name: str,
+        allows: str,
+        key: Key,
+        *,
+        prefix: bool = False,
+        range_end: Key | None = None,
+        timeout: float | None = None,
+    ) -> r.AuthResponse:
+        """Grant a role a permission for a key or an interval. `allows` is `read`, `write` or `readwrite`."""
+        return await self._driver.send(requests.role_grant(name, allows, key, prefix, range_end), timeout)
+
+    async def role_revoke(
+        self, name: str, key: Key, *, prefix: bool = False, range_end: Key | None = None, timeout: float | None = None
+    ) -> r.AuthResponse:
+        """Revoke a role's permission for this key or interval."""
+        return await self._driver.send(requests.role_revoke(name, key, prefix, range_end), timeout)
+
+    async def role_get(self, name: str, *, timeout: float | None = None) -> r.RoleResponse:
+        """Return the permissions of a role. Each user may ask for its own roles."""
+        return await self._driver.send(requests.role_get(name), timeout)
+
+    async def role_list(self, *, timeout: float | None = None) -> r.NamesResponse:
+        """Return the names of all roles."""
+        return await self._driver.send(requests.names(Method.ROLE_LIST), timeout)
+
+    # -- helpers
+
+    async def _page(self, first: bytes, options: RangeOptions, timeout: float | None) -> r.RangeResponse:
+        return await self._driver.send(requests.range_(first, options, self._driver.core.revision), timeout)
+
+    async def _send_to(self, endpoint: str | None, request: Request[Answer], timeout: float | None) -> Answer:
+        if endpoint is None:
+            return await self._driver.send(request, timeout)
+        async with self._probe(endpoint, timeout) as probe:
+            return await probe._driver.send(request, timeout)
+
+    def _probe(self, endpoint: str, timeout: float | None) -> AbstractAsyncContextManager[Methods]:
+        """Return a client like this one, for `endpoint` alone."""
+        raise NotImplementedError
