@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 Guard = list[bytes | int]
 """coord.cddl's `guard`: a key, and the create revision that it must have."""
@@ -21,6 +21,16 @@ class Fence(Protocol):
 
     def check(self) -> None:
         """Raise if it is lost, or may be lost."""
+
+
+class KeyFence(NamedTuple):
+    """A fence that only the cluster checks."""
+
+    key: bytes
+    fence: int
+
+    def check(self) -> None:
+        """Do nothing."""
 
 
 def guard_of(fence: Fence | None) -> Guard | None:

@@ -56,7 +56,7 @@ class Request(Generic[Answer]):
     attempt_timeout_s: float = inf
     """After this time without an answer, another node is asked; only for calls that may be repeated."""
     fence: Fence | None = None
-    """For a write: it is applied only while this lock or leadership is held; otherwise the answer is `FenceLost` (S27)."""
+    """For a write: it is applied only while this is held; otherwise the answer is `FenceLost` (S27)."""
 
     @property
     def is_change(self) -> bool:

@@ -111,7 +111,7 @@ class Contender:
             yield self._change_to_await(ahead, revision + 1)
         if was_seen_waiting and self.permits > 1:
             # This shows those behind that they have moved up; see `_change_to_await`.
-            touch = requests.put(self.key, b"", 0, False, True, True, [self.key, self.create_revision])
+            touch = requests.put(self.key, b"", 0, False, True, True, KeyFence(self.key, self.create_revision))
             try:
                 yield from self._ask(touch)
             except FenceLost:
@@ -135,7 +135,7 @@ class Contender:
     def proclaim(self, value: bytes) -> Steps[Revision]:
         """Change the value of an owner's key. Raises `FenceLost` if it is no longer the owner's."""
         # Without the guard, the put could create a deleted key again, and so queue behind the next owner.
-        put = requests.put(self.key, value, 0, False, False, True, [self.key, self.create_revision])
+        put = requests.put(self.key, value, 0, False, False, True, KeyFence(self.key, self.create_revision))
         reply = yield from self._ask(put)
         self.value = value
         return reply.answer.header.revision
