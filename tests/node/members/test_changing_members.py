@@ -11,7 +11,7 @@ import trio
 from attrs import evolve
 
 from coord.errors import ApiError, DataDirError, OutcomeUnknown
-from coord.node.node import PARTING_S, Node
+from coord.node.node import REMOVED_LINK_GRACE_S, Node
 from coord.protocol.ops import Method
 from coord.protocol.peer.messages import PeerMessage
 from coord.testing.sim.node import SimClient, peer_url
@@ -166,7 +166,7 @@ def test_the_link_to_a_member_that_was_removed_stands_until_the_answer_can_have_
             was_removed_at = trio.current_time()
             await until(lambda: not leading.peers.is_linked(gone.member_id))
             stood_s = trio.current_time() - was_removed_at
-        assert 0.9 * PARTING_S < stood_s < 3 * PARTING_S
+        assert 0.9 * REMOVED_LINK_GRACE_S < stood_s < 3 * REMOVED_LINK_GRACE_S
         assert type(answers[0]) is OutcomeUnknown
 
     play_three(story)

@@ -1,14 +1,14 @@
-"""Handles what happens on the links to other members."""
+"""Passes what happens on the peer links to the actors of a node."""
+# ruff: noqa: D102  # `PeerHandler` and `SnapshotNode` document the methods.
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from attrs import define
 
-from coord.node.identity.clone_check import unheard
 from coord.node.identity.hello_check import ROLLBACK_CODES, Introduction, LocalView
+from coord.node.node import Node
 from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
 from coord.protocol.peer.knowledge import Knowledge
@@ -22,9 +22,6 @@ from coord.protocol.peer.messages import (
     SpaceReport,
 )
 
-if TYPE_CHECKING:
-    from coord.node.node import Node
-
 ROLLBACK_DETECTED = (RefusalCode.LOST_ENTRIES, RefusalCode.OLD_BOOT)
 """The refusals for a data directory that is this member's own, but older than what the member said before."""
 
@@ -36,7 +33,6 @@ class NodePeerHandler:
     node: Node
 
     def local_view(self) -> LocalView:
-        """See `PeerHandler`."""
         node = self.node
         options, machine = node.options, node.machine
         return LocalView(
@@ -63,7 +59,6 @@ class NodePeerHandler:
         )
 
     def hello(self, to: int, purpose: Purpose) -> Hello:
-        """See `PeerHandler`."""
         node = self.node
         options = node.options
         own = node.members().get(options.member_id)
@@ -86,14 +81,12 @@ class NodePeerHandler:
         )
 
     def remember_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
-        """See `PeerHandler`."""
         node = self.node
         if node.env.memory.peers.get(member) != (incarnation, boot, nonce):
             node.consensus.enqueue(node.raft.restarted, member)
         node.env.memory.remember_peer(member, incarnation, boot, nonce)
 
     def received(self, sender: int, messages: list[PeerMessage]) -> None:
-        """See `PeerHandler`."""
         node = self.node
         for message in messages:
             if isinstance(message, (Call, CallReply)):
@@ -108,7 +101,6 @@ class NodePeerHandler:
                 node.consensus.received(message)
 
     def introduced(self, peer: Introduction) -> None:
-        """See `PeerHandler`."""
         node = self.node
         if peer.knowledge is not None and peer.knowledge.is_rejoining:
             node.consensus.enqueue(node.rejoin.other_returns, peer.member, peer.incarnation)
@@ -120,12 +112,10 @@ class NodePeerHandler:
         node.consensus.enqueue(node.forwarder.link_opened, peer.member)
 
     def on_knowledge(self, member: int, knowledge: Knowledge | None) -> None:
-        """See `PeerHandler`."""
         node = self.node
         node.consensus.enqueue(node.rejoin.heard, member, knowledge)
 
     def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
-        """See `PeerHandler`."""
         soon, rejoin = self.node.consensus.enqueue, self.node.rejoin
         if refusal.code in ROLLBACK_DETECTED:
             soon(rejoin.other_rolled_back, hello.member, hello.incarnation)
@@ -135,12 +125,10 @@ class NodePeerHandler:
             self.on_knowledge(hello.member, hello.knowledge)
 
     def report_unreachable(self, member: int) -> None:
-        """See `PeerHandler`."""
         node = self.node
         node.consensus.enqueue(node.rejoin.report_unreachable, member)
 
     def link_up(self, member: int) -> None:
-        """See `PeerHandler`."""
         node = self.node
         node.refusals.let_in(member)
         # What was sent on an earlier link may not have arrived.
@@ -149,7 +137,6 @@ class NodePeerHandler:
         node.consensus.enqueue(node.upgrade.begin)
 
     def link_broken(self, member: int, is_refused: bool) -> None:
-        """See `PeerHandler`."""
         node = self.node
         node.leader_proxy.link_broken(member)
         if not node.peers.is_linked(member):
@@ -160,14 +147,12 @@ class NodePeerHandler:
         node.consensus.enqueue(node.rejoin.parted, member)
 
     def on_welcome(self, welcome: Welcome) -> None:
-        """See `PeerHandler`."""
         node = self.node
         for member in welcome.members:
             node.meet(member)
         node.consensus.enqueue(node.publication.on_welcome, welcome)
 
     def refused(self, member: int, refusal: Refusal) -> None:
-        """See `PeerHandler`."""
         if refusal.code is RefusalCode.REMOVED:
             self.node.end_membership()
         elif refusal.code in ROLLBACK_DETECTED:
@@ -176,45 +161,32 @@ class NodePeerHandler:
         self.node.refusals.refused(member, refusal)
         self.node.loop.wake()
 
-    def why_unheard(self) -> str:
-        """Return why no other member dials this one, or an empty string."""
-        node = self.node
-        own = node.machine.members.get(node.member_id)
-        return unheard(own) if own is not None and node.peers.is_unheard else ""
-
     # What the snapshotter sees (`SnapshotNode`).
 
     @property
     def member_id(self) -> int:
-        """See `ReceivingNode`."""
         return self.node.member_id
 
     @property
     def raft_term(self) -> int:
-        """See `ReceivingNode`."""
         return self.node.raft.term
 
     @property
     def applied_index(self) -> int:
-        """See `ReceivingNode`."""
         return self.node.machine.applied_index
 
     @property
     def first_index(self) -> int:
-        """See `SnapshotNode`."""
         return self.node.raft.log.base_index + 1
 
     def snapshot_received(self, message: SnapshotReceived, done: Callable[[bool], None]) -> None:
-        """See `ReceivingNode`."""
         node = self.node
         node.consensus.enqueue(node.installation.received, message, done)
 
     def snapshot_sent(self, member: int, index: int) -> None:
-        """See `SnapshotNode`."""
         node = self.node
         node.consensus.enqueue(node.raft.snapshot_sent, member, index)
 
     def snapshot_failed(self, member: int) -> None:
-        """See `SnapshotNode`."""
         node = self.node
         node.consensus.enqueue(node.raft.snapshot_failed, member)

@@ -18,6 +18,7 @@ from coord.codec import decode
 from coord.errors import ApiError
 from coord.mvcc.auth.store import ANONYMOUS, Login
 from coord.mvcc.machine import StateMachine
+from coord.node.compose import build_node
 from coord.node.identity.clone_check import check_not_a_clone
 from coord.node.members.bootstrap import (
     Flags,
@@ -189,7 +190,7 @@ class SimHost:
             randomness=self._fork_chance(),
             wall_clock=trio.current_time,
         )
-        node = Node.recover(options, env, self.store, machine, self.wal, recovery)
+        node = build_node(options, env, self.store, machine, self.wal, recovery)
         settings.on_node(settings.name, node)
         return node
 
