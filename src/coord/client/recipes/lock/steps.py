@@ -18,6 +18,7 @@ from typing import ClassVar, Final
 from attrs import define, field
 
 from coord.client import op, requests
+from coord.client.fence import KeyFence
 from coord.client.recipes.lease.claims import remove_key
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.runner.steps import AwaitChange, Reply, Steps, call_with_lease
