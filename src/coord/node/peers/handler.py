@@ -104,7 +104,7 @@ class NodePeerHandler:
         node = self.node
         if peer.knowledge is not None and peer.knowledge.is_rejoining:
             node.consensus.enqueue(node.rejoin.other_returns, peer.member, peer.incarnation)
-        node.meet(Member(peer.member, peer.name, peer.peer_urls, peer.client_urls))
+        node.discover(Member(peer.member, peer.name, peer.peer_urls, peer.client_urls))
         node.hash_check.on_hello(peer.member, peer.incarnation, peer.boot)
         node.membership.introduced(peer.member, peer.incarnation, peer.name, peer.client_urls)
         node.upgrade.introduced(peer.member, peer.release)
@@ -149,7 +149,7 @@ class NodePeerHandler:
     def on_welcome(self, welcome: Welcome) -> None:
         node = self.node
         for member in welcome.members:
-            node.meet(member)
+            node.discover(member)
         node.consensus.enqueue(node.publication.on_welcome, welcome)
 
     def refused(self, member: int, refusal: Refusal) -> None:
