@@ -32,11 +32,11 @@ FLOORS = (
     {"protocol", "observe"},
     {"transport"},
     {"runtime"},
-    {"_version", "types", "errors", "limits", "codec", "config", "disk", "moved"},
+    {"_version", "types", "errors", "limits", "durations", "codec", "config", "disk", "moved"},
 )
 """A package imports only from rows below its own; the lowest row may import from itself."""
 
-OF_CLIENTS = {"protocol", "transport", "runtime", "_version", "types", "errors", "limits", "codec", "moved"}
+OF_CLIENTS = {"protocol", "transport", "runtime", "_version", "types", "errors", "limits", "durations", "codec", "moved"}
 """The only packages that the client may load, because it runs in other people's programs."""
 RUNNING_NODES = {
     "cli.commands.serve",
@@ -81,13 +81,6 @@ HOMES = {
 
 FILE_LINES_MAX = 800
 FUNCTION_LINES_MAX = 60
-CATALOGUES = (
-    "observe.events",
-    "observe.peer_events",
-    "observe.raft_events",
-    "observe.security_events",
-    "observe.upgrade_events",
-)
 EVENT_NAME = re.compile(r"[a-z]+\.[a-z_]+\.[a-z_]+")
 
 RULES = ROOT / "docs" / "internals" / "rules.md"
@@ -347,7 +340,7 @@ def test_every_event_that_is_logged_is_in_the_catalogue() -> None:
     areas = {name.partition(".")[0] for name in CATALOGUE}
     wrong = [
         f"{module.at(node)}: {text}"
-        for module in outside(*CATALOGUES)
+        for module in outside("observe.events")
         for node, text in strings(module)
         if EVENT_NAME.fullmatch(text) and text.partition(".")[0] in areas and text not in CATALOGUE
     ]
@@ -356,7 +349,7 @@ def test_every_event_that_is_logged_is_in_the_catalogue() -> None:
 
 def test_every_event_is_logged_with_the_fields_of_the_catalogue() -> None:
     wrong = []
-    for module in outside(*CATALOGUES):
+    for module in outside("observe.events"):
         for node in ast.walk(module.tree):
             if not isinstance(node, ast.Call) or not node.args or not isinstance(node.args[0], ast.Constant):
                 continue
@@ -370,7 +363,7 @@ def test_every_event_is_logged_with_the_fields_of_the_catalogue() -> None:
 
 
 def test_every_event_of_the_catalogue_is_logged_somewhere() -> None:
-    logged = {text for module in outside(*CATALOGUES, "tools.dev.log_format") for _, text in strings(module)}
+    logged = {text for module in outside("observe.events", "tools.dev.log_format") for _, text in strings(module)}
     assert not sorted(CATALOGUE.keys() - logged)
 
 

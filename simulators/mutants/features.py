@@ -68,7 +68,7 @@ MUTANTS: Final = (
         (
             Patch(
                 "coord.store.offline.replay",
-                "        if moment != Moment():\n            # The new cluster",
+                "        if moment != RestorePoint():\n            # The new cluster",
                 "        if False:\n            # The new cluster",
             ),
             Patch(

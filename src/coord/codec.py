@@ -66,18 +66,18 @@ def decode(data: bytes, *, is_counted: bool = True) -> Any:
     return pair[0]
 
 
-def head_at(data: bytes, place: int) -> tuple[int, int]:
-    """Return the number in the head of the item at `place`, which is its value or length, and the end of the head."""
-    info = data[place] & 31
+def head_at(data: bytes, offset: int) -> tuple[int, int]:
+    """Return the number in the head of the item at `offset`, which is its value or length, and the end of the head."""
+    info = data[offset] & 31
     if info < 24:
-        return info, place + 1
-    end = place + 1 + (1 << (info - 24))
-    return int.from_bytes(data[place + 1 : end], "big"), end
+        return info, offset + 1
+    end = offset + 1 + (1 << (info - 24))
+    return int.from_bytes(data[offset + 1 : end], "big"), end
 
 
-def items_from(data: bytes, place: int) -> Callable[[], Any]:
-    """Return a function that decodes the next item at each call, from `place` on. The data must come from a node."""
-    decoder = cbor2.CBORDecoder(BytesIO(memoryview(data)[place:]))
+def items_from(data: bytes, offset: int) -> Callable[[], Any]:
+    """Return a function that decodes the next item at each call, from `offset` on. The data must come from a node."""
+    decoder = cbor2.CBORDecoder(BytesIO(memoryview(data)[offset:]))
     return decoder.decode
 
 

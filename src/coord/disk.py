@@ -8,7 +8,7 @@ is not used again. The kernel can mark a page as clean although writing it faile
 without the data (law 7).
 
 A full disk is the exception. After a `DiskFullError`, the caller may repeat the whole operation. The same error stands
-for too many open files, because that passes too.
+for too many open files, because that is temporary too.
 """
 
 from __future__ import annotations
@@ -171,7 +171,7 @@ class RealFile:
         try:
             while True:
                 written = os.pwritev(self._descriptor, buffers[:_BUFFERS_MAX], offset)
-                buffers = _rest(buffers, written)
+                buffers = _remaining(buffers, written)
                 if not buffers:
                     return
                 offset += written
@@ -187,7 +187,7 @@ class RealFile:
             except OSError as error:
                 if error.errno not in _NOT_SUPPORTED:
                     raise disk_error("write and sync", self.path, error) from error
-        rest = _rest(buffers, written)
+        rest = _remaining(buffers, written)
         if rest:
             self.write(offset + written, rest)
             self.sync()
@@ -303,7 +303,7 @@ class RealDisk:
             descriptor = os.open(path, _OPEN_FLAGS | os.O_CREAT, FILE_MODE)
         except OSError as error:
             raise disk_error("open", path, error) from error
-        _hold(descriptor, path)
+        _flock(descriptor, path)
         try:
             os.ftruncate(descriptor, 0)
             os.pwrite(descriptor, f"{os.getpid()}\n{command}".encode(), 0)
@@ -314,7 +314,7 @@ class RealDisk:
 
 
 class ReadOnlyDisk(RealDisk):
-    """Opens and locks existing files without the right to change them, for example on a disk that is mounted so."""
+    """Opens and locks existing files without write permission, for example on a read-only mount."""
 
     def open(self, path: Path) -> RealFile:
         """See `Disk`. The file can only be read."""
@@ -326,7 +326,7 @@ class ReadOnlyDisk(RealDisk):
             descriptor = os.open(path, _READ_FLAGS)
         except OSError as error:
             raise disk_error("open", path, error) from error
-        _hold(descriptor, path)
+        _flock(descriptor, path)
         return RealLock(descriptor)
 
 
@@ -343,7 +343,7 @@ class RealLock:
             os.close(descriptor)
 
 
-def _hold(descriptor: int, path: Path) -> None:
+def _flock(descriptor: int, path: Path) -> None:
     """Lock an open file. If that fails, it is closed."""
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -359,7 +359,7 @@ def _hold(descriptor: int, path: Path) -> None:
         raise disk_error("lock", path, error) from error
 
 
-def _rest(buffers: Sequence[bytes], written: int) -> Sequence[bytes]:
+def _remaining(buffers: Sequence[bytes], written: int) -> Sequence[bytes]:
     """Return what remains of `buffers` after their first `written` bytes."""
     for position, buffer in enumerate(buffers):
         if written < len(buffer):
@@ -373,12 +373,12 @@ def _open_directory(path: Path) -> int:
 
     Wait if too many files are open, because the caller has already changed a name and cannot repeat that.
     """
-    give_up = time.monotonic() + _OPEN_WAIT_S
+    deadline = time.monotonic() + _OPEN_WAIT_S
     while True:
         try:
             return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         except OSError as error:
-            if error.errno not in _TOO_MANY_OPEN or time.monotonic() >= give_up:
+            if error.errno not in _TOO_MANY_OPEN or time.monotonic() >= deadline:
                 raise
             time.sleep(_OPEN_WAIT_S / 1000)
 

@@ -70,7 +70,7 @@ def _is_importable(kind: type) -> bool:
 
 
 def _remade(kind: type[CoordError], names: list[str], args: tuple[Any, ...]) -> CoordError:
-    """Make an error without its constructor, which may take other arguments than `args`."""
+    """Make an error without its constructor, which may take other arguments. Pickles name this function."""
     for name in names:
         kind = _subclass(kind, name)
     return kind.__new__(kind, *args)
@@ -189,13 +189,13 @@ class DataLoss(ApiError):
 
 
 class PermissionDenied(ApiError):
-    """The user has no right to do this. The message says which one is missing."""
+    """The user lacks a permission. The message says which one."""
 
     code = Code.PERMISSION_DENIED
 
 
 class Unauthenticated(ApiError):
-    """The login is no longer valid, for example because the password was changed."""
+    """The token is no longer valid, for example because the password was changed."""
 
     code = Code.UNAUTHENTICATED
 
@@ -230,19 +230,19 @@ class ClientExpired(FailedPrecondition):
 
 
 class SequenceClosed(FailedPrecondition):
-    """The write's number is below the client's `low`; it was not applied this time (S18)."""
+    """The write's sequence number is below the client's `low`; it was not applied this time (S18)."""
 
     outcome = "SequenceClosed"
 
 
 class SequenceReused(InvalidArgument):
-    """The client has used this number for another write (S18)."""
+    """The client has used this sequence number for another write (S18)."""
 
     outcome = "SequenceReused"
 
 
 class SequenceAhead(ResourceExhausted):
-    """The number is beyond the client's window of open writes (S18)."""
+    """The sequence number is beyond the client's window of open writes (S18)."""
 
     outcome = "SequenceAhead"
 
@@ -384,14 +384,14 @@ def not_joined() -> ApiError:
 
 
 def rolled_back(name: str, missing: Sequence[str]) -> ApiError:
-    """A member refuses requests that need current data, because its disk was put back to an older copy (S1).
+    """A member refuses requests that need current data, because its disk was rolled back (S1).
 
     `missing` are the members that it cannot reach.
     """
     start = f": start {', '.join(missing)}" if missing else ""
     return _etcd(
         Unavailable,
-        f"{name} does not vote, because its disk was put back to an older copy; it recovers by itself once the "
+        f"{name} does not vote, because its disk was rolled back to an older copy; it recovers by itself once the "
         f"other members have a leader{start}",
     )
 

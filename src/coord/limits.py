@@ -1,7 +1,8 @@
 """All limits. The relations between them are checked at import.
 
-When a limit is reached, the sender has to wait: a reader stops reading, a caller gets `ResourceExhausted`, a slow watch
-reads from history. Nothing acknowledged is ever dropped. A limit that ends in `_DEFAULT` is the default of a flag.
+When a limit is reached, the sender has to wait: a reader stops reading, a caller gets `ResourceExhausted`, a slow
+watcher becomes unsynced. Nothing acknowledged is ever dropped. A limit that ends in `_DEFAULT` is the default of a
+flag.
 """
 
 from __future__ import annotations
@@ -27,7 +28,8 @@ CBOR_ITEMS_MAX: Final = 256 * KIB
 CBOR_SCAN_FROM_BYTES: Final = 16 * KIB
 """A smaller frame cannot hold enough items to do harm. In a larger one, items are counted before decoding."""
 SHORT_MESSAGE_BYTES: Final = 8 * KIB
-"""Decoding this takes a few milliseconds at most. A longer request is decoded only after its login is checked."""
+"""Decoding this takes a few milliseconds at most. A longer request is decoded only after its client is
+authenticated."""
 ETCD_FIELDS_MAX: Final = CBOR_ITEMS_MAX
 """The fields in one request of an etcd client, on all levels. Unknown fields count too."""
 ETCD_MESSAGES_MAX: Final = 128 * KIB
@@ -50,7 +52,7 @@ that number is raised, because of Python's recursion limit."""
 REQUESTS_OPEN_PER_CONNECTION: Final = 16_384
 WATCHES_PER_CONNECTION: Final = 100_000
 SEND_BUFFER_HIGH_BYTES: Final = 1 * MIB
-"""Above this, the connection is not read, and its watches read from history."""
+"""Above this, the connection is not read, and its watchers become unsynced."""
 SERVER_MESSAGE_BYTES_MAX: Final = REPLY_BYTES_MAX + SEND_BUFFER_HIGH_BYTES
 """The largest message from a node: buffered data up to the limit above, and one reply."""
 SEND_BUFFER_HARD_BYTES: Final = 128 * MIB
@@ -93,7 +95,7 @@ PEER_FRAME_BYTES_MAX: Final = 48 * MIB
 sender."""
 PEER_SEND_BUFFER_HIGH_BYTES: Final = 32 * MIB
 """Above this, entries to a member are dropped, and Raft sends them again. Small messages are still sent. Raft's own
-limit for data in flight is lower, so this one is reached only if the network stands still."""
+limit for data in flight is lower, so this one is reached only if the network stalls."""
 PEER_HELLO_BYTES_MAX: Final = 128 * KIB
 """The first message of a link. Anybody who reaches the port can send it."""
 PEER_DIAL_TIMEOUT_S: Final = 2.0
@@ -159,7 +161,7 @@ INFLIGHT_BYTES_MAX: Final = 16 * MIB
 APPEND_BYTES_MAX: Final = 1 * MIB
 """The size of entries in one append. One entry is always allowed."""
 CATCH_UP_BYTES_PER_TICK: Final = 512 * KIB
-"""How much a late follower is sent in each tick, at least, while new entries are written. It is 26 MB/s."""
+"""How much a lagging follower is sent in each tick, at least, while new entries are written. It is 26 MB/s."""
 
 FORWARD_BYTES_MAX: Final = 16 * MIB
 """Writes that were forwarded to the leader and are not answered yet. One frame is always allowed."""
@@ -176,7 +178,7 @@ SNAPSHOT_CHUNK_BYTES: Final = 1 * MIB
 SNAPSHOT_BYTES_PER_S: Final = 64 * MIB
 """For all snapshots that a member sends at once, so that heartbeats are not delayed (S6)."""
 SNAPSHOT_SHARE: Final = 1 / 2
-"""The share of one processor for writing, checking and loading a snapshot. It is less if others need the processor."""
+"""The share of one CPU for writing, checking and loading a snapshot. It is less if others need the CPU."""
 
 # Imports.
 IMPORT_BYTES_MAX: Final = 1 * GIB
@@ -185,11 +187,11 @@ IMPORT_PART_WRITES_MAX: Final = 1_024
 
 # Backups that clients fetch from a node.
 BACKUP_FRAGMENT_BYTES: Final = 256 * KIB
-"""Other clients wait for less than a millisecond while a piece is sent."""
+"""Other clients wait for less than a millisecond while a fragment is sent."""
 BACKUP_CHUNK_BYTES: Final = 224 * KIB
-"""With its lengths and its last pair, a chunk mostly fits into a piece."""
+"""With its lengths and its last pair, a chunk mostly fits into a fragment."""
 BACKUP_SHARE: Final = 1 / 32
-"""The share of one processor for making a backup while clients write. With more, their writes would take longer."""
+"""The share of one CPU for making a backup while clients write. With more, their writes would take longer."""
 BACKUPS_MAX: Final = 2
 """Each can take as much of the disk as the store."""
 BACKUP_IDLE_S: Final = 60.0
@@ -197,7 +199,7 @@ BACKUP_IDLE_S: Final = 60.0
 BACKUP_DISCONNECTED_S: Final = 3.0
 """The same after its connection has ended. A client that lost it connects again and goes on."""
 
-# Backups by schedule.
+# Scheduled backups.
 BACKUP_INTERVAL_S_DEFAULT: Final = 86_400.0
 BACKUPS_KEPT_DEFAULT: Final = 7
 
@@ -222,18 +224,18 @@ WATCH_CATCH_UP_WATCHES: Final = 512
 """The number of watches and revisions in one scan of history."""
 WATCH_REVISION_RECORDS_MAX: Final = 2_048
 WATCH_MATCHES_MAX: Final = 50_000
-"""A revision with more records, or more events for all watches together, is sent in pieces. A KiB counts as a
+"""A revision with more records, or more events for all watches together, is sent in fragments. A KiB counts as a
 record."""
 WATCH_SLICE_RECORDS: Final = 512
-"""The records that one piece is made of. That takes some 5 ms."""
+"""The records that one fragment is made of. That takes some 5 ms."""
 WATCH_FRAGMENT_CACHE_BYTES: Final = 16 * MIB
 WATCH_HOLD_IDLE_S: Final = 5.0
 WATCH_HOLD_S_MAX: Final = 120.0
-"""History is not removed under a client that has read a piece within the first time, for at most the second."""
+"""A client that has read a fragment within the first time delays the removal of history, for at most the second."""
 WATCH_TURN_S: Final = 0.03
 WATCH_TURN_WORK: Final = 16_384
 WATCH_TURN_CONNECTIONS: Final = 2_048
-"""One turn for current watches, in time, in events or KiB, and in connections. It is longer than other turns, so that a
+"""One turn for synced watchers, in time, in events or KiB, and in connections. It is longer than other turns, so that a
 connection gets several revisions in one frame."""
 WATCH_INBOX_REVISIONS_MAX: Final = 64
 """If more revisions are left after such a turn, no more entries are applied for now."""
@@ -258,7 +260,7 @@ LOGIN_PASSWORD_LENGTH_MAX: Final = 1_024
 """Only 72 bytes count, but an older etcd took longer passwords."""
 LOGIN_FAILURES_KEPT: Final = 10_000
 RECENT_CLIENTS_KEPT: Final = 1_000
-"""Clients that have gone, and are remembered for an hour."""
+"""Clients that have disconnected, and are remembered for an hour."""
 PROGRAM_NAME_CHARACTERS_MAX: Final = 64
 TOKEN_TTL_S_DEFAULT: Final = 3_600.0
 
@@ -272,7 +274,7 @@ LARGE_ANSWERS_MAX: Final = 64
 LARGE_ANSWERS_SORTED_MAX: Final = 4
 """The same for sorted ranges, which keep 20 bytes for each key."""
 LARGE_ANSWER_STALL_S: Final = 10.0
-"""An answer whose client takes nothing for this long is given up if others wait."""
+"""An answer whose client reads nothing for this long is aborted if others wait."""
 LARGE_ANSWERS_KEPT_BYTES: Final = 32 * MIB
 """The size of an answer is sent first. If all answers together have more than this, they are read twice."""
 COMPACTION_HELD_S_MAX: Final = 60.0
@@ -287,12 +289,12 @@ COMPACTION_SHARE_BEHIND: Final = 1 / 3
 COMPACTION_TURN_S: Final = 0.002
 COMPACTION_PAUSE_S_MAX: Final = 0.5
 
-# Comparing the members' state.
+# Hash checks.
 HASH_CHECK_INTERVAL_S_DEFAULT: Final = 3_600.0
 STATE_HASH_SLICE_RECORDS: Final = 1_000
 """This takes about 2 ms."""
 STATE_HASH_SHARE: Final = 1 / 10
-"""The share of one processor: some 50 000 records a second."""
+"""The share of one CPU: some 50 000 records a second."""
 
 # Space.
 QUOTA_BACKEND_BYTES_DEFAULT: Final = 2 * GIB

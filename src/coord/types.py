@@ -1,6 +1,6 @@
 """The types of coord's data model.
 
-Ids are NewTypes, so that mypy finds an index where a revision belongs. An *index* is a place in the Raft log, a
+Ids are NewTypes, so that mypy finds an index where a revision belongs. An *index* is a position in the Raft log, a
 *revision* is a state of the store. `docs/internals/glossary.md` defines all words.
 """
 
@@ -18,7 +18,7 @@ ClusterId = NewType("ClusterId", int)
 Term = NewType("Term", int)
 """A Raft term."""
 Index = NewType("Index", int)
-"""A place in the Raft log; the first entry has index 1."""
+"""A position in the Raft log; the first entry has index 1."""
 Revision = NewType("Revision", int)
 """A state of the store. An empty store is at revision 1; the first write makes revision 2."""
 LeaseId = NewType("LeaseId", int)
@@ -28,7 +28,7 @@ WatchId = NewType("WatchId", int)
 ClientId = NewType("ClientId", int)
 """A registered client: the index of the entry that registered it (S17); 0 for a client without a record."""
 Number = NewType("Number", int)
-"""A client's number for one of its writes (S18); 0 for a write without one."""
+"""The sequence number that a client gives one of its writes (S18); 0 for a write without one."""
 RequestId = NewType("RequestId", int)
 """A request, chosen by the client; unique among the open requests of its connection."""
 

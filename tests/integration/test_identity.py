@@ -119,7 +119,7 @@ def test_a_member_whose_disk_was_put_back_helps_nobody_to_lead(cluster: ProcessC
     cluster["n3"].wait_for_event("cluster.leader.missing")
     status, checks = cluster["n3"].http("/readyz?verbose")
     assert status != 200
-    assert "n3 does not vote, because its disk was put back to an older copy" in checks
+    assert "n3 does not vote, because its disk was rolled back to an older copy" in checks
     # Before n1 is reached, the message names n1 too.
     remedy = "it recovers by itself once the other members have a leader: start n2"
     until(lambda: remedy in cluster["n3"].http("/readyz?verbose")[1], EVENT_TIMEOUT_S, remedy)

@@ -12,23 +12,13 @@ from typing import Any, Final
 
 from attrs import field, frozen
 
+from coord.durations import duration_ns
 from coord.tools.errors import SHOWN_MAX, CommandError, bad_arguments
 from coord.tools.quoting import quote, quote_char
 
 _INTEGER: Final = re.compile(r"[+-]?(0[xX][0-9a-fA-F]+|0[bB][01]+|0[oO]?[0-7]+|[1-9][0-9]*|0)\Z")
 _TRUE: Final = frozenset({"1", "t", "T", "TRUE", "true", "True"})
 _FALSE: Final = frozenset({"0", "f", "F", "FALSE", "false", "False"})
-_DURATION_PART: Final = re.compile(r"([0-9]*\.?[0-9]*)([^0-9.]*)")
-_UNIT_S: Final[Mapping[str, float]] = {
-    "ns": 1e-9,
-    "us": 1e-6,
-    "µs": 1e-6,
-    "μs": 1e-6,
-    "ms": 1e-3,
-    "s": 1.0,
-    "m": 60.0,
-    "h": 3600.0,
-}
 INT64_MAX: Final = 2**63 - 1
 UINT64_MAX: Final = 2**64 - 1
 
@@ -99,24 +89,7 @@ def _in_range(value: int, text: str) -> int:
 
 def duration_value(text: str) -> float:
     """Read a duration such as `5s`, `1m30s` or `500ms`, in seconds; raises `ValueError` for anything else."""
-    rest = text.removeprefix("-") if text.startswith("-") else text.removeprefix("+")
-    if rest == "0":
-        return 0.0
-    seconds = 0.0
-    if not rest:
-        raise ValueError(f"time: invalid duration {quote(text)}")
-    while rest:
-        match = _DURATION_PART.match(rest)
-        number, unit = match.groups() if match else ("", "")
-        if number in ("", "."):
-            raise ValueError(f"time: invalid duration {quote(text)}")
-        if not unit:
-            raise ValueError(f"time: missing unit in duration {quote(text)}")
-        if unit not in _UNIT_S:
-            raise ValueError(f"time: unknown unit {quote(unit)} in duration {quote(text)}")
-        seconds += float(number) * _UNIT_S[unit]
-        rest = rest[len(number) + len(unit) :]
-    return -seconds if text.startswith("-") else seconds
+    return duration_ns(text, quote) / 1e9
 
 
 def list_value(text: str) -> tuple[str, ...]:

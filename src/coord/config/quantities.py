@@ -3,40 +3,34 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from decimal import Decimal
 from typing import Final
 
-_UNITS_MS: Final = {
-    "ns": Decimal("0.000001"),
-    "us": Decimal("0.001"),
-    "µs": Decimal("0.001"),
-    "ms": Decimal(1),
-    "s": Decimal(1_000),
-    "m": Decimal(60_000),
-    "h": Decimal(3_600_000),
-}
+from coord.durations import UNITS_NS, duration_ns
+
+_MS_NS: Final = UNITS_NS["ms"]
 _UNITS_BYTES: Final = {
     "": 1,
     "B": 1,
     **{f"{letter}iB": 1024**power for power, letter in enumerate("KMGT", 1)},
     **{f"{letter}B": 1000**power for power, letter in enumerate("KMGT", 1)},
 }
-_PART: Final = re.compile(r"(\d{1,18}(?:\.\d{1,9})?)(ns|us|µs|ms|s|m|h)", re.ASCII)
 _SIZE: Final = re.compile(r"(\d{1,18}(?:\.\d{1,9})?) ?([KMGT]?i?B)?", re.ASCII)
 
 
 def duration_ms(text: str, *, plain_ms: int) -> int:
-    """Return whole milliseconds of a duration in Go's grammar; `plain_ms` is the unit of a plain number.
+    """Return whole milliseconds of a duration in Go's syntax. `plain_ms` is the unit of a plain number.
 
     Raises ValueError saying what is allowed. A duration above zero is at least one millisecond.
     """
     if text.isascii() and text.isdigit() and len(text) <= 18:
         return int(text) * plain_ms
-    parts = _PART.findall(text)
-    if not parts or "".join(number + unit for number, unit in parts) != text:
-        raise ValueError("a duration such as 150ms, 10s or 1h30m")
-    exact_ms = sum((Decimal(number) * _UNITS_MS[unit] for number, unit in parts), Decimal(0))
-    return max(int(exact_ms), 1) if exact_ms else 0
+    with suppress(ValueError):
+        if not text.startswith(("-", "+")):
+            exact_ns = duration_ns(text)
+            return max(exact_ns // _MS_NS, 1) if exact_ns else 0
+    raise ValueError("a duration such as 150ms, 10s or 1h30m")
 
 
 def size_bytes(text: str) -> int:
@@ -53,7 +47,7 @@ def size_bytes(text: str) -> int:
 def duration_text(ms: int) -> str:
     """Return a duration as `duration_ms` reads it, in the largest unit that leaves a whole number."""
     for unit in ("h", "m", "s"):
-        count, rest = divmod(ms, int(_UNITS_MS[unit]))
+        count, rest = divmod(ms, UNITS_NS[unit] // _MS_NS)
         if count and not rest:
             return f"{count}{unit}"
     return f"{ms}ms" if ms else "0"

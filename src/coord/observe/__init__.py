@@ -1,1 +1,1 @@
-"""What a node lets be seen: log events of one catalogue, metrics, and its state as told to systemd."""
+"""Observability: log events, Prometheus metrics, and notifications to systemd."""

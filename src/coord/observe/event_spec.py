@@ -6,7 +6,7 @@ from collections.abc import Callable
 from enum import IntEnum, StrEnum
 from typing import Any, Final
 
-from attrs import define, field, frozen
+from attrs import frozen
 
 LIMITED_PER_S: Final = 10
 """How many lines a second a limited event may write."""
@@ -17,7 +17,7 @@ LIST_ITEMS_SHOWN: Final = 64
 
 
 class Level(IntEnum):
-    """How much an event matters; the numbers are those of Python's `logging`."""
+    """The severity of an event. The numbers are those of Python's `logging`."""
 
     DEBUG = 10
     INFO = 20
@@ -49,33 +49,10 @@ class EventSpec:
     limited: bool = False
 
 
-@define
-class Collector:
-    """Gathers a part of the catalogue: a call for each event, with its name, meaning, and fields by kind."""
-
-    specs: list[EventSpec] = field(factory=list)
-
-    def debug(self, name: str, meaning: str, /, *, limited: bool = False, **fields: Kind) -> None:
-        """Add an event for those who look for a mistake."""
-        self.specs.append(EventSpec(name, Level.DEBUG, meaning, fields, limited))
-
-    def info(self, name: str, meaning: str, /, *, limited: bool = False, **fields: Kind) -> None:
-        """Add an event of the ordinary course of things."""
-        self.specs.append(EventSpec(name, Level.INFO, meaning, fields, limited))
-
-    def warn(self, name: str, meaning: str, /, *, limited: bool = False, **fields: Kind) -> None:
-        """Add an event that somebody may have to do something about."""
-        self.specs.append(EventSpec(name, Level.WARN, meaning, fields, limited))
-
-    def error(self, name: str, meaning: str, /, *, limited: bool = False, **fields: Kind) -> None:
-        """Add an event that somebody has to do something about."""
-        self.specs.append(EventSpec(name, Level.ERROR, meaning, fields, limited))
-
-
 def clip(text: str | BaseException) -> str:
     """Return `text` fit for a log line: without control characters, at most `TEXT_CHARACTERS_MAX` long.
 
-    An exception becomes its type and message. What a stranger sent may hold line ends or terminal sequences,
+    An exception becomes its type and message. Untrusted input may hold line ends or escape sequences,
     which would forge lines on a console.
     """
     if isinstance(text, BaseException):

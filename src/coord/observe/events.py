@@ -1,462 +1,379 @@
 """The catalogue of log events: every event that a node can log, its level, its fields and what it means.
 
-Names are `area.object.verb` and stable: people search and alert by them, so an event is never renamed and a
-field never changes its meaning. Every decision is an event (a role, a vote, a refusal, a slowness); what
-happens for each request is a counter of `metrics` instead. Events that a client can cause at will are
-*limited*: at most `LIMITED_PER_S` a second are written, and the next one says how many were left out.
+Names are `area.object.verb`. People search and alert by them, so an event is never renamed and a field never changes
+its meaning. Every decision is an event (a role, a vote, a refusal, a slow disk). What happens for each request is a
+counter in `metrics` instead. Events that a client can cause at will are *limited*: at most `LIMITED_PER_S` a second are
+written, and the next one says how many were suppressed.
 
-Pure cores give events out as data, `(name, fields)`; they may add `term` and `role` to any event, as they
-were at the moment of the decision. Everything else that a line carries is added by `log.Log`.
-`docs/reference/events.md` is made from this catalogue.
+Pure cores return events as data, `(name, fields)`. They may add `term` and `role` to any event, as they were at the
+moment of the decision. `log.Log` adds the other fields of a line.
+
+`docs/reference/events.md` is generated from this catalogue.
 """
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
-from coord.observe.event_spec import Collector, EventSpec, Kind
-from coord.observe.peer_events import PEER_EVENTS
-from coord.observe.raft_events import RAFT_EVENTS
-from coord.observe.security_events import SECURITY_EVENTS
-from coord.observe.upgrade_events import UPGRADE_EVENTS
+from coord.observe.event_spec import EventSpec, Kind, Level
 
+CATALOGUE: Final[dict[str, EventSpec]] = {}
+"""Every event by its name."""
+
+
+def _add(level: Level, name: str, meaning: str, /, *, limited: bool = False, **fields: Kind) -> None:
+    assert name not in CATALOGUE
+    CATALOGUE[name] = EventSpec(name, level, meaning, fields, limited)
+
+
+_debug, _info, _warn, _error = (partial(_add, level) for level in Level)
 INT, FLOAT, BOOL, TEXT, TEXTS, ID, IDS, KEY = Kind
 
-_COLLECTED: Final = Collector()
-_debug, _info, _warn, _error = _COLLECTED.debug, _COLLECTED.info, _COLLECTED.warn, _COLLECTED.error
+# fmt: off
 
-# The process and the node.
+# The process, its settings and its log.
 _info("node.process.started", "The process starts.", version=TEXT, python=TEXT, pid=INT, data_dir=TEXT)
-_warn(
-    "node.descriptors.limited",
-    "The process may open only few files, and so accepts fewer clients. Raise the limit (LimitNOFILE=, 'ulimit -n').",
-    limit=INT,
-    connections=INT,
-)
+_warn("node.descriptors.limited",
+      "The process may open only few files, and so accepts fewer clients. Raise the limit (LimitNOFILE=, "
+      "'ulimit -n').",
+      limit=INT, connections=INT)
 _info("node.identity.created", "The node created its identity in an empty data directory.", member=ID, incarnation=ID)
-_info(
-    "node.identity.loaded",
-    "The node read its identity from its data directory. `boot` counts its starts.",
-    member=ID,
-    incarnation=ID,
-    boot=INT,
-)
-_info(
-    "node.service.ready",
-    "The node has replayed its log and opened its ports, and now serves clients. With `auth`, only users are let in.",
-    client_urls=TEXTS,
-    peer_urls=TEXTS,
-    revision=INT,
-    auth=BOOL,
-    ms=FLOAT,
-)
-_error(
-    "node.process.failed",
-    "The node ends because of an error. systemd starts it again.",
-    actor=TEXT,
-    error=TEXT,
-)
+_info("node.identity.loaded", "The node read its identity from its data directory. `boot` counts its starts.",
+      member=ID, incarnation=ID, boot=INT)
+_info("node.service.ready",
+      "The node has replayed its log and opened its ports, and now serves clients. `auth` says whether "
+      "authentication is enabled.",
+      client_urls=TEXTS, peer_urls=TEXTS, revision=INT, auth=BOOL, ms=FLOAT)
+_error("node.process.failed", "The node ends because of an error. systemd starts it again.", actor=TEXT, error=TEXT)
 _warn("node.directory.busy", "A command works on the data directory. The node starts when it has ended.", reason=TEXT)
-_info(
-    "node.arrival.waiting",
-    "The member wants to join a cluster, and asks its peers until one accepts it.",
-    urls=TEXTS,
-    reasons=TEXTS,
-)
-_info(
-    "node.arrival.joined",
-    "The member joins the cluster of its peers. It counts in no quorum until the cluster has registered it.",
-    member=ID,
-    cluster_id=ID,
-    answered=ID,
-)
-_error(
-    "node.addresses.taken",
-    "A restored node waits, because other nodes at the addresses of its members have another cluster.",
-    reason=TEXT,
-)
+_info("node.arrival.waiting", "The member wants to join a cluster, and asks its peers until one accepts it.",
+      urls=TEXTS, reasons=TEXTS)
+_info("node.arrival.joined",
+      "The member joins the cluster of its peers. It counts in no quorum until the cluster has registered it.",
+      member=ID, cluster_id=ID, answered=ID)
+_error("node.addresses.taken",
+       "A restored node waits, because other nodes at the addresses of its members have another cluster.",
+       reason=TEXT)
 _info("node.shutdown.started", "The node was asked to stop, and accepts no new requests.", reason=TEXT)
-_warn(
-    "node.shutdown.forced",
-    "The shutdown was cut short. No acknowledged write is lost.",
-    reason=TEXT,
-)
+_warn("node.shutdown.forced", "The shutdown was cut short. No acknowledged write is lost.", reason=TEXT)
 _info("node.shutdown.finished", "All acknowledged writes are on disk, and the process ends.", ms=FLOAT)
-
-_warn(
-    "client.login.refused",
-    "Somebody gave a wrong password, a token that has ended, or the name of a user that does not exist.",
-    limited=True,
-    peer=TEXT,
-    user=TEXT,
-    reason=TEXT,
-)
-_warn(
-    "client.write.denied",
-    "A client wants to write, but has not logged in, its login has ended, or its user lacks the right. With `--audit`, "
-    "a missing right is logged as `client.change.made`.",
-    limited=True,
-    peer=TEXT,
-    user=TEXT,
-    reason=TEXT,
-)
-_warn(
-    "client.read.denied",
-    "A client was refused a read, a watch, or another request that is no write. It has not logged in, its login has "
-    "ended, or its user lacks the right.",
-    limited=True,
-    peer=TEXT,
-    user=TEXT,
-    operation=TEXT,
-    reason=TEXT,
-)
-_info(
-    "client.change.made",
-    "A client of this member has changed something, or was refused: `outcome` is `done`, or the reason. Logged with "
-    "`--audit`. Members log only their own clients.",
-    user=TEXT,
-    peer=TEXT,
-    operation=TEXT,
-    keys=TEXTS,
-    revision=INT,
-    outcome=TEXT,
-)
-_info(
-    "client.order.given",
-    "A client of this member has asked to change the members, the leader or the cluster version, or to save a backup. "
-    "Logged with `--audit`. If its user lacks the right, `client.read.denied` follows.",
-    user=TEXT,
-    peer=TEXT,
-    operation=TEXT,
-    asked=TEXTS,
-)
-_warn(
-    "node.root.reset",
-    "Somebody on this host ran 'coord auth reset-root'. `reason` says why root has no new password yet, if so.",
-    reason=TEXT,
-)
-_info(
-    "watch.stream.denied",
-    "A watch ended, because its user has lost the right to read the keys, or the login has ended.",
-    limited=True,
-    watch=INT,
-    reason=TEXT,
-)
-
-# Configuration and the log itself.
-_info(
-    "config.options.loaded",
-    "Which settings were set by flags, by the environment and by the file. All others have their defaults.",
-    flags=TEXTS,
-    environment=TEXTS,
-    file=TEXTS,
-)
-_warn(
-    "config.variable.unrecognized",
-    "An environment variable COORD_… is not a setting. Check its spelling.",
-    name=TEXT,
-)
+_warn("node.root.reset",
+      "Somebody on this host ran 'coord auth reset-root'. `reason` says why root has no new password yet, if so.",
+      reason=TEXT)
+_error("node.past.lost",
+       "The disk of this member was rolled back to an older copy, which lacks acknowledged writes. The member has no "
+       "vote until the others have a leader and accept it again.",
+       reason=TEXT, former=ID, incarnation=ID)
+_info("node.past.regained",
+      "The cluster has accepted this member again after a disk rollback. The log brings it up to date.",
+      incarnation=ID)
+_warn("node.past.needed",
+      "Every voter answers, but there is no leader without the members whose disks were rolled back. They vote "
+      "again, and only for the longest log.",
+      members=IDS)
+_warn("node.past.unwritten",
+      "The disk is full, and the member could not save what it learned about the logs of other members.",
+      error=TEXT)
+_warn("node.membership.ended",
+      "This member was removed from the cluster. Its node ends, and its data directory cannot be used again.",
+      member=ID, name=TEXT)
+_info("node.directory.needs", "Only this release of coord and later ones can start on the data directory from now on.",
+      version=INT, release=TEXT)
+_warn("node.directory.full",
+      "The disk is full, and the node cannot record which releases may start on its data directory. Free some "
+      "space: until then 'coord upgrade finish' and 'coord upgrade lower' do not complete on this member.",
+      limited=True, error=TEXT)
+_info("config.options.loaded",
+      "Which settings were set by flags, by the environment and by the file. All others have their defaults.",
+      flags=TEXTS, environment=TEXTS, file=TEXTS)
+_warn("config.variable.unrecognized", "An environment variable COORD_… is not a setting. Check its spelling.",
+      name=TEXT)
 _warn("config.flag.ignored", "A flag was given several times, and only its last value counts.", reason=TEXT)
-_warn(
-    "config.bind.exposed",
-    "Other machines can reach this address without a certificate. Whoever does can read and write everything, unless "
-    "the address is for clients and users count.",
-    url=TEXT,
-)
+_warn("config.bind.exposed",
+      "Other machines can reach this address without a certificate. Whoever does can read and write everything, "
+      "unless the address is for clients and authentication is enabled.",
+      url=TEXT)
 _warn("log.lines.dropped", "Nobody read stderr for a while, and this many log lines were lost.", lines=INT)
 _warn("log.library.warned", "A Python library logged a warning or an error.", limited=True, library=TEXT, text=TEXT)
+_warn("loop.turn.stalled", "One step blocked the main loop for this long.", limited=True, task=TEXT, ms=FLOAT)
+_warn("loop.wake.delayed", "The process did not run for a while: it was paused, or the CPU was busy.",
+      limited=True, ms=FLOAT)
+_error("loop.watchdog.withheld",
+       "The node is stuck, and stops feeding the watchdog of systemd, which then restarts it.",
+       limited=True, reason=TEXT)
 
-# The cluster.
-_info("cluster.identity.created", "These members found a new cluster.", members=IDS)
-_info(
-    "cluster.member.added",
-    "A member was added. It receives the log; a learner has no vote yet.",
-    member=ID,
-    name=TEXT,
-    peer_urls=TEXTS,
-    learner=BOOL,
-)
-_info(
-    "cluster.member.published",
-    "A member joined with this data directory, and counts from now on. Or its name or client URLs changed.",
-    member=ID,
-    name=TEXT,
-    incarnation=ID,
-    client_urls=TEXTS,
-)
+# The cluster and its members.
+_info("cluster.identity.created", "These members bootstrap a new cluster.", members=IDS)
+_info("cluster.member.added", "A member was added. It receives the log; a learner has no vote yet.",
+      member=ID, name=TEXT, peer_urls=TEXTS, learner=BOOL)
+_info("cluster.member.published",
+      "A member joined with this data directory, and counts from now on. Or its name or client URLs changed.",
+      member=ID, name=TEXT, incarnation=ID, client_urls=TEXTS)
 _info("cluster.member.promoted", "A learner has caught up, and has a vote from now on.", member=ID, name=TEXT)
 _info("cluster.member.updated", "The peer URLs of a member changed.", member=ID, peer_urls=TEXTS)
 _info("cluster.member.removed", "A member was removed. Its id is never used again.", member=ID, name=TEXT)
 _warn("cluster.member.refused", "The cluster refused to change its members.", change=TEXT, reason=TEXT)
+_warn("cluster.leader.missing",
+      "This member has had no leader, or none that confirms its reads, for an election timeout or longer. It cannot "
+      "reach the members in `missing`. Repeated every 30 s.",
+      ms=FLOAT, missing=TEXTS, reason=TEXT)
+_info("cluster.version.changed",
+      "The cluster version changed. Members may write the formats of this release from now on, and older releases "
+      "are refused.",
+      version=INT, before=INT, release=TEXT)
+_warn("cluster.version.refused",
+      "The upgrade could not finish by itself. The next attempt is after another `--finish-upgrade-after`.",
+      reason=TEXT)
 
-_warn(
-    "cluster.leader.missing",
-    "This member has had no leader, or none that confirms its reads, for an election timeout or longer. "
-    "It cannot reach the members in `missing`. Repeated every 30 s.",
-    ms=FLOAT,
-    missing=TEXTS,
-    reason=TEXT,
-)
+# Raft.
+_info("raft.state.restored", "The member restored its Raft state after a start.",
+      vote=ID, commit=INT, last_index=INT, applied=INT, voters=IDS)
+_info("raft.role.changed", "This member changed its role.", from_role=TEXT, to_role=TEXT, reason=TEXT)
+_info("raft.term.advanced", "This member moved to a higher term.", from_term=INT, to_term=INT, peer=ID, reason=TEXT)
+_info("raft.leader.found", "This member now follows this leader.", leader=ID)
+_warn("raft.leader.lost", "This member lost its leader.", leader=ID, reason=TEXT)
+_info("raft.campaign.planned",
+      "This member will start a fast election, without waiting for its election timeout. Voters of different rank "
+      "start at different times.",
+      reason=TEXT, rank=INT, ticks=INT)
+_info("raft.election.started",
+      "This member starts an election. With `pre` it is a pre-vote: it only asks whether it could win, which does "
+      "not disturb a leader.",
+      pre=BOOL, reason=TEXT, last_index=INT, last_term=INT, voters=IDS)
+_info("raft.election.won", "This member won the election.", votes=INT, quorum=INT)
+_info("raft.election.lost", "This member can no longer win the election.",
+      pre=BOOL, votes=INT, refusals=INT, quorum=INT)
+_info("raft.election.postponed", "This member would start an election, but may not do so yet.", reason=TEXT)
+_info("raft.vote.granted", "This member voted for a candidate.", pre=BOOL, candidate=ID, last_index=INT, last_term=INT)
+_info("raft.vote.refused", "This member refused a candidate its vote.", pre=BOOL, candidate=ID, reason=TEXT)
+_info("raft.vote.received", "A voter answered this candidate.",
+      pre=BOOL, voter=ID, granted=BOOL, reason=TEXT, votes=INT, quorum=INT)
+_warn("raft.quorum.lost", "The leader did not hear from a quorum for an election timeout, and steps down.",
+      heard=IDS, quorum=INT)
+_info("raft.transfer.started", "The leader transfers leadership to a member, as soon as that member has the whole log.",
+      to=ID, match=INT, last_index=INT)
+_warn("raft.leader.stuck",
+      "The disk of the leader has been busy with one write for too long, and the leader transfers leadership.",
+      ms=FLOAT)
+_warn("raft.leader.full",
+      "The disk of the leader is full, but other members have space. The leader transfers leadership.")
+_info("raft.transfer.finished", "The leader stepped down, because the other member started its election.", to=ID)
+_warn("raft.transfer.failed", "The leadership transfer failed.", to=ID, reason=TEXT)
+_info("raft.configuration.applied",
+      "The voters or learners changed. While `outgoing` is not empty, a decision also needs a quorum of those "
+      "voters. `blank` members have not joined yet.",
+      voters=IDS, outgoing=IDS, learners=IDS, blank=IDS)
+_warn("raft.configuration.refused", "The leader refused to change the members.", limited=True, reason=TEXT)
+_info("raft.peer.probing", "The leader looks for the last entry that it has in common with a follower.",
+      peer=ID, match=INT, reason=TEXT)
+_info("raft.peer.replicating", "The log of a follower matches, and the leader sends it new entries at once.",
+      peer=ID, match=INT)
+_warn("raft.peer.snapshot", "A follower needs entries that the leader's log no longer has. It gets a snapshot.",
+      peer=ID, match=INT, first_index=INT)
+_info("raft.append.refused",
+      "This member refused entries because earlier ones are missing from its log. The leader sends those first.",
+      limited=True, peer=ID, index=INT, hint=INT)
+_warn("raft.log.truncated",
+      "This member removed entries that were never committed. A new leader has others in their place.",
+      first=INT, last=INT)
+_info("raft.snapshot.accepted", "A snapshot replaces the log of this member.", peer=ID, index=INT, last_index=INT)
+_info("raft.snapshot.ignored", "This member ignored a snapshot, because its log has everything in it.",
+      peer=ID, index=INT, committed=INT)
 
-_error(
-    "node.past.lost",
-    "The disk of this member was put back to an older copy, which lacks acknowledged writes. The member has no "
-    "vote until the others have a leader and accept it again.",
-    reason=TEXT,
-    former=ID,
-    incarnation=ID,
-)
-_info(
-    "node.past.regained",
-    "The cluster has accepted this member again after its disk went back in time. The log brings it up to date.",
-    incarnation=ID,
-)
-_warn(
-    "node.past.needed",
-    "Every voter answers, but there is no leader without the members whose disks went back in time. They vote again, "
-    "and only for the longest log.",
-    members=IDS,
-)
-_warn(
-    "node.past.unwritten",
-    "The disk is full, and the member could not save what it learned about the logs of other members.",
-    error=TEXT,
-)
-_warn(
-    "node.membership.ended",
-    "This member was removed from the cluster. Its node ends, and its data directory cannot be used again.",
-    member=ID,
-    name=TEXT,
-)
+# Links between members.
+_info("peer.link.opened", "This node connected to a member.", member=ID, name=TEXT, url=TEXT, boot=INT)
+_info("peer.link.accepted", "A member connected to this node.", member=ID, name=TEXT, peer=TEXT, boot=INT)
+_warn("peer.link.lost", "A connection with a member ended. This node had opened it (`out`), or the member had (`in`).",
+      member=ID, name=TEXT, direction=TEXT, end=TEXT, reason=TEXT)
+_warn("peer.link.failed",
+      "This node cannot connect to a member. It logs the first attempt, and later ones less and less often.",
+      member=ID, name=TEXT, error=TEXT, is_refused=BOOL, attempts=INT, ms=FLOAT)
+_warn("peer.process.gone", "The process of a member has died: its connection broke, and its port refuses new ones.",
+      member=ID, name=TEXT, error=TEXT)
+_error("peer.link.refused", "A member refused the connection of this node. `reason` says what to do.",
+       member=ID, name=TEXT, code=TEXT, reason=TEXT)
+_warn("peer.hello.refused", "This node refused a connection at its peer port.",
+      limited=True, peer=TEXT, member=ID, name=TEXT, code=TEXT, reason=TEXT)
+_warn("peer.member.copied",
+      "Another process runs on a copy of this member's data directory, perhaps in a cloned virtual machine. This "
+      "node refused it. Stop that process.",
+      limited=True, address=TEXT, boot=INT)
+_debug("peer.hello.missing",
+       "A connection to the peer port ended before the other side said who it is, as with a port check.",
+       limited=True, peer=TEXT, reason=TEXT)
+_warn("peer.message.refused", "A member sent an invalid message, and this node closed the connection.",
+      limited=True, member=ID, peer=TEXT, error=TEXT)
+_warn("peer.link.congested", "A member reads too slowly. This node dropped entries for it, and sends them again later.",
+      limited=True, member=ID, name=TEXT, dropped=INT, buffered_bytes=INT)
+_error("peer.task.failed", "A bug in coord closed a connection between members. Please report it.",
+       limited=True, member=ID, name=TEXT, error=TEXT)
+_info("peer.listener.opened", "The node listens for other members.", url=TEXT)
+_warn("peer.listener.paused", "The node cannot accept connections of other members for a moment.",
+      limited=True, url=TEXT, error=TEXT, ms=FLOAT)
+_warn("peer.connection.refused", "This node refused an HTTP request or connection at its peer port.",
+      limited=True, peer=TEXT, status=INT, reason=TEXT)
 
-# The write-ahead log.
-_info(
-    "wal.log.recovered",
-    "The node has read its log after a start.",
-    segments=INT,
-    first_index=INT,
-    last_index=INT,
-    commit=INT,
-    vote=ID,
-    ms=FLOAT,
-)
-_warn(
-    "wal.tail.torn",
-    "A crash interrupted the last write to the log. That write was never acknowledged, and the node erases it.",
-    file=TEXT,
-    offset=INT,
-    bytes=INT,
-)
+# The write-ahead log and its archive.
+_info("wal.log.recovered", "The node has read its log after a start.",
+      segments=INT, first_index=INT, last_index=INT, commit=INT, vote=ID, ms=FLOAT)
+_warn("wal.tail.torn",
+      "A crash interrupted the last write to the log. That write was never acknowledged, and the node erases it.",
+      file=TEXT, offset=INT, bytes=INT)
 _info("wal.segment.rolled", "The log continues in a new file.", segment=INT, index=INT)
-_info(
-    "wal.segment.released",
-    "Old files of the log are no longer needed, and will be used again.",
-    segments=INT,
-    index=INT,
-)
-_warn(
-    "wal.sync.slow",
-    "The disk is slow: writing and syncing the log took this long, and writes had to wait.",
-    limited=True,
-    ms=FLOAT,
-    bytes=INT,
-    entries=INT,
-)
+_info("wal.segment.released", "Old files of the log are no longer needed, and will be used again.",
+      segments=INT, index=INT)
+_warn("wal.sync.slow", "The disk is slow: writing and syncing the log took this long, and writes had to wait.",
+      limited=True, ms=FLOAT, bytes=INT, entries=INT)
 _error("wal.sync.failed", "A sync of the log failed. What is on the disk is unknown, so the node ends.", error=TEXT)
 _warn("wal.disk.full", "The disk is full. The log cannot grow, and writes wait.", limited=True, error=TEXT)
+_warn("archive.disk.failed",
+      "The member cannot write to --archive-dir. It tries again, and entries wait in memory meanwhile.",
+      error=TEXT)
+_info("archive.disk.recovered", "The member can write to --archive-dir again.")
+_warn("archive.entries.missing",
+      "The archive of this member has a gap. Only the archive of another member lets a restore go beyond it, or a "
+      "backup from after it.",
+      first_index=INT, last_index=INT, reason=TEXT)
 
-# Consensus.
-# The state machine and its store.
+# The store, compaction, alarms and hash checks.
 _info("store.environment.opened", "The node opened its store.", applied=INT, size_bytes=INT, ms=FLOAT)
 _info("store.state.loaded", "The index of all keys is in memory.", keys=INT, revision=INT, applied=INT, ms=FLOAT)
-_warn(
-    "store.flush.slow",
-    "The disk is slow: writing applied changes to the store took this long.",
-    limited=True,
-    ms=FLOAT,
-    overlay_bytes=INT,
-)
+_warn("store.flush.slow", "The disk is slow: writing applied changes to the store took this long.",
+      limited=True, ms=FLOAT, overlay_bytes=INT)
 _error("store.flush.failed", "The node could not write to its store, and ends.", error=TEXT)
 _warn("store.disk.full", "The disk is full. Applied changes wait in memory.", limited=True, error=TEXT)
 _info("store.compaction.started", "The member starts to remove the history up to this revision.", revision=INT)
-_info(
-    "store.compaction.finished",
-    "The history is removed, and its space can be used again.",
-    revision=INT,
-    records=INT,
-    ms=FLOAT,
-)
-_error(
-    "apply.write.raised",
-    "A bug in coord made a write fail. The write changed nothing on any member. Please report it.",
-    limited=True,
-    index=INT,
-    position=INT,
-    error=TEXT,
-)
-_warn(
-    "archive.disk.failed",
-    "The member cannot write to --archive-dir. It tries again, and entries wait in memory meanwhile.",
-    error=TEXT,
-)
-_info("archive.disk.recovered", "The member can write to --archive-dir again.")
-_warn(
-    "archive.entries.missing",
-    "The archive of this member has a gap. Only the archive of another member lets a restore go beyond it, or a backup "
-    "from after it.",
-    first_index=INT,
-    last_index=INT,
-    reason=TEXT,
-)
+_info("store.compaction.finished", "The history is removed, and its space can be used again.",
+      revision=INT, records=INT, ms=FLOAT)
+_error("apply.write.raised",
+       "A bug in coord made a write fail. The write changed nothing on any member. Please report it.",
+       limited=True, index=INT, position=INT, error=TEXT)
 _info("compaction.automatic.proposed", "The leader starts an automatic compaction.", mode=TEXT, revision=INT)
-_warn(
-    "alarm.state.raised",
-    "The leader raised an alarm: the cluster refuses some writes.",
-    alarm=TEXT,
-    member=ID,
-    reason=TEXT,
-)
-_warn(
-    "alarm.disk.full",
-    "The disk of a member is full. The others go on without it, if those with space are a quorum.",
-    member=ID,
-)
+_warn("alarm.state.raised", "The leader raised an alarm: the cluster refuses some writes.",
+      alarm=TEXT, member=ID, reason=TEXT)
+_warn("alarm.disk.full", "The disk of a member is full. The others go on without it, if those with space are a quorum.",
+      member=ID)
 _info("alarm.disk.cleared", "The disk of a member has space again.", member=ID)
 _info("alarm.state.cleared", "The leader cleared an alarm.", alarm=TEXT, member=ID, reason=TEXT)
-_info(
-    "state.check.passed",
-    "All members that reported have the same data at this index. `silent` members did not report: they were away, "
-    "or run a release that cannot.",
-    index=INT,
-    members=IDS,
-    silent=IDS,
-    ms=FLOAT,
-)
-_error(
-    "state.check.failed",
-    "The data of these members differs from that of the majority. Without a majority all are named. The CORRUPT "
-    "alarm stops writes until you replace them and run 'coord alarm disarm'.",
-    index=INT,
-    members=IDS,
-    silent=IDS,
-    hashes=TEXTS,
-)
+_info("state.check.passed",
+      "All members that reported have the same data at this index. `silent` members did not report: they were down, "
+      "or run a release that cannot.",
+      index=INT, members=IDS, silent=IDS, ms=FLOAT)
+_error("state.check.failed",
+       "The data of these members differs from that of the majority. Without a majority all are named. The CORRUPT "
+       "alarm stops writes until you replace them and run 'coord alarm disarm'.",
+       index=INT, members=IDS, silent=IDS, hashes=TEXTS)
 
-# Snapshots between members.
-_info(
-    "snapshot.state.installed",
-    "A snapshot replaced the data of this member.",
-    index=INT,
-    log_term=INT,
-    revision=INT,
-    ms=FLOAT,
-)
-_info(
-    "snapshot.state.outdated",
-    "A snapshot arrived, but this member no longer needs it.",
-    index=INT,
-    applied=INT,
-)
+# Snapshots and scheduled backups.
+_info("snapshot.state.installed", "A snapshot replaced the data of this member.",
+      index=INT, log_term=INT, revision=INT, ms=FLOAT)
+_info("snapshot.state.outdated", "A snapshot arrived, but this member no longer needs it.", index=INT, applied=INT)
+_info("snapshot.file.started", "The member writes a snapshot of its data to a file, for a lagging member or a backup.")
+_info("snapshot.file.finished", "The snapshot file is complete. It has the data as it was after this entry.",
+      index=INT, log_term=INT, bytes=INT, ms=FLOAT)
+_warn("snapshot.file.failed", "The member could not write the snapshot.", error=TEXT)
+_info("snapshot.transfer.started",
+      "This member sends a snapshot to a member that needs entries which the log no longer has.",
+      member=ID, index=INT, bytes=INT)
+_info("snapshot.transfer.finished", "The other member has installed the snapshot.",
+      member=ID, index=INT, bytes=INT, ms=FLOAT)
+_warn("snapshot.transfer.failed", "The other member did not get the snapshot. This member tries again.",
+      member=ID, error=TEXT)
+_info("snapshot.receipt.started", "This member receives a snapshot from the leader.", member=ID, index=INT, bytes=INT)
+_info("snapshot.receipt.finished", "The snapshot is complete, and its checksums are right.",
+      member=ID, index=INT, bytes=INT, ms=FLOAT)
+_warn("snapshot.receipt.refused", "This member refused a snapshot.", member=ID, index=INT, reason=TEXT)
+_warn("snapshot.receipt.failed", "This member could not receive or install a snapshot.",
+      member=ID, index=INT, error=TEXT)
+_info("backup.file.started", "The member begins a scheduled backup.", directory=TEXT)
+_info("backup.file.finished",
+      "The backup was read back, and has its name. It has all keys as they were at this revision.",
+      file=TEXT, revision=INT, bytes=INT, ms=FLOAT)
+_warn("backup.file.failed", "The member could not make a backup. It tries again within ten minutes.", error=TEXT)
+_warn("backup.file.kept", "The new backup is good, but old ones could not be removed.", error=TEXT)
+_warn("backup.schedule.late", "A scheduled backup is late. The last one is `seconds` old, or -1 if there is none.",
+      seconds=INT, reason=TEXT)
 
 # Leases and watches.
-_info(
-    "lease.clock.started",
-    "This leader starts to count down all leases, from their full TTL or from the remaining time in a checkpoint.",
-    leases=INT,
-    checkpointed=INT,
-)
-_debug(
-    "lease.checkpoint.proposed",
-    "Leases missed a renewal. The leader saves their remaining time, so that a new leader can go on from there.",
-    leases=INT,
-)
-_debug(
-    "lease.checkpoint.cleared",
-    "Leases were renewed after a checkpoint. The leader clears the checkpoint before it answers.",
-    leases=INT,
-)
+_info("lease.clock.started",
+      "This leader starts to count down all leases, from their full TTL or from the remaining time in a checkpoint.",
+      leases=INT, checkpointed=INT)
+_debug("lease.checkpoint.proposed",
+       "Leases missed a renewal. The leader saves their remaining time, so that a new leader can go on from there.",
+       leases=INT)
+_debug("lease.checkpoint.cleared",
+       "Leases were renewed after a checkpoint. The leader clears the checkpoint before it answers.",
+       leases=INT)
 _info("lease.batch.expired", "Leases expired. The leader proposes to delete their keys.", leases=INT)
-_warn(
-    "lease.clock.delayed",
-    "The node did not run for a while. That time does not count against any lease.",
-    limited=True,
-    ms=FLOAT,
-)
-_warn(
-    "watch.client.lagging",
-    "A client reads too slowly. Its watches get their events from the history.",
-    limited=True,
-    watches=INT,
-    revision=INT,
-)
-_warn(
-    "watch.stream.canceled",
-    "A watch ended, because a compaction removed the revisions that it needed next.",
-    limited=True,
-    watch=INT,
-    compact_revision=INT,
-)
-_info(
-    "watch.stream.ended",
-    "The node ended all its watches, because it cannot serve them at the moment.",
-    watches=INT,
-    reason=TEXT,
-)
+_warn("lease.clock.delayed", "The node did not run for a while. That time does not count against any lease.",
+      limited=True, ms=FLOAT)
+_info("watch.stream.denied",
+      "A watch ended, because its user has lost the permission to read the keys, or its token is no longer valid.",
+      limited=True, watch=INT, reason=TEXT)
+_warn("watch.client.lagging",
+      "A client reads too slowly. Its watchers are unsynced, and get their events from the history.",
+      limited=True, watches=INT, revision=INT)
+_warn("watch.stream.canceled", "A watch ended, because a compaction removed the revisions that it needed next.",
+      limited=True, watch=INT, compact_revision=INT)
+_info("watch.stream.ended", "The node ended all its watches, because it cannot serve them at the moment.",
+      watches=INT, reason=TEXT)
 
-# Clients.
+# Clients, authentication and TLS.
+_warn("client.login.refused",
+      "Somebody gave a wrong password, an expired token, or the name of a user that does not exist.",
+      limited=True, peer=TEXT, user=TEXT, reason=TEXT)
+_warn("client.write.denied",
+      "A client wants to write, but has not logged in, its token has expired, or its user lacks the permission. "
+      "With `--audit`, a missing permission is logged as `client.change.made`.",
+      limited=True, peer=TEXT, user=TEXT, reason=TEXT)
+_warn("client.read.denied",
+      "A client was refused a read, a watch, or another request that is no write. It has not logged in, its token "
+      "has expired, or its user lacks the permission.",
+      limited=True, peer=TEXT, user=TEXT, operation=TEXT, reason=TEXT)
+_info("client.change.made",
+      "A client of this member has changed something, or was refused: `outcome` is `done`, or the reason. Logged "
+      "with `--audit`. Members log only their own clients.",
+      user=TEXT, peer=TEXT, operation=TEXT, keys=TEXTS, revision=INT, outcome=TEXT)
+_info("client.order.given",
+      "A client of this member has asked to change the members, the leader or the cluster version, or to save a "
+      "backup. Logged with `--audit`. If its user lacks the permission, `client.read.denied` follows.",
+      user=TEXT, peer=TEXT, operation=TEXT, asked=TEXTS)
 _info("client.listener.opened", "The node listens for clients.", url=TEXT)
-_warn(
-    "client.listener.paused",
-    "The node cannot accept connections of clients for a moment.",
-    limited=True,
-    url=TEXT,
-    error=TEXT,
-    ms=FLOAT,
-)
+_warn("client.listener.paused", "The node cannot accept connections of clients for a moment.",
+      limited=True, url=TEXT, error=TEXT, ms=FLOAT)
 _debug("client.connection.opened", "A client connected.", peer=TEXT, connections=INT)
 _debug("client.connection.closed", "A client disconnected.", peer=TEXT, connections=INT, reason=TEXT)
 _warn("client.connection.refused", "The node refused a connection.", limited=True, peer=TEXT, status=INT, reason=TEXT)
-_warn(
-    "client.connection.dropped",
-    "The node closed the connection of a client that was silent or broke the protocol.",
-    limited=True,
-    peer=TEXT,
-    reason=TEXT,
-)
-_error(
-    "client.connection.failed",
-    "A bug in coord closed a connection. Please report it.",
-    limited=True,
-    peer=TEXT,
-    error=TEXT,
-)
+_warn("client.connection.dropped", "The node closed the connection of a client that was silent or broke the protocol.",
+      limited=True, peer=TEXT, reason=TEXT)
+_error("client.connection.failed", "A bug in coord closed a connection. Please report it.",
+       limited=True, peer=TEXT, error=TEXT)
 _warn("client.message.refused", "A client sent an invalid message.", limited=True, peer=TEXT, error=TEXT)
+_warn("client.write.postponed",
+      "The log takes no lines, so `--audit-strict` refuses writes at this node. Free the log's disk, or repair its "
+      "reader.",
+      limited=True, peer=TEXT)
 _debug("http.request.served", "The node answered a plain HTTP request.", peer=TEXT, path=TEXT, status=INT)
 _warn("http.check.failed", "A health check failed.", limited=True, check=TEXT, reason=TEXT)
+_warn("tls.certificate.ending",
+      "A certificate of this node, a CA certificate or a CRL expires soon or is not valid now (0 days). Replace its "
+      "files: the node reads them again by itself.",
+      file=TEXT, used_for=TEXT, days=INT)
+_warn("tls.files.refused", "New TLS files cannot be used or created. The node goes on with what it read before.",
+      reason=TEXT)
+_warn("tls.key.slow",
+      "With this key, each new client holds up the node several times as long as with P-256, which `coord cert` "
+      "makes.",
+      file=TEXT, kind=TEXT)
+_warn("tls.setting.weak", "TLS protects less than it could here. The node says so at its start, and every hour.",
+      reason=TEXT)
 
-# The loop.
-_warn("loop.turn.stalled", "One step blocked the main loop for this long.", limited=True, task=TEXT, ms=FLOAT)
-_warn(
-    "loop.wake.delayed",
-    "The process did not run for a while: it was paused, or the processor was busy.",
-    limited=True,
-    ms=FLOAT,
-)
-_error(
-    "loop.watchdog.withheld",
-    "The node is stuck, and stops feeding the watchdog of systemd, which then restarts it.",
-    limited=True,
-    reason=TEXT,
-)
-
-_ALL: Final = [*_COLLECTED.specs, *RAFT_EVENTS.specs, *PEER_EVENTS.specs, *SECURITY_EVENTS.specs, *UPGRADE_EVENTS.specs]
-CATALOGUE: Final[dict[str, EventSpec]] = {spec.name: spec for spec in _ALL}
-"""Every event by its name."""
-assert len(CATALOGUE) == len(_ALL)
+# fmt: on
 
 
 class MalformedEventError(ValueError):
-    """An event that is not in the catalogue, or whose fields are not as catalogued: a mistake in the code."""
+    """An event that is not in the catalogue, or whose fields do not match it. This is a bug."""
 
 
 _TYPES: Final[dict[Kind, tuple[type, ...]]] = {
@@ -472,7 +389,7 @@ _TYPES: Final[dict[Kind, tuple[type, ...]]] = {
 
 
 def check_event(name: str, fields: dict[str, Any]) -> EventSpec:
-    """Return the event's spec; raise `MalformedEventError` unless name, fields and types are as catalogued.
+    """Return the event's spec; raise `MalformedEventError` unless name, fields and types match the catalogue.
 
     `term` and `role` may be added to any event. Tests log through this, so that a mistake is found before a
     node runs into it.

@@ -2,7 +2,7 @@
 
 This is the only place that sets structlog up. A call costs about 10 µs, and 1 µs if its level is filtered
 out; so decisions are logged and requests are counted. A mistake in a log call must neither end a node nor
-lose the line: in a node what is not as catalogued is written as text; in tests `RecordingLog` raises.
+lose the line: a node writes a field that does not match the catalogue as text. In tests, `RecordingLog` raises.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _DROPPED: Final = "log.lines.dropped"
 
 @frozen
 class LogContext:
-    """What every line carries besides its event: whose it is, and where consensus stood.
+    """What every line carries besides its event: the node, its cluster, and its Raft term and role.
 
     `cluster` is 0 until it is known; `role` is a raft role's name in lower case.
     """
@@ -41,8 +41,8 @@ class LogContext:
 class Log:
     """Writes events: `log("wal.segment.rolled", segment=7, index=1200)`.
 
-    `context` is asked at every line; the node sets it to a function of its own as soon as it knows who it is.
-    `seq` grows by one a line, so that the order stands even where two lines have the same time.
+    `context` is called for every line. The node sets it as soon as it knows its identity. `seq` grows by one a line,
+    and orders lines with equal timestamps.
     """
 
     def __init__(
@@ -58,7 +58,7 @@ class Log:
         self._output = output
         self._now_ns = now_ns
         self._render = _console_renderer(colors) if console else structlog.processors.JSONRenderer(orjson.dumps)
-        self._told_lost = 0
+        self._reported_lost = 0
         self._seq = 0
         self._second = -1
         self._second_text = ""
@@ -69,7 +69,7 @@ class Log:
         """Write events of `level` and above from now on."""
         bound: Any = structlog.wrap_logger(
             _Writer(self._output),
-            processors=[self._complete, self._render],
+            processors=[self._build_line, self._render],
             wrapper_class=structlog.make_filtering_bound_logger(int(level)),
         ).bind()
         self._methods = {at: getattr(bound, name) for at, name in _METHODS.items()}
@@ -82,15 +82,15 @@ class Log:
             lines, self._output.dropped = self._output.dropped, 0
             self(_DROPPED, lines=lines)
             if self._output.dropped:
-                # That line went the way of the others: a file on a full disk takes none.
+                # That line was dropped too: a file on a full disk takes none.
                 self._output.dropped = lines
             else:
-                self._told_lost += lines
+                self._reported_lost += lines
 
     @property
     def lost_lines(self) -> int:
         """How many lines were lost since the start."""
-        return self._told_lost + self._output.dropped
+        return self._reported_lost + self._output.dropped
 
     @property
     def is_stuck(self) -> bool:
@@ -104,8 +104,8 @@ class Log:
         """
         self._output.pump(timeout_s)
 
-    def _complete(self, _writer: object, method: str, given: Any) -> dict[str, object]:
-        """Turn what was given into the line: rendered fields, who and where, time and number."""
+    def _build_line(self, _writer: object, method: str, given: Any) -> dict[str, object]:
+        """Return the fields of a line: those of the event, the context, the time and the sequence number."""
         event: str = given.pop("event")
         spec = CATALOGUE.get(event)
         now_ns = self._now_ns()
@@ -130,7 +130,7 @@ class Log:
         return line
 
     def _limit(self, spec: EventSpec, second: int) -> int:
-        """Return how many lines of this event were left out before this one, or leave out this one too."""
+        """Return how many lines of this event were suppressed before this one, or suppress this one too."""
         at, written, suppressed = self._limits.get(spec.name, (second, 0, 0))
         if at != second:
             written = 0
@@ -150,7 +150,7 @@ class Log:
 
 
 class RecordingLog(Log):
-    """A log for tests: keeps `(event, fields)` in `records`, and raises where one is not as catalogued."""
+    """A log for tests: keeps `(event, fields)` in `records`, and raises if one does not match the catalogue."""
 
     def __init__(self) -> None:
         self.output = MemoryOutput()
@@ -181,7 +181,7 @@ class _Writer:
 
 
 class _LibraryHandler(logging.Handler):
-    """Carries what libraries say through Python's `logging` into the log."""
+    """Forwards the records of Python's `logging`, which libraries use, to the log."""
 
     def __init__(self, log: Log) -> None:
         super().__init__(logging.WARNING)

@@ -1,8 +1,8 @@
-"""What a node counts, and the Prometheus text (0.0.4) that tells it.
+"""The metrics of a node, and their Prometheus text format (0.0.4).
 
-Names are etcd's with `coord_` for `etcd_`, and mean the same, so that dashboards and alerts carry over. On
-the way of a request a count is `metrics.put_total += 1` and nothing more. Gauges are asked for when someone
-looks: whoever owns a figure adds a function to `collectors`, which sets it.
+Names are etcd's with `coord_` for `etcd_`, and mean the same, so that dashboards and alerts carry over. On the hot
+path, counting is `metrics.put_total += 1` and nothing more. Gauges are set at each scrape, by the functions in
+`collectors`.
 
 The text is made here, since the usual library would cost an idle node a sixth of its memory.
 """
@@ -38,26 +38,26 @@ class Histogram:
         self.sum += value
 
 
-def _is(kind: str, meaning: str, label: str = "") -> dict[str, str]:
+def _describe(kind: str, meaning: str, label: str = "") -> dict[str, str]:
     return {"type": kind, "help": meaning, "label": label}
 
 
 def _zeros() -> defaultdict[str, int]:
-    """Make counters told apart by one label: `metrics.client_requests_total["put"] += 1`."""
+    """Make counters with one label: `metrics.client_requests_total["put"] += 1`."""
     return defaultdict(int)
 
 
 def _counter(meaning: str) -> Any:
-    return field(default=0, metadata=_is("counter", meaning))
+    return field(default=0, metadata=_describe("counter", meaning))
 
 
 def _gauge(meaning: str) -> Any:
-    return field(default=0, metadata=_is("gauge", meaning))
+    return field(default=0, metadata=_describe("gauge", meaning))
 
 
 @define(eq=False)
 class Metrics:
-    """All figures of one node. An attribute is exported as `coord_` and its name."""
+    """All metrics of one node. An attribute is exported as `coord_` and its name."""
 
     server_has_leader: int = _gauge("1 if this member knows a leader, else 0.")
     server_is_leader: int = _gauge("1 if this member is the leader, else 0.")
@@ -74,42 +74,46 @@ class Metrics:
     )
     server_health_failures: int = _counter("Health checks that failed.")
     server_alarms: dict[str, int] = field(
-        factory=dict, metadata=_is("gauge", "1 for each alarm that is on: NOSPACE or CORRUPT.", "alarm")
+        factory=dict, metadata=_describe("gauge", "1 for each alarm that is on: NOSPACE or CORRUPT.", "alarm")
     )
-    server_auth_enabled: int = _gauge("1 if only users are let in, else 0.")
+    server_auth_enabled: int = _gauge("1 if authentication is enabled, else 0.")
     server_certificate_ends_at_seconds: dict[str, int] = field(
         factory=dict,
-        metadata=_is("gauge", "When a certificate of the node, or an authority, ends, in Unix time.", "used_for"),
+        metadata=_describe(
+            "gauge", "When a certificate of the node, or a CA certificate, expires, in Unix time.", "used_for"
+        ),
     )
     server_certificate_files_wrong: dict[str, int] = field(
         factory=dict,
-        metadata=_is("gauge", "1 if new files of certificates cannot be used, so that old ones go on.", "used_for"),
+        metadata=_describe(
+            "gauge", "1 if new certificate files cannot be used, so the old ones stay in use.", "used_for"
+        ),
     )
     server_quota_backend_bytes: int = _gauge(
         "Quota of the store (--quota-backend-bytes), -1 if there is none. Above it the NOSPACE alarm comes on."
     )
     server_id: dict[str, int] = field(
-        factory=dict, metadata=_is("gauge", "Always 1; the label is the id of this member.", "server_id")
+        factory=dict, metadata=_describe("gauge", "Always 1; the label is the id of this member.", "server_id")
     )
     server_version: dict[str, int] = field(
-        factory=dict, metadata=_is("gauge", "Always 1; the label is the release of this node.", "server_version")
+        factory=dict, metadata=_describe("gauge", "Always 1; the label is the release of this node.", "server_version")
     )
 
     network_active_peers: dict[str, int] = field(
         factory=dict,
-        metadata=_is(
+        metadata=_describe(
             "gauge", "1 if this member is connected to the member with the id in the label, else 0.", "remote"
         ),
     )
     network_peer_sent_bytes_total: dict[str, int] = field(
-        factory=dict, metadata=_is("counter", "Bytes sent to the member with the id in the label.", "To")
+        factory=dict, metadata=_describe("counter", "Bytes sent to the member with the id in the label.", "To")
     )
     network_peer_received_bytes_total: dict[str, int] = field(
-        factory=dict, metadata=_is("counter", "Bytes received from the member with the id in the label.", "From")
+        factory=dict, metadata=_describe("counter", "Bytes received from the member with the id in the label.", "From")
     )
     raft_follower_lag_entries: dict[str, int] = field(
         factory=dict,
-        metadata=_is(
+        metadata=_describe(
             "gauge",
             "Log entries that the member with the id in the label has not acknowledged. Only the leader has this.",
             "remote",
@@ -118,7 +122,7 @@ class Metrics:
 
     disk_wal_fsync_duration_seconds: Histogram = field(
         factory=Histogram,
-        metadata=_is(
+        metadata=_describe(
             "histogram",
             "Time to write a batch of entries to the Raft log and sync it. Every write waits for this: high values "
             "mean a slow disk.",
@@ -126,7 +130,9 @@ class Metrics:
     )
     disk_backend_commit_duration_seconds: Histogram = field(
         factory=Histogram,
-        metadata=_is("histogram", "Time to commit a transaction of the store to disk. High values mean a slow disk."),
+        metadata=_describe(
+            "histogram", "Time to commit a transaction of the store to disk. High values mean a slow disk."
+        ),
     )
     disk_wal_size_bytes: int = _gauge("Size of all files of the Raft log.")
     disk_wal_batches_total: int = _counter("Batches written to the Raft log; each costs one sync.")
@@ -146,7 +152,7 @@ class Metrics:
     mvcc_range_total: int = _counter("Reads of keys and ranges served.")
     mvcc_db_compaction_keys_total: int = _counter("Old versions of keys that compaction removed.")
     mvcc_watcher_total: int = _gauge("Open watches.")
-    mvcc_slow_watcher_total: int = _gauge("Open watches that lag, and are sent events from the history.")
+    mvcc_slow_watcher_total: int = _gauge("Unsynced watchers: they lag, and get events from the history.")
     mvcc_events_total: int = _counter("Events sent to watches.")
 
     lease_active: int = _gauge("Leases that exist. Only the leader counts them.")
@@ -158,23 +164,23 @@ class Metrics:
         "Leases that missed a renewal, so that this member, as the leader, saved their remaining time."
     )
 
-    backup_age_seconds: int = _gauge("Age of the last good backup by schedule, -1 if this member has made none.")
+    backup_age_seconds: int = _gauge("Age of the last good scheduled backup, -1 if this member has made none.")
     backup_size_bytes: int = _gauge("Size of that backup, if this process made it.")
     backup_duration_seconds: float = _gauge("How long it took to write that backup and read it back.")
-    backup_missed: int = _gauge("1 if the last backup by schedule failed, or if the next one is late, else 0.")
-    backup_failures_total: int = _counter("Backups by schedule that failed.")
+    backup_missed: int = _gauge("1 if the last scheduled backup failed, or if the next one is late, else 0.")
+    backup_failures_total: int = _counter("Scheduled backups that failed.")
 
     client_connections: int = _gauge("Open connections of clients.")
-    # A counter by nature. But readers take `_total` off the name of what is called one, and then have two types for
+    # This is really a counter. But parsers strip `_total` from a counter's name, and would then have two types for
     # `client_connections`.
     client_connections_total: int = _gauge("Connections of clients accepted since the start.")
     client_refused_total: int = _counter("Connections of clients refused.")
     client_requests_total: dict[str, int] = field(
-        factory=_zeros, metadata=_is("counter", "Requests received from clients.", "method")
+        factory=_zeros, metadata=_describe("counter", "Requests received from clients.", "method")
     )
     client_errors_total: dict[str, int] = field(
         factory=_zeros,
-        metadata=_is("counter", "Errors sent to clients of coord.v1; the label is the error's code.", "code"),
+        metadata=_describe("counter", "Errors sent to clients of coord.v1; the label is the error's code.", "code"),
     )
     client_received_bytes_total: int = _counter("Bytes received from clients.")
     client_sent_bytes_total: int = _counter("Bytes sent to clients of coord.v1.")
@@ -193,11 +199,11 @@ class Metrics:
     )
 
     collectors: list[Callable[[], None]] = field(factory=list)
-    """Called before the text is made; each sets gauges of its owner."""
+    """Called at each scrape. Each sets the gauges of its owner."""
 
 
 def render(metrics: Metrics, prefix: str = "coord_") -> str:
-    """Return the text of all figures, after asking the collectors."""
+    """Run the collectors, and return the text of all metrics."""
     for collect in metrics.collectors:
         collect()
     lines: list[str] = []

@@ -7,7 +7,7 @@ import select
 from typing import Final, Protocol
 
 BACKLOG_BYTES_MAX: Final = 1024 * 1024
-_PIECE_BYTES: Final = 4096
+_CHUNK_BYTES: Final = 4096
 """A pipe that polls as writable takes this much at once (PIPE_BUF)."""
 _NEWLINE: Final = ord("\n")
 
@@ -33,7 +33,7 @@ class DescriptorOutput:
     """Lines to a file, pipe or terminal, never waiting for its reader.
 
     A journal that is stuck, or a terminal stopped by Ctrl-S, would hold up a blocking write for ever, and
-    with it the loop: the node would look alive and serve nobody. So the descriptor is asked before each
+    with it the loop: the node would look alive and serve nobody. So the descriptor is polled before each
     write; lines that it does not take wait in memory, and beyond `BACKLOG_BYTES_MAX` they are dropped and
     counted. (O_NONBLOCK would be simpler, but the flag belongs to the terminal that the shell shares.)
     """
@@ -76,13 +76,13 @@ class DescriptorOutput:
     def pump(self, timeout_s: float = 0.0) -> bool:
         """Write what waits, as far as the reader takes it; True if nothing waits any more.
 
-        The reader gets `timeout_s` for each piece; more than 0 is for the end of the process.
+        The reader gets `timeout_s` for each chunk; more than 0 is for the end of the process.
         """
         while self._backlog:
             if not self._poll.poll(int(timeout_s * 1000)):
                 return False
             try:
-                written = os.write(self._descriptor, self._backlog[:_PIECE_BYTES])
+                written = os.write(self._descriptor, self._backlog[:_CHUNK_BYTES])
             except BlockingIOError:
                 return False
             except OSError:

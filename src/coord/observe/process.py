@@ -1,4 +1,4 @@
-"""The process's own figures, under the names that every Prometheus client gives them."""
+"""The standard process metrics, as every Prometheus client library exports them."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ _PROC: Final = Path("/proc/self")
 _START_FIELD: Final = 19
 _VIRTUAL_FIELD: Final = 20
 _RESIDENT_FIELD: Final = 21
-"""Places in /proc/self/stat after the command's name."""
+"""Positions in /proc/self/stat after the command's name."""
 
 PROCESS_FIGURES: Final = {
-    "process_cpu_seconds_total": ("counter", "Processor time that the node has used."),
+    "process_cpu_seconds_total": ("counter", "CPU time that the node has used."),
     "process_max_fds": ("gauge", "Largest number of open file descriptors that the node may have."),
     "process_open_fds": ("gauge", "Open file descriptors."),
     "process_resident_memory_bytes": ("gauge", "Memory in use, with the mapped parts of the store's file."),
@@ -27,9 +27,9 @@ PROCESS_FIGURES: Final = {
 
 
 def render_process() -> str:
-    """Return the text of processor time, memory and descriptors; memory and descriptors only on Linux.
+    """Return the text of CPU time, memory and descriptors; memory and descriptors only on Linux.
 
-    They are left out too where no descriptor is free to ask with.
+    They are also left out if no descriptor is free to read `/proc`.
     """
     used = resource.getrusage(resource.RUSAGE_SELF)
     figures: dict[str, float] = {

@@ -1,4 +1,4 @@
-"""What systemd is told about the service: the sd_notify protocol, a datagram per message."""
+"""Notifies systemd of the service's state, by the sd_notify protocol."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import MutableMapping
 
 
 class Notifier:
-    """Speaks to systemd, if it started this process; otherwise every call does nothing.
+    """Notifies systemd, if it started this process; otherwise every call does nothing.
 
     Nothing here waits or raises: a service manager that does not listen must not stop a node.
     """
@@ -25,7 +25,7 @@ class Notifier:
 
     @staticmethod
     def from_environ(environ: MutableMapping[str, str]) -> Notifier:
-        """Return what the environment asks for, and take it out: no child may speak for this process."""
+        """Return the notifier that the environment describes. Remove its variables, so that no child uses them."""
         address = environ.pop("NOTIFY_SOCKET", "")
         watchdog_us = environ.pop("WATCHDOG_USEC", "")
         watched = environ.pop("WATCHDOG_PID", "")
@@ -36,15 +36,15 @@ class Notifier:
         return Notifier(address, int(watchdog_us) if watchdog_us.isdigit() else 0)
 
     def ready(self, status: str) -> None:
-        """Say that clients are served: the log is replayed and the ports are open."""
+        """Report that clients are served: the log is replayed and the ports are open."""
         self._send(f"READY=1\nSTATUS={_line(status)}")
 
     def status(self, text: str) -> None:
-        """Say in a line how it goes, for `systemctl status`."""
+        """Set the status line of `systemctl status`."""
         self._send(f"STATUS={_line(text)}")
 
     def watchdog(self) -> None:
-        """Say that all is well."""
+        """Feed the watchdog."""
         self._send("WATCHDOG=1")
 
     def extend_timeout(self, seconds: float) -> None:
@@ -52,11 +52,11 @@ class Notifier:
         self._send(f"EXTEND_TIMEOUT_USEC={int(seconds * 1_000_000)}")
 
     def stopping(self, status: str) -> None:
-        """Say that the service ends on purpose."""
+        """Report the start of a graceful shutdown."""
         self._send(f"STOPPING=1\nSTATUS={_line(status)}")
 
     def close(self) -> None:
-        """Say no more."""
+        """Close the socket."""
         if self._socket is not None:
             self._socket.close()
             self._socket = None

@@ -1,0 +1,42 @@
+"""Durations in Go's syntax, as etcd and etcdctl take them: `150ms`, `1.5s`, `1h30m`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Final
+
+UNITS_NS: Final = {
+    "ns": 1,
+    "us": 10**3,
+    "µs": 10**3,
+    "μs": 10**3,
+    "ms": 10**6,
+    "s": 10**9,
+    "m": 60 * 10**9,
+    "h": 3600 * 10**9,
+}
+_PART: Final = re.compile(r"([0-9]*)\.?([0-9]*)([^0-9.]*)")
+_DIGITS_MAX: Final = 18
+
+
+def duration_ns(text: str, quote: Callable[[str], str] = repr) -> int:
+    """Return the nanoseconds of a duration, which may have a sign.
+
+    Raises `ValueError` with Go's text, in which `quote` quotes the input.
+    """
+    rest = text[1:] if text.startswith(("-", "+")) else text
+    if rest == "0":
+        return 0
+    total_ns = 0
+    # The pattern also matches the empty end of the text.
+    for whole, fraction, unit in (part.groups() for part in _PART.finditer(rest) if part[0] or not rest):
+        if not (whole or fraction) or len(whole) > _DIGITS_MAX:
+            raise ValueError(f"time: invalid duration {quote(text)}")
+        if not unit:
+            raise ValueError(f"time: missing unit in duration {quote(text)}")
+        if unit not in UNITS_NS:
+            raise ValueError(f"time: unknown unit {quote(unit)} in duration {quote(text)}")
+        fraction = fraction[:_DIGITS_MAX]
+        total_ns += int(whole + fraction) * UNITS_NS[unit] // 10 ** len(fraction)
+    return -total_ns if text.startswith("-") else total_ns
