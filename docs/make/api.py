@@ -18,7 +18,7 @@ INTERNAL: Final = frozenset(
         "BlockingWatch.header",
         "BlockingWatch.next_or_none",
         "BlockingWatch.start",
-        "again",
+        "clone",
         "begin",
         "reset_after_fork",
         "claim",

@@ -103,8 +103,8 @@ MUTANTS: Final = (
         "S20",
         (
             "coord.client.recipes.lease.keepalive",
-            "lessee.lease_deadline.acknowledged(sent_at, ttl_s)",
-            "lessee.lease_deadline.acknowledged(self.clock(), ttl_s)",
+            "session.lease_deadline.acknowledged(sent_at, ttl_s)",
+            "session.lease_deadline.acknowledged(self.clock(), ttl_s)",
         ),
         setting="an_acknowledgement_is_late",
         seeds_max=5,
@@ -149,7 +149,7 @@ MUTANTS: Final = (
         "return before the contender's key is gone",
         "S26",
         (
-            "coord.client.recipes.session.aio",
+            "coord.client.recipes.lease.aio",
             "            is_removed = is_removed or await self._remove(contender, when_sent)\n",
             "            self.nursery.start_soon(self._remove, contender, None)\n            is_removed = True\n",
         ),
@@ -160,7 +160,7 @@ MUTANTS: Final = (
         "leave the contender's key to its lease",
         "S26",
         (
-            "coord.client.recipes.session.aio",
+            "coord.client.recipes.lease.aio",
             "            is_removed = is_removed or await self._remove(contender, when_sent)\n",
             "            is_removed = True\n",
         ),

@@ -10,6 +10,7 @@ from random import Random
 
 import coord
 from coord.client.clock import Clock
+from coord.client.recipes.lease.sync import keepalive_of
 from coord.client.sync.client import BlockingClient
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.threaded_fakes import Listener, listening
@@ -29,7 +30,7 @@ class HandClock:
         self.now += seconds
         portal = client._driver._portal
         if portal is not None:
-            portal.post(lambda: portal.keepalive._news.set())
+            portal.post(lambda: keepalive_of(client._driver)._news.set())
 
 
 def a_client(*listeners: Listener, seed: int = 1, timeout: float = 5.0, clock: Clock | None = None) -> BlockingClient:

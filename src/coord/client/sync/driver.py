@@ -31,7 +31,6 @@ from coord.errors import ClientClosed
 from coord.protocol.client_protocol import bad_timeout
 
 if TYPE_CHECKING:
-    from coord.client.recipes.lease.keepalive import Lessee
     from coord.transport.tls.context import Tls
 
 Outcome = TypeVar("Outcome")
@@ -90,7 +89,7 @@ class BlockingDriver(forks.Unpicklable):
     def _new_portal(self, *, has_thread: bool) -> Portal:
         core = self._new_core(self.core.cluster_id, self.core.revision)
         dial = dial_websocket if self.tls is None else partial(dial_websocket, tls=self.tls)
-        return Portal(core, self.timeout, self.name, self.clock, dial, has_thread=has_thread)
+        return Portal(core, self.timeout, self.name, dial, has_thread=has_thread)
 
     @property
     def portal(self) -> Portal:
@@ -198,16 +197,6 @@ class BlockingDriver(forks.Unpicklable):
         threads.require_threads()
         portal = self.portal
         return portal.begin(function, portal.driver, *arguments)
-
-    def keep(self, kept: Lessee) -> None:
-        """Keep the lease of a session alive."""
-        portal = self.portal
-        portal.post(lambda: portal.keepalive.add(kept))
-
-    def discard(self, kept: Lessee) -> None:
-        """Stop keeping a lease."""
-        if (portal := self._portal) is not None:
-            portal.post(lambda: portal.keepalive.discard(kept))
 
     def post(self, call: Callable[[], object]) -> None:
         """Have the client's thread call a function soon, if there is one."""

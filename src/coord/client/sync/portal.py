@@ -10,11 +10,10 @@ import threading
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from attrs import evolve
 
-from coord.client.clock import Clock
 from coord.client.core.calls import NEVER, Call
 from coord.client.core.client_core import ClientCore
 from coord.client.core.retry import Failed, attempt_timeout_s
@@ -28,10 +27,6 @@ from coord.runtime.current import serving
 from coord.runtime.on_threads.loop import loop_of
 from coord.runtime.on_threads.scheduler import Scheduler, Task
 from coord.runtime.on_threads.scopes import Nursery, Scope
-
-if TYPE_CHECKING:
-    from coord.client.recipes.lease.keepalive import KeepAlive
-    from coord.client.recipes.session.aio import Session
 
 Outcome = TypeVar("Outcome")
 LOOK_S: Final = 1.0
@@ -66,9 +61,7 @@ class Portal:
     With `has_thread=False`, the event loop runs only during `run`, in the thread that calls it.
     """
 
-    def __init__(
-        self, core: ClientCore, timeout: float, name: str, clock: Clock, dial: Dial, *, has_thread: bool = True
-    ) -> None:
+    def __init__(self, core: ClientCore, timeout: float, name: str, dial: Dial, *, has_thread: bool = True) -> None:
         self.core = core
         self._has_thread = has_thread
         self._turn = threading.Lock()
@@ -82,8 +75,8 @@ class Portal:
             self._is_to_end = self._loop.event()
             self.nursery = Nursery(self._scheduler)
             """For tasks that end with the client."""
-        self._clock = clock
-        self._keepalive: KeepAlive | None = None
+        self.keepalive: Any = None
+        """What renews the leases of sessions. The first session sets it, so that other scripts load no recipe."""
         self._thread = 0
         self._has_ended = threading.Event()
         self._failure: BaseException | None = None
@@ -201,24 +194,6 @@ class Portal:
         scope = Scope(self._scheduler)
         self.post(lambda: self._scheduler.start(function(*arguments), scope, lambda *_: None))
         return partial(self.post, scope.cancel)
-
-    @property
-    def keepalive(self) -> KeepAlive:
-        """What keeps the leases of sessions alive. Only the client's thread uses it."""
-        # Imported here, so that scripts that only put and get do not load it.
-        from coord.client.recipes.lease.keepalive import KeepAlive
-
-        if self._keepalive is None:
-            self._keepalive = KeepAlive(self.driver, self.nursery, self._clock)
-        return self._keepalive
-
-    def session(self, ttl_s: int) -> Session:
-        """Return a session for tasks of the client's thread, to be entered."""
-        from coord.client.recipes.lock.aio import KeyWatchers
-        from coord.client.recipes.session.aio import Session
-
-        key_watchers = KeyWatchers(self._loop, self.nursery)
-        return Session(self.driver, self.nursery, self.keepalive, key_watchers, self._clock, ttl_s)
 
     def close(self) -> None:
         """Say goodbye to the nodes, and end the thread. Waiting threads get `ClientClosed`."""

@@ -289,7 +289,7 @@ def child_story(session: BlockingSession, lock: coord.BlockingLock, client: Bloc
     told.append("a" if kv is not None else "gone")
     # A new session of the child is kept alive by a thread of the child.
     with client.session() as own, own.lock("b") as other:
-        wait_until(lambda: client._driver._portal.keepalive._is_running)
+        wait_until(lambda: getattr(client._driver._portal.keepalive, "_is_running", False))
         told.append("b/1")
         other.check()
     session.close()
@@ -313,7 +313,7 @@ def test_a_renewal_that_is_not_answered_does_not_hold_up_the_end_of_its_client()
     with served() as (node, listener):
         client = a_client(listener, clock=clock)
         client.session(ttl=60).__enter__()
-        wait_until(lambda: client._driver._portal.keepalive._is_running)
+        wait_until(lambda: getattr(client._driver._portal.keepalive, "_is_running", False))
         node.is_silent = True
         clock.advance(client, 21)
         wait_until(lambda: len(node.renewals) == 1)

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
-from typing import TYPE_CHECKING
 
 from coord.client.driver import Driver
 from coord.client.recipes.barrier import steps
 from coord.client.recipes.barrier.steps import Party
+from coord.client.recipes.lease.aio import LeaseHolder
 from coord.client.recipes.runner.aio import run
 from coord.client.txn import Key, integer, key_bytes, value_bytes
-
-if TYPE_CHECKING:
-    from coord.client.recipes.session.aio import Session
 
 
 class Barrier:
@@ -54,7 +51,7 @@ class DoubleBarrier(AbstractAsyncContextManager["DoubleBarrier"]):
     It may be entered again for another round, but only by one task at a time: a session is one party.
     """
 
-    def __init__(self, session: Session, party: Party) -> None:
+    def __init__(self, session: LeaseHolder, party: Party) -> None:
         self._session = session
         self._party = party
         self._scope = session.driver.loop.scope()

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 from contextlib import AbstractContextManager
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 from coord.client.clock import ends_at
 from coord.client.recipes.barrier import steps
 from coord.client.recipes.barrier.steps import Party
+from coord.client.recipes.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.runner.steps import StepsTimeout
 from coord.client.recipes.runner.sync import Runner
 from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key, integer, key_bytes, value_bytes
-
-if TYPE_CHECKING:
-    from coord.client.recipes.session.sync import BlockingSession
 
 
 class BlockingBarrier:
@@ -63,7 +61,7 @@ class BlockingDoubleBarrier(AbstractContextManager["BlockingDoubleBarrier"]):
     It may be entered again for another round, but only by one thread at a time: a session is one party.
     """
 
-    def __init__(self, session: BlockingSession, party: Party) -> None:
+    def __init__(self, session: BlockingLeaseHolder, party: Party) -> None:
         self._session = session
         self._party = party
 

@@ -9,7 +9,9 @@ from attrs import define, field
 
 from coord.client import forks
 from coord.client.clock import Clock
-from coord.errors import SessionLost
+from coord.client.recipes.runner.steps import Answer, Reply, Steps, call
+from coord.client.requests import Request
+from coord.errors import CoordError, SessionLost
 from coord.types import LeaseId
 
 MARGIN_SHARE: Final = 10
@@ -17,6 +19,8 @@ MARGIN_S_MIN: Final = 0.3
 """The client counts a lease as lost before the cluster may end it: by a tenth of the TTL, and at least by this time.
 Clocks run at different rates, and a cancelled block takes a moment to stop.
 """
+_OVERTIME_S: Final = 1.0
+"""A call may give up shortly before its timeout, because a node refuses it then."""
 
 
 def margin_s(ttl_s: float) -> float:
@@ -84,3 +88,25 @@ class LeaseDeadline:
         """Raise `SessionLost` if it is lost."""
         if self.is_lost:
             raise SessionLost(f"session {self.lease:x} is lost: {self.why_lost}")
+
+
+def call_with_lease(
+    lease_deadline: LeaseDeadline, request: Request[Answer], *, is_patient: bool = True
+) -> Steps[Reply[Answer]]:
+    """Call the cluster for a session. With `is_patient`, wait until the session's end, even during an outage.
+
+    Raises `SessionLost` once the session is lost, whatever the result of the call.
+    """
+    # S24: there is no await between this check and the sending. An answer that comes after the session's end is not
+    # used.
+    remaining_s = lease_deadline.remaining_s
+    if remaining_s <= 0:
+        lease_deadline.check()
+    try:
+        # The timeout is longer than the session, so that a wait in vain ends with `SessionLost`.
+        reply = yield from call(request, remaining_s + _OVERTIME_S if is_patient else None)
+    except CoordError:
+        lease_deadline.check()
+        raise
+    lease_deadline.check()
+    return reply

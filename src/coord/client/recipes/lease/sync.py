@@ -1,4 +1,4 @@
-"""The claims of a blocking session: its threads wait here for each other, and remaining keys are removed."""
+"""Holds the lease of a session for threads. Its threads wait here for each other's keys."""
 
 from __future__ import annotations
 
@@ -6,25 +6,150 @@ import math
 import threading
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from types import TracebackType
+from typing import Final, Self
 
-from coord.client import forks
-from coord.client.recipes.lease.claims import Claim, Claimant, Claims, why_late
-from coord.client.recipes.runner.steps import StepsTimeout
-from coord.client.recipes.runner.sync import GOODBYE_S, POLL_S, Runner
+from attrs import define, field
+
+from coord.client import forks, requests
+from coord.client.core.retry import Failed
+from coord.client.recipes.lease.claims import Claim, Claimant, Claims, Dependent, why_late
+from coord.client.recipes.lease.keepalive import KeepAlive
+from coord.client.recipes.lease.state import LeaseState
+from coord.client.recipes.runner.steps import CLEANUP_TIMEOUT_S, RETRY_S, StepsTimeout
+from coord.client.recipes.runner.sync import POLL_S, Runner
 from coord.client.sync import threads
-from coord.errors import ClientClosed, CoordError, LockTimeout
+from coord.client.sync.driver import BlockingDriver
+from coord.errors import ClientClosed, CoordError, LockTimeout, OutcomeUnknown
+from coord.types import LeaseId
 
-if TYPE_CHECKING:
-    from coord.client.recipes.session.sync import BlockingSession
+_CLOSED: Final = "it was closed"
 
-RETRY_S: Final = 0.25
+
+@define(eq=False)
+class Loss:
+    """An event for a loss, which threads can wait for."""
+
+    told: threading.Event = field(factory=threading.Event)
+    _forks: int = field(factory=forks.count)
+
+    def tell(self) -> None:
+        """Set the event."""
+        if self._forks != forks.count():
+            # S21: the lock inside the event may be held by a thread that does not exist in the child.
+            self._forks, self.told = forks.count(), threading.Event()
+        self.told.set()
+
+
+def keepalive_of(driver: BlockingDriver) -> KeepAlive:
+    """Return what renews the leases of a blocking client. Only the client's thread may call this."""
+    portal = driver.portal
+    if portal.keepalive is None:
+        portal.keepalive = KeepAlive(portal.driver, portal.nursery, driver.clock)
+    keepalive: KeepAlive = portal.keepalive
+    return keepalive
+
+
+class BlockingLeaseHolder(LeaseState):
+    """What recipes need of a blocking session; like `LeaseHolder`, for threads."""
+
+    def __init__(self, calls: BlockingDriver, ttl_s: int) -> None:
+        super().__init__(calls.clock, ttl_s, "with")
+        self.calls = calls
+        self.dependents: set[Dependent] = set()
+        """The locks and leaderships that end with the session."""
+        self._loss = Loss()
+        self.claims: BlockingClaims = BlockingClaims(self)
+
+    def __enter__(self) -> Self:
+        lease_deadline = self._choose_lease(self.calls.rotation.random)
+        lease = lease_deadline.lease
+        sent_at = self._clock()
+        try:
+            answer = self.calls.send_wrapped(requests.lease_grant(self._requested_ttl_s, lease), None)
+            lease_deadline.acknowledged(sent_at, answer.ttl_s)
+            self.lease_deadline = lease_deadline
+            self.calls.portal.post(lambda: keepalive_of(self.calls).add(self))
+        except BaseException as error:
+            self._stop_keepalive()
+            # After a clear refusal there is no lease. After a lost answer, Ctrl-C or a time limit there may be one.
+            is_refused = isinstance(error, Failed) and not isinstance(error.error, OutcomeUnknown)
+            if not is_refused:
+                self._revoke(lease)
+            if isinstance(error, Failed):
+                raise error.error from error.error.__cause__
+            raise
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            self.close()
+        except BaseException:
+            # S26: finish in the background what Ctrl-C interrupted.
+            with suppress(RuntimeError):
+                threads.start(self._finish)
+            raise
+
+    def close(self) -> None:
+        """Revoke the lease: its locks are released, and its registrations are removed.
+
+        This takes a second at most. If the cluster does not answer in that time, the lease expires by itself.
+        """
+        if self._was_entered and not self._is_closed:
+            self._finish()
+            self._is_closed = True
+
+    def _finish(self) -> None:
+        if self.is_lost and not self.was_ended:
+            # There is nothing to revoke. After a fork, the lease belongs to the parent.
+            return
+        self.lease_deadline.lose(_CLOSED)
+        self._tell()
+        self._stop_keepalive()
+        self._revoke(self.lease_deadline.lease)
+
+    def _stop_keepalive(self) -> None:
+        self.calls.post(lambda: keepalive_of(self.calls).discard(self))
+
+    def _revoke(self, lease: LeaseId) -> None:
+        with suppress(Failed):
+            self.calls.send_wrapped(requests.lease_revoke(lease), CLEANUP_TIMEOUT_S)
+
+    @property
+    def lost(self) -> threading.Event:
+        """An event that is set once the session is lost or closed. Threads can wait for it."""
+        if self.is_lost:  # the clock may know it first
+            self._loss.tell()
+        return self._loss.told
+
+    # -- for recipes
+
+    @property
+    def was_ended(self) -> bool:
+        """True if the program closed the session."""
+        return self.lease_deadline.why_lost == _CLOSED
+
+    def end(self) -> None:
+        """Take note that the lease is lost. The client's thread calls this, and must not wait for the program's."""
+        try:
+            threads.start(self._tell)
+        except RuntimeError:
+            self._tell()
+
+    def _tell(self) -> None:
+        """Tell what depends on the session that its lease is lost."""
+        self._loss.tell()
+        for dependent in tuple(self.dependents):
+            dependent.end(self.why_lost)
+        self.claims.wake_all()
 
 
 class BlockingClaims:
     """Which thread of a session has which key. Ctrl-C may come between any two steps."""
 
-    def __init__(self, session: BlockingSession) -> None:
+    def __init__(self, session: BlockingLeaseHolder) -> None:
         self._session = session
         self._begin()
 
@@ -78,7 +203,7 @@ class BlockingClaims:
             is_removed = self._session.is_lost  # the key is deleted with the lease
             if not is_removed:
                 with suppress(CoordError, StepsTimeout):
-                    Runner(self._session.calls).run(claimant.leave(), time.monotonic() + GOODBYE_S)
+                    Runner(self._session.calls).run(claimant.leave(), time.monotonic() + CLEANUP_TIMEOUT_S)
                     is_removed = True
         finally:
             self.left(claimant, is_removed)

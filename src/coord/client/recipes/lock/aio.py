@@ -8,20 +8,15 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from contextvars import ContextVar
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TypeVar
 
-from coord.client.recipes.lock.state import Held, Shareable
+from coord.client.recipes.lease.aio import LeaseHolder
+from coord.client.recipes.lock.state import Held, Shareable, timeout_text
 from coord.client.recipes.lock.steps import Contender
 from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner.steps import CLEANUP_TIMEOUT_S, RETRY_S
 from coord.errors import ClientClosed, CoordError, LockTimeout, OwnershipLost
 from coord.runtime.loop import Loop, Nursery, Scope
-
-if TYPE_CHECKING:
-    from coord.client.recipes.session.aio import Session
-
-GOODBYE_S: Final = 1.0
-"""How long the cleanup at the end of a block may take, even if the block is cancelled."""
-RETRY_S: Final = 0.25
 
 
 class Ownership(Held):
@@ -30,7 +25,7 @@ class Ownership(Held):
     If it is lost, or may be lost, its block is cancelled, and raises `LockLost` or `LeadershipLost`.
     """
 
-    def __init__(self, session: Session, contender: Contender) -> None:
+    def __init__(self, session: LeaseHolder, contender: Contender) -> None:
         super().__init__(contender)
         self._session = session
         self._loop = session.driver.loop
@@ -95,13 +90,19 @@ class Owning(Shareable, AbstractAsyncContextManager[Owned]):
     To save time, the block's scope is entered while the contender's key is on its way, and left while the removal is.
     """
 
-    __slots__ = ("_held", "_kind", "_session")
+    __slots__ = ("_held", "_key_watchers", "_kind", "_session")
 
     def __init__(
-        self, session: Session, kind: Callable[[Session, Contender], Owned], wish: Contender, wait: float | None
+        self,
+        session: LeaseHolder,
+        key_watchers: KeyWatchers,
+        kind: Callable[[LeaseHolder, Contender], Owned],
+        wish: Contender,
+        wait: float | None,
     ) -> None:
         super().__init__(wish, wait)
         self._session = session
+        self._key_watchers = key_watchers
         self._kind = kind
         self._held: Owned | None = None
         """What the running block holds."""
@@ -119,7 +120,7 @@ class Owning(Shareable, AbstractAsyncContextManager[Owned]):
         try:
             if await _enter(owned, math.inf if tries_once else deadline, tries_once):
                 owned._why_over = ""
-                session.key_watchers.add(owned)
+                self._key_watchers.add(owned)
                 self._held = owned
                 return owned
         except BaseException as raised:
@@ -202,16 +203,12 @@ def _is_made_of_ours(error: Exception) -> bool:
     return isinstance(error, CoordError) and not isinstance(error, OwnershipLost)
 
 
-async def _explain(session: Session, contender: Contender, wait: float | None, is_answering: bool) -> str:
-    text = f"{contender.name} was not acquired within {wait:g} s"
+async def _explain(session: LeaseHolder, contender: Contender, wait: float | None, is_answering: bool) -> str:
     owner = None
     if is_answering:
-        with session.driver.loop.within(GOODBYE_S), suppress(CoordError):
+        with session.driver.loop.within(CLEANUP_TIMEOUT_S), suppress(CoordError):
             owner = await run(session.driver, contender.find_owner())
-    if owner is None:
-        return text
-    shown = owner.key.decode("utf-8", "backslashreplace")
-    return f"{text}: {shown} has it{f', {owner.value[:100]!r}' if owner.value else ''}"
+    return timeout_text(contender, wait, owner)
 
 
 _innermost: ContextVar[BlockScope | None] = ContextVar("innermost", default=None)

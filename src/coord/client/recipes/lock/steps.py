@@ -20,8 +20,8 @@ from attrs import define, field
 from coord.client import op, requests
 from coord.client.fence import KeyFence
 from coord.client.recipes.lease.claims import remove_key
-from coord.client.recipes.lease.deadline import LeaseDeadline
-from coord.client.recipes.runner.steps import AwaitChange, Reply, Steps, call_with_lease
+from coord.client.recipes.lease.deadline import LeaseDeadline, call_with_lease
+from coord.client.recipes.runner.steps import AwaitChange, Reply, Steps
 from coord.client.requests import Answer, RangeOptions, Request
 from coord.client.responses import PutResponse, RangeResponse, TxnResponse
 from coord.client.txn import Key, Operation, integer, key_bytes, value_bytes

@@ -10,41 +10,20 @@ import warnings
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from types import FrameType, TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
-from attrs import define, field
-
-from coord.client import forks
 from coord.client.driver import Driver
-from coord.client.recipes.lock.state import Held, Shareable
+from coord.client.recipes.lease.sync import BlockingLeaseHolder, Loss
+from coord.client.recipes.lock.state import Held, Shareable, timeout_text
 from coord.client.recipes.lock.steps import Contender
 from coord.client.recipes.runner.aio import run
-from coord.client.recipes.runner.steps import StepsTimeout
-from coord.client.recipes.runner.sync import GOODBYE_S, Runner
+from coord.client.recipes.runner.steps import CLEANUP_TIMEOUT_S, RETRY_S, StepsTimeout
+from coord.client.recipes.runner.sync import Runner
 from coord.client.sync import threads
 from coord.errors import ClientClosed, CoordError, LockTimeout, OwnershipLost
 
-if TYPE_CHECKING:
-    from coord.client.recipes.session.sync import BlockingSession
-
-RETRY_S: Final = 0.25
 UNWATCHED_S: Final = 0.25
 """The key of a lock is watched only after this time, because a shorter block is not worth a watch."""
-
-
-@define(eq=False)
-class Loss:
-    """An event for a loss, which threads can wait for."""
-
-    told: threading.Event = field(factory=threading.Event)
-    _forks: int = field(factory=forks.count)
-
-    def tell(self) -> None:
-        """Set the event."""
-        if self._forks != forks.count():
-            # S21: the lock inside the event may be held by a thread that does not exist in the child.
-            self._forks, self.told = forks.count(), threading.Event()
-        self.told.set()
 
 
 def _nothing() -> None:
@@ -58,7 +37,7 @@ class BlockingOwnership(Held):
     `fence=` raise. The end of its block raises too.
     """
 
-    def __init__(self, session: BlockingSession, contender: Contender) -> None:
+    def __init__(self, session: BlockingLeaseHolder, contender: Contender) -> None:
         super().__init__(contender)
         self._session = session
         self._has_left = False
@@ -150,8 +129,8 @@ class Owning(Shareable, AbstractContextManager[Owned], Generic[Owned]):
 
     def __init__(
         self,
-        session: BlockingSession,
-        kind: Callable[[BlockingSession, Contender], Owned],
+        session: BlockingLeaseHolder,
+        kind: Callable[[BlockingLeaseHolder, Contender], Owned],
         wish: Contender,
         wait: float | None,
     ) -> None:
@@ -237,13 +216,9 @@ def _is_inside(entered_in: tuple[int, FrameType] | None) -> bool:
     return frame is not None
 
 
-def _explain(session: BlockingSession, contender: Contender, wait: float | None, is_answering: bool) -> str:
-    text = f"{contender.name} was not acquired within {wait:g} s"
+def _explain(session: BlockingLeaseHolder, contender: Contender, wait: float | None, is_answering: bool) -> str:
     owner = None
     if is_answering:
         with suppress(CoordError, StepsTimeout):
-            owner = Runner(session.calls).run(contender.find_owner(), time.monotonic() + GOODBYE_S)
-    if owner is None:
-        return text
-    shown = owner.key.decode("utf-8", "backslashreplace")
-    return f"{text}: {shown} has it{f', {owner.value[:100]!r}' if owner.value else ''}"
+            owner = Runner(session.calls).run(contender.find_owner(), time.monotonic() + CLEANUP_TIMEOUT_S)
+    return timeout_text(contender, wait, owner)

@@ -4,46 +4,32 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
-from types import MappingProxyType, TracebackType
-from typing import TYPE_CHECKING, Any, Protocol
+from types import TracebackType
+from typing import Any, Protocol
 
 from coord.client.driver import Driver
-from coord.client.recipes.discovery.instances import Instance
+from coord.client.recipes.lease.aio import LeaseHolder
+from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.registration.checks import Checking, Health, watch_health
-from coord.client.recipes.registration.steps import RETRY_S, Place, Registrar, place_of
+from coord.client.recipes.registration.steps import RETRY_S, Place, Registrar, RegistrationState, place_of
 from coord.client.recipes.runner.aio import run
 from coord.errors import ClientClosed, ConnectionFailed, DeadlineExceeded, NotFound, Unavailable
 from coord.runtime.loop import Nursery
-from coord.types import LeaseId
-
-if TYPE_CHECKING:
-    from coord.client.recipes.session.aio import Session
 
 
-class Home(Protocol):
-    """The session that a registration belongs to."""
+class SessionPort(Protocol):
+    """What a registration needs of its session, which may be a blocking one."""
 
     driver: Driver
     nursery: Nursery
 
     @property
-    def lease(self) -> LeaseId:
+    def lease_deadline(self) -> LeaseDeadline:
         """The lease of the session."""
-
-    @property
-    def ttl_s(self) -> int:
-        """The TTL that the cluster granted."""
-
-    @property
-    def why_lost(self) -> str:
-        """Why the session is lost."""
 
     @property
     def was_ended(self) -> bool:
         """True if the program closed the session."""
-
-    def check(self) -> None:
-        """Raise `SessionLost` if the session is lost."""
 
     async def claim(self, place: Place, shared: object, /) -> None:
         """Take the key of the registration."""
@@ -54,11 +40,11 @@ class Home(Protocol):
     async def wait_lost(self) -> None:
         """Return once the session is lost or closed."""
 
-    def again(self) -> Session:
+    def clone(self) -> LeaseHolder:
         """Return a new session, to be entered; it gets a lease of its own."""
 
 
-class Registration(AbstractAsyncContextManager["Registration"]):
+class Registration(RegistrationState, AbstractAsyncContextManager["Registration"]):
     """An instance that is registered while the block runs; made by `Session.register`.
 
         async with session.register("api", "10.0.0.5:80", check="tcp://10.0.0.5:80") as registration:
@@ -70,32 +56,26 @@ class Registration(AbstractAsyncContextManager["Registration"]):
     It may be entered again after its block.
     """
 
-    def __init__(self, session: Home, registrar: Registrar, health: Health, checking: Checking | None) -> None:
+    def __init__(self, session: SessionPort, registrar: Registrar, health: Health, checking: Checking | None) -> None:
+        super().__init__(registrar, session.lease_deadline.lease)
         self._session = session
         self._loop = session.driver.loop
-        self._registrar = registrar
         self._health = health
         self._checking = checking
-        self._place = place_of(registrar.service, session.lease)
-        self._is_entered = False
         self._scope = self._loop.scope()
         self._news = self._loop.event()
         self._changed = self._loop.event()
         self._ended = self._loop.event()
         self._trouble = ""
 
-    def __repr__(self) -> str:
-        state = "registered" if self.is_registered else f"not registered: {self.why_not}"
-        return f"<{self._place.name} at {self._registrar.address}, {state}>"
-
     async def __aenter__(self) -> Registration:
         session, registrar = self._session, self._registrar
-        session.check()
-        place = place_of(registrar.service, session.lease)
+        session.lease_deadline.check()
+        place = place_of(registrar.service, session.lease_deadline.lease)
         await session.claim(place, place)
         self._begin_anew(place)
         try:
-            registrar.move_to(session.lease)
+            registrar.move_to(session.lease_deadline.lease)
             if self._checking is None:
                 # Lasting errors are raised at once. An outage must not keep a service from starting, nor must a lease
                 # that the cluster has just ended (S28).
@@ -131,23 +111,6 @@ class Registration(AbstractAsyncContextManager["Registration"]):
     def stop(self) -> None:
         """End it soon, without waiting for that."""
         self._scope.cancel()
-
-    @property
-    def instance(self) -> Instance:
-        """The instance, as others see it while it is registered."""
-        registrar = self._registrar
-        metadata = MappingProxyType(dict(registrar.metadata or {}))
-        return Instance(registrar.address, metadata, registrar.key, LeaseId(registrar.lease))
-
-    @property
-    def is_registered(self) -> bool:
-        """True if the instance is in the registry, as far as is known."""
-        return self._registrar.is_registered
-
-    @property
-    def is_healthy(self) -> bool:
-        """True if its checks pass, or if it has none."""
-        return self._registrar.is_healthy
 
     @property
     def why_not(self) -> str:
@@ -204,33 +167,33 @@ class Registration(AbstractAsyncContextManager["Registration"]):
             self._scope.cancel()
         while True:
             # S28: the instance is still wanted after its session is lost, and needs a new lease.
-            session = self._session.again()
+            session = self._session.clone()
             try:
                 async with session:
-                    self._registrar.move_to(session.lease)
+                    self._registrar.move_to(session.lease_deadline.lease)
                     await self._keep_under(session)
             except Exception as error:
                 self._trouble = str(error) or repr(error)
             await self._loop.sleep(RETRY_S)
 
-    async def _keep_under(self, session: Home) -> None:
+    async def _keep_under(self, session: SessionPort) -> None:
         """Keep the instance registered under a session's lease, until that is lost."""
         async with self._loop.nursery() as nursery:
             nursery.start_soon(self._settle, session)
             await session.wait_lost()
             nursery.cancel_scope.cancel()
         self._registrar.move_to(0)
-        self._trouble = session.why_lost
+        self._trouble = session.lease_deadline.why_lost
         self._tell()
 
-    async def _settle(self, session: Home) -> None:
+    async def _settle(self, session: SessionPort) -> None:
         while True:
             news = self._news
             try:
                 await run(session.driver, self._registrar.settle())
                 self._trouble = ""
                 self._tell()
-                with self._loop.within(session.ttl_s):
+                with self._loop.within(session.lease_deadline.ttl_s):
                     await news.wait()
                 if not news.is_set():
                     await run(session.driver, self._registrar.confirm())

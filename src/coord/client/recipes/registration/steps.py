@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Mapping
+from types import MappingProxyType
 from typing import Any, ClassVar, Final
 
 from attrs import define, field, frozen
 
 from coord.client import requests
-from coord.client.recipes.discovery.instances import encode_document, instance_key
+from coord.client.recipes.discovery.instances import Instance, encode_document, instance_key
 from coord.client.recipes.lease.claims import remove_key
 from coord.client.recipes.runner.steps import Steps, call
 from coord.client.txn import Key, key_bytes
+from coord.types import LeaseId
 
 RETRY_S: Final = 0.5
 CHECK_INTERVAL_S: Final = 2.0
@@ -110,3 +113,38 @@ class Registrar:
         reply = yield from call(requests.range_(self.key, {}, 0))
         kvs = reply.answer.kvs
         self._standing = kvs[0].value if kvs and kvs[0].lease == self.lease else None
+
+
+class RegistrationState(ABC):
+    """What the registrations of both clients report."""
+
+    def __init__(self, registrar: Registrar, lease: int) -> None:
+        self._registrar = registrar
+        self._place = place_of(registrar.service, lease)
+        self._is_entered = False
+
+    def __repr__(self) -> str:
+        state = "registered" if self.is_registered else f"not registered: {self.why_not}"
+        return f"<{self._place.name} at {self._registrar.address}, {state}>"
+
+    @property
+    def instance(self) -> Instance:
+        """The instance, as others see it while it is registered."""
+        registrar = self._registrar
+        metadata = MappingProxyType(dict(registrar.metadata or {}))
+        return Instance(registrar.address, metadata, registrar.key, LeaseId(registrar.lease))
+
+    @property
+    def is_registered(self) -> bool:
+        """True if the instance is in the registry, as far as is known."""
+        return self._registrar.is_registered
+
+    @property
+    def is_healthy(self) -> bool:
+        """True if its checks pass, or if it has none."""
+        return self._registrar.is_healthy
+
+    @property
+    @abstractmethod
+    def why_not(self) -> str:
+        """Why it is not registered."""

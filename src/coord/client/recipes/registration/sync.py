@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractContextManager
 from functools import wraps
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 from attrs import evolve
 
@@ -15,22 +15,19 @@ from coord.client import forks
 from coord.client.clock import ends_at
 from coord.client.core.retry import Failed
 from coord.client.driver import Driver
-from coord.client.recipes.discovery.instances import Instance
+from coord.client.recipes.lease.aio import LeaseHolder
+from coord.client.recipes.lease.deadline import LeaseDeadline
+from coord.client.recipes.lease.sync import BlockingLeaseHolder, keepalive_of
 from coord.client.recipes.registration.aio import Registration
 from coord.client.recipes.registration.checks import Checking, Health
-from coord.client.recipes.registration.steps import Registrar, place_of
-from coord.client.recipes.runner.sync import GOODBYE_S
+from coord.client.recipes.registration.steps import Registrar, RegistrationState, place_of
+from coord.client.recipes.runner.steps import CLEANUP_TIMEOUT_S
 from coord.client.sync import threads
 from coord.errors import ClientClosed
 from coord.runtime.loop import Nursery
-from coord.types import LeaseId
-
-if TYPE_CHECKING:
-    from coord.client.recipes.session.aio import Session
-    from coord.client.recipes.session.sync import BlockingSession
 
 
-class BlockingRegistration(AbstractContextManager["BlockingRegistration"]):
+class BlockingRegistration(RegistrationState, AbstractContextManager["BlockingRegistration"]):
     """An instance that is registered while the block runs; made by `BlockingSession.register`.
 
         with session.register("api", "10.0.0.5:80", check="tcp://10.0.0.5:80") as registration:
@@ -43,17 +40,15 @@ class BlockingRegistration(AbstractContextManager["BlockingRegistration"]):
     """
 
     def __init__(
-        self, session: BlockingSession, registrar: Registrar, health: Health, checking: Checking | None
+        self, session: BlockingLeaseHolder, registrar: Registrar, health: Health, checking: Checking | None
     ) -> None:
+        super().__init__(registrar, session.lease)
         self._session = session
-        self._registrar = registrar
-        self._place = place_of(registrar.service, session.lease)
         self._on_loop = _OnLoop(session)
         if checking is not None and callable(checking.check):
             checking = evolve(checking, check=self._on_loop.in_thread(checking.check))
         self._inner = Registration(self._on_loop, registrar, health, checking)
         """The registration itself, which the client's thread keeps."""
-        self._is_entered = False
         self._is_inherited = False
         forks.register(self)
 
@@ -61,10 +56,6 @@ class BlockingRegistration(AbstractContextManager["BlockingRegistration"]):
         """S21: the registration belongs to the parent."""
         self._is_entered, self._is_inherited = False, True
         self._registrar.move_to(0)
-
-    def __repr__(self) -> str:
-        state = "registered" if self.is_registered else f"not registered: {self.why_not}"
-        return f"<{self._place.name} at {self._registrar.address}, {state}>"
 
     def __enter__(self) -> Self:
         session = self._session
@@ -105,21 +96,6 @@ class BlockingRegistration(AbstractContextManager["BlockingRegistration"]):
             raise
 
     @property
-    def instance(self) -> Instance:
-        """The instance, as others see it while it is registered."""
-        return self._inner.instance
-
-    @property
-    def is_registered(self) -> bool:
-        """True if the instance is in the registry, as far as is known."""
-        return self._registrar.is_registered
-
-    @property
-    def is_healthy(self) -> bool:
-        """True if its checks pass, or if it has none."""
-        return self._registrar.is_healthy
-
-    @property
     def why_not(self) -> str:
         """Why it is not registered: the result of the last check, or the last error. Empty if it is registered."""
         return "it belongs to the process that this one was forked from" if self._is_inherited else self._inner.why_not
@@ -158,7 +134,7 @@ async def _enter(_: Driver, registration: Registration) -> None:
 
 
 async def _leave(driver: Driver, registration: Registration) -> None:
-    with driver.loop.within(GOODBYE_S):
+    with driver.loop.within(CLEANUP_TIMEOUT_S):
         await registration.__aexit__(None, None, None)
 
 
@@ -173,9 +149,9 @@ async def _within(driver: Driver, work: Callable[[], Awaitable[None]], timeout: 
 
 
 class _OnLoop:
-    """A session of the blocking client, as its thread sees it: a `Home` for a registration."""
+    """A session of the blocking client, as its thread sees it: the `SessionPort` of a registration."""
 
-    def __init__(self, session: BlockingSession) -> None:
+    def __init__(self, session: BlockingLeaseHolder) -> None:
         portal = session.calls.portal
         self.driver = portal.driver
         self.nursery: Nursery = portal.nursery
@@ -183,28 +159,12 @@ class _OnLoop:
         self._lost = self.driver.loop.event()
 
     @property
-    def lease(self) -> LeaseId:
-        """The lease of the session."""
-        return self._session.lease
-
-    @property
-    def ttl_s(self) -> int:
-        """The TTL that the cluster granted."""
-        return self._session.ttl_s
-
-    @property
-    def why_lost(self) -> str:
-        """Why the session is lost."""
-        return self._session.why_lost
+    def lease_deadline(self) -> LeaseDeadline:
+        return self._session.lease_deadline
 
     @property
     def was_ended(self) -> bool:
-        """True if the program closed the session."""
         return self._session.was_ended
-
-    def check(self) -> None:
-        """Raise `SessionLost` if the session is lost."""
-        self._session.check()
 
     async def claim(self, _: object, __: object) -> None:
         """Do nothing: the program's thread has claimed the key."""
@@ -213,7 +173,6 @@ class _OnLoop:
         """Do nothing: the program's thread removes the key."""
 
     async def wait_lost(self) -> None:
-        """Return once the session is lost or closed."""
         self._session.dependents.add(self)
         try:
             if not self._session.is_lost:
@@ -222,12 +181,11 @@ class _OnLoop:
             self._session.dependents.discard(self)
 
     def end(self, _: str) -> None:
-        """Take note that the session is lost."""
         self._session.calls.post(self._lost.set)
 
-    def again(self) -> Session:
-        """Return a new session, to be entered; it gets a lease of its own."""
-        return self._session.calls.portal.session(self._session.ttl_s)
+    def clone(self) -> LeaseHolder:
+        calls = self._session.calls
+        return LeaseHolder(self.driver, self.nursery, keepalive_of(calls), calls.clock, self._session.ttl_s)
 
     def in_thread(self, check: Callable[[], object]) -> Callable[[], Awaitable[object]]:
         """Return a check that calls a function in a thread of its own. The function is not interrupted."""

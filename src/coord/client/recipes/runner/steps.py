@@ -12,14 +12,15 @@ from typing import Any, Final, Generic, TypeVar
 
 from attrs import frozen
 
-from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.requests import Request
-from coord.errors import ConnectionFailed, CoordError, DeadlineExceeded, Unavailable
+from coord.errors import ConnectionFailed, DeadlineExceeded, Unavailable
 
 Answer = TypeVar("Answer")
 Outcome = TypeVar("Outcome")
-_BEYOND_S: Final = 1.0
-"""A call may give up shortly before its timeout, because a node refuses it then."""
+CLEANUP_TIMEOUT_S: Final = 1.0
+"""How long the cleanup at the end of a block may take, even if the block is cancelled."""
+RETRY_S: Final = 0.25
+"""The pause before a background task repeats steps that failed."""
 
 
 class StepsTimeout(Exception):
@@ -63,28 +64,6 @@ Steps = Generator[CallCluster | AwaitChange, Any, Outcome]
 def call(request: Request[Answer], timeout: float | None = None) -> Steps[Reply[Answer]]:
     """Call the cluster, and return an answer of the right type: `reply = yield from call(request)`."""
     reply: Reply[Answer] = yield CallCluster(request, timeout)
-    return reply
-
-
-def call_with_lease(
-    lease_deadline: LeaseDeadline, request: Request[Answer], *, is_patient: bool = True
-) -> Steps[Reply[Answer]]:
-    """Call the cluster for a session. With `is_patient`, wait until the session's end, even during an outage.
-
-    Raises `SessionLost` once the session is lost, whatever the result of the call.
-    """
-    # S24: there is no await between this check and the sending. An answer that comes after the session's end is not
-    # used.
-    remaining_s = lease_deadline.remaining_s
-    if remaining_s <= 0:
-        lease_deadline.check()
-    try:
-        # The timeout is longer than the session, so that a wait in vain ends with `SessionLost`.
-        reply = yield from call(request, remaining_s + _BEYOND_S if is_patient else None)
-    except CoordError:
-        lease_deadline.check()
-        raise
-    lease_deadline.check()
     return reply
 
 

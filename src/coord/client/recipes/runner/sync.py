@@ -15,8 +15,6 @@ from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import Outcome, Steps, StepsTimeout
 from coord.client.sync.driver import BlockingDriver
 
-GOODBYE_S: Final = 1.0
-"""How long the cleanup at the end of a block may take."""
 POLL_S: Final = 1.0
 """A thread cannot be cancelled. So while it waits, it looks this often whether it should go on."""
 

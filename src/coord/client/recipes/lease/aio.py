@@ -1,0 +1,169 @@
+"""Holds the lease of a session on an event loop."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from types import TracebackType
+from typing import Final, Self
+
+from coord.client import requests
+from coord.client.clock import Clock
+from coord.client.driver import Driver
+from coord.client.recipes.lease.claims import Claim, Claimant, Claims, Dependent, why_late
+from coord.client.recipes.lease.keepalive import KeepAlive
+from coord.client.recipes.lease.state import LeaseState
+from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner.steps import CLEANUP_TIMEOUT_S, RETRY_S, StepsTimeout, call
+from coord.errors import CoordError, LockTimeout, OutcomeUnknown
+from coord.runtime.loop import Nursery
+from coord.types import LeaseId
+
+_CLOSING_PASSES: Final = 3
+"""So many passes of asyncio's event loop after a generator is dropped, its blocks have begun to end."""
+
+
+class LeaseHolder(LeaseState):
+    """What recipes need of a session: a lease that is granted, renewed and revoked, and the keys claimed under it."""
+
+    def __init__(self, driver: Driver, nursery: Nursery, keepalive: KeepAlive, clock: Clock, ttl_s: int) -> None:
+        super().__init__(clock, ttl_s, "async with")
+        self.driver = driver
+        self._loop = driver.loop
+        self.nursery = nursery
+        self.dependents: dict[Dependent, None] = {}
+        """What ends with the session: locks, leaderships and waits."""
+        self._keepalive = keepalive
+        self._ended = self._loop.event()
+        self._claims = Claims()
+
+    async def __aenter__(self) -> Self:
+        self.driver.require_own_run()
+        lease_deadline = self._choose_lease(self.driver.core.rotation.random)
+        lease = lease_deadline.lease
+        sent_at = self._clock()
+        grant = requests.lease_grant(self._requested_ttl_s, lease)
+        try:
+            reply = await run(self.driver, call(grant))
+            lease_deadline.acknowledged(sent_at, reply.answer.ttl_s)
+            self.lease_deadline = lease_deadline
+            self._keepalive.add(self)
+        except BaseException as error:
+            # After a clear refusal there is no lease. After any other error there may be one.
+            if isinstance(error, OutcomeUnknown) or not isinstance(error, CoordError):
+                self._keepalive.discard(self)
+                await self._revoke(lease)
+            raise
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Revoke the lease: its locks are released, and its registrations are removed.
+
+        This takes a second at most. If the cluster does not answer in that time, the lease expires by itself.
+
+        It also works in a task that was cancelled.
+        """
+        if self._is_closed or not self._was_entered:
+            return
+        self.driver.require_own_run()
+        self._is_closed = True
+        self._keepalive.discard(self)
+        self.lease_deadline.lose("it was closed")
+        self.end()
+        await self._revoke(self.lease_deadline.lease)
+
+    async def _revoke(self, lease: LeaseId) -> None:
+        with self._loop.within(CLEANUP_TIMEOUT_S, shield=True), suppress(CoordError):
+            await run(self.driver, call(requests.lease_revoke(lease)))
+
+    async def wait_lost(self) -> None:
+        """Return once the session is lost or closed."""
+        self.driver.require_own_run()
+        await self._ended.wait()
+
+    # -- for recipes
+
+    @property
+    def was_ended(self) -> bool:
+        """True if the program closed the session."""
+        return self._is_closed
+
+    def clone(self) -> LeaseHolder:
+        """Return a new holder with the same TTL. It gets a lease of its own when it is entered."""
+        return LeaseHolder(self.driver, self.nursery, self._keepalive, self._clock, self._requested_ttl_s)
+
+    def end(self) -> None:
+        """Cancel what depends on the session, because its lease is lost."""
+        self._ended.set()
+        for dependent in tuple(self.dependents):
+            dependent.end(self.why_lost)
+        self._claims.wake_all()
+
+    async def claim(self, claimant: Claimant, shared: object, deadline: float = math.inf) -> None:
+        """Take a key for one task, until `leave`.
+
+        While another task has the key, or it is still to be removed (S26), this waits. Raises `LockTimeout` at the
+        deadline, and `ValueError` if the key was claimed through another object than `shared`.
+        """
+        self.driver.require_own_run()
+        claim = Claim(claimant, shared, self._loop.task())
+        try:
+            has_key = self._claims.join(claim)
+        except ValueError:
+            # The key may be that of a dropped generator, which asyncio is about to close.
+            for _ in range(_CLOSING_PASSES):
+                await self._loop.checkpoint()
+            has_key = self._claims.join(claim)
+        if has_key:
+            return
+        try:
+            while not self._claims.has_turn(claim):
+                news = self._loop.event()
+                claim.wake = news.set
+                with self._loop.scope(deadline=deadline):
+                    await news.wait()
+                self.check()
+                if not news.is_set():
+                    raise LockTimeout(why_late(self._claims, claimant))
+        except BaseException:
+            self._claims.leave(claimant)
+            raise
+
+    async def leave(self, contender: Claimant, when_sent: Callable[[], object] | None = None) -> bool:
+        """Remove a contender's key, and return whether the cluster has done it within a second (S26).
+
+        `when_sent` is called once the request was sent, if one is needed.
+        """
+        if not self._claims.has_key(contender):
+            return True
+        is_removed = self.is_lost  # the key is deleted with the lease
+        self._claims.leave(contender, owes=True)  # from now on, any claim may wait for the key
+        try:
+            is_removed = is_removed or await self._remove(contender, when_sent)
+        finally:
+            self._claims.leave(contender, owes=not is_removed)
+            if not is_removed:
+                self.nursery.start_soon(self._settle, contender)
+        return is_removed
+
+    async def _remove(self, contender: Claimant, when_sent: Callable[[], object] | None) -> bool:
+        with suppress(CoordError, StepsTimeout):
+            await run(self.driver, contender.leave(), CLEANUP_TIMEOUT_S, when_sent)
+            return True
+        return False
+
+    async def _settle(self, contender: Claimant) -> None:
+        """Remove a key that could not be removed in time. Until then, the session cannot queue there again."""
+        while not self.is_lost:
+            # Whatever fails, the key must go, and the error must not end the client.
+            with suppress(Exception):
+                await run(self.driver, contender.leave())
+                break
+            await self._loop.sleep(RETRY_S)
+        self._claims.leave(contender)
