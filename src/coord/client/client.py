@@ -228,14 +228,16 @@ class Client(Methods):
 
         `timeout` is for entering the block.
         """
-        return Observation(self, name, timeout)
+        return Observation(self._driver, name, timeout)
 
     def discover(self, service: Key, *, random: Random | None = None, timeout: float | None = None) -> Discovery:
         """Open a live view of the instances of `service`. Use it with `async with`.
 
         `timeout` is for entering the block; `random` is for tests.
         """
-        return Discovery(self, self._nursery, service, random or self._core.rotation.random, timeout)
+        return Discovery(
+            self._driver, self._nursery, service, random or self._core.rotation.random, self.clock, timeout
+        )
 
     def settings(self, name: Key, kind: type[Model], *, timeout: float | None = None) -> Settings[Model]:
         """Follow the settings below `name/`, as an object of the class `kind`. Use it with `async with`.
@@ -245,7 +247,7 @@ class Client(Methods):
 
         `timeout` is for entering the block. Raises `ValueError` there if the settings are wrong.
         """
-        return Settings(self, self._nursery, name, kind, timeout)
+        return Settings(self._driver, self._nursery, name, kind, timeout)
 
     def barrier(self, name: Key) -> Barrier:
         """Return the barrier `name`; it is up while the key of that name exists."""

@@ -66,7 +66,7 @@ def _listen(name: bytes, settings: Settings) -> None:
 
 def _show_owners(client: BlockingClient, prefix: bytes, printer: Printer) -> None:
     shown: KeyValue | None = None
-    with BlockingRangeCache(client, *interval_of(prefix), None) as live:
+    with BlockingRangeCache(client._driver, *interval_of(prefix), None) as live:
         while True:
             owner = _owner(prefix, live.kvs)
             if owner is not None and owner != shown:

@@ -219,7 +219,7 @@ class BlockingClient(BlockingMethods):
         """
         from coord.client.recipes.observer.sync import BlockingObservation
 
-        return BlockingObservation(self, name, timeout)
+        return BlockingObservation(self._driver, name, timeout)
 
     def discover(
         self, service: Key, *, random: Random | None = None, timeout: float | None = None
@@ -230,7 +230,7 @@ class BlockingClient(BlockingMethods):
         """
         from coord.client.recipes.discovery.sync import BlockingDiscovery
 
-        return BlockingDiscovery(self, service, random or Random(), timeout)
+        return BlockingDiscovery(self._driver, service, random or Random(), timeout)
 
     def settings(self, name: Key, kind: type[Model], *, timeout: float | None = None) -> BlockingSettings[Model]:
         """Follow the settings below `name/`, as an object of the class `kind`. Use it with `with`.
@@ -242,7 +242,7 @@ class BlockingClient(BlockingMethods):
         """
         from coord.client.recipes.settings.sync import BlockingSettings
 
-        return BlockingSettings(self, name, kind, timeout)
+        return BlockingSettings(self._driver, name, kind, timeout)
 
     def barrier(self, name: Key) -> BlockingBarrier:
         """Return the barrier `name`; it is up while the key of that name exists."""

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 import coord
-from coord.client.recipes.cache import aio as live_range
+from coord.client.recipes.cache.aio import RELIST_PAUSE_S
 from coord.client.recipes.cache.state import CacheState
 from coord.client.recipes.discovery.aio import Discovery
 from coord.client.recipes.discovery.instances import encode_document, instance_key
@@ -129,17 +129,17 @@ def test_a_copy_never_goes_back() -> None:
     def response(revision: int, *kvs: KeyValue) -> RangeResponse:
         return RangeResponse(Header(1, 1, Revision(revision), 1), list(kvs), False, len(kvs))
 
-    mirror = CacheState()
-    mirror.listed(response(9, pair(b"a", 3), pair(b"b", 8)))
-    mirror.take([Batch(Revision(8), [Event(EventType.DELETE, pair(b"b", 8))])])
-    mirror.take([Batch(Revision(9), [Event(EventType.PUT, pair(b"c", 9))])])
-    mirror.listed(response(8))
-    assert (list(mirror.kvs), mirror.revision) == ([b"a", b"b"], 9)
-    mirror.take(
+    state = CacheState()
+    state.replace(response(9, pair(b"a", 3), pair(b"b", 8)))
+    state.apply([Batch(Revision(8), [Event(EventType.DELETE, pair(b"b", 8))])])
+    state.apply([Batch(Revision(9), [Event(EventType.PUT, pair(b"c", 9))])])
+    state.replace(response(8))
+    assert (list(state.kvs), state.revision) == ([b"a", b"b"], 9)
+    state.apply(
         [Batch(Revision(10), [Event(EventType.DELETE, pair(b"b", 10)), Event(EventType.DELETE, pair(b"x", 10))])]
     )
-    mirror.take([Batch(Revision(12), [])])
-    assert (list(mirror.kvs), mirror.revision) == ([b"a"], 12)
+    state.apply([Batch(Revision(12), [])])
+    assert (list(state.kvs), state.revision) == ([b"a"], 12)
 
 
 @pytest.mark.parametrize("is_compacted", [False, True])
@@ -229,7 +229,7 @@ def test_it_is_stale_while_reading_anew_fails() -> None:
             assert addresses(api) == ["a:1"]
             started = trio.current_time()
             await api.changed(api.version)
-            assert trio.current_time() - started == pytest.approx(3 * live_range.RELIST_PAUSE_S)
+            assert trio.current_time() - started == pytest.approx(3 * RELIST_PAUSE_S)
             assert addresses(api) == ["a:1", "b:1"]
             assert not api.is_stale
             assert not node.refusals

@@ -39,7 +39,7 @@ class View(ServiceView):
         super().__init__("api", Random(1), lambda: self.now)
 
     def show(self, *kvs: KeyValue) -> bool:
-        return self._show({kv.key: kv for kv in kvs})
+        return self._update({kv.key: kv for kv in kvs})
 
     @property
     def addresses(self) -> list[str]:
@@ -188,11 +188,11 @@ def test_only_what_suits_is_picked_and_none_is_a_clear_error() -> None:
     with pytest.raises(NoInstance, match="no instance of api suits: 2 are registered"):
         view.use(where=lambda instance: False)
     view.show()
-    view._note_live(False)
+    view._set_live(False)
     view.now += 2.5
-    view._note_live(False)
+    view._set_live(False)
     assert (view.is_stale, view.stale_since) == (True, 10.0)
     with pytest.raises(NoInstance, match=r"when the cluster was last heard, 2\.5 s ago"):
         view.pick()
-    view._note_live(True)
+    view._set_live(True)
     assert (view.is_stale, view.stale_since) == (False, None)

@@ -299,7 +299,7 @@ def test_observers_read_no_more_than_the_contenders() -> None:
             assert await next_of(owners) is None
             await opened[0].put("db/primary/users/2", b"v")
             await assert_nothing_comes(owners)
-            assert owners._live.kvs == {}
+            assert owners._cache.kvs == {}
 
     told(story)
 

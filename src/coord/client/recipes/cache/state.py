@@ -1,4 +1,4 @@
-"""A copy of an interval, made of a read and the events after it. Pure."""
+"""A copy of a key range, made of a read and the events after it. Pure."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ class CacheState:
     kvs: dict[bytes, KeyValue] = field(factory=dict)
     revision: Revision = FIRST_REVISION
 
-    def listed(self, response: RangeResponse) -> None:
+    def replace(self, response: RangeResponse) -> None:
         """Replace all pairs by those of a read."""
         if response.header.revision >= self.revision:
             self.kvs = {kv.key: kv for kv in response.kvs}
             self.revision = response.header.revision
 
-    def take(self, batches: Iterable[Batch]) -> None:
+    def apply(self, batches: Iterable[Batch]) -> None:
         """Apply the events that came after the read."""
         for batch in batches:
             if batch.revision <= self.revision:

@@ -1,4 +1,4 @@
-"""A copy of an interval that follows the cluster, for the blocking client."""
+"""Keeps a copy of a key range current by list and watch, for threads."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Self
+from typing import Final, Self
 
 from coord.client import forks, requests
 from coord.client.clock import ends_at
@@ -18,32 +18,26 @@ from coord.client.recipes.runner.sync import POLL_S
 from coord.client.requests import RangeOptions
 from coord.client.responses import Header
 from coord.client.sync import threads
+from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.watch import BlockingWatch
 from coord.errors import ClientClosed
-from coord.types import KeyValue, Revision, prefix_end
-
-if TYPE_CHECKING:
-    from coord.client.sync.client import BlockingClient
+from coord.types import KeyValue, prefix_end
 
 RELIST_PAUSE_S: Final = 0.5
 
 
 class BlockingRangeCache:
-    """The pairs of an interval, kept up to date as by `RangeCache`. Only one thread at a time may wait.
+    """Like `RangeCache`, for threads. Only one thread at a time may wait."""
 
-    with BlockingRangeCache(client, b"api/", b"api0", None) as live:
-        while not live.kvs:
-            live.next(1.0)
-    """
-
-    def __init__(self, client: BlockingClient, start: bytes, end: bytes, timeout: float | None) -> None:
-        self._calls = client._driver
+    def __init__(self, driver: BlockingDriver, start: bytes, end: bytes, timeout: float | None) -> None:
+        self._driver = driver
         self._start = start
         self._end = end
         self._timeout = timeout
-        self._mirror = CacheState()
+        self._state = CacheState()
         self._watch: BlockingWatch | None = None
-        self._header = Header(0, 0, self._mirror.revision, 0)
+        self.header = Header(0, 0, self._state.revision, 0)
+        """The revision of the pairs, and the node that reported it."""
         forks.register(self)
 
     def reset_after_fork(self) -> None:
@@ -60,22 +54,12 @@ class BlockingRangeCache:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._forget()
+        self._close_watch()
 
     @property
     def kvs(self) -> dict[bytes, KeyValue]:
         """The pairs by key."""
-        return self._mirror.kvs
-
-    @property
-    def revision(self) -> Revision:
-        """The revision of the pairs, or a later one at which they were the same."""
-        return self._mirror.revision
-
-    @property
-    def header(self) -> Header:
-        """The revision, and the node that reported it."""
-        return self._header
+        return self._state.kvs
 
     @property
     def is_live(self) -> bool:
@@ -89,120 +73,116 @@ class BlockingRangeCache:
             if watch is None:
                 self._list(timeout)
             elif (batch := watch.next_or_none(timeout)) is not None:
-                self._mirror.take([batch])
-                self._header = watch.header(self.revision)
+                self._state.apply([batch])
+                self.header = watch.header(self._state.revision)
         except Failed as failed:
-            self._forget()
+            self._close_watch()
             if isinstance(failed.error, ClientClosed):
                 raise failed.error from None
             # An old copy is better than none, and any error may pass.
             if watch is None:
                 time.sleep(min(RELIST_PAUSE_S, timeout))
         except BaseException:
-            # An error from a signal handler may have interrupted the taking of a change.
-            self._forget()
+            # An error from a signal handler may have come while a change was applied.
+            self._close_watch()
             raise
 
     def _list(self, timeout: float | None) -> None:
         """Read, and start a watch after that, within `timeout` seconds in all. Raises `Failed`."""
-        seconds = self._calls.seconds(timeout)
+        seconds = self._driver.seconds(timeout)
         deadline = time.monotonic() + seconds
         options: RangeOptions = {"range_end": self._end}
-        response = self._calls.send_wrapped(requests.range_(self._start, options, self._calls.core.revision), seconds)
-        self._mirror.listed(response)
-        self._header = response.header
+        response = self._driver.send_wrapped(requests.range_(self._start, options, self._driver.core.revision), seconds)
+        self._state.replace(response)
+        self.header = response.header
         # The watch starts right after the revision of the read, so nothing is missed.
-        state = WatchState(0, self._start, self._end, self.revision + 1)
-        watch = BlockingWatch(self._calls, state)
+        state = WatchState(0, self._start, self._end, self._state.revision + 1)
+        watch = BlockingWatch(self._driver, state)
         watch.begin(max(deadline - time.monotonic(), 0.0))
         self._watch = watch
 
-    def _forget(self) -> None:
+    def _close_watch(self) -> None:
         watch, self._watch = self._watch, None
         if watch is not None:
             watch.close()
 
 
-class Following:
-    """Keeps the pairs below a prefix up to date, and wakes threads when what they see has changed.
+class BlockingInformer:
+    """Like `Informer`, with a thread of its own. `refresh` and `on_stop` are called with `condition` held.
 
-    `take` looks at the pairs, and returns whether there is news. It is called with `news` held.
+    `refresh` may run the program's code, such as the constructor of its settings. In the client's thread that could
+    delay the renewal of leases.
     """
 
     def __init__(
         self,
-        client: BlockingClient,
+        driver: BlockingDriver,
         prefix: bytes,
         timeout: float | None,
         name: str,
-        take: Callable[[], bool],
-        on_end: Callable[[], object] = bool,
+        refresh: Callable[[], bool],
+        on_stop: Callable[[], object] = lambda: None,
     ) -> None:
-        self.live = BlockingRangeCache(client, prefix, prefix_end(prefix), timeout)
-        self.is_over = False
-        self._calls = client._driver
+        self.cache = BlockingRangeCache(driver, prefix, prefix_end(prefix), timeout)
+        self._is_stopped = False
+        self._driver = driver
         self._name = name
-        self._take = take
-        self._on_end = on_end
+        self._refresh = refresh
+        self._on_stop = on_stop
         self.reset_after_fork()
         forks.register(self)
 
     def reset_after_fork(self) -> None:
-        """S21: a forked process has no thread that follows. It starts one when the object is next used."""
-        # Reentrant, because a signal handler may look while its thread does.
-        self.news = threading.Condition(threading.RLock())
+        """S21: a forked process has lost the thread. It starts one when the view is next used."""
+        # Reentrant, because a signal handler may read the view while its thread does.
+        self.condition = threading.Condition(threading.RLock())
         """Held while the program's view is changed or read."""
         self._is_running = False
 
-    @property
-    def kvs(self) -> dict[bytes, KeyValue]:
-        """The pairs by key."""
-        return self.live.kvs
-
     def start(self) -> None:
         """Start the thread if this process has none."""
-        if not self._is_running and not self.is_over:
+        if not self._is_running and not self._is_stopped:
             # Without a thread the view stays as it is. The next use tries again.
             with suppress(RuntimeError):
                 threads.start(self._run, name=self._name)
 
-    def wait(self, is_changed: Callable[[], bool], timeout: float | None, late: str, closed: str) -> None:
-        """Return once `is_changed` returns True. Raises `TimeoutError` with `late`, or `ClientClosed` with `closed`."""
+    def wait(self, is_changed: Callable[[], bool], timeout: float | None, timeout_text: str, closed_text: str) -> None:
+        """Return once `is_changed` returns True. Raises `TimeoutError`, or `ClientClosed` if it is stopped first."""
         until = ends_at(timeout)
-        with self.news:
+        with self.condition:
             while not is_changed():
-                if self.is_over or self._calls.is_closed:
-                    raise ClientClosed(closed)
+                if self._is_stopped or self._driver.is_closed:
+                    raise ClientClosed(closed_text)
                 left_s = until - time.monotonic()
                 if left_s <= 0:
-                    raise TimeoutError(f"{late} within {timeout:g} s")
+                    raise TimeoutError(f"{timeout_text} within {timeout:g} s")
                 threads.require_threads()
                 # A signal that comes right before a wait does not end it, and its handler runs only afterwards.
-                self.news.wait(min(left_s, POLL_S))
+                self.condition.wait(min(left_s, POLL_S))
 
-    def end(self) -> None:
+    def stop(self) -> None:
         """Stop following, and wake all threads."""
-        with self.news:
-            self.is_over = True
-            self._on_end()
-            self.news.notify_all()
+        with self.condition:
+            self._is_stopped = True
+            self._on_stop()
+            self.condition.notify_all()
 
-    def _goes_on(self) -> bool:
-        return not self.is_over
+    def _should_run(self) -> bool:
+        return not self._is_stopped
 
     def _run(self) -> None:
-        with self.news:
+        with self.condition:
             if self._is_running:
                 return
             self._is_running = True
         try:
-            while self._goes_on():
-                self.live.next(POLL_S)
-                with self.news:
-                    if self._goes_on() and self._take():
-                        self.news.notify_all()
+            while self._should_run():
+                self.cache.next(POLL_S)
+                with self.condition:
+                    if self._should_run() and self._refresh():
+                        self.condition.notify_all()
         except ClientClosed:
-            self.end()
+            self.stop()
         finally:
             self._is_running = False
-            self.live.__exit__(None, None, None)
+            self.cache.__exit__(None, None, None)

@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager
 from random import Random
 from types import TracebackType
-from typing import TYPE_CHECKING
 
-from coord.client.recipes.cache.aio import RangeCache
+from coord.client.clock import Clock
+from coord.client.driver import Driver
+from coord.client.recipes.cache.aio import Informer
 from coord.client.recipes.discovery.instances import Instance
 from coord.client.recipes.discovery.state import ServiceView
 from coord.client.txn import Key
-from coord.errors import ClientClosed
 from coord.runtime.loop import Nursery
-from coord.types import prefix_end
-
-if TYPE_CHECKING:
-    from coord.client.client import Client
 
 
 class Discovery(ServiceView, AbstractAsyncContextManager["Discovery"]):
@@ -34,29 +30,26 @@ class Discovery(ServiceView, AbstractAsyncContextManager["Discovery"]):
     Any number of tasks may use the view, and enter it too. It follows the cluster until the last of them has left.
     """
 
-    def __init__(self, client: Client, nursery: Nursery, service: Key, random: Random, timeout: float | None) -> None:
-        super().__init__(service, random, client.clock)
+    def __init__(
+        self, driver: Driver, nursery: Nursery, service: Key, random: Random, clock: Clock, timeout: float | None
+    ) -> None:
+        super().__init__(service, random, clock)
         self._how_to_enter = "async with client.discover(…) as view:"
-        self._live = RangeCache(client, self._prefix, prefix_end(self._prefix), timeout)
-        self._nursery = nursery
-        self._driver = client._driver
-        self._loop = self._driver.loop
+        self._driver = driver
+        # A program that keeps the view after its block still has the last list, as in an outage.
+        self._informer = Informer(driver, nursery, self._prefix, timeout, self._refresh, lambda: self._set_live(False))
         self._users = 0
-        self._turn = self._loop.lock()
+        self._entry_lock = driver.loop.lock()
         """Held while the view starts or stops following the cluster."""
-        self._scope = self._loop.scope()
-        self._ended = self._loop.event()
-        self._news = self._loop.event()
 
     async def __aenter__(self) -> Discovery:
         self._driver.require_own_run()
-        async with self._turn:
+        async with self._entry_lock:
             if not self._users:
-                await self._live.__aenter__()
+                await self._informer.cache.__aenter__()
                 self._how_to_enter = ""
-                self._scope, self._ended = self._loop.scope(), self._loop.event()
-                self._take()
-                self._nursery.start_soon(self._follow)
+                self._refresh()
+                self._informer.start()
             self._users += 1
         return self
 
@@ -66,12 +59,11 @@ class Discovery(ServiceView, AbstractAsyncContextManager["Discovery"]):
         if not self._users:
             return
         self._driver.require_own_run()
-        with self._loop.scope(shield=True):
-            async with self._turn:
+        with self._driver.loop.scope(shield=True):
+            async with self._entry_lock:
                 self._users -= 1
                 if not self._users:
-                    self._scope.cancel()
-                    await self._ended.wait()
+                    await self._informer.stop()
 
     async def changed(self, since: int | None = None) -> tuple[Instance, ...]:
         """Wait until the instances have changed, and return them; several changes may come as one.
@@ -85,35 +77,13 @@ class Discovery(ServiceView, AbstractAsyncContextManager["Discovery"]):
         Without `since`, it waits for the next change. Raises `ClientClosed` if the view is left meanwhile.
         """
         self._driver.require_own_run()
-        if not self._turn.locked():
+        if not self._entry_lock.locked():
             # A view that another task is entering needs no warning.
-            self._look()
+            self._before_read()
         known = self._version if since is None else since
-        await self._loop.checkpoint()
-        while self._version == known:
-            if self._ended.is_set():
-                raise ClientClosed("the view of the service was closed")
-            await self._news.wait()
+        await self._informer.wait(lambda: self._version != known, "the view of the service was closed")
         return self._instances
 
-    async def _follow(self) -> None:
-        try:
-            with self._scope, suppress(ClientClosed):
-                while True:
-                    await self._live.next()
-                    self._take()
-        finally:
-            # A program that keeps the view still has the last list, as in an outage.
-            self._note_live(False)
-            await self._live.__aexit__(None, None, None)
-            self._ended.set()
-            self._tell()
-
-    def _take(self) -> None:
-        self._note_live(self._live.is_live)
-        if self._show(self._live.kvs):
-            self._tell()
-
-    def _tell(self) -> None:
-        self._news.set()
-        self._news = self._loop.event()
+    def _refresh(self) -> bool:
+        self._set_live(self._informer.cache.is_live)
+        return self._update(self._informer.cache.kvs)

@@ -92,21 +92,21 @@ class ServiceView:
     @property
     def instances(self) -> tuple[Instance, ...]:
         """The instances, one per address, sorted by address."""
-        self._look()
+        self._before_read()
         return self._instances
 
     @property
     def version(self) -> int:
         """How often the instances have changed in this view; for `changed`."""
-        self._look()
+        self._before_read()
         return self._version
 
     def __iter__(self) -> Iterator[Instance]:
-        self._look()
+        self._before_read()
         return iter(self._instances)
 
     def __len__(self) -> int:
-        self._look()
+        self._before_read()
         return len(self._instances)
 
     @property
@@ -115,7 +115,7 @@ class ServiceView:
 
         A silent node is noticed within 10 s, and one without a leader within an election timeout.
         """
-        self._look()
+        self._before_read()
         return self._stale_since is not None
 
     @property
@@ -141,7 +141,7 @@ class ServiceView:
         """Pick an instance for a `with` block, which counts for `least_used` while it runs. Raises `NoInstance`."""
         return self._picker.using(self.pick(policy, where=where))
 
-    def _look(self) -> None:
+    def _before_read(self) -> None:
         """Warn if nobody has entered the view, because it looks like a service without instances.
 
         This is no error: a program may read a view before it enters it.
@@ -154,7 +154,7 @@ class ServiceView:
     def _follow_here(self) -> None:
         """Make sure that the view follows the cluster."""
 
-    def _show(self, kvs: Mapping[bytes, KeyValue]) -> bool:
+    def _update(self, kvs: Mapping[bytes, KeyValue]) -> bool:
         """Show the instances in `kvs`, which are all keys below the prefix. Return whether they have changed.
 
         An instance that restarted or lost its lease has two keys until the old lease expires. The newer one is right.
@@ -178,7 +178,7 @@ class ServiceView:
         self._version += is_changed
         return is_changed
 
-    def _note_live(self, is_live: bool) -> None:
+    def _set_live(self, is_live: bool) -> None:
         if is_live:
             self._stale_since = None
         elif self._stale_since is None:

@@ -7,16 +7,14 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from random import Random
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 from coord.client import forks
-from coord.client.recipes.cache.sync import Following
+from coord.client.recipes.cache.sync import BlockingInformer
 from coord.client.recipes.discovery.instances import Instance
 from coord.client.recipes.discovery.state import Picker, Policy, ServiceView
+from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key
-
-if TYPE_CHECKING:
-    from coord.client.sync.client import BlockingClient
 
 
 class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]):
@@ -34,18 +32,20 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
     Any number of threads may use the view, but it can be entered only once.
     """
 
-    def __init__(self, client: BlockingClient, service: Key, random: Random, timeout: float | None) -> None:
+    def __init__(self, driver: BlockingDriver, service: Key, random: Random, timeout: float | None) -> None:
         super().__init__(service, random, time.monotonic)
         self._how_to_enter = "with client.discover(…) as view:"
         name = f"coord discover {self.service}"
-        self._following = Following(client, self._prefix, timeout, name, self._take, lambda: self._note_live(False))
+        self._informer = BlockingInformer(
+            driver, self._prefix, timeout, name, self._refresh, lambda: self._set_live(False)
+        )
         self._random = random
         forks.register(self)
 
     def reset_after_fork(self) -> None:
         """S21: in a forked process, the view follows the cluster again when it is next used."""
         if not self._how_to_enter:
-            self._note_live(False)
+            self._set_live(False)
         # Otherwise all workers of a server would start with the same instance.
         self._random.seed()
         self._picker = Picker(self._random)
@@ -55,17 +55,17 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
             raise ValueError(
                 "a view serves all threads, and is entered only once: make another one with client.discover()"
             )
-        self._following.live.__enter__()
+        self._informer.cache.__enter__()
         self._how_to_enter = ""
-        self._take()
-        self._following.start()
+        self._refresh()
+        self._informer.start()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         # A program that keeps the view still has the last list, as in an outage.
-        self._following.end()
+        self._informer.stop()
 
     def pick(self, policy: Policy = "round_robin", *, where: Callable[[Instance], bool] | None = None) -> Instance:
         """Return one of the instances; with `where`, one for which it returns True. Raises `NoInstance`.
@@ -75,7 +75,7 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
         - `least_used`: the one that the fewest blocks of `use` have; if there are several, in turn.
         """
         self._start()
-        with self._following.news:
+        with self._informer.condition:
             return super().pick(policy, where=where)
 
     @contextmanager
@@ -84,14 +84,14 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
     ) -> Iterator[Instance]:
         """Pick an instance for a `with` block, which counts for `least_used` while it runs. Raises `NoInstance`."""
         self._start()
-        with self._following.news:
+        with self._informer.condition:
             # Count it before another thread can pick.
             using = super().use(policy, where=where)
             instance = using.__enter__()
         try:
             yield instance
         finally:
-            with self._following.news:
+            with self._informer.condition:
                 using.__exit__(None, None, None)
 
     def changed(self, since: int | None = None, *, timeout: float | None = None) -> tuple[Instance, ...]:
@@ -116,18 +116,18 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
             nonlocal has_waited
             if has_waited:
                 # Another thread may enter the view in the meantime, so the warning comes only now.
-                self._look()
+                self._before_read()
             has_waited = True
             return self._version != known
 
-        late = f"the instances of {self.service} have not changed"
-        self._following.wait(is_changed, timeout, late, "the view of the service was closed")
+        timeout_text = f"the instances of {self.service} have not changed"
+        self._informer.wait(is_changed, timeout, timeout_text, "the view of the service was closed")
         return self._instances
 
     def _start(self) -> None:
         if not self._how_to_enter:
-            self._following.start()
+            self._informer.start()
 
-    def _take(self) -> bool:
-        self._note_live(self._following.live.is_live)
-        return self._show(self._following.kvs)
+    def _refresh(self) -> bool:
+        self._set_live(self._informer.cache.is_live)
+        return self._update(self._informer.cache.kvs)

@@ -1,18 +1,16 @@
-"""Observing who owns a lock or an election, for the async client."""
+"""Observes who owns a lock or an election, for the async client."""
 
 from __future__ import annotations
 
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
+from coord.client.driver import Driver
 from coord.client.recipes.cache.aio import RangeCache
 from coord.client.recipes.lock.steps import interval_of
 from coord.client.recipes.observer.state import Owner, owner_among
 from coord.client.txn import Key, key_bytes
-
-if TYPE_CHECKING:
-    from coord.client.client import Client
 
 
 class Observation(AbstractAsyncContextManager["Observation"]):
@@ -32,21 +30,21 @@ class Observation(AbstractAsyncContextManager["Observation"]):
     Only one task at a time may enter it and iterate.
     """
 
-    def __init__(self, client: Client, name: Key, timeout: float | None) -> None:
-        self._loop = client._driver.loop
+    def __init__(self, driver: Driver, name: Key, timeout: float | None) -> None:
+        self._loop = driver.loop
         self._prefix = key_bytes(name) + b"/"
-        self._live = RangeCache(client, *interval_of(self._prefix), timeout)
+        self._cache = RangeCache(driver, *interval_of(self._prefix), timeout)
         self._is_entered = False
-        self._told: Owner | None = None
-        self._has_told = False
+        self._last: Owner | None = None
+        self._has_yielded = False
 
     async def __aenter__(self) -> Self:
         if self._is_entered:
             raise ValueError("only one task at a time can use an observation: make another one with client.observe()")
         self._is_entered = True
-        self._told, self._has_told = None, False
+        self._last, self._has_yielded = None, False
         try:
-            await self._live.__aenter__()
+            await self._cache.__aenter__()
         except BaseException:
             self._is_entered = False
             raise
@@ -55,13 +53,13 @@ class Observation(AbstractAsyncContextManager["Observation"]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._live.__aexit__(kind, error, trace)
+        await self._cache.__aexit__(kind, error, trace)
         self._is_entered = False
 
     @property
     def is_stale(self) -> bool:
         """True while the cluster cannot be reached: there may be another owner."""
-        return not self._live.is_live
+        return not self._cache.is_live
 
     def __aiter__(self) -> Self:
         return self
@@ -70,8 +68,8 @@ class Observation(AbstractAsyncContextManager["Observation"]):
         """Return the next owner, or the same one with a new value."""
         await self._loop.checkpoint()
         while True:
-            owner = owner_among(self._prefix, self._live.kvs.values())
-            if not self._has_told or owner != self._told:
-                self._told, self._has_told = owner, True
+            owner = owner_among(self._prefix, self._cache.kvs.values())
+            if not self._has_yielded or owner != self._last:
+                self._last, self._has_yielded = owner, True
                 return owner
-            await self._live.next()
+            await self._cache.next()

@@ -1,4 +1,4 @@
-"""Who owns a name, as seen by those who do not contend for it. Pure."""
+"""Who owns a lock or an election, as an observer sees it. Pure."""
 
 from __future__ import annotations
 

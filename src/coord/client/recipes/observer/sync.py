@@ -1,21 +1,19 @@
-"""Observing who owns a lock or an election, for the blocking client."""
+"""Observes who owns a lock or an election, for the blocking client."""
 
 from __future__ import annotations
 
 import time
 from contextlib import AbstractContextManager
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 from coord.client.clock import ends_at
 from coord.client.recipes.cache.sync import BlockingRangeCache
 from coord.client.recipes.lock.steps import interval_of
 from coord.client.recipes.observer.state import Owner, owner_among
 from coord.client.recipes.runner.sync import POLL_S
+from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key, key_bytes
-
-if TYPE_CHECKING:
-    from coord.client.sync.client import BlockingClient
 
 
 class BlockingObservation(AbstractContextManager["BlockingObservation"]):
@@ -37,17 +35,17 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
 
     _is_entered = False
 
-    def __init__(self, client: BlockingClient, name: Key, timeout: float | None) -> None:
+    def __init__(self, driver: BlockingDriver, name: Key, timeout: float | None) -> None:
         self._prefix = key_bytes(name) + b"/"
-        self._live = BlockingRangeCache(client, *interval_of(self._prefix), timeout)
-        self._told: Owner | None = None
-        self._has_told = False
+        self._cache = BlockingRangeCache(driver, *interval_of(self._prefix), timeout)
+        self._last: Owner | None = None
+        self._has_yielded = False
 
     def __enter__(self) -> Self:
         if self._is_entered:
             raise ValueError("only one thread at a time can use an observation: make another one with client.observe()")
-        self._told, self._has_told = None, False
-        self._live.__enter__()
+        self._last, self._has_yielded = None, False
+        self._cache.__enter__()
         self._is_entered = True
         return self
 
@@ -55,12 +53,12 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._is_entered = False
-        self._live.__exit__(kind, error, trace)
+        self._cache.__exit__(kind, error, trace)
 
     @property
     def is_stale(self) -> bool:
         """True while the cluster cannot be reached: there may be another owner."""
-        return not self._live.is_live
+        return not self._cache.is_live
 
     def __iter__(self) -> Self:
         return self
@@ -75,11 +73,11 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
         """
         until = ends_at(timeout)
         while True:
-            owner = owner_among(self._prefix, self._live.kvs.values())
-            if not self._has_told or owner != self._told:
-                self._told, self._has_told = owner, True
+            owner = owner_among(self._prefix, self._cache.kvs.values())
+            if not self._has_yielded or owner != self._last:
+                self._last, self._has_yielded = owner, True
                 return owner
             left_s = until - time.monotonic()
             if left_s <= 0:
                 raise TimeoutError(f"no other owner within {timeout:g} s")
-            self._live.next(min(left_s, POLL_S))
+            self._cache.next(min(left_s, POLL_S))

@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
-from coord.client.recipes.cache.aio import RangeCache
+from coord.client.driver import Driver
+from coord.client.recipes.cache.aio import Informer
 from coord.client.recipes.settings.state import Model, SettingsView
 from coord.client.txn import Key
-from coord.errors import ClientClosed
 from coord.runtime.loop import Nursery
-from coord.types import prefix_end
-
-if TYPE_CHECKING:
-    from coord.client.client import Client
 
 
 class Settings(SettingsView[Model], AbstractAsyncContextManager["Settings[Model]"]):
@@ -36,34 +32,27 @@ class Settings(SettingsView[Model], AbstractAsyncContextManager["Settings[Model]
     Any number of tasks may use them, but they can be entered only once.
     """
 
-    def __init__(self, client: Client, nursery: Nursery, name: Key, kind: type[Model], timeout: float | None) -> None:
+    def __init__(self, driver: Driver, nursery: Nursery, name: Key, kind: type[Model], timeout: float | None) -> None:
         super().__init__(name, kind, "async with client.settings(…) as settings:")
-        self._live = RangeCache(client, self._prefix, prefix_end(self._prefix), timeout)
-        self._nursery = nursery
-        self._driver = client._driver
-        self._loop = self._driver.loop
-        self._scope = self._loop.scope()
-        self._ended = self._loop.event()
-        self._news = self._loop.event()
+        self._driver = driver
+        self._informer = Informer(driver, nursery, self._prefix, timeout, self._refresh)
 
     async def __aenter__(self) -> Self:
         self._require_new()
-        await self._live.__aenter__()
+        cache = await self._informer.cache.__aenter__()
         try:
-            self._begin(self._live.kvs)
+            self._begin(cache.kvs)
         except BaseException:
-            await self._live.__aexit__(None, None, None)
+            await cache.__aexit__(None, None, None)
             raise
-        self._nursery.start_soon(self._follow)
+        self._informer.start()
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._driver.require_own_run()
-        self._scope.cancel()
-        with self._loop.scope(shield=True):
-            await self._ended.wait()
+        await self._informer.stop()
 
     async def changed(self, known: Model | None = None) -> Model:
         """Wait until the settings have changed, and return them; several changes may come as one.
@@ -80,25 +69,8 @@ class Settings(SettingsView[Model], AbstractAsyncContextManager["Settings[Model]
         self._driver.require_own_run()
         current = self.current
         known = current if known is None else known
-        await self._loop.checkpoint()
-        while self._current == known:
-            if self._ended.is_set():
-                raise ClientClosed("the settings were closed")
-            await self._news.wait()
+        await self._informer.wait(lambda: self._current != known, "the settings were closed")
         return self._current
 
-    async def _follow(self) -> None:
-        try:
-            with self._scope, suppress(ClientClosed):
-                while True:
-                    await self._live.next()
-                    if self._show(self._live.kvs):
-                        self._tell()
-        finally:
-            await self._live.__aexit__(None, None, None)
-            self._ended.set()
-            self._tell()
-
-    def _tell(self) -> None:
-        self._news.set()
-        self._news = self._loop.event()
+    def _refresh(self) -> bool:
+        return self._update(self._informer.cache.kvs)

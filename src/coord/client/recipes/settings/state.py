@@ -154,7 +154,7 @@ class SettingsView(Generic[Model]):
             raise ValueError(f"there are no valid settings below {self._shown}: {error}") from error.__cause__
         self._how_to_enter = ""
 
-    def _show(self, kvs: Mapping[bytes, KeyValue]) -> bool:
+    def _update(self, kvs: Mapping[bytes, KeyValue]) -> bool:
         """Take the settings if they are valid, and return whether they have changed."""
         try:
             found, complaint = self._read(kvs), ""

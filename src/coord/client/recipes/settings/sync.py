@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from contextlib import AbstractContextManager
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
-from coord.client.recipes.cache.sync import Following
+from coord.client.recipes.cache.sync import BlockingInformer
 from coord.client.recipes.settings.state import Model, SettingsView
+from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key
-
-if TYPE_CHECKING:
-    from coord.client.sync.client import BlockingClient
 
 
 class BlockingSettings(SettingsView[Model], AbstractContextManager["BlockingSettings[Model]"]):
@@ -33,25 +31,25 @@ class BlockingSettings(SettingsView[Model], AbstractContextManager["BlockingSett
     Any number of threads may use them, but they can be entered only once.
     """
 
-    def __init__(self, client: BlockingClient, name: Key, kind: type[Model], timeout: float | None) -> None:
+    def __init__(self, driver: BlockingDriver, name: Key, kind: type[Model], timeout: float | None) -> None:
         super().__init__(name, kind, "with client.settings(…) as settings:")
-        self._following = Following(client, self._prefix, timeout, f"coord settings {self._shown}", self._take)
+        self._informer = BlockingInformer(driver, self._prefix, timeout, f"coord settings {self._shown}", self._refresh)
 
     def __enter__(self) -> Self:
         self._require_new()
-        live = self._following.live.__enter__()
+        cache = self._informer.cache.__enter__()
         try:
-            self._begin(live.kvs)
+            self._begin(cache.kvs)
         except BaseException:
-            live.__exit__(None, None, None)
+            cache.__exit__(None, None, None)
             raise
-        self._following.start()
+        self._informer.start()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._following.end()
+        self._informer.stop()
 
     def changed(self, known: Model | None = None, *, timeout: float | None = None) -> Model:
         """Wait until the settings have changed, and return them; several changes may come as one.
@@ -69,10 +67,10 @@ class BlockingSettings(SettingsView[Model], AbstractContextManager["BlockingSett
         """
         current = self.current
         known = current if known is None else known
-        late = f"the settings below {self._shown} have not changed"
-        self._following.start()
-        self._following.wait(lambda: self._current != known, timeout, late, "the settings were closed")
+        timeout_text = f"the settings below {self._shown} have not changed"
+        self._informer.start()
+        self._informer.wait(lambda: self._current != known, timeout, timeout_text, "the settings were closed")
         return self._current
 
-    def _take(self) -> bool:
-        return self._show(self._following.kvs)
+    def _refresh(self) -> bool:
+        return self._update(self._informer.cache.kvs)
