@@ -23,6 +23,7 @@ from typing import Any
 
 from hpack import Encoder
 
+import coord
 from cluster import HOST, Node
 from coord.codec import encode
 from coord.etcd.encoding.protobuf import write
@@ -35,8 +36,12 @@ from timed_node import LONGEST, numbers_of
 from worst_requests import PAUSE_MS_MAX, loop_s
 
 OPEN = REQUESTS_OPEN_PER_CONNECTION
-CROWD = 30
-"""The connections of a row whose name ends in `-crowd`."""
+CONNECTIONS = {"crowd": 30, "unread": 30, "incomplete": 600}
+"""By the last word of a row's name. Other rows have one. Rows that end in `-unread` read no answer."""
+STORED = 40
+"""How many values of 1.5 MB the node holds for those."""
+MEMORY_KIB_MAX = MIB
+"""What docs/sizing.md recommends for so few keys."""
 REFLECTION = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
 TXN = "/etcdserverpb.KV/Txn"
 
@@ -126,12 +131,25 @@ ROWS: dict[str, Callable[[], bytes]] = {
     "json-pipeline": lambda: post("kv/range", b'{"key":"YQ=="}') + post("none", b"") * 10_000,
     "json-behind-watch": lambda: post("watch", b"{}") + bytes(200 * MIB),
     "json-depth": lambda: post("kv/put", b'{"key":' + b"[" * 1_020 + b"]" * 1_020 + b"}"),
+    "coord-ranges-unread": lambda: own(requests(Method.RANGE, [b"k", b"l"], 4)),
+    "coord-gets-unread": lambda: own(requests(Method.RANGE, [b"small"])),
+    "grpc-gets-unread": lambda: calls("/etcdserverpb.KV/Range", [write("RangeRequest", [b"k0"])], 100),
+    "coord-incomplete": lambda: own(bytes(1_900_000))[:-1],
+    "grpc-incomplete": lambda: calls(TXN, [bytes(1_900_000)])[:-1],
+    "json-incomplete": lambda: post("kv/put", bytes(1_900_000))[:-1],
     "json-digits": lambda: post("kv/put", b'{"lease":"' + b"9" * MIB + b'"}'),
 }
 
 
-def flood(node: Node, data: bytes, connections: int) -> None:
-    """Send the data on each connection and read all answers, until the node has nothing left to do."""
+def store_values(node: Node) -> None:
+    with coord.connect_sync(node.endpoint) as client:
+        client.put("small", bytes(4_000))
+        for number in range(STORED):
+            client.put(f"k{number}", bytes(1_500_000))
+
+
+def flood(node: Node, data: bytes, connections: int, *, reads: bool) -> None:
+    """Send the data on each connection, and wait until the node has nothing left to do."""
 
     def send(link: socket.socket) -> None:
         with suppress(OSError):
@@ -143,7 +161,7 @@ def flood(node: Node, data: bytes, connections: int) -> None:
                 pass
 
     links = [socket.create_connection((HOST, node.client_port)) for _ in range(connections)]
-    for link, work in itertools.product(links, (send, drain)):
+    for link, work in itertools.product(links, (send, drain) if reads else (send,)):
         threading.Thread(target=work, args=(link,), daemon=True).start()
     before = 0.0
     while (now := loop_s(node.pid)) > before + 0.05:
@@ -166,14 +184,17 @@ def main(patterns: list[str]) -> int:
             node.start()
             try:
                 node.wait_ready(60)
+                kind = name.rpartition("-")[2]
+                if kind == "unread":
+                    store_values(node)
                 numbers, began_s = numbers_of(pauses), loop_s(node.pid)
                 numbers[LONGEST] = 0.0
-                flood(node, ROWS[name](), CROWD if name.endswith("-crowd") else 1)
+                flood(node, ROWS[name](), CONNECTIONS.get(kind, 1), reads=kind != "unread")
                 peak_kib = int(re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{node.pid}/status").read_text())[0])
                 pause_ms, work_s = numbers[LONGEST] * 1000, loop_s(node.pid) - began_s
             finally:
                 node.kill()
-            is_miss = pause_ms > PAUSE_MS_MAX or "connection.failed" in log.read_text()
+            is_miss = pause_ms > PAUSE_MS_MAX or peak_kib > MEMORY_KIB_MAX or "connection.failed" in log.read_text()
             misses += is_miss
             print(
                 f"{name:24}{pause_ms:6.0f} ms{peak_kib // KIB:6} MiB{work_s:6.1f} s  {'MISSES' * is_miss}", flush=True

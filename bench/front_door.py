@@ -62,6 +62,10 @@ class Link:
     """Drops what is sent."""
 
     buffered_bytes = 0
+    budget = None
+
+    def count_waiting(self, size_bytes: int) -> None:
+        return
 
     def send_many(self, data: list[bytes]) -> None:
         return

@@ -56,6 +56,9 @@ SEND_BUFFER_HIGH_BYTES: Final = 1 * MIB
 SERVER_MESSAGE_BYTES_MAX: Final = REPLY_BYTES_MAX + SEND_BUFFER_HIGH_BYTES
 """The largest message from a node: buffered data up to the limit above, and one reply."""
 SEND_BUFFER_HARD_BYTES: Final = 128 * MIB
+CLIENT_BUFFERS_BYTES_MAX: Final = 256 * MIB
+"""Incomplete requests and unread output of all clients together. See `transport/budget.py`."""
+CLIENT_BUFFERS_STALL_S: Final = 2.0
 HANDSHAKE_TIMEOUT_S: Final = 5.0
 HANDSHAKES_PENDING_MAX: Final = 512
 HTTP_HEAD_BYTES_MAX: Final = 8 * KIB

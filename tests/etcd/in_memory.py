@@ -28,6 +28,7 @@ class Socket:
     """The node's link. Its buffer is emptied only when the client reads."""
 
     peer = "client:1"
+    budget = None
 
     def __init__(self) -> None:
         self.closed: LinkClosed | None = None
@@ -44,6 +45,8 @@ class Socket:
     def send_many(self, messages: list[bytes]) -> None:
         self._out += b"".join(messages)
         self.most_bytes = max(self.most_bytes, len(self._out))
+
+    def count_waiting(self, size_bytes: int) -> None: ...
 
     def read(self) -> bytes:
         data, self._out = bytes(self._out), bytearray()

@@ -58,7 +58,9 @@ class Rig:
     def __init__(self) -> None:
         self.node = NotingNode()
         self.sent: list[bytes] = []
-        link: Any = SimpleNamespace(buffered_bytes=0, closed=None, send_many=self.sent.extend)
+        link: Any = SimpleNamespace(
+            buffered_bytes=0, closed=None, send_many=self.sent.extend, budget=None, count_waiting=int
+        )
         node: Any = self.node
         self.connection = JsonConnection(
             link, node, JsonServer(FRAME_BYTES_MAX, lambda _: None), JsonEncoding(node), Metrics()

@@ -23,8 +23,7 @@ from coord.runtime.poller import Poller, current_poller
 from coord.transport import socket_stream
 from coord.transport.link import LinkClosed, LinkEnd
 from coord.transport.websocket.link import WebSocketLink
-
-from .helpers import BINARY, aborting, cancelled_at, frame, link_pair, run, server_and_raw, socket_pair
+from tests.transport.helpers import BINARY, aborting, cancelled_at, frame, link_pair, run, server_and_raw, socket_pair
 
 
 @pytest.fixture(params=["poller", "no epoll"], autouse=True)

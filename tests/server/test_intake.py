@@ -34,7 +34,7 @@ from coord.transport.websocket.trio_handshake import open_link
 
 from .fake_node import get
 from .test_connection import Bench, bench, on_a_bench
-from .test_peer_gateway import members
+from .test_peer_listener import members
 
 COUNT = 500
 CROWDS = {

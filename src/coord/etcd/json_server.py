@@ -50,6 +50,7 @@ class JsonServer:
     """One connection. `plain` answers requests that are not for the gateway, and returns None for the others."""
 
     needs_size = False
+    buffered_bytes = 0
     can_send = False
     """Nothing is held back here."""
 
@@ -116,10 +117,18 @@ class JsonServer:
         """Return True if the client waits for an answer."""
         return self._is_open
 
+    @property
+    def incomplete_bytes(self) -> int:
+        """The size of the message that has begun to arrive."""
+        return len(self._body) if self._pieces is None else len(self._pieces)
+
+    def close(self) -> None:
+        """Free the buffers."""
+        self._pieces, self._body, self._is_over = None, bytearray(), True
+
     def _begin(self, event: h11.Request) -> None:
         self._stream += 1
         self._is_open, self._has_begun, self._has_message = True, False, False
-        self._pieces, self._body = None, bytearray()
         self._origin, self._is_head = "", event.method == b"HEAD"
         try:
             request = request_of(event)
@@ -150,17 +159,17 @@ class JsonServer:
                 self._pass_on(piece)
         else:
             self._body += data
-        size = len(self._body) if self._pieces is None else len(self._pieces)
-        if size > self._message_bytes_max:
+        if (size := self.incomplete_bytes) > self._message_bytes_max:
             text = f"grpc: received message larger than max ({size} vs. {self._message_bytes_max})"
             self.finish(self._stream, _RESOURCE_EXHAUSTED, text)
             self._end()
 
     def _on_end(self) -> None:
+        rest = bytes(self._body) if self._pieces is None else self._pieces.rest()
+        self._pieces, self._body = None, bytearray()
         if not self._is_open:
             self._next()
             return
-        rest = bytes(self._body) if self._pieces is None else self._pieces.rest()
         if rest or not self._has_message:
             self._pass_on(rest or b"{}")
         self._events.append(HalfClosed(self._stream))

@@ -22,10 +22,10 @@ _KEEP_ALIVE: Final = {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 3}
 class ByteLink(SocketStream):
     """Carries HTTP/2 over `sock`, which must be non-blocking. A message is the data of one read or one call of `send`.
 
-    `each_tick` is called twice a second.
+    `each_tick` is called twice a second. `incomplete_bytes` returns the size of the requests that have begun to arrive.
     """
 
-    __slots__ = ("each_tick",)
+    __slots__ = ("each_tick", "incomplete_bytes")
 
     def __init__(
         self,
@@ -35,6 +35,7 @@ class ByteLink(SocketStream):
         ping_timeouts: PingTimeouts = CLIENT_PING_TIMEOUTS,
     ) -> None:
         self.each_tick: Callable[[], None] = lambda: None
+        self.incomplete_bytes: Callable[[], int] = lambda: 0
         super().__init__(sock, protocol, SEND_BUFFER_HARD_BYTES, ping_timeouts)
         if received:
             self._feed(received)
@@ -51,6 +52,9 @@ class ByteLink(SocketStream):
 
     def _feed(self, data: bytes) -> None:
         self._inbox.append(data)
+
+    def _incomplete_bytes(self) -> int:
+        return self.incomplete_bytes()
 
     def _send_close(self, code: int, reason: str) -> None:
         """HTTP has its own way to end a connection."""

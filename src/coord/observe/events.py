@@ -347,6 +347,10 @@ _debug("client.connection.closed", "A client disconnected.", peer=TEXT, connecti
 _warn("client.connection.refused", "The node refused a connection.", limited=True, peer=TEXT, status=INT, reason=TEXT)
 _warn("client.connection.dropped", "The node closed the connection of a client that was silent or broke the protocol.",
       limited=True, peer=TEXT, reason=TEXT)
+_warn("client.connection.evicted",
+      "The buffers of all clients took too much memory, so the node closed a connection that held much of it. Its "
+      "client did not read its answers, or did not complete its requests.",
+      limited=True, peer=TEXT, held_bytes=INT, total_bytes=INT)
 _error("client.connection.failed", "A bug in coord closed a connection. Please report it.",
        limited=True, peer=TEXT, error=TEXT)
 _warn("client.message.refused", "A client sent an invalid message.", limited=True, peer=TEXT, error=TEXT)

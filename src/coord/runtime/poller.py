@@ -51,8 +51,8 @@ class Poller:
         "_must_not_linger",
         "_places",
         "_poll",
-        "thread_jobs",
         "busy_poll",
+        "thread_jobs",
     )
 
     def __init__(self) -> None:
@@ -86,7 +86,11 @@ class Poller:
             await trio.lowlevel.wait_task_rescheduled(abort)
         finally:
             if place.error is not None:
-                raise place.error
+                try:
+                    raise place.error
+                finally:
+                    # Its traceback has this frame, and the message. The cycle would keep that until a full collection.
+                    place.error = None
 
     def stop_reader(self, fd: int) -> None:
         """End `run_reader` for this socket, if it is running.

@@ -35,6 +35,7 @@ from coord.protocol.server_protocol import FrameHeads, hello
 from coord.server.connection import Connection
 from coord.server.listen_sockets import ListenSockets
 from coord.server.pages import Pages
+from coord.transport.budget import BufferBudget
 from coord.transport.http import Allowed, Router
 from coord.transport.http2.server import Http2Server
 from coord.transport.link import CLOSE_INTERNAL, CLOSE_RESTART, CLOSE_TRY_LATER, Link, LinkEnd
@@ -77,6 +78,7 @@ class ClientListener:
     """The hosts whose certificates are taken; if empty, all."""
     connected: ConnectedClients = field(factory=lambda: ConnectedClients(trio.current_time))
     """Learns who is connected."""
+    budget: BufferBudget = field(init=False)
     _heads: FrameHeads = field(init=False)
     _protobuf: ProtobufEncoding = field(init=False)
     _listeners: ListenSockets = field(factory=ListenSockets)
@@ -88,6 +90,7 @@ class ClientListener:
     _link_gone: trio.lowlevel.ParkingLot = field(factory=trio.lowlevel.ParkingLot)
 
     def __attrs_post_init__(self) -> None:
+        self.budget = BufferBudget(self._on_evicted)
         self._heads = FrameHeads(self.node.member_id)
         self._protobuf = ProtobufEncoding(self.node)
 
@@ -120,6 +123,7 @@ class ClientListener:
     async def serve_link(self, link: Link) -> None:
         """Serve one client until its link ends, then close the link."""
         self._links += 1
+        link.budget = self.budget
         try:
             async with link:
                 await self._isolate(link)
@@ -296,6 +300,9 @@ class ClientListener:
     def _on_refused(self, peer: str, status: int, reason: str) -> None:
         self.metrics.client_refused_total += 1
         self.log("client.connection.refused", peer=peer, status=status, reason=reason)
+
+    def _on_evicted(self, peer: str, held_bytes: int, total_bytes: int) -> None:
+        self.log("client.connection.evicted", peer=peer, held_bytes=held_bytes, total_bytes=total_bytes)
 
     def _on_answered(self, peer: str, path: str, status: int) -> None:
         self.log("http.request.served", peer=peer, path=path, status=status)

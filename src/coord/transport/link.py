@@ -16,6 +16,7 @@ from attrs import frozen
 
 from coord.errors import CoordError
 from coord.limits import PING_IDLE_S, PING_TIMEOUT_S, SEND_BUFFER_HARD_BYTES
+from coord.transport.budget import BufferBudget
 
 CLOSE_NORMAL: Final = 1000
 CLOSE_GOING_AWAY: Final = 1001
@@ -108,6 +109,8 @@ class Link(ABC):
     """The subprotocol of the connection."""
     closed: LinkClosed | None
     """How the link ended, or None while it is open."""
+    budget: BufferBudget | None = None
+    """What counts the link's buffers. Only a node's links to its clients have one."""
 
     @property
     def names(self) -> frozenset[str] | None:
@@ -133,6 +136,9 @@ class Link(ABC):
     @abstractmethod
     def buffered_bytes(self) -> int:
         """How many sent bytes the other side has not taken yet."""
+
+    def count_waiting(self, size_bytes: int) -> None:  # noqa: B027  # only links over sockets are counted
+        """Report to the budget that the protocol above the link holds back `size_bytes` of output."""
 
     @abstractmethod
     def send(self, message: bytes) -> None:

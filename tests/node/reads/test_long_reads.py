@@ -18,7 +18,7 @@ from coord.node.reads.views import SlicedSink, View, Views
 from coord.protocol.ranges import RangeRequest
 from tests.mvcc.rig import Rig as Machine
 
-from .test_rounds import Rig
+from .test_read_index import Rig
 
 
 class Client:

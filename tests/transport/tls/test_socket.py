@@ -15,8 +15,7 @@ import trustme
 
 from coord.transport.tls.context import ReloadingContext, ServerTls, Tls
 from coord.transport.tls.socket import TlsSocket, secure
-
-from .helpers import run
+from tests.transport.helpers import run
 
 
 @pytest.fixture
@@ -92,7 +91,16 @@ def test_every_byte_arrives_once_though_the_system_takes_only_parts(
     between(contexts, story)
 
 
-def test_a_goodbye_is_the_end_of_the_stream(contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
+def test_what_the_system_does_not_take_stays_with_the_caller(contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
+    """Otherwise a client that reads nothing would look as if it had read everything."""
+
+    async def story(server: TlsSocket, client: TlsSocket) -> None:
+        assert server.send(bytes(5_000_000)) < 200_000
+
+    between(contexts, story)
+
+
+def test_close_notify_is_the_end_of_the_stream(contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
     async def story(server: TlsSocket, client: TlsSocket) -> None:
         await send_all(client, b"last")
         client.shutdown(socket.SHUT_WR)

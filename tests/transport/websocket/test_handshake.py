@@ -17,8 +17,7 @@ from coord.transport.http import HttpRequest, HttpResponse, Router
 from coord.transport.link import Link, LinkClosed, LinkEnd, LinkFailed
 from coord.transport.listener import accept_all, listen
 from coord.transport.websocket.trio_handshake import open_link
-
-from .helpers import cancelled_at, run
+from tests.transport.helpers import cancelled_at, run
 
 SUBPROTOCOL = "coord.v1"
 

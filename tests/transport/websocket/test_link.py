@@ -19,8 +19,7 @@ from coord.limits import (
 from coord.transport.link import LinkClosed, LinkEnd
 from coord.transport.memory import MemoryWire
 from coord.transport.websocket.link import WebSocketLink
-
-from .helpers import (
+from tests.transport.helpers import (
     BINARY,
     CLOSE,
     CONT,

@@ -8,8 +8,18 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from coord.limits import MESSAGE_COMPLETE_TIMEOUT_S, PING_IDLE_S, PING_TIMEOUT_S, WRITE_STALL_TIMEOUT_S
 from coord.transport.link import LinkClosed, LinkEnd
-
-from .helpers import BINARY, CLOSE, PING, PONG, close_payload, frame, pass_time, receive_all, run, server_and_raw
+from tests.transport.helpers import (
+    BINARY,
+    CLOSE,
+    PING,
+    PONG,
+    close_payload,
+    frame,
+    pass_time,
+    receive_all,
+    run,
+    server_and_raw,
+)
 
 
 def test_idle_link_is_pinged_and_a_dead_one_given_up() -> None:

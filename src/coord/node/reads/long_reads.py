@@ -38,6 +38,7 @@ class Slices:
     machine: StateMachine
     succeed: Callable[[Read, bytes], None]
     fail: Callable[[Read, ApiError], None]
+    are_buffers_tight: Callable[[], bool]
     postponed: deque[Read] = field(factory=deque)
     _running: deque[tuple[Read, Steps]] = field(factory=deque)
     _long: dict[Sink, Read] = field(factory=dict)
@@ -63,7 +64,7 @@ class Slices:
         """Return a read that can begin again, or None."""
         for _ in range(min(len(self.postponed), _LOOKED_AT_MAX)):
             read = self.postponed.popleft()
-            if self._has_place(read.sink) and not read.sink.is_slow():
+            if self._has_place(read) and not read.sink.is_slow():
                 return read
             self.postponed.append(read)
         return None
@@ -112,12 +113,15 @@ class Slices:
         while self._running:
             self._postpone(*self._running.popleft())
 
-    def _has_place(self, sink: Sink) -> bool:
-        return len(self._long) < RANGES_COLLECTED_MAX and sink not in self._long
+    def _has_place(self, read: Read) -> bool:
+        # A read with a revision has begun, and was too long for one turn. etcd's clients get theirs in slices.
+        if read.revision and not isinstance(read.sink, SlicedSink) and self.are_buffers_tight():
+            return False
+        return len(self._long) < RANGES_COLLECTED_MAX and read.sink not in self._long
 
     def _interrupt(self, read: Read, steps: Steps) -> None:
         _begin(read)
-        if self._has_place(read.sink):
+        if self._has_place(read):
             self._long[read.sink] = read
             self._running.append((read, steps))
         else:

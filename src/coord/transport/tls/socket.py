@@ -14,6 +14,8 @@ from coord.transport.link import CertificateRefused
 _READ_BYTES: Final = 64 * 1024
 _RECORD_BYTES: Final = 16 * 1024
 """No record holds more."""
+_SEALED_BYTES_MAX: Final = 64 * 1024
+"""So much is encrypted at a time. The rest stays in the link's buffer, where back pressure and the budget see it."""
 _receive: Final = socket.socket.recv
 _send: Final = socket.socket.send
 _HOSTS: Final = ("DNS", "IP Address")
@@ -208,18 +210,18 @@ class TlsSocket(socket.socket):
         if self._is_owing:
             self._is_owing = False
             return 1
-        if not data:
-            return 0
-        self._tls.write(data)
-        sealed = self._outgoing.read()
-        try:
-            sent = _send(self, sealed)
-        except BlockingIOError:
-            sent = 0
-        if sent == len(sealed):
-            return len(data)
-        self._sealed, self._is_owing = sealed[sent:], True
-        return len(data) - 1
+        taken, size = 0, len(data)
+        while taken < size:
+            taken += self._tls.write(data if size <= _SEALED_BYTES_MAX else data[taken : taken + _SEALED_BYTES_MAX])
+            sealed = self._outgoing.read()
+            try:
+                sent = _send(self, sealed)
+            except BlockingIOError:
+                sent = 0
+            if sent < len(sealed):
+                self._sealed, self._is_owing = sealed[sent:], True
+                return taken - 1
+        return taken
 
     def _push(self) -> None:
         sealed = self._sealed + self._outgoing.read()

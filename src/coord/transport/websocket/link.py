@@ -193,6 +193,9 @@ class WebSocketLink(SocketStream):
         elif self._partial_since is None:
             self._partial_since = self._timer.tick
 
+    def _incomplete_bytes(self) -> int:
+        return len(self._rest) if self._fragments is None else len(self._rest) + sum(map(len, self._fragments))
+
     def _feed_machine(self, data: bytes) -> None:
         machine = self._machine
         machine.receive_data(data)
@@ -244,7 +247,7 @@ class WebSocketLink(SocketStream):
 
     def _finish(self, code: int, reason: str, end: LinkEnd) -> None:
         super()._finish(code, reason, end)
-        self._fragments = None
+        self._rest, self._fragments = bytearray(), None
 
     def _send_close(self, code: int, reason: str) -> None:
         self._machine.send_close(code, close_reason(reason))
