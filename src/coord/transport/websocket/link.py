@@ -32,7 +32,7 @@ from coord.transport.link import (
     CLOSE_UNSUPPORTED,
     TOGETHER_BYTES,
     LinkEnd,
-    Patience,
+    PingTimeouts,
 )
 from coord.transport.socket_stream import SocketStream
 from coord.transport.timer import TICK_S, ticks
@@ -88,9 +88,9 @@ class WebSocketLink(SocketStream):
         received: bytes = b"",
         max_message_bytes: int = FRAME_BYTES_MAX,
         hard_bytes: int = SEND_BUFFER_HARD_BYTES,
-        patience: Patience = CLIENT_PING_TIMEOUTS,
+        ping_timeouts: PingTimeouts = CLIENT_PING_TIMEOUTS,
     ) -> None:
-        super().__init__(sock, subprotocol, hard_bytes, patience)
+        super().__init__(sock, subprotocol, hard_bytes, ping_timeouts)
         self._made_machine: Machine | None = None
         self._max_message_bytes = max_message_bytes
         self._mask_bit = 0 if is_client else MASKED
