@@ -31,8 +31,8 @@ def small_buffers(monkeypatch: pytest.MonkeyPatch) -> None:
         "transport.http2.output.FULL_BYTES": 8 * HIGH_BYTES,
         "etcd.json_server.SEND_BUFFER_HIGH_BYTES": HIGH_BYTES,
         "etcd.connection.UNWRITTEN_BYTES_MAX": HIGH_BYTES // 16,
-        "etcd.watching._SENT_AT_ONCE_BYTES": HIGH_BYTES // 4,
-        "etcd.watching.EVENTS_JOINED_BYTES": HIGH_BYTES // 4,
+        "etcd.services.watch._SENT_AT_ONCE_BYTES": HIGH_BYTES // 4,
+        "etcd.services.watch.EVENTS_JOINED_BYTES": HIGH_BYTES // 4,
     }.items():
         monkeypatch.setattr(f"coord.{name}", value)
 
