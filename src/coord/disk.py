@@ -19,7 +19,7 @@ import os
 import shutil
 import stat
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -132,6 +132,19 @@ def write_zeros(file: File, start: int, stop: int) -> None:
     file.sync()
 
 
+def sequential_reader(file: File) -> Callable[[int], bytes]:
+    """Return a function that reads the next bytes of a file, from its start on."""
+    offset = 0
+
+    def read(length: int) -> bytes:
+        nonlocal offset
+        data = file.read(offset, length)
+        offset += len(data)
+        return data
+
+    return read
+
+
 def remove_if_there(disk: Disk, path: Path) -> None:
     """Remove a file if it exists, for example one from an earlier attempt."""
     if disk.exists(path):
@@ -155,7 +168,6 @@ class RealFile:
         self._descriptor = descriptor
 
     def read(self, offset: int, length: int) -> bytes:
-        """See `File`."""
         parts: list[bytes] = []
         try:
             while length > 0 and (part := os.pread(self._descriptor, length, offset)):
@@ -167,7 +179,6 @@ class RealFile:
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def write(self, offset: int, buffers: Sequence[bytes]) -> None:
-        """See `File`."""
         try:
             while True:
                 written = os.pwritev(self._descriptor, buffers[:_BUFFERS_MAX], offset)
@@ -193,28 +204,24 @@ class RealFile:
             self.sync()
 
     def sync(self) -> None:
-        """See `File`."""
         try:
             _sync(self._descriptor)
         except OSError as error:
             raise DiskError(f"sync {self.path}: {error.strerror or error}") from error
 
     def size(self) -> int:
-        """See `File`."""
         try:
             return os.fstat(self._descriptor).st_size
         except OSError as error:
             raise disk_error("stat", self.path, error) from error
 
     def truncate(self, size: int) -> None:
-        """See `File`."""
         try:
             os.ftruncate(self._descriptor, size)
         except OSError as error:
             raise disk_error("truncate", self.path, error) from error
 
     def close(self) -> None:
-        """See `File`."""
         descriptor, self._descriptor = self._descriptor, -1
         if descriptor >= 0:
             os.close(descriptor)
@@ -224,11 +231,9 @@ class RealDisk:
     """The `Disk` of the operating system."""
 
     def create(self, path: Path) -> RealFile:
-        """See `Disk`."""
         return self._open("create", path, _OPEN_FLAGS | os.O_CREAT | os.O_EXCL)
 
     def open(self, path: Path) -> RealFile:
-        """See `Disk`."""
         return self._open("open", path, _OPEN_FLAGS)
 
     def _open(self, operation: str, path: Path, flags: int) -> RealFile:
@@ -242,7 +247,7 @@ class RealDisk:
         return RealFile(path, descriptor)
 
     def exists(self, path: Path) -> bool:
-        """See `Disk`. A broken link counts."""
+        """A broken link counts."""
         try:
             path.lstat()
         except FileNotFoundError:
@@ -252,28 +257,25 @@ class RealDisk:
         return True
 
     def rename(self, source: Path, target: Path) -> None:
-        """See `Disk`."""
         try:
             source.rename(target)
         except OSError as error:
             raise disk_error(f"rename to {target.name}", source, error) from error
 
     def remove(self, path: Path) -> None:
-        """See `Disk`."""
         try:
             path.unlink()
         except OSError as error:
             raise disk_error("remove", path, error) from error
 
     def make_directory(self, path: Path) -> None:
-        """See `Disk`. Only the owner can enter the directory."""
+        """Only the owner can enter the directory."""
         try:
             path.mkdir(DIRECTORY_MODE, exist_ok=True)
         except OSError as error:
             raise disk_error("make directory", path, error) from error
 
     def sync_directory(self, path: Path) -> None:
-        """See `Disk`."""
         try:
             descriptor = _open_directory(path)
             try:
@@ -284,14 +286,12 @@ class RealDisk:
             raise DiskError(f"sync directory {path}: {error.strerror or error}") from error
 
     def list(self, path: Path) -> list[str]:
-        """See `Disk`."""
         try:
             return sorted(child.name for child in path.iterdir())
         except OSError as error:
             raise disk_error("list", path, error) from error
 
     def free_bytes(self, path: Path) -> int:
-        """See `Disk`."""
         try:
             return shutil.disk_usage(path).free
         except OSError as error:

@@ -44,7 +44,7 @@ class Member(Rig):
             wake=lambda: None,
             flush=self.flushing.append,
             work_done=lambda: 0,
-            is_level=lambda: True,
+            is_caught_up=lambda: True,
         )
         if not self.machine.applied_index:
             self.bootstrap(10_000)

@@ -11,7 +11,7 @@ from attrs import define, field
 from coord.codec import decode, encode
 from coord.errors import ApiError, OutcomeUnknown
 from coord.node.node import Node
-from coord.node.storage.worker import Done, Job
+from coord.node.ports import Done, Job
 from coord.node.writes.consensus import Consensus
 from coord.node.writes.waiters import Load
 from coord.protocol.bodies import encode_body

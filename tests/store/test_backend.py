@@ -8,9 +8,10 @@ import pytest
 
 from coord.errors import DamageError
 from coord.mvcc.backend import Table
-from coord.store.port import StorePort, state_hash
+from coord.store.port import StorePort
 from coord.store.store import Store
 from simulators.stores.model import Medium
+from tests.store.hashes import state_hash
 
 
 def flush(store: Store, durable: int = 1_000) -> None:

@@ -1,4 +1,4 @@
-"""The options of `coord serve`: their table, where they are read from, and what a node gets of them."""
+"""The options of `coord serve`: their table, their sources, and the checked `ServeConfig`."""
 
 from __future__ import annotations
 

@@ -41,13 +41,13 @@ class Url:
 
     @property
     def is_unspecified(self) -> bool:
-        """True for `0.0.0.0` and `::`, which can be listened on but not called."""
+        """True for `0.0.0.0` and `::`, which can be listened on but not dialed."""
         address = _address(self.host)
         return address is not None and address.is_unspecified
 
     @property
     def is_bindable(self) -> bool:
-        """True if it can be listened on without asking a name server."""
+        """True if it can be listened on without a DNS lookup."""
         return self.host == "localhost" or _address(self.host) is not None
 
 
@@ -59,7 +59,8 @@ def _address(host: str) -> IPv4Address | IPv6Address | None:
 
 
 def parse_url(text: str) -> Url:
-    """Return the URL that `http://host:port`, `https://host:port` or `host:port` names; `ws` and `wss` serve too.
+    """Return the URL that `http://host:port`, `https://host:port` or `host:port` names; `ws` and `wss` are accepted
+    too.
 
     Raises ValueError saying what is allowed.
     """

@@ -1,4 +1,4 @@
-"""Reading options: from a TOML file, the environment and flags, in rising order."""
+"""Loads options from a TOML file, the environment and flags. Each of these overrides the one before."""
 
 from __future__ import annotations
 
@@ -15,20 +15,19 @@ from attrs import frozen
 from coord.config.options import ENVIRONMENT_PREFIX, OPTIONS
 from coord.config.quantities import duration_ms
 from coord.config.serve import ServeConfig, check
-from coord.config.text import decode_text, foreign_character
+from coord.config.text import decode_text, typography_hint
 from coord.errors import ConfigError
 from coord.limits import KIB
 
 _BY_NAME: Final = {option.name: option for option in OPTIONS}
 _HOUR_MS: Final = 3_600_000
 _FILE_BYTES_MAX: Final = 256 * KIB
-_MARKS_MAX: Final = 200
+_NESTING_MARKS_MAX: Final = 200
 _PROBLEMS_MAX: Final = 50
-_NO_STRUCTURE: Final = re.compile(
+_STRINGS_AND_COMMENTS: Final = re.compile(
     r"""(?s)"{3}(?:\\.|.)*?"{3,5}|'{3}.*?'{3,5}|"(?:[^"\\\n]|\\.)*+"?|'[^'\n]*+'?|#[^\n]*+"""
 )
-"""Strings and comments of TOML."""
-_OF_CLIENTS: Final = frozenset(
+_CLIENT_VARIABLES: Final = frozenset(
     ENVIRONMENT_PREFIX + name
     for name in (
         "ENDPOINTS",
@@ -45,8 +44,8 @@ _OF_CLIENTS: Final = frozenset(
         "INSECURE_SKIP_TLS_VERIFY",
     )
 )
-"""Variables that client commands read; they mean nothing to a node and are no typing errors."""
-_OF_WATCH_COMMANDS: Final = ENVIRONMENT_PREFIX + "WATCH_"
+"""Variables that client commands read; they mean nothing to a node and are not typos."""
+_WATCH_COMMAND_PREFIX: Final = ENVIRONMENT_PREFIX + "WATCH_"
 """What `coord watch -- COMMAND` sets for its command, which may well be a node."""
 
 
@@ -105,9 +104,9 @@ def load(flags: Mapping[str, object], environ: Mapping[str, str], read_file: Cal
 def _gather(
     flags: Mapping[str, object], environ: Mapping[str, str], read_file: Callable[[str], str]
 ) -> tuple[dict[str, _Setting], list[str]]:
-    """Return what is set, the highest source of each option winning, and what could not be read."""
+    """Return the setting of each option from its highest source, and the problems in reading them."""
     settings: dict[str, _Setting] = {}
-    problems = [f"--{name} is no option{_similar(name)}" for name in flags if name not in _BY_NAME]
+    problems = [f"--{name} is no option{_suggestion(name)}" for name in flags if name not in _BY_NAME]
     for option in OPTIONS:
         given = flags.get(option.name)
         if given is not None:
@@ -119,17 +118,17 @@ def _gather(
         text = ""
         try:
             text = read_file(file.text)
-            document = _document(text)
+            document = _parse_toml(text)
         except (OSError, ValueError) as error:
             return settings, [
                 *problems,
-                f"--config-file is {file}; it cannot be read: {error}{foreign_character(text)}",
+                f"--config-file is {file}; it cannot be read: {error}{typography_hint(text)}",
             ]
         for name, value in document.items():
             if len(problems) == _PROBLEMS_MAX:
                 break
             if name not in _BY_NAME or name == "config-file":
-                problems.append(f"{file.text}: {name} is no option{_similar(name)}")
+                problems.append(f"{file.text}: {name} is no option{_suggestion(name)}")
             elif not all(map(_is_plain, value if isinstance(value, list) else [value])):
                 problems.append(f"{file.text}: {name} takes a text, a number, true or false, or a list of those")
             else:
@@ -137,10 +136,10 @@ def _gather(
     return settings, problems
 
 
-def _document(text: str) -> dict[str, Any]:
+def _parse_toml(text: str) -> dict[str, Any]:
     """Read TOML. Raises `ValueError`."""
     # Python's parser recurses into lists and tables, and takes quadratic memory for the parts of a dotted name.
-    if sum(map(_NO_STRUCTURE.sub("", text).count, "[{.")) <= _MARKS_MAX:
+    if sum(map(_STRINGS_AND_COMMENTS.sub("", text).count, "[{.")) <= _NESTING_MARKS_MAX:
         with suppress(RecursionError):
             return tomllib.loads(text)
     raise ValueError('it has too many lists, tables or dotted names; each setting is a line such as name = "n1"')
@@ -163,7 +162,7 @@ def _as_text(value: object, name: str) -> str:
     return str(value).strip(_trimmed(name))
 
 
-def _similar(name: str) -> str:
+def _suggestion(name: str) -> str:
     if name.replace("_", "-") == "force-new-cluster":
         return "; 'coord recover' does that, once"
     close = difflib.get_close_matches(name.replace("_", "-"), _BY_NAME, 1)
@@ -171,13 +170,13 @@ def _similar(name: str) -> str:
 
 
 def _unrecognized(environ: Mapping[str, str]) -> tuple[str, ...]:
-    known = {option.variable for option in OPTIONS} | _OF_CLIENTS
+    known = {option.variable for option in OPTIONS} | _CLIENT_VARIABLES
     ours = (name for name in environ if name.startswith(ENVIRONMENT_PREFIX))
-    return tuple(sorted(name for name in ours if name not in known and not name.startswith(_OF_WATCH_COMMANDS)))
+    return tuple(sorted(name for name in ours if name not in known and not name.startswith(_WATCH_COMMAND_PREFIX)))
 
 
 def _retention(mode: _Setting | None, text: str) -> int:
-    """Read etcd's grammar: a plain number is hours or revisions, by mode."""
+    """Parse etcd's syntax: a plain number is hours or revisions, by mode."""
     if mode is not None and mode.text.lower() == "revision":
         if not (text.isascii() and text.isdigit()):
             raise ValueError("a number of revisions, since --auto-compaction-mode is revision")

@@ -1,7 +1,7 @@
 """The table of options of `coord serve`, with etcd's names: the command line makes its flags from it.
 
-`COORD_DATA_DIR` stands for `--data-dir`, and a TOML file has the same names as keys. Every value is text of
-one grammar wherever it comes from.
+`COORD_DATA_DIR` stands for `--data-dir`, and a TOML file has the same names as keys. A value has the same syntax in all
+three.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ def _choice(*choices: str) -> Callable[[str], str]:
     return parse
 
 
-def _whole(low: int, high: int) -> Callable[[str], int]:
+def _integer(low: int, high: int) -> Callable[[str], int]:
     def parse(text: str) -> int:
         if not (text.isascii() and text.isdigit()) or not low <= int(text) <= high:
             raise ValueError(f"a whole number from {low} to {high}")
@@ -110,7 +110,7 @@ def _milliseconds(low: int, high: int) -> Callable[[str], int]:
     return parse
 
 
-def _token_life(text: str) -> int:
+def _token_ttl(text: str) -> int:
     value = duration_ms(text, plain_ms=1_000)
     if not 1_000 <= value <= 30 * 86_400_000:
         raise ValueError("from 1s to 720h")
@@ -135,7 +135,7 @@ def _quota(text: str) -> int:
 
 
 def _retention_text(text: str) -> str:
-    return text  # its grammar depends on the mode: `load` reads it
+    return text  # its syntax depends on the mode: `load` reads it
 
 
 _MEMBER: Final = (
@@ -175,7 +175,7 @@ _CLUSTER: Final = (
     ),
     Option(
         "initial-cluster-token", "Cluster", "TEXT", "coord-cluster",
-        "Tells apart clusters that were started with the same names and URLs.", _name,
+        "Distinguishes clusters that were started with the same names and URLs.", _name,
     ),
     Option(
         "initial-cluster-state", "Cluster", "STATE", "new",
@@ -195,11 +195,11 @@ _CLUSTER: Final = (
     Option(
         "snapshot-count", "Consensus", "ENTRIES", "10000",
         "Number of applied entries after which the store is synced to disk. A restart replays about as many. Values "
-        f"above {STORE_SYNC_ENTRIES_MAX} have the effect of {STORE_SYNC_ENTRIES_MAX}.", _whole(1, 10**9),
+        f"above {STORE_SYNC_ENTRIES_MAX} have the effect of {STORE_SYNC_ENTRIES_MAX}.", _integer(1, 10**9),
     ),
     Option(
         "corrupt-check-time", "Consensus", "DURATION", "1h",
-        "Time between two comparisons of the members' data. A difference raises the CORRUPT alarm. With 0 they compare "
+        "Time between two hash checks of the members' data. A difference raises the CORRUPT alarm. With 0 they run "
         "only after a member has started.", _milliseconds(0, 30 * 86_400_000), "_ms",
     ),
 )  # fmt: skip
@@ -207,7 +207,7 @@ _CLUSTER: Final = (
 _BACKUPS: Final = (
     Option(
         "backup-dir", "Backups", "DIR", "none",
-        "Directory for backups that this member makes by itself, best on another disk. It must exist. Members take "
+        "Directory for this member's scheduled backups, best on another disk. It must exist. Members take "
         "turns, so they may have the same directory.", _path,
     ),
     Option(
@@ -216,7 +216,7 @@ _BACKUPS: Final = (
     ),
     Option(
         "backup-keep", "Backups", "COUNT", str(BACKUPS_KEPT_DEFAULT),
-        "How many backups of this member to keep. Other files are never removed.", _whole(1, 10_000),
+        "How many backups of this member to keep. Other files are never removed.", _integer(1, 10_000),
     ),
     Option(
         "archive-dir", "Backups", "DIR", "none",
@@ -229,7 +229,7 @@ _UPGRADES: Final = (
     Option(
         "finish-upgrade-after", "Upgrades", "DURATION", "24h",
         "How long all members run a new release before the upgrade finishes by itself. From then on the old release "
-        "cannot be put back without 'coord upgrade lower'. With 0 it waits for 'coord upgrade finish'.",
+        "cannot be reinstalled without 'coord upgrade lower'. With 0 it waits for 'coord upgrade finish'.",
         _milliseconds(0, 30 * 86_400_000), "_ms",
     ),
 )  # fmt: skip
@@ -241,7 +241,7 @@ _LIMITS: Final = (
     ),
     Option(
         "max-txn-ops", "Limits", "COUNT", str(MAX_TXN_OPS_DEFAULT),
-        "Most compares, and most operations in each branch, of one transaction.", _whole(1, 10_000),
+        "Most compares, and most operations in each branch, of one transaction.", _integer(1, 10_000),
     ),
     Option(
         "quota-backend-bytes", "Limits", "SIZE", "2GiB",
@@ -265,48 +265,48 @@ _LIMITS: Final = (
     ),
 )  # fmt: skip
 
-_FILES_AGAIN: Final = "If the file changes, the node reads it again."
+_RELOADED: Final = "If the file changes, the node reads it again."
 _SECURITY: Final = (
     Option(
         "cert-file", "Security", "FILE", "none",
         "Certificate for clients, in PEM format, with its chain. Where --listen-client-urls says https://, clients "
-        f"need TLS; where it says http://, they may use it. {_FILES_AGAIN}", _path,
+        f"need TLS; where it says http://, they may use it. {_RELOADED}", _path,
     ),
     Option("key-file", "Security", "FILE", "none", "Key of that certificate, without a password.", _path),
     Option(
         "trusted-ca-file", "Security", "FILE", "none",
-        "Authorities that may sign certificates of clients. At https:// URLs, each client then needs one. "
-        f"{_FILES_AGAIN}", _path,
+        "CAs that may sign client certificates. At https:// URLs, each client then needs one. "
+        f"{_RELOADED}", _path,
     ),
     Option(
         "client-cert-auth", "Security", "", "false",
-        "Take the common name in a client's certificate for its user. This needs --trusted-ca-file.", _bool,
+        "Use the common name in a client's certificate as its user name. This needs --trusted-ca-file.", _bool,
     ),
     Option(
         "client-cert-allowed-hostname", "Security", "HOSTS", "none",
-        "Take only certificates of clients that are for one of these hosts.", parse_hosts,
+        "Accept only client certificates that are for one of these hosts.", parse_hosts,
     ),
     Option(
         "client-crl-file", "Security", "FILE", "none",
-        f"List of revoked certificates of clients. An outdated list refuses all of them. {_FILES_AGAIN}", _path,
+        f"Revocation list (CRL) for client certificates. An expired list refuses all of them. {_RELOADED}", _path,
     ),
     Option(
         "peer-cert-file", "Security", "FILE", "none",
         "Certificate of this member, for links with others. It needs the hosts of this member's peer URLs, and both "
-        f"uses, server and client. {_FILES_AGAIN}", _path,
+        f"key usages, server and client. {_RELOADED}", _path,
     ),
     Option("peer-key-file", "Security", "FILE", "none", "Key of that certificate, without a password.", _path),
     Option(
         "peer-client-cert-file", "Security", "FILE", "none",
-        "Certificate with which this member calls others, if --peer-cert-file is for servers only. It needs the same "
-        f"hosts. {_FILES_AGAIN}", _path,
+        "Certificate with which this member dials others, if --peer-cert-file is for servers only. It needs the same "
+        f"hosts. {_RELOADED}", _path,
     ),
     Option(
         "peer-client-key-file", "Security", "FILE", "none", "Key of that certificate, without a password.", _path,
     ),
     Option(
         "peer-trusted-ca-file", "Security", "FILE", "none",
-        f"Authority that signs the certificates of members. {_FILES_AGAIN}", _path,
+        f"CA that signs the certificates of members. {_RELOADED}", _path,
     ),
     Option(
         "peer-client-cert-auth", "Security", "", "true",
@@ -314,36 +314,36 @@ _SECURITY: Final = (
     ),
     Option(
         "peer-cert-allowed-cn", "Security", "NAMES", "none",
-        "Take only certificates of members that have one of these common names. Set this if their authority also signs "
+        "Accept only peer certificates that have one of these common names. Set this if their CA also signs "
         "certificates for other hosts.", _names,
     ),
     Option(
         "peer-cert-allowed-hostname", "Security", "HOSTS", "none",
-        "Take only certificates of members that are for one of these hosts.", parse_hosts,
+        "Accept only peer certificates that are for one of these hosts.", parse_hosts,
     ),
-    Option("peer-crl-file", "Security", "FILE", "none", "List of revoked certificates of members.", _path),
+    Option("peer-crl-file", "Security", "FILE", "none", "Revocation list (CRL) for peer certificates.", _path),
     Option(
         "auto-tls", "Security", "", "false",
-        "Without --cert-file, the node makes its own certificate for clients. They can trust the authority "
+        "Without --cert-file, the node makes its own certificate for clients. They can trust the CA "
         "certificates/ca.crt in its data directory. This needs coord's extra 'tls'.", _bool,
     ),
     Option(
         "peer-auto-tls", "Security", "", "false",
         "Without --peer-cert-file, the same between members. They do not check each other's certificates, so whoever "
-        "reaches the port can pass for a member.", _bool,
+        "reaches the port can impersonate a member.", _bool,
     ),
     Option(
         "self-signed-cert-validity", "Security", "YEARS", "1",
-        "How long such a certificate is valid. The node makes a new one 30 days before.", _whole(1, 100), "_years",
+        "How long such a certificate is valid. The node renews it 30 days before its expiry.", _integer(1, 100), "_years",
     ),
     Option(
-        "tls-min-version", "Security", "VERSION", "TLS1.2", "Oldest version of TLS that is spoken.",
+        "tls-min-version", "Security", "VERSION", "TLS1.2", "Oldest TLS version that is accepted.",
         _choice("tls1.2", "tls1.3"),
     ),
     Option(
         "peer-tls", "Security", "MODE", "require",
-        "How members speak, to move a running cluster to TLS or back. accept: take both, call without TLS. prefer: "
-        "take both, call with TLS first. require: only TLS.", _choice("accept", "prefer", "require"),
+        "For moving a running cluster to TLS or back. accept: accept both kinds of link, dial without TLS. prefer: "
+        "accept both, dial with TLS first. require: only TLS.", _choice("accept", "prefer", "require"),
     ),
 )  # fmt: skip
 
@@ -355,7 +355,7 @@ _OTHERS: Final = (
     ),
     Option(
         "auth-token-ttl", "Security", "DURATION", "1h",
-        "How long the token of a login counts for new connections. A plain number is seconds.", _token_life, "_ms",
+        "How long an auth token is valid for new connections. A plain number is seconds.", _token_ttl, "_ms",
     ),
     Option(
         "audit", "Security", "", "false",
@@ -364,7 +364,7 @@ _OTHERS: Final = (
     ),
     Option(
         "audit-strict", "Security", "", "false",
-        "Refuse writes at this node while its log takes no lines. Without it, lost lines are only counted.", _bool,
+        "Refuse writes at this node while its log cannot be written. Without it, lost lines are only counted.", _bool,
     ),
     Option(
         "host-whitelist", "Security", "HOSTS", "none",

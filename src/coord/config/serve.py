@@ -1,4 +1,4 @@
-"""`ServeConfig`: what a node is told, and which values go together."""
+"""`ServeConfig`: the settings of a node, and the checks of their combinations."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ HEARTBEATS_PER_ELECTION_TIMEOUT = 5
 
 @frozen
 class ServeConfig:
-    """What a node is told. Made by `load`, which checks it; durations and sizes carry their unit in the name.
+    """The settings of a node. `load` makes and checks them. Durations and sizes carry their unit in the name.
 
     A single node on 127.0.0.1 by default. Unless given, the advertised URLs are those listened on, and the
     initial cluster is this node alone. `auto_compaction_retention` is milliseconds if the mode is `periodic`
@@ -90,23 +90,23 @@ class ServeConfig:
     sources: Mapping[str, str] = field(factory=dict, eq=False)
     """Option -> `flag`, `environment` or `file`, for those that were set."""
     unrecognized: tuple[str, ...] = field(default=(), eq=False)
-    """Variables `COORD_…` that are no option: to be warned about, since a typing error would be silent."""
+    """Variables `COORD_…` that are no option. The node warns of them, since a typo would be silent."""
 
     @advertise_client_urls.default
-    def _advertise_what_clients_reach(self) -> tuple[Url, ...]:
+    def _default_client_urls(self) -> tuple[Url, ...]:
         return self.listen_client_urls
 
     @initial_advertise_peer_urls.default
-    def _advertise_what_peers_reach(self) -> tuple[Url, ...]:
+    def _default_peer_urls(self) -> tuple[Url, ...]:
         return tuple(url.plain for url in self.listen_peer_urls)
 
     @initial_cluster.default
-    def _alone(self) -> tuple[tuple[str, tuple[Url, ...]], ...]:
+    def _default_cluster(self) -> tuple[tuple[str, tuple[Url, ...]], ...]:
         return ((self.name, self.initial_advertise_peer_urls),)
 
     @property
     def has_own_client_certificate(self) -> bool:
-        """True if the node makes its own certificate for clients. Files that are given count more, as with etcd."""
+        """True if the node makes its own certificate for clients. Given files take precedence, as in etcd."""
         return self.auto_tls and not self.cert_file
 
     @property
@@ -223,22 +223,22 @@ def _check_tls(config: ServeConfig) -> Iterator[tuple[str, str]]:
             "https:// needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, which `coord cert` makes, or "
             "--peer-auto-tls",
         )
-    yield from _check_authorities(config)
+    yield from _check_ca_files(config)
 
 
-def _check_authorities(config: ServeConfig) -> Iterator[tuple[str, str]]:
-    """Without an authority, nobody is asked for a certificate. These settings would then keep nobody out."""
+def _check_ca_files(config: ServeConfig) -> Iterator[tuple[str, str]]:
+    """Without a CA, nobody is asked for a certificate. These settings would then keep nobody out."""
     for option, is_set in (
         ("client-cert-auth", config.client_cert_auth),
         ("client-cert-allowed-hostname", config.client_cert_allowed_hostname),
         ("client-crl-file", config.client_crl_file),
     ):
         if is_set and not config.trusted_ca_file:
-            yield option, "it needs --trusted-ca-file, the authority that signs the certificates of clients"
+            yield option, "it needs --trusted-ca-file, the CA that signs the certificates of clients"
     for option, is_set in (
         ("peer-cert-allowed-cn", config.peer_cert_allowed_cn),
         ("peer-cert-allowed-hostname", config.peer_cert_allowed_hostname),
         ("peer-crl-file", config.peer_crl_file),
     ):
         if is_set and not config.peer_trusted_ca_file:
-            yield option, "it needs --peer-trusted-ca-file, the authority that signs the certificates of members"
+            yield option, "it needs --peer-trusted-ca-file, the CA that signs the certificates of members"

@@ -1,14 +1,17 @@
-"""The text of a file, however an editor saved it. Pure."""
+"""Decodes a configuration file, whatever encoding and line ends its editor used."""
 
 from __future__ import annotations
 
 import codecs
 from typing import Final
 
-_MARKS: Final = ((codecs.BOM_UTF8, "utf-8-sig"), (codecs.BOM_UTF16_LE, "utf-16"), (codecs.BOM_UTF16_BE, "utf-16"))
-"""What a file begins with that says how it is written."""
+_BYTE_ORDER_MARKS: Final = (
+    (codecs.BOM_UTF8, "utf-8-sig"),
+    (codecs.BOM_UTF16_LE, "utf-16"),
+    (codecs.BOM_UTF16_BE, "utf-16"),
+)
 
-_COPIED: Final = {
+_TYPOGRAPHIC: Final = {
     "\u00a0": "a blank",
     "\u201c": 'a plain "',
     "\u201d": 'a plain "',
@@ -23,7 +26,7 @@ def decode_text(data: bytes) -> str:
 
     Raises `ValueError` that says what to do about a file without a mark that is no UTF-8.
     """
-    encoding = next((encoding for mark, encoding in _MARKS if data.startswith(mark)), "utf-8")
+    encoding = next((encoding for mark, encoding in _BYTE_ORDER_MARKS if data.startswith(mark)), "utf-8")
     try:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:
@@ -35,11 +38,11 @@ def decode_text(data: bytes) -> str:
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
-def foreign_character(text: str) -> str:
-    """Return what to say of the first character that text copied from a page has where a plain one belongs, if any."""
+def typography_hint(text: str) -> str:
+    """Return a hint about the first typographic quote or space outside comments, or an empty string."""
     for number, line in enumerate(text.split("\n"), 1):
         settings = line.partition("#")[0]
-        for character, plain in _COPIED.items():
+        for character, plain in _TYPOGRAPHIC.items():
             if character in settings:
                 return f"; line {number} has {character!a} from a page or a word processor: type {plain} instead"
     return ""

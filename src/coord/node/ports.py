@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from coord.errors import ApiError
     from coord.mvcc.auth.store import Login
     from coord.node.identity.hello_check import BootId, Introduction, LocalView, Responder
-    from coord.node.storage.worker import Done, Job
     from coord.protocol.id_run import Ids
     from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome
     from coord.protocol.peer.knowledge import Knowledge
@@ -150,6 +149,11 @@ class Refused(Protocol):
 
     def __call__(self, login: Login, method: int, error: ApiError, /) -> None:
         """Take who asked for what, and why it was refused."""
+
+
+Job = Callable[[], Any]
+Done = Callable[[BaseException | None], None]
+"""Called on the loop when a job has ended, with its error or None."""
 
 
 class Worker(Protocol):

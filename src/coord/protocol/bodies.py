@@ -1,7 +1,8 @@
 """The writes in one frame of a client: a list of writes, or a run of plain puts (coord.cddl's `body`).
 
 Most writes are puts of a key and a value, many at a time. Much of their cost is the objects that decoding creates, on
-each node. A run holds them in one flat array of keys and values, and the number of a put follows from its position.
+each node. A run holds them in one flat array of keys and values, and the sequence number of a put follows from its
+position.
 """
 
 from __future__ import annotations
@@ -99,4 +100,4 @@ def writes_of(body: list[Any]) -> list[list[Any]]:
         return body
     first = body[0]
     pairs = zip(body[1::2], body[2::2], strict=True)
-    return [[first and first + place, _PUT, None, [key, value]] for place, (key, value) in enumerate(pairs)]
+    return [[first and first + position, _PUT, None, [key, value]] for position, (key, value) in enumerate(pairs)]

@@ -1,4 +1,4 @@
-"""The check of a write that does not depend on the state. It runs before the proposal and again at apply (S15).
+"""The validation of a write that does not depend on the state. It runs before the proposal and again at apply (S15).
 
 It checks types, limits and fixed rules. Both runs get the same bytes, and the limits of the proposer from the entry's
 header. So all members get the same result.
@@ -37,13 +37,13 @@ def check_write(write: list[Any], max_txn_ops: int) -> ApiError | None:
     """
     _, op, guard, arguments = write
     try:
-        _judge(op, guard, arguments, max_txn_ops)
+        _validate(op, guard, arguments, max_txn_ops)
     except ApiError as error:
         return error
     return None
 
 
-def _judge(op: Any, guard: Any, arguments: Any, max_txn_ops: int) -> None:
+def _validate(op: Any, guard: Any, arguments: Any, max_txn_ops: int) -> None:
     if type(op) is not int:
         raise InvalidArgument(f"coord: op must be an integer, not {name_of(op)}")
     check = _CHECKS.get(op)

@@ -74,7 +74,7 @@ _FRAME_ITEMS: Final = len(Frame._fields)
 
 @frozen
 class ShutdownNotice:
-    """The node stops. Use another endpoint."""
+    """The node shuts down. Use another endpoint."""
 
     reason: str
 

@@ -14,15 +14,15 @@ _STEP_MAX: Final = 1 << 23
 """The first id of a cluster is below 2⁶³. So there is room for 256 restores and more."""
 
 
-def restored_id(cluster_id: int, chance: int) -> int:
+def restored_id(cluster_id: int, random: int) -> int:
     """Return the id of a cluster that is restored from a backup of `cluster_id`.
 
-    `chance` is a random number. Two restores of one backup are two clusters.
+    `random` is a random number. Two restores of one backup are two clusters.
     """
-    generation = (cluster_id >> _FAMILY_BITS) + 1 + chance % _STEP_MAX
+    generation = (cluster_id >> _FAMILY_BITS) + 1 + random % _STEP_MAX
     return (generation & _FAMILY) << _FAMILY_BITS | cluster_id & _FAMILY
 
 
 def is_successor(known: int, found: int) -> bool:
-    """Tell whether cluster `found` was restored from a backup of `known`, or of one that came before or after it."""
+    """Return whether cluster `found` was restored from a backup of `known`, or of one that came before or after it."""
     return known & _FAMILY == found & _FAMILY and found > known > 0

@@ -22,11 +22,11 @@ _NONE: Final = encode([])
 
 
 Resolutions = Mapping[int, tuple[Any, ...]]
-"""What the node resolved, by the position of a write in its frame: `(Resolved.REFUSED, [code, text, details])` or
+"""What the proposer resolved, by the position of a write in its frame: `(Resolved.REFUSED, [code, text, details])` or
 `(Resolved.LEASE, lease_id, ttl_s)`."""
 
 NOTHING: Final[Resolutions] = {}
-"""Most frames need nothing resolved."""
+"""Most frames need no resolution."""
 
 
 @frozen
@@ -91,8 +91,8 @@ class WritesHeader:
     """The header of an entry of writes, from the member that took them.
 
     `number` is the member's number for the entry, unique over all its boots (S14). `time_ms` is the member's Unix time,
-    or 0 if an older release wrote the entry. Apply ignores it (S15). It is for those who look for a moment in an
-    archive.
+    or 0 if an older release wrote the entry. Apply ignores it (S15). It is for those who search an archive for a point
+    in time.
     """
 
     origin: int
@@ -150,8 +150,8 @@ def encode_writes(header: WritesHeader, frames: Sequence[Frame]) -> bytes:
         array_head(len(frames)),
     ]
     for client, low, principal, resolved, body, *_ in frames:
-        told = encode([[position, *what] for position, what in resolved.items()]) if resolved else _NONE
-        parts += (_FRAME_PREFIX, uint(client), uint(low), encode(principal), told, bytes_head(len(body)), body)
+        resolutions = encode([[position, *what] for position, what in resolved.items()]) if resolved else _NONE
+        parts += (_FRAME_PREFIX, uint(client), uint(low), encode(principal), resolutions, bytes_head(len(body)), body)
     return b"".join(parts)
 
 
@@ -177,13 +177,13 @@ def encode_import_step(lease: int, number: int, time_ms: int) -> bytes:
     return encode_entry(EntryKind.IMPORT_STEP, [time_ms], encode([lease, number]))
 
 
-def encode_hash_request(mark: HashRequest) -> bytes:
-    """Return a no-op that marks a place in the log. Releases that do not know marks ignore it."""
-    return encode_entry(EntryKind.NOOP, [NOOP_CHECK, *mark], b"")
+def encode_hash_request(request: HashRequest) -> bytes:
+    """Return the no-op that starts a hash check. Releases without hash checks ignore it."""
+    return encode_entry(EntryKind.NOOP, [NOOP_CHECK, *request], b"")
 
 
 def read_hash_request(header: Any) -> HashRequest | None:
-    """Return the mark in the header of a no-op, or None."""
+    """Return the hash request in the header of a no-op, or None."""
     return HashRequest(*header[1:4]) if type(header) is list and len(header) >= 4 and header[0] == NOOP_CHECK else None
 
 

@@ -37,7 +37,7 @@ class Feature:
 
 
 FIRST_RELEASE: Final = Feature("first-release", 1)
-MORE_AT_HELLO: Final = Feature(
+HELLO_EXTENSIONS: Final = Feature(
     "more-at-hello",
     1,
     (
@@ -48,7 +48,7 @@ MORE_AT_HELLO: Final = Feature(
         "peer.cddl release",
     ),
 )
-REMEMBERED_PAST: Final = Feature("remembered-past", 1, ("file past at 1",))
+PEER_HISTORY: Final = Feature("remembered-past", 1, ("file past at 1",))
 TERMS_AT_HELLO: Final = Feature("terms-at-hello", 1, ("peer.cddl knowledge", "peer.cddl refusal", "file past at 1"))
 PROGRESS_OF_ALL: Final = Feature("progress-of-all-watches", 1, ("coord.cddl progress",))
 CLUSTER_VERSION: Final = Feature(
@@ -124,8 +124,8 @@ AUTH_RESET: Final = Feature("auth-reset", 3, ("coord.cddl version-header",))
 
 FEATURES: Final = (
     FIRST_RELEASE,
-    MORE_AT_HELLO,
-    REMEMBERED_PAST,
+    HELLO_EXTENSIONS,
+    PEER_HISTORY,
     TERMS_AT_HELLO,
     PROGRESS_OF_ALL,
     CLUSTER_VERSION,

@@ -60,7 +60,7 @@ def each_reply(replies: list[Any]) -> list[Any]:
                 raise ProtocolViolation(
                     f"replies to more than {REQUESTS_OPEN_PER_CONNECTION} requests, which can be open"
                 )
-            each += [[first + place, revision + place, None] for place in range(count)]
+            each += [[first + offset, revision + offset, None] for offset in range(count)]
         else:
             each.append(reply)
     return each

@@ -67,22 +67,22 @@ class IntervalSet:
             self.add(start, end)
 
     def __contains__(self, key: bytes) -> bool:
-        place = bisect_right(self._starts, key) - 1
-        if place < 0:
+        position = bisect_right(self._starts, key) - 1
+        if position < 0:
             return False
-        end = self._ends[place]
+        end = self._ends[position]
         return end is None or key < end
 
     def covers(self, start: bytes, end: bytes | None) -> bool:
         """Return True if all keys of an interval are in it."""
-        place = bisect_right(self._starts, start) - 1
-        if place < 0:
+        position = bisect_right(self._starts, start) - 1
+        if position < 0:
             return False
-        their_end = self._ends[place]
+        their_end = self._ends[position]
         return their_end is None or (end is not None and end <= their_end)
 
-    def _reaches(self, place: int, start: bytes) -> bool:
-        end = self._ends[place]
+    def _reaches(self, position: int, start: bytes) -> bool:
+        end = self._ends[position]
         return end is None or end >= start
 
 
@@ -102,11 +102,11 @@ def check_intervals(operations: list[Any]) -> None:
     distinct = dict.fromkeys(keys)
     if keys and (has_deletes or len(distinct) < len(keys)):
         keys = sorted(distinct)
-        _changed(operations, keys, {key: place for place, key in enumerate(keys)})
+        _changed(operations, keys, {key: position for position, key in enumerate(keys)})
 
 
-def _changed(operations: list[Any], keys: list[bytes], places: dict[bytes, int]) -> tuple[int, int]:
-    """Check a branch, and return which of the sorted `keys` it may put and delete, as bits at their `places`.
+def _changed(operations: list[Any], keys: list[bytes], positions: dict[bytes, int]) -> tuple[int, int]:
+    """Check a branch, and return which of the sorted `keys` it may put and delete, as bits at their `positions`.
 
     Each level passes on all changes below it. With sets, a hundred levels above many writes would take seconds.
     """
@@ -120,16 +120,16 @@ def _changed(operations: list[Any], keys: list[bytes], places: dict[bytes, int])
                 deletes |= ((1 << (bisect_left(keys, end, first) - first)) - 1) << first
     for op, arguments in operations:
         if op == _TXN:
-            puts_then, deletes_then = _changed(arguments[1], keys, places)
-            puts_else, deletes_else = _changed(arguments[2], keys, places)
+            puts_then, deletes_then = _changed(arguments[1], keys, positions)
+            puts_else, deletes_else = _changed(arguments[2], keys, positions)
             if (puts_then or puts_else) and (puts_then | puts_else) & (puts | deletes):
                 raise errors.duplicate_key()
             puts |= puts_then | puts_else
             deletes |= deletes_then | deletes_else
-    put_here = [places[arguments[0]] for op, arguments in operations if op == _PUT]
+    put_here = [positions[arguments[0]] for op, arguments in operations if op == _PUT]
     own = 0
-    for place in put_here:
-        own |= 1 << place
+    for position in put_here:
+        own |= 1 << position
     if own and (own & (puts | deletes) or len(set(put_here)) < len(put_here)):
         raise errors.duplicate_key()
     return puts | own, deletes

@@ -20,7 +20,7 @@ RESET_FILE: Final = "reset-root"
 PASSWORD_BYTES_MAX: Final = 72
 """bcrypt ignores what comes after."""
 DUMMY_HASH: Final = "$2a$10$" + "." * 53
-"""A hash that fits no password, and takes as long to check as others."""
+"""A hash that matches no password, and takes as long to check as others."""
 _HEAD: Final = b"$2a$10$"
 """One hash takes 60 ms."""
 _COSTS: Final = range(4, 17)

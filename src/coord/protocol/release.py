@@ -54,8 +54,8 @@ def known_by(name: str) -> int:
     return max((version for version, first in RELEASES.items() if numbers_of(first) <= numbers), default=0)
 
 
-def read_release(what: str, items: list[Any], place: int) -> Release:
-    """Return the release at `place` of a message. Raises `DecodeError`."""
-    if len(items) <= place:
+def read_release(what: str, items: list[Any], position: int) -> Release:
+    """Return the release at `position` of a message. Raises `DecodeError`."""
+    if len(items) <= position:
         return FIRST
-    return Release(*read_fields(f"the release of {what}", items[place], _FIELDS))
+    return Release(*read_fields(f"the release of {what}", items[position], _FIELDS))

@@ -83,16 +83,16 @@ def decode_message(data: bytes, admit: Callable[[], None] = lambda: None) -> Mes
     kind = message[0]
     if type(kind) is int:
         if kind == _WRITES:
-            return _take_writes(message, admit)
+            return _decode_writes(message, admit)
         if kind == _REQUESTS:
-            return _take_requests(message)
+            return _decode_requests(message)
         if kind == _HELLO:
-            return _take_hello(message)
+            return _decode_hello(message)
         return Refused([], Unimplemented(f"coord: this release knows no message of kind {kind}"))
     return Refused([], InvalidArgument(f"coord: the kind of a message must be an integer, not {name_of(kind)}"))
 
 
-def _take_writes(message: list[Any], admit: Callable[[], None]) -> Message:
+def _decode_writes(message: list[Any], admit: Callable[[], None]) -> Message:
     ids = write_ids(message[3]) if len(message) > 3 else None
     if ids is None:
         text = "coord: a writes message must be [2, client, low, [[id, timeout_ms], …] or a run of ids, body]"
@@ -153,7 +153,7 @@ def _id_run(items: list[Any]) -> IdRun | None:
     return IdRun(range(first, first + count), timeout_ms)
 
 
-def _take_requests(message: list[Any]) -> Message:
+def _decode_requests(message: list[Any]) -> Message:
     if len(message) != 2 or type(message[1]) is not list or not message[1]:
         text = "coord: a requests message must be [1, [[id, method, timeout_ms, arguments], …]]"
         return Refused([], InvalidArgument(text))
@@ -202,7 +202,7 @@ def _refuse_request(item: Any) -> tuple[int, ApiError]:
         return request_id, error
 
 
-def _take_hello(message: list[Any]) -> Message:
+def _decode_hello(message: list[Any]) -> Message:
     try:
         if not 3 <= len(message) <= 4:
             _refuse_length("hello", 4, len(message))
@@ -250,7 +250,7 @@ def hello(cluster: int, member: int, name: str, server_version: str, max_request
 
 
 def shutdown_notice(reason: str) -> bytes:
-    """Return the last message of a node that stops."""
+    """Return the last message of a node that shuts down."""
     return encode([int(ServerMessage.SHUTDOWN), reason])
 
 

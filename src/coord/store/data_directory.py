@@ -1,4 +1,4 @@
-"""Identifies a data directory, so that a wiped, restored or copied one is recognized (S1).
+"""The data directory: its lock, its paths, and the identity that exposes a wiped, rolled-back or cloned one (S1).
 
 A directory has a random *incarnation*, made once. It also has a *boot* counter with a random nonce. Each start renews
 them, and syncs them before any link opens. The other members remember all three in their own `peers` files.
@@ -19,7 +19,7 @@ from coord.codec import decode, encode
 from coord.disk import Disk, Lock, remove_if_there
 from coord.errors import DamageError, DataDirError, DecodeError
 from coord.protocol.features import NAMED_RELEASE, NEWEST, RELEASES, why_unreadable
-from coord.store.peer_history import PAST_FORMAT, PeerHistory
+from coord.store.peer_history import HISTORY_FORMAT, PeerHistory
 from coord.wal.recovery import clear, is_unused
 
 IDENTITY_FORMAT: Final = 3
@@ -31,7 +31,7 @@ _FILE_BYTES_MAX: Final = 16 << 20
 _CHECKSUM_BYTES: Final = 4
 IDENTITY_NAME: Final = "identity"
 _PEERS: Final = "peers"
-_PAST: Final = "past"
+_HISTORY: Final = "past"
 _PART: Final = ".part"
 LOCK_NAME: Final = "lock"
 LOST_AND_FOUND: Final = "lost+found"
@@ -40,7 +40,7 @@ LOG_NAME: Final = "wal"
 STORE_NAME: Final = "store"
 RESTORED_PART: Final = "restore.part"
 """Holds what a restore has made, until it is whole."""
-_OF_ETCD: Final = Path("member", "snap", "db")
+_ETCD_DATABASE: Final = Path("member", "snap", "db")
 """Where etcd keeps its data in a data directory."""
 
 REJOIN_REMEDY: Final = (
@@ -53,7 +53,7 @@ class JoinMode(IntEnum):
 
     UNDECIDED = 0
     BOOTSTRAPPED = 1
-    """The flags founded the cluster, with the members that they name."""
+    """The flags bootstrapped the cluster, with the members that they name."""
     JOINED = 2
     """The cluster existed already. The member counts in no quorum until its incarnation is published."""
 
@@ -63,7 +63,7 @@ class Identity:
     """The content of the identity file.
 
     `incarnation` and `nonce` are random numbers from 1 to 2⁶⁴−1, and `boot` counts starts from 1. `member` is 0 for a
-    new member that was not told its id yet. `is_id_assigned` is True if the cluster told the id, and not the flags.
+    new member that has no id yet. `is_id_assigned` is True if the id came from the cluster, and not from the flags.
     """
 
     member: int
@@ -82,8 +82,8 @@ class Identity:
 class DataDirectory:
     """A data directory that this process has locked, and the paths in it.
 
-    `peers` holds the last `(incarnation, boot, nonce)` of each member whose hello was answered. `past` shows which
-    members have gone back in time.
+    `peers` holds the last `(incarnation, boot, nonce)` of each member whose hello was answered. `history` shows whose
+    disks were rolled back.
     """
 
     path: Path
@@ -109,7 +109,7 @@ class DataDirectory:
         self._change(evolve(self.identity, join_mode=join_mode))
 
     def adopt(self, member: int) -> None:
-        """Save the id that the cluster told this member. Raises `ValueError` if it has another one."""
+        """Save the id that the cluster assigned to this member. Raises `ValueError` if it has another one."""
         if self.identity.member == member:
             return
         if self.identity.member:
@@ -126,14 +126,14 @@ class DataDirectory:
         # Not earlier, so that a write that failed on a full disk is tried again.
         self._peers = peers
 
-    def remember_history(self, past: PeerHistory) -> None:
-        """Save what is known of the members' pasts. Raises `DiskFullError`."""
-        if past != self.history:
-            _write(self._disk, self.path / _PAST, [PAST_FORMAT, *past.to_items()])
-            self.history = past
+    def remember_history(self, history: PeerHistory) -> None:
+        """Save the evidence of disk rollbacks. Raises `DiskFullError`."""
+        if history != self.history:
+            _write(self._disk, self.path / _HISTORY, [HISTORY_FORMAT, *history.to_items()])
+            self.history = history
 
     def begin_anew(self, incarnation: int) -> None:
-        """Save that this disk went back in time. The member joins again, with a new incarnation and its old data (S1).
+        """Save that this disk was rolled back. The member joins again, with a new incarnation and its old data (S1).
 
         Raises `DiskFullError`.
         """
@@ -142,8 +142,9 @@ class DataDirectory:
         self._change(evolve(self.identity, incarnation=incarnation, join_mode=JoinMode.JOINED))
 
     def forget_others(self) -> None:
-        """Forget what was known of other members and the past, because this is the first member of a new cluster."""
-        for name in (_PEERS, _PAST):
+        """Forget what was known of other members and of rollbacks, because this is the first member of a new
+        cluster."""
+        for name in (_PEERS, _HISTORY):
             remove_if_there(self._disk, self.path / name)
         self._disk.sync_directory(self.path)
         self._peers, self.history = {}, PeerHistory()
@@ -189,7 +190,7 @@ def open_data_directory(
 ) -> DataDirectory:
     """Lock a data directory, and begin a new boot of it. Create it if needed. All is durable on return.
 
-    `member` is the id from the flags, or 0: then the cluster tells it, see `adopt`. `random64` returns random numbers
+    `member` is the id from the flags, or 0: then the cluster assigns it, see `adopt`. `random64` returns random numbers
     from 1 to 2⁶⁴−1. `log` is the member's log. While it is empty, the member can still start with other flags. `knows`
     is the newest cluster version that this release reads.
 
@@ -208,44 +209,45 @@ def open_data_directory(
         else:
             if log is not None and is_unused(disk, log) and (found.join_mode is not JoinMode.JOINED or not member):
                 # S1: a member that has promised nothing may come into the cluster in another way. The exception is a
-                # member that joined, if its flags do not say any more that a cluster exists. It must not found a new
-                # one.
+                # member that joined, if its flags do not say any more that a cluster exists. It must not bootstrap a
+                # new one.
                 clear(disk, log)
                 found = evolve(
                     found, member=0, token_sha256=token_sha256, join_mode=JoinMode.UNDECIDED, is_id_assigned=False
                 )
             _check_owner(path, found, token_sha256)
             identity = evolve(found, member=found.member or member, boot=found.boot + 1, nonce=random64())
-        peers, past = _read_peers(disk, path), _read_past(disk, path)
-        if identity.incarnation in past.former:
+        peers, history = _read_peers(disk, path), _read_history(disk, path)
+        if identity.incarnation in history.former:
             identity = evolve(identity, incarnation=random64(), join_mode=JoinMode.JOINED)
         # S1: the boot counter is durable before anybody hears of it.
         _write_identity(disk, path, identity)
     except BaseException:
         lock.release()
         raise
-    return DataDirectory(path, identity, found is None, lock, disk, peers, past)
+    return DataDirectory(path, identity, found is None, lock, disk, peers, history)
 
 
 def read_data_directory(disk: Disk, path: Path) -> tuple[Identity, PeerHistory]:
-    """Return what a data directory says of itself and its past, and change nothing. Raises as `open_data_directory`."""
+    """Return the identity and the peer history of a data directory, and change nothing. Raises as
+    `open_data_directory`."""
     identity = _read_identity(disk, path, NEWEST) if disk.exists(path / IDENTITY_NAME) else None
     if identity is None:
         why = f"it has no {IDENTITY_NAME} file" if disk.exists(path) else "it is missing"
-        if disk.exists(path / _OF_ETCD):
-            why = f"it is etcd's. 'coord snapshot restore --skip-hash-check {path / _OF_ETCD}' takes its data"
+        if disk.exists(path / _ETCD_DATABASE):
+            why = f"it is etcd's. 'coord snapshot restore --skip-hash-check {path / _ETCD_DATABASE}' takes its data"
         raise DataDirError(f"{path} is no data directory of coord: {why}")
-    return identity, _read_past(disk, path)
+    return identity, _read_history(disk, path)
 
 
 def _read_identity(disk: Disk, path: Path, knows: int) -> Identity | None:
     if not disk.exists(path / IDENTITY_NAME):
-        strangers = [name for name in disk.list(path) if name not in (LOCK_NAME, IDENTITY_NAME + _PART, LOST_AND_FOUND)]
-        if RESTORED_PART in strangers:
+        others = [name for name in disk.list(path) if name not in (LOCK_NAME, IDENTITY_NAME + _PART, LOST_AND_FOUND)]
+        if RESTORED_PART in others:
             raise DataDirError(f"a restore to {path} still runs, or was interrupted: wait for it, or run it again")
-        if strangers:
+        if others:
             raise DamageError(
-                f"{path} holds {', '.join(strangers[:3])} but no {IDENTITY_NAME} file: it is not a whole data "
+                f"{path} holds {', '.join(others[:3])} but no {IDENTITY_NAME} file: it is not a whole data "
                 "directory; choose an empty one, and if this member had data, remove it from the cluster "
                 "and add it anew"
             )
@@ -274,14 +276,14 @@ def _read_peers(disk: Disk, path: Path) -> dict[int, tuple[int, int, int]]:
     return {member: (incarnation, boot, nonce) for member, incarnation, boot, nonce in rows}
 
 
-def _read_past(disk: Disk, path: Path) -> PeerHistory:
-    if not disk.exists(path / _PAST):
+def _read_history(disk: Disk, path: Path) -> PeerHistory:
+    if not disk.exists(path / _HISTORY):
         return PeerHistory()
-    _, *items = _read_known(disk, path / _PAST, PAST_FORMAT)
+    _, *items = _read_known(disk, path / _HISTORY, HISTORY_FORMAT)
     try:
         return PeerHistory.from_items(items)
     except (TypeError, ValueError) as error:
-        raise _damage(path / _PAST) from error
+        raise _damage(path / _HISTORY) from error
 
 
 def _read_known(disk: Disk, path: Path, newest: int) -> list[Any]:

@@ -97,7 +97,7 @@ class Engine(Protocol):
         """Replace this store by the finished stage."""
 
     def end_views(self) -> None:
-        """Let the views that are open fail soon, because the node ends."""
+        """Let the open views fail soon, because the node shuts down."""
 
     def close(self) -> None:
         """Close the files."""

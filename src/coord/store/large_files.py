@@ -12,14 +12,14 @@ from coord.disk import File
 from coord.errors import DiskFullError
 from coord.limits import MIB
 
-_PIECE_BYTES: Final = MIB
+_CHUNK_BYTES: Final = MIB
 _FREED_BYTES: Final = 8 * MIB
 _FREED_PARTS: Final = 64
-"""Larger files are freed in larger pieces, since a node that ends waits for this."""
+"""Larger files are freed in larger chunks, since a node that ends waits for this."""
 
 
 def copy_gradually(copy: Callable[[int], None], file: File, is_wanted: Callable[[], bool]) -> None:
-    """Let `copy` write to a pipe, and write what comes to `file`, synced, with rests between the pieces.
+    """Let `copy` write to a pipe, and write what comes to `file`, synced, with pauses between the chunks.
 
     `copy` gets a descriptor, and runs on a thread of its own. Raises what it raises, or `DiskFullError` if the copy is
     no longer wanted.
@@ -44,12 +44,12 @@ def copy_gradually(copy: Callable[[int], None], file: File, is_wanted: Callable[
         raise DiskFullError(f"store snapshot: {error}; raise the limit of threads") from error
     try:
         offset = 0
-        while pieces := _read(source):
+        while chunks := _read(source):
             if not is_wanted():
                 raise DiskFullError("store snapshot: the store was closed or replaced meanwhile; take it again")
             began = time.monotonic()
-            file.write_synced(offset, pieces)
-            offset += sum(map(len, pieces))
+            file.write_synced(offset, chunks)
+            offset += sum(map(len, chunks))
             # The log and the store get as much time on the disk.
             time.sleep(time.monotonic() - began)
     finally:
@@ -67,9 +67,9 @@ def free_gradually(file: File) -> None:
     """
     try:
         size = file.size()
-        piece = max(_FREED_BYTES, size // _FREED_PARTS)
-        while size > piece:
-            size -= piece
+        chunk = max(_FREED_BYTES, size // _FREED_PARTS)
+        while size > chunk:
+            size -= chunk
             began = time.monotonic()
             file.truncate(size)
             file.sync()
@@ -79,8 +79,8 @@ def free_gradually(file: File) -> None:
 
 
 def _read(source: int) -> list[bytes]:
-    """Return the next piece in the parts in which it came, or nothing at the end."""
-    parts, left = [], _PIECE_BYTES
+    """Return the next chunk in the parts in which it came, or nothing at the end."""
+    parts, left = [], _CHUNK_BYTES
     while left and (part := os.read(source, left)):
         parts.append(part)
         left -= len(part)

@@ -107,8 +107,8 @@ class Overlay:
     def cut(self) -> bool:
         """Close the open segment. Return False if it is empty or has records that are not sealed."""
         segment = self.open
-        is_news = segment.index > 0 or segment.size_bytes > 0
-        if not is_news or self._last_key > self._sealed_key:
+        has_changes = segment.index > 0 or segment.size_bytes > 0
+        if not has_changes or self._last_key > self._sealed_key:
             return False
         segment.index, segment.term = self.index, self.term
         self.closed.append(segment)

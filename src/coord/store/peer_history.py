@@ -1,8 +1,8 @@
-"""What a data directory knows of its own past and that of the other members (S1).
+"""The evidence of disk rollbacks that a data directory keeps in its file `past` (S1).
 
-A member cannot see that its disk was replaced by an older copy. The other members can, because they remember what it
-acknowledged. They save that here, and send it with each hello. A member that is told that it went back in time saves
-that here too.
+A member cannot see that its disk was rolled back to an older copy. The other members can, because they remember what it
+acknowledged. They save that here, and send it with each hello. A member that learns of its own rollback saves that here
+too.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from attrs import evolve, field, frozen
 
 from coord.protocol.peer.knowledge import EntryId
 
-PAST_FORMAT: Final = 1
+HISTORY_FORMAT: Final = 1
 _FORMER_MAX: Final = 100
 
 
@@ -22,10 +22,10 @@ _FORMER_MAX: Final = 100
 class PeerHistory:
     """The content of the file.
 
-    `former` are the incarnations that this directory had before it went back in time. `committed` is the `(term,
+    `former` are the incarnations that this directory had before its rollbacks. `committed` is the `(term,
     index)` of the highest committed entry that others named and that was missing in this member's log. `acknowledged`
-    holds, for each other member, its incarnation and the last committed entry that it acknowledged. `rolled_back` holds,
-    for each other member, the incarnations whose disks went back in time.
+    holds, for each other member, its incarnation and the last committed entry that it acknowledged. `rolled_back`
+    holds, for each other member, the incarnations whose disks were rolled back.
     """
 
     former: tuple[int, ...] = ()
@@ -34,21 +34,21 @@ class PeerHistory:
     rolled_back: Mapping[int, tuple[int, ...]] = field(factory=dict)
 
     def with_former(self, incarnation: int) -> PeerHistory:
-        """Return the past with `incarnation` as a former one, for a directory that gets a new one."""
+        """Return the history with `incarnation` as a former one, for a directory that gets a new one."""
         return evolve(self, former=_with(self.former, incarnation))
 
-    def with_acknowledged(self, member: int, incarnation: int, place: EntryId) -> PeerHistory:
-        """Return the past with what a member acknowledged, or this object if nothing is new."""
+    def with_acknowledged(self, member: int, incarnation: int, entry: EntryId) -> PeerHistory:
+        """Return the history with what a member acknowledged, or this object if nothing is new."""
         known, (term, index) = self.acknowledged.get(member, (0, (0, 0)))
         if known == incarnation:
-            # Terms never fall along a log. Release 0.2 tells the index alone, with term 0.
-            place = max(term, place[0]), max(index, place[1])
-            if place == (term, index):
+            # Terms never fall along a log. Release 0.2 sends the index alone, with term 0.
+            entry = max(term, entry[0]), max(index, entry[1])
+            if entry == (term, index):
                 return self
-        return evolve(self, acknowledged={**self.acknowledged, member: (incarnation, place)})
+        return evolve(self, acknowledged={**self.acknowledged, member: (incarnation, entry)})
 
     def with_rolled_back(self, member: int, incarnation: int) -> PeerHistory:
-        """Return the past with a member that went back in time, or this object if that is known."""
+        """Return the history with a member's rollback, or this object if that is known."""
         known = self.rolled_back.get(member, ())
         if incarnation in known:
             return self

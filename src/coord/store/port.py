@@ -7,14 +7,13 @@ worker may write a snapshot meanwhile.
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
 from attrs import frozen
 
-from coord.mvcc.backend import Backend, Table
+from coord.mvcc.backend import Backend
 from coord.store.snapshot.backup_files import BackupJob, Series
 from coord.store.snapshot.backup_stream import BackupStream
 from coord.store.snapshot.jobs import Translate
@@ -127,7 +126,7 @@ class StorePort(Backend, Protocol):
     def snapshot_job(self, directory: Path, *, is_backup: bool = False) -> SnapshotJobPort:
         """Return a job that writes a snapshot of the data that is committed when it runs into `directory` (S6).
 
-        A backup lacks the key that signs logins.
+        A backup lacks the key that signs auth tokens.
         """
 
     def export_job(self, directory: Path, translate: Translate) -> SnapshotJobPort:
@@ -137,7 +136,7 @@ class StorePort(Backend, Protocol):
         """Return a job that adds a backup of the committed data to a series."""
 
     def backup_stream(self) -> BackupStream:
-        """Return a backup of the committed data that is made piece by piece."""
+        """Return a backup of the committed data that is made in fragments."""
 
     def install_job(self, path: Path, index: int, term: int) -> JobPort | None:
         """Return a job that checks a snapshot file and builds a synced store from it, beside this one.
@@ -160,14 +159,3 @@ class StorePort(Backend, Protocol):
 
     def close(self) -> None:
         """Close the files. The log still has what was not flushed. No job may be running."""
-
-
-def state_hash(backend: Backend) -> str:
-    """Return the SHA-256 of all records and rows, for tests that compare stores. It reads everything."""
-    digest = hashlib.sha256()
-    for revision, sub, record in backend.scan(0, REVISION_MAX):
-        digest.update(b"%d.%d:%d:" % (revision, sub, len(record)) + record)
-    for table in Table:
-        for key, value in backend.rows(table):
-            digest.update(b"%s:%d:%d:" % (table.value.encode(), len(key), len(value)) + key + value)
-    return digest.hexdigest()

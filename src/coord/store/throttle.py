@@ -1,6 +1,6 @@
-"""Slows down background work, such as writing and loading snapshots.
+"""Throttles background work, such as writing and loading snapshots.
 
-Without it, such work would run as fast as one thread can, and take the processors from members and their clients.
+Without it, such work would run as fast as one thread can, and take the CPUs from members and their clients.
 """
 
 from __future__ import annotations
@@ -12,28 +12,28 @@ from attrs import define, field
 
 from coord.limits import BACKUP_SHARE, SNAPSHOT_SHARE
 
-REST_S_MAX = 0.1
-"""The longest rest, so that the work also ends on a very busy machine."""
+PAUSE_S_MAX = 0.1
+"""The longest pause, so that the work also ends on a very busy machine."""
 BUSY_S = 0.1
 """Others count as busy for this long after their last progress."""
 _WAIT_MAX = 2.0
-"""Waiting counts up to this many times the work's own processor time. Without the bound, a busy machine would slow the
-work down so much that a late follower could never catch up."""
+"""Waiting counts up to this many times the work's own CPU time. Without the bound, a busy machine would slow the
+work down so much that a lagging follower could never catch up."""
 
 
 @define
 class Throttle:
-    """Measures the work piece by piece. All calls are on the thread that does it.
+    """Pauses work between its slices. All calls are on the thread that does the work.
 
-    While a piece waited, others used the processor, the interpreter or the disk. The work then rests for as long again,
-    up to a bound. On an idle machine, it rests so that it uses only a `share` of the time.
+    While a slice waited, others used the CPU, the interpreter or the disk. The work then pauses for as long again,
+    up to a bound. On an idle machine, it pauses so that it uses only a `share` of the time.
 
     Work that is in no hurry has a `busy_share`. That holds instead while `progress` keeps changing.
     """
 
     share: float
     clock: Callable[[], float] = time.monotonic
-    processor_clock: Callable[[], float] = time.thread_time
+    cpu_clock: Callable[[], float] = time.thread_time
     sleep: Callable[[float], None] = time.sleep
     busy_share: float = 0.0
     progress: Callable[[], int] = lambda: 0
@@ -42,8 +42,8 @@ class Throttle:
     _began: tuple[float, float] | None = field(init=False, default=None)
 
     def due_pause_s(self) -> float:
-        """Return how long to rest after the piece that ends now, or 0 at the first call. The next piece begins."""
-        before, now = self._began, (self.clock(), self.processor_clock())
+        """Return how long to pause after the slice that ends now, or 0 at the first call. The next slice begins."""
+        before, now = self._began, (self.clock(), self.cpu_clock())
         self._began, seen, self._seen = now, self._seen, self.progress()
         if before is None:
             return 0.0
@@ -52,20 +52,20 @@ class Throttle:
         took_s, used_s = now[0] - before[0], now[1] - before[1]
         waited_s = min(max(0.0, took_s - used_s), _WAIT_MAX * used_s)
         share = self.busy_share if now[0] < self._busy_until else self.share
-        return min(waited_s + used_s * (1 / share - 1), REST_S_MAX)
+        return min(waited_s + used_s * (1 / share - 1), PAUSE_S_MAX)
 
-    def rest(self) -> None:
-        """Sleep for the time that the piece that ends now requires."""
+    def pause(self) -> None:
+        """Sleep for the time that the slice that ends now requires."""
         if due_pause_s := self.due_pause_s():
             self.sleep(due_pause_s)
-            self._began = self.clock(), self.processor_clock()
+            self._began = self.clock(), self.cpu_clock()
 
 
 def snapshot_throttle() -> Callable[[], None]:
-    """Return the rest for work on a snapshot. A member waits for that, so it gets a large share."""
-    return Throttle(SNAPSHOT_SHARE).rest
+    """Return the pause function for work on a snapshot. A member waits for that, so it gets a large share."""
+    return Throttle(SNAPSHOT_SHARE).pause
 
 
 def backup_throttle(progress: Callable[[], int]) -> Callable[[], None]:
-    """Return the rest for work on a backup. `progress` changes while clients write, and they come first."""
-    return Throttle(SNAPSHOT_SHARE, busy_share=BACKUP_SHARE, progress=progress).rest
+    """Return the pause function for work on a backup. `progress` changes while clients write, and they come first."""
+    return Throttle(SNAPSHOT_SHARE, busy_share=BACKUP_SHARE, progress=progress).pause

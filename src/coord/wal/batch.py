@@ -52,7 +52,7 @@ class SnapshotMark:
     members: bytes
     keeps_log: bool = field(default=False, eq=False)
     """Whether the log held this index at this term, and was kept. This is recorded, because the segment that would show
-    it may be released by the time the mark is read."""
+    it may be released by the time the marker is read."""
 
 
 @frozen

@@ -93,7 +93,7 @@ class SegmentFiles:
         self._check_usable()
         assert number == self.number + 1, f"segment {number} cannot follow segment {self.number}"
         try:
-            file = self._put_to_use(number, header)
+            file = self._activate(number, header)
         except DiskError as error:
             self._has_failed = not isinstance(error, DiskFullError)
             raise
@@ -101,7 +101,7 @@ class SegmentFiles:
             self._file.close()
         self._file, self.number = file, number
 
-    def _put_to_use(self, number: int, header: bytes) -> File:
+    def _activate(self, number: int, header: bytes) -> File:
         # S5: a file gets a segment's name only when its header is durable. So an invalid header in a segment is damage,
         # not the trace of a crash. The name is durable before the first batch is.
         spare = self._take_spare()
@@ -176,7 +176,7 @@ class SegmentFiles:
 
 
 def clear_tail(file: File, last: bytes, last_offset: int, dirty_end: int) -> None:
-    """Make sure of the end of the last segment: write `last` again, and zeros up to `dirty_end`, and sync.
+    """Repair the end of the last segment: write `last` again, and zeros up to `dirty_end`, and sync.
 
     `last` is the last valid batch, or the header. It could be read, but that does not prove that it is on the disk. If
     its sync failed in the last process, the kernel shows bytes that it will never write. Writing them again makes them

@@ -160,7 +160,7 @@ class Wal:
         return True
 
     def plan(self, entries: Sequence[Entry], hard_state: HardState, snapshot: SnapshotMark | None = None) -> WriteJob:
-        """Plan to write the hard state, a mark for an installed snapshot, and the entries after it.
+        """Plan to write the hard state, a marker for an installed snapshot, and the entries after it.
 
         The entries continue the log, or replace it from their first index on. The hard state becomes durable no later
         than the entries that come with it (S5, S12). Raises `ValueError` if the entries do not fit the log, the term

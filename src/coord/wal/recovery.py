@@ -112,7 +112,7 @@ def recover(
         return wal, replay.result()
     recovery = replay.result()
     number, crc = last.last_batch
-    files.adopt(last.header.number, number, _settle(disk, last))
+    files.adopt(last.header.number, number, _repair_tail(disk, last))
     wal = Wal(
         files,
         member,
@@ -129,7 +129,10 @@ def recover(
 
 
 def is_unused(disk: Disk, directory: Path) -> bool:
-    """Return True if no vote, term or entry was ever synced to the log in `directory`. The directory may be missing."""
+    """Return True if no vote, term or entry was ever synced to the log in `directory`, which may be missing.
+
+    The member has promised nothing then, and may still get another id.
+    """
     if not disk.exists(directory):
         return True
     segments = [name for name in disk.list(directory) if segment_number(name) is not None]
@@ -169,10 +172,10 @@ def _read_all(disk: Disk, directory: Path, member: int, numbers: list[int], repl
             contents = read_segment(path, file.read(0, file.size()))
         finally:
             file.close()
-        _judge_header(contents, path, number, member)
+        _check_header(contents, path, number, member)
         if last is not None:
-            _judge_successor(directory, last, contents.header)
-        replay.take(contents)
+            _check_successor(directory, last, contents.header)
+        replay.add(contents)
         last = contents
     if last is not None:
         if last.later is not None:
@@ -181,7 +184,7 @@ def _read_all(disk: Disk, directory: Path, member: int, numbers: list[int], repl
     return last
 
 
-def _judge_header(contents: Contents, path: Path, number: int, member: int) -> None:
+def _check_header(contents: Contents, path: Path, number: int, member: int) -> None:
     header = contents.header
     if header.number != number:
         raise damage(path, 0, f"the header belongs to segment {header.number}, the file name to segment {number}")
@@ -192,7 +195,7 @@ def _judge_header(contents: Contents, path: Path, number: int, member: int) -> N
         )
 
 
-def _judge_successor(directory: Path, last: Contents, header: Header) -> None:
+def _check_successor(directory: Path, last: Contents, header: Header) -> None:
     """Check that `header` belongs to the segment after `last`, and that no batch of `last` is missing."""
     expected = last.header.number + 1
     if header.number != expected:
@@ -208,7 +211,7 @@ def _judge_successor(directory: Path, last: Contents, header: Header) -> None:
         )
 
 
-def _settle(disk: Disk, last: Contents) -> File:
+def _repair_tail(disk: Disk, last: Contents) -> File:
     """Open the last segment and repair its end. S5: a torn batch and old bytes are replaced by zeros, and synced."""
     assert isinstance(last.path, Path)
     blocks_bytes = last.batches[-1].blocks_bytes if last.batches else WAL_BLOCK_BYTES
@@ -230,17 +233,17 @@ class _Replay:
     """The entries from `shape.start_index + 1` on."""
     _notes: list[tuple[str, dict[str, Any]]] = field(factory=list)
 
-    def take(self, contents: Contents) -> None:
+    def add(self, contents: Contents) -> None:
         """Add the next segment."""
         header = contents.header
-        stand = (header.last_index, header.last_term)
+        log_end = (header.last_index, header.last_term)
         if not self.segments:
-            self.shape = LogShape.starting_at(*stand)
-        elif stand != (self.shape.last_index, self.shape.last_term):
+            self.shape = LogShape.starting_at(*log_end)
+        elif log_end != (self.shape.last_index, self.shape.last_term):
             raise damage(
                 contents.path,
                 0,
-                f"the header says that the log ended at entry {stand[0]} of term {stand[1]}, "
+                f"the header says that the log ended at entry {log_end[0]} of term {log_end[1]}, "
                 f"but it ends at {self.shape.last_index} of term {self.shape.last_term}",
             )
         self._hard_state = header.hard_state
@@ -248,12 +251,12 @@ class _Replay:
         offset = WAL_BLOCK_BYTES
         for batch in contents.batches:
             try:
-                self._take_batch(batch)
+                self._add_batch(batch)
             except ValueError as error:
                 raise damage(contents.path, offset, str(error)) from error
             offset += batch.blocks_bytes
 
-    def _take_batch(self, batch: Batch) -> None:
+    def _add_batch(self, batch: Batch) -> None:
         self._hard_state = batch.hard_state
         if batch.snapshot is not None:
             self._snapshot = batch.snapshot

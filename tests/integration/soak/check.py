@@ -92,7 +92,7 @@ class Judge:
         with path.open("rb") as file, suppress(DamageError):
             archive = ArchiveFile(file.read, str(path))
             archive.origin()
-            for stretch in archive.stretches():
+            for stretch in archive.chunks():
                 for index, term, data in stretch.entries:
                     self._ledger.commit(path.name, index, term, data, _proposed_at(data) or stretch.time_ms / 1000)
 

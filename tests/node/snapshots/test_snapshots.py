@@ -26,13 +26,13 @@ from coord.protocol.peer.snapshot import (
     decode_snapshot_frame,
     encode_snapshot_frame,
 )
-from coord.store.port import state_hash
 from coord.store.store import Store
 from coord.testing.sim.backend import SimBackend
 from coord.testing.sim.disk import SimDisk, SimFile
 from coord.testing.sim.worker import SimWorker
 from coord.transport.link import Link, LinkClosed
 from tests.node.peer_rig import Place, Rig, dial_as, play
+from tests.store.hashes import state_hash
 from tests.transport.helpers import cancelled_at
 
 DIRECTORY = Path("/data/snapshots")

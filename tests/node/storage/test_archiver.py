@@ -13,7 +13,7 @@ from coord.errors import DiskError
 from coord.limits import ARCHIVE_INTERVAL_S
 from coord.mvcc.machine import StateMachine
 from coord.node.node import Node
-from coord.node.storage.worker import Done, Job
+from coord.node.ports import Done, Job
 from coord.raft.types import Entry
 from coord.testing.sim.node import SimClient, SimHost, SimSettings
 from coord.wal.archive.file import EntryChunk, fingerprint, fingerprints_match
@@ -33,7 +33,7 @@ def stretches_of(host: SimHost) -> list[EntryChunk]:
     for name in list_files(host.disk, ARCHIVE):
         file, archive = open_file(host.disk, ARCHIVE / name.name)
         archive.origin()
-        found += archive.stretches()
+        found += archive.chunks()
         file.close()
         assert name.first_index <= found[-1].first_index
     return found

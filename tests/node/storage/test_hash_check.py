@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from coord.errors import ApiError
-from coord.node.storage import hash_check as state_hasher
-from coord.node.storage.hash_check import GAP_S, SETTLED_S, Comparison, compare
+from coord.node.storage import hash_check
+from coord.node.storage.hash_check import GAP_S, RESTART_DELAY_S, Comparison, compare
 from coord.protocol.ops import AlarmAction, Op
 from coord.types import AlarmType, Role
 from tests.node.cluster_rig import Trial, play_three, until
@@ -154,7 +154,7 @@ def test_a_member_that_came_back_is_compared_soon_and_once() -> None:
         await trial.kill(name)
         await trio.sleep(GAP_S)
         await trial.start(name)
-        await trio.sleep(2 * SETTLED_S)
+        await trio.sleep(2 * RESTART_DELAY_S)
         assert len(trial.hosts[leader].log.of("state.check.passed")) == before + 1
         assert len(trial.hosts[leader].log.of("state.check.passed")[-1]["members"]) == 3
         await trio.sleep(5 * GAP_S)
@@ -183,7 +183,7 @@ def test_regular_checks_keep_their_rhythm_over_leaders() -> None:
 
 
 def test_a_check_begins_anew_when_a_compaction_comes_between(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(state_hasher, "STATE_HASH_SLICE_RECORDS", 2)
+    monkeypatch.setattr(hash_check, "STATE_HASH_SLICE_RECORDS", 2)
 
     async def story(trial: Trial) -> None:
         leader = await trial.leader()

@@ -9,7 +9,7 @@ import trio
 
 from coord.codec import decode, encode
 from coord.node.node import Node
-from coord.node.storage.worker import Done, Job
+from coord.node.ports import Done, Job
 from coord.protocol.bodies import encode_body
 from coord.protocol.id_run import IdRun
 from coord.protocol.ops import Op

@@ -15,7 +15,6 @@ from coord.errors import DamageError, DataDirError, DiskFullError
 from coord.limits import SNAPSHOT_CHUNK_BYTES
 from coord.mvcc.backend import Table
 from coord.store.lmdb.engine import LmdbEngine, LmdbStage, LmdbView
-from coord.store.port import state_hash
 from coord.store.snapshot import file as snapshot
 from coord.store.snapshot.file import read_snapshot
 from coord.store.snapshot.jobs import SnapshotJob, clean_snapshots
@@ -24,6 +23,7 @@ from coord.testing.sim.backend import SimView
 from coord.testing.sim.disk import SimDisk, SimFile
 from simulators.stores.media import SimMedium
 from simulators.stores.model import Medium
+from tests.store.hashes import state_hash
 
 MakeMedium = Callable[[str, int], Medium]
 

@@ -24,7 +24,7 @@ def read(data: bytes) -> tuple[Origin, list[EntryChunk], str]:
     file = ArchiveFile(BytesIO(data).read, "a.archive")
     origin, found = file.origin(), []
     try:
-        for stretch in file.stretches():
+        for stretch in file.chunks():
             found.append(stretch)
     except DamageError as error:
         return origin, found, str(error)

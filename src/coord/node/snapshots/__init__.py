@@ -1,1 +1,1 @@
-"""Snapshots: the whole state is sent to another member, which replaces its own with it."""
+"""Snapshots of the whole state: sent to a lagging member and installed there, or saved as backups."""

@@ -1,4 +1,4 @@
-"""Makes backups of this member by itself, and tells when the last good one is too old.
+"""Makes this member's scheduled backups, and warns when the last good one is too old.
 
 No failure here does harm to clients: the files are written on a thread of their own, and each error is a warning.
 """
@@ -25,40 +25,45 @@ from coord.store.snapshot.backup_files import Backup, BackupJob, Series, find_la
 
 RETRY_S_MAX: Final = 600.0
 """The longest time between a failure and the next try."""
-PATIENCE_S_MAX: Final = 3_600.0
+GRACE_S_MAX: Final = 3_600.0
 """The longest time by which a backup can be late without a warning."""
 _SILENT_S_MAX: Final = 600.0
 """Without progress for this long, the others no longer wait for this member's backup. To copy a large store takes some
 minutes."""
-_FORBIDDEN: Final = (errno.EACCES, errno.EPERM)
+_PERMISSION_ERRORS: Final = (errno.EACCES, errno.EPERM)
 
 
-HEARD_S: Final = 5.0
+CLAIM_TTL_S: Final = 5.0
 """A claim counts for this long, and each member waits for as long before it begins."""
 
 
 @define
 class BackupTurns:
-    """What this member, and others, said of their backups. Times are those of the caller's clock."""
+    """Lets members make their backups one after the other, without a leader.
+
+    A member that wants to make one sends a claim to all others once a second, and still does while it makes it. It
+    begins when it has waited for a moment, nobody else is making one, and no member with a lower id is waiting. Lost
+    messages can let two members make one at once, which only costs time.
+    """
 
     member: int
     _since: float | None = None
     """Since when this member waits."""
-    _heard: dict[int, tuple[float, bool]] = field(factory=dict)
+    _claims: dict[int, tuple[float, bool]] = field(factory=dict)
     """When a member was last heard, and whether it was making a backup."""
 
-    def heard(self, member: int, now: float, *, is_under_way: bool) -> None:
+    def on_claim(self, member: int, now: float, *, is_under_way: bool) -> None:
         """Learn what another member claims."""
-        self._heard[member] = now, is_under_way
+        self._claims[member] = now, is_under_way
 
     def may_begin(self, now: float, *, is_alone: bool) -> bool:
-        """Wait for the turn of this member, and tell whether it has come."""
+        """Wait for the turn of this member, and return whether it has come."""
         if self._since is None:
             self._since = now
-        self._heard = {member: claim for member, claim in self._heard.items() if now - claim[0] < HEARD_S}
-        if any(is_under_way or member < self.member for member, (_, is_under_way) in self._heard.items()):
+        self._claims = {member: claim for member, claim in self._claims.items() if now - claim[0] < CLAIM_TTL_S}
+        if any(is_under_way or member < self.member for member, (_, is_under_way) in self._claims.items()):
             return False
-        return is_alone or now - self._since >= HEARD_S
+        return is_alone or now - self._since >= CLAIM_TTL_S
 
     def end(self) -> None:
         """Give the turn back."""
@@ -67,7 +72,7 @@ class BackupTurns:
 
 @define(eq=False)
 class BackupSchedule:
-    """Owned by the node's loop. Without a `directory`, it does nothing.
+    """Runs on the node's loop. Without a `directory`, it does nothing.
 
     `flush` calls back when everything that is applied by now is in the store.
     """
@@ -88,11 +93,11 @@ class BackupSchedule:
     send: Callable[[Sequence[BackupClaim]], None]
     flush: Callable[[Callable[[], None]], None]
     is_current: Callable[[], bool]
-    """Tells whether this member has caught up with a leader since its start."""
+    """Returns whether this member has caught up with a leader since its start."""
     last_bytes: int = 0
     last_took_s: float = 0.0
     failures: int = 0
-    _claims: BackupTurns = field(init=False)
+    _turns: BackupTurns = field(init=False)
     _last_at: float | None = None
     """When the last good backup was begun, by `clock`."""
     _due_at: float = 0.0
@@ -106,14 +111,14 @@ class BackupSchedule:
     _progress_at: float = 0.0
     _is_stopped: bool = False
     _failure: str = ""
-    _untidy: str = ""
+    _cleanup_error: str = ""
 
     def __attrs_post_init__(self) -> None:
-        self._claims = BackupTurns(self.member)
+        self._turns = BackupTurns(self.member)
 
     @property
     def age_s(self) -> int:
-        """The age of the last good backup. It is -1 if there is none, or if this member makes none by itself."""
+        """The age of the last good backup. It is -1 if there is none, or if this member has no schedule."""
         return -1 if self._last_at is None else max(0, int(self.clock() - self._last_at))
 
     @property
@@ -123,12 +128,12 @@ class BackupSchedule:
 
     @property
     def _is_late(self) -> bool:
-        patience_s = min(self.interval_s / 2, PATIENCE_S_MAX)
-        return self._due_since is not None and self.clock() - self._due_since >= patience_s
+        grace_s = min(self.interval_s / 2, GRACE_S_MAX)
+        return self._due_since is not None and self.clock() - self._due_since >= grace_s
 
     def on_claim(self, claim: BackupClaim) -> None:
         """Learn that another member makes a backup, or wants to."""
-        self._claims.heard(claim.sender, self.clock(), is_under_way=claim.is_under_way)
+        self._turns.on_claim(claim.sender, self.clock(), is_under_way=claim.is_under_way)
 
     def stop(self) -> None:
         """Begin no more backups, and do not warn of the one that fails, because the node ends."""
@@ -141,22 +146,22 @@ class BackupSchedule:
             return
         if self._is_busy:
             if now - self._progress_at < min(self.interval_s / 4, _SILENT_S_MAX):
-                self._tell(is_under_way=True)
+                self._send_claims(is_under_way=True)
         elif now >= self._due_at:
             self._due_since = now if self._due_since is None else self._due_since
             if not self._is_known:
-                self._look(now)
+                self._find_last(now)
             elif self.is_current():
                 self._wait_for_turn(now)
         self._warn(now)
 
     def _wait_for_turn(self, now: float) -> None:
-        if self._claims.may_begin(now, is_alone=len(self.machine.members) < 2):
+        if self._turns.may_begin(now, is_alone=len(self.machine.members) < 2):
             self._begin(now)
         else:
-            self._tell(is_under_way=False)
+            self._send_claims(is_under_way=False)
 
-    def _tell(self, *, is_under_way: bool) -> None:
+    def _send_claims(self, *, is_under_way: bool) -> None:
         if BACKUP_TURNS.is_on(self.machine.version):
             others = sorted(self.machine.members.keys() - {self.member})
             self.send([BackupClaim(self.member, member, is_under_way) for member in others])
@@ -165,7 +170,7 @@ class BackupSchedule:
         assert self.directory is not None
         return Series(self.directory, self.member, self.name, self.machine.cluster_id)
 
-    def _look(self, now: float) -> None:
+    def _find_last(self, now: float) -> None:
         """Find out when the last backup was made, by an earlier process of this member."""
         found: list[Backup | None] = []
 
@@ -178,22 +183,22 @@ class BackupSchedule:
             if (last := found[0]) is not None:
                 # A time in the future comes from a clock that was wrong. The backup then counts as new.
                 self._last_at = now - max(0.0, self.wall_clock() - last.made_at)
-                self._rest_until(self._last_at + self.interval_s)
+                self._schedule(self._last_at + self.interval_s)
 
         self._is_busy, self._progress_at = True, now
         self.worker.submit(lambda: found.append(find_last(self.disk, self._series())), done)
 
     def _begin(self, now: float) -> None:
         self._is_busy, self._progress_at = True, now
-        self._tell(is_under_way=True)
+        self._send_claims(is_under_way=True)
         self.flush(partial(self._copy, now))
 
     def _copy(self, began: float) -> None:
-        job = self.store.backup_job(self._series(), int(self.wall_clock()), self.keep, self._step)
+        job = self.store.backup_job(self._series(), int(self.wall_clock()), self.keep, self._on_progress)
 
         def done(error: BaseException | None) -> None:
             self._is_busy = False
-            self._claims.end()
+            self._turns.end()
             if error is not None:
                 self._failed(error)
             else:
@@ -202,15 +207,15 @@ class BackupSchedule:
         self.log("backup.file.started", directory=str(self.directory))
         self.worker.submit(job.run, done)
 
-    def _step(self) -> None:
-        """Note that the job gets on. Called on its thread."""
+    def _on_progress(self) -> None:
+        """Record that the job makes progress. Called on its thread."""
         self._progress_at = self.clock()
 
     def _succeeded(self, job: BackupJob, began: float) -> None:
         assert job.backup is not None
         self._last_at, self.last_bytes, self.last_took_s = began, job.size_bytes, self.clock() - began
         self._failure = ""
-        self._rest_until(began + self.interval_s)
+        self._schedule(began + self.interval_s)
         self.log(
             "backup.file.finished",
             file=job.backup.name,
@@ -218,21 +223,21 @@ class BackupSchedule:
             bytes=job.size_bytes,
             ms=round(self.last_took_s * 1000, 1),
         )
-        self._untidy = _advised(job.kept_too_many, self.directory) if job.kept_too_many is not None else ""
-        if self._untidy:
-            self.log("backup.file.kept", error=self._untidy)
+        self._cleanup_error = _with_remedy(job.kept_too_many, self.directory) if job.kept_too_many is not None else ""
+        if self._cleanup_error:
+            self.log("backup.file.kept", error=self._cleanup_error)
         self._warn(self.clock())
 
     def _failed(self, error: BaseException) -> None:
         if self._is_stopped:
             return
         self.failures += 1
-        self._failure = _advised(error, self.directory)
+        self._failure = _with_remedy(error, self.directory)
         self._due_at = self.clock() + min(self.interval_s, RETRY_S_MAX)
         self.log("backup.file.failed", error=self._failure)
         self._warn(self.clock())
 
-    def _rest_until(self, due_at: float) -> None:
+    def _schedule(self, due_at: float) -> None:
         self._due_at, self._due_since = due_at, None
 
     def _warn(self, now: float) -> None:
@@ -245,24 +250,24 @@ class BackupSchedule:
                 self.log("backup.schedule.late", seconds=self.age_s, reason=why)
         self.warnings.pop("backup", None)
         if why:
-            age = "there is no backup" if self._last_at is None else f"the last backup is {_told(self.age_s)} old"
+            age = "there is no backup" if self._last_at is None else f"the last backup is {_age_text(self.age_s)} old"
             self.warnings["backup"] = f"{age}: {why}"
-        elif self._untidy:
-            self.warnings["backup"] = f"old backups stay: {self._untidy}"
+        elif self._cleanup_error:
+            self.warnings["backup"] = f"old backups stay: {self._cleanup_error}"
 
 
-def _told(seconds: int) -> str:
+def _age_text(seconds: int) -> str:
     return f"{seconds // 3600} h" if seconds >= 7200 else f"{seconds // 60} min"
 
 
-def _advised(error: BaseException, directory: Path | None) -> str:
+def _with_remedy(error: BaseException, directory: Path | None) -> str:
     """Return what went wrong with a file in `directory`, and what to do."""
     text, cause = str(error), error.__cause__
     if isinstance(error, DiskFullError) and str(directory) in text:
         return f"{text}; or keep fewer backups (--backup-keep)"
     if not isinstance(cause, OSError):
         return text if isinstance(error, NodeError) else f"{type(error).__name__}: {text}"
-    if cause.errno in _FORBIDDEN:
+    if cause.errno in _PERMISSION_ERRORS:
         return f"{text}; this node runs as user {os.geteuid()}: let it write there, and remove files of other users"
     if cause.errno == errno.EROFS:
         return f"{text}; mount it for writing, and name it in ReadWritePaths= of the systemd unit"

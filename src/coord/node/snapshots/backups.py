@@ -1,6 +1,6 @@
-"""Hands out backups: the whole state at one moment, as a snapshot file that a client fetches piece by piece.
+"""Serves `snapshot save`: the whole state at one moment, as a snapshot file that a client fetches in fragments.
 
-The client asks for each piece, so a slow one holds up nobody. A piece is made when it is asked for. Only a file for
+The client asks for each fragment, so a slow one blocks nobody. A fragment is made when it is asked for. Only a file for
 etcd is written first, because its first pages depend on its last. That file has no name on the disk. So it is gone when
 nobody asks any more, or when the process ends.
 
@@ -33,9 +33,9 @@ from coord.store.snapshot.file import Pause
 from coord.store.snapshot.jobs import Translate, clean_snapshots
 
 WAIT_S: Final = 1.0
-"""After this time, a client that waits for a piece is told to ask again. The worker may be busy for minutes."""
+"""After this time, a client that waits for a fragment is told to ask again. The worker may be busy for minutes."""
 
-Asker = tuple[Sink, int]
+Requester = tuple[Sink, int]
 """A connection and the id of its request."""
 
 
@@ -47,15 +47,15 @@ class _Backup:
     begun_at: float
     is_for_etcd: bool
     sink: Sink | None
-    asked_at: float = field(default=Factory(lambda self: self.begun_at, takes_self=True))
-    left_at: float | None = None
-    """When `sink` has gone."""
+    requested_at: float = field(default=Factory(lambda self: self.begun_at, takes_self=True))
+    disconnected_at: float | None = None
+    """When `sink` has closed."""
     is_flushed: bool = False
     """True when the store has all that the backup needs."""
     stream: BackupStream | None = None
     is_advancing: bool = False
     """True while the worker has the stream."""
-    waiting: Asker | None = None
+    waiting: Requester | None = None
     file: File | None = None
     size_bytes: int = 0
     failure: str = ""
@@ -86,9 +86,9 @@ class Backups:
 
         With `is_for_etcd`, it is a file that etcd can restore.
         """
-        left = [backup for backup in self._backups.values() if backup.left_at is not None]
-        if left and len(self._backups) >= BACKUPS_MAX:
-            self._drop(left[0])
+        disconnected = [backup for backup in self._backups.values() if backup.disconnected_at is not None]
+        if disconnected and len(self._backups) >= BACKUPS_MAX:
+            self._drop(disconnected[0])
         if len(self._backups) >= BACKUPS_MAX:
             raise ResourceExhausted(f"coord: this node serves {BACKUPS_MAX} backups already: ask another one, or later")
         backup = _Backup(self.new_id(), self.clock(), is_for_etcd, sink)
@@ -97,46 +97,49 @@ class Backups:
         return encode([backup.id, 0, b""])
 
     def fetch(self, sink: Sink, request_id: int, backup_id: int, offset: int) -> None:
-        """Answer with the piece at `offset`. It is empty if it is not made yet, and at the end, which drops the backup.
+        """Answer with the fragment at `offset`. It is empty if it is not made yet, and at the end, which drops the
+        backup.
 
-        An offset beyond the size that was told also drops it: nobody waits for it any more.
+        An offset beyond the size that was announced also drops it: nobody waits for it any more.
         """
         backup = self._backups.get(backup_id)
         if backup is None:
             raise FailedPrecondition("coord: this node does not have that backup (any more): begin a new one")
         if offset < 0:
             raise InvalidArgument(f"coord: snapshot: offset {offset} is negative")
-        backup.sink, backup.left_at, backup.asked_at = sink, None, self.clock()
+        backup.sink, backup.disconnected_at, backup.requested_at = sink, None, self.clock()
         if not backup.is_flushed and self.clock() - backup.begun_at > BACKUP_IDLE_S:
             backup.failure = "this node's store takes no changes, see 'coord alarm list'; ask another node"
         if backup.failure:
             self._drop(backup)
             raise FailedPrecondition(f"coord: no backup: {backup.failure}")
-        asker = sink, request_id
+        requester = sink, request_id
         if offset and offset >= backup.size_bytes:
             self._drop(backup)
-            self._answer(asker, backup)
+            self._answer(requester, backup)
         elif backup.stream is not None:
-            self._take_from_stream(asker, backup, backup.stream, offset)
+            self._fetch_from_stream(requester, backup, backup.stream, offset)
         elif backup.file is not None:
-            self._take_from_file(asker, backup, backup.file, offset)
+            self._fetch_from_file(requester, backup, backup.file, offset)
         else:
-            self._answer(asker, backup)
+            self._answer(requester, backup)
 
     def forget(self, sink: Sink) -> None:
-        """Learn that a connection has gone."""
+        """Learn that a connection has closed."""
         for backup in self._backups.values():
             if backup.sink is sink:
-                backup.sink, backup.left_at = None, self.clock()
+                backup.sink, backup.disconnected_at = None, self.clock()
 
     def check(self) -> None:
         """Answer those who wait, and drop the backups that nobody has asked for in a while. Call it every second."""
         now = self.clock()
         for backup in list(self._backups.values()):
-            is_left = backup.left_at is not None and now - backup.left_at >= BACKUP_DISCONNECTED_S
-            if is_left or now - backup.asked_at > BACKUP_IDLE_S:
+            is_disconnected = (
+                backup.disconnected_at is not None and now - backup.disconnected_at >= BACKUP_DISCONNECTED_S
+            )
+            if is_disconnected or now - backup.requested_at > BACKUP_IDLE_S:
                 self._drop(backup)
-            elif now - backup.asked_at >= WAIT_S:
+            elif now - backup.requested_at >= WAIT_S:
                 self._answer_waiting(backup)
 
     def _flushed(self, backup: _Backup) -> None:
@@ -150,15 +153,15 @@ class Backups:
             backup.stream = self.store.backup_stream()
             self._advance(backup, backup.stream)
 
-    def _answer(self, asker: Asker, backup: _Backup, piece: bytes = b"") -> None:
-        sink, request_id = asker
-        self.outbox.reply(sink, reply_value(request_id, self.revision(), [backup.id, backup.size_bytes, piece]))
+    def _answer(self, requester: Requester, backup: _Backup, fragment: bytes = b"") -> None:
+        sink, request_id = requester
+        self.outbox.reply(sink, reply_value(request_id, self.revision(), [backup.id, backup.size_bytes, fragment]))
         self.wake()
 
-    def _answer_waiting(self, backup: _Backup, piece: bytes = b"") -> None:
-        asker, backup.waiting = backup.waiting, None
-        if asker is not None:
-            self._answer(asker, backup, piece)
+    def _answer_waiting(self, backup: _Backup, fragment: bytes = b"") -> None:
+        requester, backup.waiting = backup.waiting, None
+        if requester is not None:
+            self._answer(requester, backup, fragment)
 
     def _drop(self, backup: _Backup) -> None:
         del self._backups[backup.id]
@@ -167,7 +170,7 @@ class Backups:
             self.copier.submit(backup.stream.close, ignore)
         if backup.file is not None:
             free = partial(self._free, backup.file)
-            # Behind the pieces that are being read.
+            # Behind the fragments that are being read.
             self.reader.submit(lambda: None, lambda _: free())
 
     def _has_failed(self, backup: _Backup, error: BaseException | None) -> bool:
@@ -186,18 +189,20 @@ class Backups:
 
     # Streams.
 
-    def _take_from_stream(self, asker: Asker, backup: _Backup, stream: BackupStream, offset: int) -> None:
+    def _fetch_from_stream(self, requester: Requester, backup: _Backup, stream: BackupStream, offset: int) -> None:
         if backup.is_advancing:
-            # Which piece this asks for can be judged only when the worker is done.
-            self._answer(asker, backup)
+            # Which fragment this asks for can be checked only when the worker is done.
+            self._answer(requester, backup)
         elif stream.offset <= offset < stream.end:
-            # A client asks for the last piece again if its answer was lost.
-            self._answer(asker, backup, stream.piece[offset - stream.offset :])
+            # A client asks for the last fragment again if its answer was lost.
+            self._answer(requester, backup, stream.fragment[offset - stream.offset :])
         elif offset == stream.end:
-            backup.waiting = asker
+            backup.waiting = requester
             self._advance(backup, stream)
         else:
-            raise InvalidArgument(f"coord: snapshot: the next piece is at offset {stream.end}: ask for them in order")
+            raise InvalidArgument(
+                f"coord: snapshot: the next fragment is at offset {stream.end}: ask for them in order"
+            )
 
     def _advance(self, backup: _Backup, stream: BackupStream) -> None:
         def done(error: BaseException | None) -> None:
@@ -206,7 +211,7 @@ class Backups:
                 self._answer_waiting(backup)
                 return
             backup.size_bytes = stream.size_bytes
-            self._answer_waiting(backup, stream.piece)
+            self._answer_waiting(backup, stream.fragment)
             if stream.head is not None:
                 self._log_end(backup, stream.head.index, stream.head.term)
 
@@ -215,19 +220,19 @@ class Backups:
 
     # Files for etcd.
 
-    def _take_from_file(self, asker: Asker, backup: _Backup, file: File, offset: int) -> None:
-        pieces: list[bytes] = []
+    def _fetch_from_file(self, requester: Requester, backup: _Backup, file: File, offset: int) -> None:
+        fragments: list[bytes] = []
 
         def done(error: BaseException | None) -> None:
             if error is None:
-                self._answer(asker, backup, pieces[0])
+                self._answer(requester, backup, fragments[0])
                 return
-            sink, request_id = asker
+            sink, request_id = requester
             refusal = FailedPrecondition(f"coord: no backup: {error}")
             self.outbox.reply(sink, reply_error(request_id, self.revision(), refusal))
             self.wake()
 
-        self.reader.submit(lambda: pieces.append(file.read(offset, BACKUP_FRAGMENT_BYTES)), done)
+        self.reader.submit(lambda: fragments.append(file.read(offset, BACKUP_FRAGMENT_BYTES)), done)
 
     def _write_file(self, backup: _Backup) -> None:
         job = self.store.export_job(self.directory, partial(self._translate, backup))
@@ -249,17 +254,17 @@ class Backups:
 
         self.copier.submit(run, done)
 
-    def _translate(self, backup: _Backup, view: View, file: File, rest: Pause) -> None:
+    def _translate(self, backup: _Backup, view: View, file: File, pause: Pause) -> None:
         """Write the file on the worker. End when its client has gone, because others may wait for the worker."""
 
-        def go_on() -> None:
+        def pause_or_abort() -> None:
             if backup.id not in self._backups:
                 raise NodeError("nobody waits for it any more")
-            rest()
+            pause()
 
         if self.write_for_etcd is None:
             raise NodeError("this node cannot write files for etcd")
-        self.write_for_etcd(view, file, go_on)
+        self.write_for_etcd(view, file, pause_or_abort)
 
     def _free(self, file: File) -> None:
         self.copier.submit(partial(free_gradually, file), ignore)

@@ -1,9 +1,9 @@
 """Replaces the state with a snapshot, while the node goes on running (S6).
 
-received and staged ─► Raft takes it in place of its log ─► apply and flushes pause ─► the log's mark is durable
+received and staged ─► Raft takes it in place of its log ─► apply and flushes pause ─► the log's marker is durable
 ─► the store is switched ─► the state is loaded anew, in slices ─► Raft acknowledges, and everything goes on
 
-A crash before the mark leaves the old state. After a later crash, the restart switches the store again.
+A crash before the marker leaves the old state. After a later crash, the restart switches the store again.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from coord.wal.batch import SnapshotMark
 
 @define
 class Installation:
-    """Owns the switch to another state. `hold` and `go_on` pause and resume everything that looks at the state."""
+    """Owns the switch to another state. `hold` and `go_on` pause and resume everything that reads the state."""
 
     raft: Raft
     machine: StateMachine
@@ -51,7 +51,7 @@ class Installation:
     _loading: Generator[None, None, None] | None = None
     _revision_before: int = 0
     _started: float = 0.0
-    _rests_until: float = 0.0
+    _resumes_at: float = 0.0
 
     @property
     def is_idle(self) -> bool:
@@ -84,12 +84,12 @@ class Installation:
 
     def turn(self) -> bool:
         """Do the next steps. Return True if more can be done at once."""
-        if self._message is None or not self._is_marked or self.clock() < self._rests_until:
+        if self._message is None or not self._is_marked or self.clock() < self._resumes_at:
             return False
         if self._loading is None:
             if not self.flusher.is_idle:
                 return False
-            # S6: not earlier, because from here on a restart would find the mark and switch too.
+            # S6: not earlier, because from here on a restart would find the marker and switch too.
             self.store.switch()
             self._loading = self.machine.reload()
         self.due_pause_s()
@@ -97,15 +97,15 @@ class Installation:
         # The first step belongs to the turn of the switch: it loads the cluster's identity, which links ask for.
         while next(self._loading, self) is not self:
             if self.clock() >= ends:
-                return self._is_to_go_on()
+                return self._may_continue()
         self._finish(self._message)
         return False
 
-    def _is_to_go_on(self) -> bool:
+    def _may_continue(self) -> bool:
         """Return True if the next slice may follow at once. Otherwise schedule it."""
         if not (due_pause_s := self.due_pause_s()):
             return True
-        self._rests_until = self.clock() + due_pause_s
+        self._resumes_at = self.clock() + due_pause_s
         self.wake_after(due_pause_s)
         return False
 

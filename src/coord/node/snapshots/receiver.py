@@ -1,7 +1,7 @@
-"""Takes a snapshot from another member: fetches, verifies and stages it, and has it installed (S6).
+"""Receives a snapshot from another member: fetches, verifies and stages it, and has it installed (S6).
 
-It takes one at a time. A newer transfer replaces one that is still being fetched, because a sender that dials again has
-given up the first. A snapshot that is being installed is not disturbed.
+It receives one at a time. A newer transfer replaces one that is still being fetched, because a sender that dials again
+has given up the first. A snapshot that is being installed is not disturbed.
 """
 
 from __future__ import annotations
@@ -40,11 +40,11 @@ from coord.transport.link import CLOSE_INVALID_DATA, CLOSE_POLICY, Link, LinkClo
 
 
 class SnapshotRejectedError(CoordError):
-    """This member does not take the snapshot, or did not get all of it. The text says why."""
+    """This member rejects the snapshot, or did not get all of it. The text says why."""
 
 
 @define(eq=False)
-class _Part:
+class _PartFile:
     """The file while it is received. All methods run on the worker, which keeps their order."""
 
     disk: Disk
@@ -58,7 +58,7 @@ class _Part:
 
     def write(self, offset: int, data: bytes) -> None:
         assert self._file is not None
-        # Sync at once. A single sync at the end would hold up those of the log for as long as it takes.
+        # Sync at once. A single sync at the end would delay those of the log for as long as it takes.
         self._file.write_synced(offset, [data])
 
     def finish(self) -> None:
@@ -95,11 +95,11 @@ class SnapshotReceiver:
     _count: int = 0
 
     async def receive(self, link: Link, sender: int) -> None:
-        """Take a snapshot from a link whose hello is done, and answer with the result."""
+        """Receive a snapshot from a link whose hello is done, and answer with the result."""
         head: SnapshotHead | None = None
         try:
             with trio.move_on_after(PEER_DIAL_TIMEOUT_S):
-                head = _head(decode_snapshot_frame(await link.recv()), sender, self.node.member_id)
+                head = _read_head(decode_snapshot_frame(await link.recv()), sender, self.node.member_id)
         except (LinkClosed, ProtocolViolation) as error:
             self.log("snapshot.receipt.failed", member=sender, index=None, error=error)
             link.close(CLOSE_INVALID_DATA, str(error)[:100])
@@ -109,15 +109,15 @@ class SnapshotReceiver:
             return
         refusal = ""
         try:
-            self._judge(head)
+            self._check_head(head)
         except SnapshotRejectedError as error:
             refusal = str(error)
             self.log("snapshot.receipt.refused", member=sender, index=head.index, term=head.term, reason=refusal)
         else:
-            refusal = await self._take(link, head)
+            refusal = await self._fetch_and_install(link, head)
         link.send(encode_snapshot_frame(SnapshotResult(refusal)))
 
-    def _judge(self, head: SnapshotHead) -> None:
+    def _check_head(self, head: SnapshotHead) -> None:
         if head.term < self.node.raft_term:
             raise SnapshotRejectedError(f"its term {head.term} is over, this member is in term {self.node.raft_term}")
         if head.index <= self.node.applied_index:
@@ -133,14 +133,14 @@ class SnapshotReceiver:
                 f"the disk has {free} free bytes and {needed} are needed: free space, or grow it"
             )
 
-    async def _take(self, link: Link, head: SnapshotHead) -> str:
+    async def _fetch_and_install(self, link: Link, head: SnapshotHead) -> str:
         """Fetch and install the snapshot. Return why that failed, or an empty text."""
         if self._fetching is not None:
             self._fetching.cancel()
         scope = self._fetching = trio.CancelScope()
         self._count += 1
         # The name is unique, because the file of an earlier transfer may be removed at any time.
-        part = _Part(self.disk, self.directory / f"received-{self._count}{PART_SUFFIX}")
+        part = _PartFile(self.disk, self.directory / f"received-{self._count}{PART_SUFFIX}")
         began = self.clock()
         self.log(
             "snapshot.receipt.started", member=head.sender, index=head.index, term=head.term, bytes=head.size_bytes
@@ -170,7 +170,7 @@ class SnapshotReceiver:
             self.log("snapshot.receipt.failed", member=head.sender, index=head.index, error=refusal)
         return refusal
 
-    async def _fetch(self, link: Link, head: SnapshotHead, part: _Part) -> None:
+    async def _fetch(self, link: Link, head: SnapshotHead, part: _PartFile) -> None:
         await run_on_worker(self.worker, part.create)
         offset = 0
         while offset < head.size_bytes:
@@ -185,7 +185,7 @@ class SnapshotReceiver:
                 await run_on_worker(self.worker, partial(part.write, offset, frame.data))
                 offset += len(frame.data)
 
-    async def _install_while_listening(self, link: Link, head: SnapshotHead, part: _Part, began: float) -> None:
+    async def _install_while_listening(self, link: Link, head: SnapshotHead, part: _PartFile, began: float) -> None:
         """Install while the link's pings are answered. It takes longer than the sender would wait in silence."""
         failure: CoordError | None = None
         self.is_installing = True
@@ -202,7 +202,7 @@ class SnapshotReceiver:
         if failure is not None:
             raise failure
 
-    async def _install(self, head: SnapshotHead, part: _Part, began: float) -> None:
+    async def _install(self, head: SnapshotHead, part: _PartFile, began: float) -> None:
         await run_on_worker(self.worker, part.finish)
         job = self.store.install_job(part.path, head.index, head.log_term)
         if job is None:
@@ -224,7 +224,7 @@ class SnapshotReceiver:
             raise SnapshotRejectedError("this member no longer needs it")
 
 
-def _head(frame: object, sender: int, own_id: int) -> SnapshotHead:
+def _read_head(frame: object, sender: int, own_id: int) -> SnapshotHead:
     if not isinstance(frame, SnapshotHead):
         raise DecodeError("a snapshot begins with its head")
     # S2: a link carries only messages of its dialer, and only to this member.

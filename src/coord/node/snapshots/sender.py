@@ -28,14 +28,14 @@ from coord.store.snapshot.jobs import clean_snapshots
 from coord.transport.link import Link, LinkClosed, LinkFailed
 
 RETRY_S: Final = 1.0
-"""Raft is told of a failure after this time, and asks again at once if the member still needs a snapshot."""
+"""Raft learns of a failure after this time, and asks again at once if the member still needs a snapshot."""
 
 
 @define(eq=False)
 class _SnapshotFile:
     """A snapshot of this member's store. Transfers at the same time share it."""
 
-    floor: int
+    min_index: int
     """What the store held when the file was asked for. `index` will not be below it."""
     is_made: trio.Event = field(factory=trio.Event)
     failure: CoordError | None = None
@@ -47,7 +47,7 @@ class _SnapshotFile:
 
 
 @define(eq=False)
-class _Source:
+class _FileReader:
     """Reads a file. All methods run on the worker, which keeps their order."""
 
     disk: Disk
@@ -67,7 +67,7 @@ class _Source:
 
 @define(eq=False)
 class Snapshotter:
-    """Makes, sends and takes snapshots. `run` is its task.
+    """Makes, sends and receives snapshots. `run` is its task.
 
     `worker` serves nothing else, because writing a large store takes seconds. `store_worker` is the store's, so that
     staging never meets a flush.
@@ -110,7 +110,7 @@ class Snapshotter:
             self._nursery.start_soon(self._transfer, member, scope)
 
     def stop_sending(self) -> None:
-        """Give up all transfers, because this member no longer leads."""
+        """Cancel all transfers, because this member no longer leads."""
         for scope in self._transfers.values():
             scope.cancel()
 
@@ -118,7 +118,7 @@ class Snapshotter:
     def held_index(self) -> int | None:
         """The index of the snapshot that is being sent, if any. The entries after it will be needed next."""
         file = self._file
-        return (file.index or file.floor) if file is not None and file.users else None
+        return (file.index or file.min_index) if file is not None and file.users else None
 
     async def receive(self, link: Link, sender: int) -> None:
         """See `SnapshotTaker`."""
@@ -140,7 +140,7 @@ class Snapshotter:
         try:
             with scope:
                 try:
-                    index = await self._bring(member)
+                    index = await self._deliver(member)
                 except (
                     LinkFailed,
                     LinkClosed,
@@ -158,11 +158,11 @@ class Snapshotter:
         else:
             self.node.snapshot_sent(member, index)
 
-    async def _bring(self, member: int) -> int:
+    async def _deliver(self, member: int) -> int:
         """Send a snapshot. Return its index when `member` has installed it."""
         file = self._current_file()
         file.users += 1
-        source = _Source(self.disk, file.path)
+        source = _FileReader(self.disk, file.path)
         try:
             await file.is_made.wait()
             if file.failure is not None:
@@ -181,7 +181,7 @@ class Snapshotter:
                 self._forget(file)
         return file.index
 
-    async def _send(self, link: Link, member: int, file: _SnapshotFile, source: _Source) -> None:
+    async def _send(self, link: Link, member: int, file: _SnapshotFile, source: _FileReader) -> None:
         """Send the head and the chunks, and wait for the result, which may come before the end."""
         began = self.clock()
         term = self.node.raft_term
@@ -205,7 +205,7 @@ class Snapshotter:
             offset = 0
             while offset < file.size_bytes and link.closed is None:
                 data = await run_on_worker(self.worker, partial(source.read, offset))
-                await self._wait_turn(len(data))
+                await self._throttle(len(data))
                 link.send(encode_snapshot_frame(SnapshotChunk(offset, data)))
                 offset += len(data)
                 await _wait_drained(link)
@@ -216,7 +216,7 @@ class Snapshotter:
         took_ms = round((self.clock() - began) * 1000, 1)
         self.log("snapshot.transfer.finished", member=member, index=file.index, bytes=file.size_bytes, ms=took_ms)
 
-    async def _wait_turn(self, size_bytes: int) -> None:
+    async def _throttle(self, size_bytes: int) -> None:
         """S6: all transfers share one rate, so that heartbeats do not wait behind them."""
         now = self.clock()
         starts = max(now, self._free_at)
@@ -264,7 +264,7 @@ class Snapshotter:
 
 
 async def _wait_drained(link: Link) -> None:
-    """Wait until the link has room. Whoever receives from the link is told of its end."""
+    """Wait until the link has room. Whoever receives from the link learns of its end."""
     try:
         await link.wait_drained(SNAPSHOT_CHUNK_BYTES)
     except LinkClosed:

@@ -1,1 +1,1 @@
-"""Storage: the log writer, the store keeper, compaction, disk space, and checks that all members hold the same."""
+"""Storage: the log writer, the flusher, the archiver, compaction, the quota, and hash checks."""

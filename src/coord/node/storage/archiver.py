@@ -1,6 +1,6 @@
 """Copies applied entries into the archive, on a thread of its own.
 
-The loop only collects them. A disk of the archive that is slow, full or broken holds up nobody. Entries wait for it up
+The loop only collects them. A disk of the archive that is slow, full or broken blocks nobody. Entries wait for it up
 to a limit, and then the archive has a gap.
 """
 
@@ -25,26 +25,26 @@ _ENTRY_OVERHEAD_BYTES: Final = 128
 FAILING: Final = "archive"
 GAP: Final = "archive gap"
 """Keys of the warnings in `endpoint status`."""
-_GAP_TOLD_S: Final = 86_400.0
+_GAP_WARNING_S: Final = 86_400.0
 
 
 @frozen
 class _Collected:
-    """Entries that wait to be written. The time of the stretch is set when that happens."""
+    """Entries that wait to be written. The time of the chunk is set when that happens."""
 
-    stretch: EntryChunk
+    chunk: EntryChunk
     size_bytes: int
 
     def after(self, index: int, term: int) -> _Collected | None:
         """Return what is not in an archive that ends with this entry, or None if all of it is."""
-        entries = self.stretch.entries
+        entries = self.chunk.entries
         if entries[0][0] > index or entries[0][1] > term:
             return self
         # A later term cannot be in a log that ends with an earlier one. So this is another log, from a restored copy.
         old = sum(1 for entry in entries if entry[0] <= index and entry[1] <= term)
         if old == len(entries):
             return None
-        return evolve(self, stretch=evolve(self.stretch, before=fingerprint(entries[old - 1]), entries=entries[old:]))
+        return evolve(self, chunk=evolve(self.chunk, before=fingerprint(entries[old - 1]), entries=entries[old:]))
 
 
 @define(eq=False)
@@ -61,15 +61,15 @@ class Archiver:
     wall_clock: Callable[[], float]
     log: Log
     warnings: dict[str, str]
-    """What `endpoint status` tells besides."""
+    """The warnings in `endpoint status`."""
     release_wal: Callable[[int], None]
     is_log_full: Callable[[], bool]
-    """Tells whether the log waits for space."""
+    """Returns whether the log waits for space."""
     missing: int = 0
     """How many entries this member could not archive since its start."""
     _next_index: int = 1
     _before: Fingerprint = (0, 0)
-    """The fingerprint to the entry before the current stretch."""
+    """The fingerprint of the entry before the current chunk."""
     _revision: int = 0
     """The revision after the last entry that was collected, or 0 for entries from before the start."""
     _first_index: int = 1
@@ -85,12 +85,12 @@ class Archiver:
     _end: tuple[int, int] | None = None
     """Index and term of the last entry in the archive, or None until that was looked up."""
     _released_to: int = 0
-    """The log may drop entries up to here: they are in the archive, or given up."""
+    """The log may drop entries up to here: they are in the archive, or were dropped."""
     _synced_index: int = 0
     _is_working: bool = False
     _next_at: float = 0.0
     _next_try_at: float = 0.0
-    _gap_told_until: float = 0.0
+    _gap_warning_until: float = 0.0
 
     @property
     def pending_bytes(self) -> int:
@@ -98,7 +98,7 @@ class Archiver:
         return self._pending_bytes + self._open_bytes
 
     def load(self, before: tuple[int, int], entries: Sequence[Entry], log_end: int) -> None:
-        """Take the applied entries that the log has from before the start, since the archive may lack the last ones.
+        """Queue the applied entries that the log has from before the start, since the archive may lack the last ones.
 
         `before` is index and term of the entry before them, and `log_end` the index of the log's last entry.
         """
@@ -109,11 +109,11 @@ class Archiver:
         for entry in entries:
             self._add(entry)
         self._revision = self.machine.revision
-        self._close()
+        self._end_chunk()
         self._pending_bytes_max += self._pending_bytes
 
     def append(self, entry: Entry) -> None:
-        """Take an entry that was just applied."""
+        """Queue an entry that was just applied."""
         if entry[0] != self._next_index:
             self._skip(entry[0])
         self._revision = self.machine.revision
@@ -124,13 +124,13 @@ class Archiver:
         self._open.append(entry)
         self._open_bytes += len(entry[2]) + _ENTRY_OVERHEAD_BYTES
         if self._open_bytes >= ARCHIVE_CHUNK_BYTES:
-            self._close()
+            self._end_chunk()
 
     def _skip(self, index: int) -> None:
         """Go on with the entry after a snapshot. This member never had the entries in between."""
-        self._close()
+        self._end_chunk()
         if self._next_index > 1:
-            self._tell_gap(self._next_index, index - 1, "it got a snapshot instead of them")
+            self._report_gap(self._next_index, index - 1, "it got a snapshot instead of them")
         self._next_index, self._before = index, (self.term_at(index - 1), 0)
 
     def release(self, index: int) -> None:
@@ -144,32 +144,32 @@ class Archiver:
         if self.clock() < self._next_at:
             return False
         self._next_at = self.clock() + ARCHIVE_INTERVAL_S
-        if GAP in self.warnings and self.clock() >= self._gap_told_until:
+        if GAP in self.warnings and self.clock() >= self._gap_warning_until:
             del self.warnings[GAP]
-        self._close()
+        self._end_chunk()
         if self._is_working or self.clock() < self._next_try_at:
             if self._pending_bytes > self._pending_bytes_max:
-                self._give_up()
+                self._drop_waiting()
         else:
-            self._go_on()
+            self._submit_next()
         return False
 
     def finish(self) -> None:
         """Write the last entries before the process ends. If that is not possible now, the next start does it."""
-        self._close()
+        self._end_chunk()
         if not self._is_working:
-            self._go_on()
+            self._submit_next()
 
-    def _go_on(self) -> None:
+    def _submit_next(self) -> None:
         if not self.machine.cluster_id:
             return  # the files name the cluster
         if self._end is None:
-            self._look()
+            self._find_end()
         elif self._waiting:
             self._write(self._end)
 
-    def _close(self) -> None:
-        """End the current stretch."""
+    def _end_chunk(self) -> None:
+        """End the current chunk."""
         entries, size_bytes = self._open, self._open_bytes
         if entries:
             self._open, self._open_bytes = [], 0
@@ -177,7 +177,7 @@ class Archiver:
             self._pending_bytes += size_bytes
             self._before = fingerprint(entries[-1])
 
-    def _look(self) -> None:
+    def _find_end(self) -> None:
         """Find out where the archive ends."""
         ends: list[tuple[int, int]] = []
         writer, origin = self.writer, Origin(self.machine.cluster_id, self.member_id)
@@ -188,13 +188,13 @@ class Archiver:
             index, term = ends[0]
             if index > self._log_end and len(self.machine.members) == 1:
                 # Another member would bring the log up to where it was. So this one goes on differently from here.
-                self._tell_gap(self._log_end + 1, index, "its data directory was put back to an older copy")
+                self._report_gap(self._log_end + 1, index, "its data directory was rolled back to an older copy")
                 index = term = 0
             elif index and index + 1 < self._first_index:
-                self._tell_gap(index + 1, self._first_index - 1, "its log no longer has them")
+                self._report_gap(index + 1, self._first_index - 1, "its log no longer has them")
             self._end = index, term
             self._released_to = max(self._released_to, index)
-            self._go_on()
+            self._submit_next()
 
         self._submit(lambda: ends.append(find_end(writer.disk, writer.directory, origin)), done)
 
@@ -209,14 +209,14 @@ class Archiver:
 
         def run() -> None:
             while todo:
-                writer.write(origin, evolve(todo[0].stretch, time_ms=time_ms))
+                writer.write(origin, evolve(todo[0].chunk, time_ms=time_ms))
                 written.append(todo.popleft())
 
         def done(error: BaseException | None) -> None:
             self._waiting.extendleft(reversed(todo))
             if written:
                 self._pending_bytes -= sum([one.size_bytes for one in written])
-                self._end = written[-1].stretch.entries[-1][:2]
+                self._end = written[-1].chunk.entries[-1][:2]
                 self._released_to = max(self._released_to, self._end[0])
                 self.release(self._synced_index)
             self._has_succeeded(error)
@@ -241,21 +241,21 @@ class Archiver:
         self.warnings[FAILING] = f"the archive of the log is behind: {error}"
         return False
 
-    def _give_up(self) -> None:
+    def _drop_waiting(self) -> None:
         """Drop what waits, because the archive's disk has taken nothing for too long."""
         if not self._waiting:
             return
-        first, last = self._waiting[0].stretch.first_index, self._waiting[-1].stretch.last_index
+        first, last = self._waiting[0].chunk.first_index, self._waiting[-1].chunk.last_index
         self._pending_bytes -= sum([one.size_bytes for one in self._waiting])
         self._waiting.clear()
         self._released_to = last
         self.release(self._synced_index)
-        self._tell_gap(first, last, "its disk has taken nothing for too long")
+        self._report_gap(first, last, "its disk has taken nothing for too long")
 
-    def _tell_gap(self, first: int, last: int, reason: str) -> None:
+    def _report_gap(self, first: int, last: int, reason: str) -> None:
         self.missing += last - first + 1
         self.log("archive.entries.missing", first_index=first, last_index=last, reason=reason)
-        self._gap_told_until = self.clock() + _GAP_TOLD_S
+        self._gap_warning_until = self.clock() + _GAP_WARNING_S
         self.warnings[GAP] = (
             f"the archive of this member lacks the log's entries {first} to {last}, because {reason}: make a backup, "
             "or keep the archives of other members"

@@ -38,7 +38,7 @@ _BUSY_S = 0.1
 
 @define
 class Compactor:
-    """Physical compaction. `flush` asks the store keeper to commit, and calls back when that is done.
+    """Physical compaction. `flush` asks the flusher to commit, and calls back when that is done.
 
     All members compact at once, and nobody waits for it. While there is other work, the compactor takes a small share
     of the time, for its turns and the commits of its removals together. The share is larger while the next compaction
@@ -53,11 +53,11 @@ class Compactor:
     flush: Callable[[Callable[[], None]], None]
     work_done: Callable[[], int]
     """Returns a number that grows with the work for clients and members."""
-    is_level: Callable[[], bool]
-    """Tells whether this member has caught up with its leader. If not, a snapshot may replace what it compacts, and
-    other members may need the same processors."""
+    is_caught_up: Callable[[], bool]
+    """Returns whether this member has caught up with its leader. If not, a snapshot may replace what it compacts, and
+    other members may need the same CPUs."""
     is_needed: Callable[[int], bool] = lambda revision: False
-    """Tells whether something that was compacted at a revision is still being sent to a client (S7)."""
+    """Returns whether something that was compacted at a revision is still being sent to a client (S7)."""
     removed: int = 0
     """Records removed by all compactions since the start."""
     _steps: Generator[Sequence[Position], None, None] | None = None
@@ -68,9 +68,9 @@ class Compactor:
     _started: float = 0.0
     _removed_before: int = 0
     _unflushed: int = 0
-    _flush_asked: float = 0.0
-    _goes_on_at: float = 0.0
-    """The compactor rests until then while there is other work."""
+    _flush_requested_at: float = 0.0
+    _resumes_at: float = 0.0
+    """The compactor pauses until then while there is other work."""
     _busy_until: float = 0.0
     _work_seen: int = 0
     _waiting: list[tuple[int, Callable[[], None]]] = field(factory=list)
@@ -96,7 +96,7 @@ class Compactor:
             self.flush(resume)
 
     def hold(self) -> None:
-        """Stop looking at the state until `restart`, because it is being replaced."""
+        """Stop reading the state until `restart`, because it is being replaced."""
         self._steps = None
         self._next = self._removed_below = 0
 
@@ -118,7 +118,7 @@ class Compactor:
         time. Like apply, this waits for the store, and does so before apply does.
         """
         # S39: a draft remembers what the index held, and reads the history of keys.
-        if self._is_to_rest() or self.machine.is_applying:
+        if self._is_paused() or self.machine.is_applying:
             return False
         if self._steps is None:
             if not self._next:
@@ -135,38 +135,38 @@ class Compactor:
             if positions:
                 self._remove(positions)
             if (took_s := self.clock() - began) >= COMPACTION_TURN_S:
-                self._rest(took_s)
+                self._pause(took_s)
                 return True
         return False
 
     def tick(self) -> None:
-        """Check whether there is other work, and go on after a rest if nothing else wakes the loop."""
+        """Check whether there is other work, and resume after a pause if nothing else wakes the loop."""
         now = self.clock()
-        if (work := self.work_done()) != self._work_seen or not self.is_level():
+        if (work := self.work_done()) != self._work_seen or not self.is_caught_up():
             self._work_seen, self._busy_until = work, now + _BUSY_S
-        if not self.is_idle and now >= self._goes_on_at:
+        if not self.is_idle and now >= self._resumes_at:
             self.wake()
 
-    def _is_to_rest(self) -> bool:
-        return self.clock() < min(self._goes_on_at, self._busy_until)
+    def _is_paused(self) -> bool:
+        return self.clock() < min(self._resumes_at, self._busy_until)
 
-    def _rest(self, took_s: float) -> None:
-        """Leave the others their share of the time. A rest is bounded, so compaction ends even on the slowest disk."""
+    def _pause(self, took_s: float) -> None:
+        """Leave the others their share of the time. A pause is bounded, so compaction ends even on the slowest disk."""
         share = COMPACTION_SHARE_BEHIND if self._next else COMPACTION_SHARE
-        rest_s = min(took_s * (1 / share - 1), COMPACTION_PAUSE_S_MAX)
-        self._goes_on_at = self.clock() + rest_s
+        pause_s = min(took_s * (1 / share - 1), COMPACTION_PAUSE_S_MAX)
+        self._resumes_at = self.clock() + pause_s
 
     def _remove(self, positions: Sequence[Position]) -> None:
         self.store.remove(positions)
         self.removed += len(positions)
         self._unflushed += len(positions)
         if self._unflushed >= COMPACTION_FLUSH_RECORDS:
-            self._flush_asked = self.clock()
+            self._flush_requested_at = self.clock()
             self.flush(self._on_flushed)
 
     def _on_flushed(self) -> None:
         self._unflushed = 0
-        self._rest(self.clock() - self._flush_asked)
+        self._pause(self.clock() - self._flush_requested_at)
         self.wake()
 
     def _start(self) -> None:

@@ -1,4 +1,4 @@
-"""The store keeper writes what is applied into the store, and then releases the log.
+"""The flusher writes what is applied into the store, and then releases the log.
 
 A flush holds only what this member's own log has made durable (S3). The log is released only after an explicit sync
 that followed the flush (S4). The overlay is trimmed only when the commit has returned (S7).
@@ -41,7 +41,7 @@ class Flusher:
     release_wal: Callable[[int], None]
     observe_commit: Callable[[float], None]
     is_log_full: Callable[[], bool]
-    """Tells whether the log waits for space."""
+    """Returns whether the log waits for space."""
     log_bytes: Callable[[], int]
     """Returns how many bytes were ever written to the log."""
     needed_index: Callable[[], int]
@@ -89,7 +89,7 @@ class Flusher:
         """Start a flush or a sync, if one is due and the worker is free."""
         if self._failure is not None:
             raise self._failure
-        if self._is_working or self._is_to_rest():
+        if self._is_working or self._is_paused():
             return False
         if not self._is_due():
             return False
@@ -110,7 +110,7 @@ class Flusher:
         # What they waited for has gone with the old store.
         _call(waiting)
 
-    def _is_to_rest(self) -> bool:
+    def _is_paused(self) -> bool:
         # A job that met a full disk must end before the store may be replaced.
         return self.is_held and self._pending is None
 
@@ -125,7 +125,7 @@ class Flusher:
     def _is_due(self) -> bool:
         if self.clock() >= self._next_flush_at:
             return True
-        # A job that met a full disk waits its time. Tried again at once, it would keep a processor and the disk busy.
+        # A job that met a full disk waits its time. Tried again at once, it would keep a CPU and the disk busy.
         is_wanted = bool(self._waiting or self._sealed or self._waiting_sync) or self.store.overlay_bytes >= FLUSH_BYTES
         return self._pending is None and is_wanted
 
@@ -204,9 +204,9 @@ class Flusher:
         least = log.least_within(LOG_BYTES_IN_MEMORY_MAX)
         if needed < least:
             least = max(needed, log.least_within(LOG_BYTES_CATCHING_UP_MAX))
-        floor = max(flushed - keep, min(least, flushed))
-        if floor > log.base_index:
-            log.release(floor)
+        released = max(flushed - keep, min(least, flushed))
+        if released > log.base_index:
+            log.release(released)
 
     def _run_sync(self) -> None:
         self._is_working = True

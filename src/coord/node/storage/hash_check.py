@@ -1,7 +1,7 @@
-"""Compares the members' states. The leader lets all of them hash their state at one index, and names those that differ.
+"""The hash check, etcd's corruption check: all members hash their state at one index, and the leader compares.
 
-A mark in the log says at which index. Members that are away, or whose release has no marks, are left out. A difference
-raises the CORRUPT alarm, because a member with a wrong state gives wrong answers.
+The index is that of a `HashRequest` in the log. Members that are down, or whose release does not know such requests,
+are left out. A difference raises the CORRUPT alarm, because a member with a wrong state gives wrong answers.
 """
 
 from __future__ import annotations
@@ -26,19 +26,19 @@ from coord.types import AlarmType
 
 _CORRUPT: Final = int(AlarmType.CORRUPT)
 _DISARM: Final = "'coord alarm disarm'"
-PATIENCE_S = 10.0
+REPORT_TIMEOUT_S = 10.0
 """The others have this long to report after this member has hashed its state, plus twice the time that this took."""
-SETTLED_S = 3.0
-"""A member that came back is compared only after this time. It may restart again, or others may come back too."""
+RESTART_DELAY_S = 3.0
+"""A member that has restarted is checked only after this time. It may restart again, or others may restart too."""
 GAP_S = 30.0
-"""For this long after a check, no other one begins for a member that came back."""
+"""For this long after a check, no other one begins for a member that has restarted."""
 TRIES = 3
 """How often a check starts again if compactions come between."""
 
 
 @frozen
 class Comparison:
-    """The result of a check. Nothing is known of `silent` members: they were away, or are too old to report.
+    """The result of a check. Nothing is known of `silent` members: they were down, or are too old to report.
 
     `differ` are the members without the state of the majority. If there is no majority, that is all that were compared.
     """
@@ -62,8 +62,8 @@ def compare(index: int, members: Iterable[int], hashes: Mapping[int, Sequence[in
     known = {member: hashed for member, hashed in hashes.items() if hashed and member in everybody}
     length = min(map(len, known.values()), default=0)
     states = Counter(tuple(hashed[:length]) for hashed in known.values())
-    usual, count = states.most_common(1)[0] if states else ((), 0)
-    agree = frozenset(member for member, hashed in known.items() if tuple(hashed[:length]) == usual)
+    majority, count = states.most_common(1)[0] if states else ((), 0)
+    agree = frozenset(member for member, hashed in known.items() if tuple(hashed[:length]) == majority)
     if count * 2 <= len(known):
         agree = frozenset()
     return Comparison(index, agree, frozenset(known) - agree, everybody - frozenset(known))
@@ -71,34 +71,38 @@ def compare(index: int, members: Iterable[int], hashes: Mapping[int, Sequence[in
 
 @define
 class StateHasher:
-    """Hashes for one mark at a time. A newer mark replaces an older one, because nobody waits for that any more."""
+    """Hashes this member's state as it was at a `HashRequest`. A newer request replaces an older one.
+
+    Small parts are copied when the request is applied. The records do not change until a compaction, so they are hashed
+    afterwards, in slices, in a small share of the time.
+    """
 
     machine: StateMachine
     clock: Callable[[], float]
     wake: Callable[[], None]
     report: Callable[[HashRequest, int, list[int]], None]
-    """Takes the hashes of the state at an index. There are none if that state is gone."""
+    """Called with the hashes of the state at an index. There are none if that state is gone."""
     _steps: Generator[None, None, list[int]] | None = None
-    _tell: Callable[[list[int]], None] = field(init=False)
+    _notify: Callable[[list[int]], None] = field(init=False)
     _compact_revision: int = 0
-    _goes_on_at: float = 0.0
+    _resumes_at: float = 0.0
 
-    def begin(self, mark: HashRequest) -> None:
-        """Start to hash the current state, which is the state at the mark."""
+    def begin(self, request: HashRequest) -> None:
+        """Start to hash the current state, which is the state at the request."""
         machine = self.machine
-        self._tell = partial(self.report, mark, machine.applied_index)
+        self._notify = partial(self.report, request, machine.applied_index)
         self._compact_revision = machine.compact_revision
         self._steps = self._hash_all(machine.copy_state(), machine.revision)
         self.wake()
 
     def hold(self) -> None:
-        """Stop looking at the state, because it is being replaced."""
+        """Stop reading the state, because it is being replaced."""
         if self._steps is not None:
             self._end([])
 
     def turn(self) -> bool:
-        """Hash a slice, unless it is time to rest."""
-        if self._steps is None or self.machine.is_applying or (began := self.clock()) < self._goes_on_at:
+        """Hash a slice, unless it is time to pause."""
+        if self._steps is None or self.machine.is_applying or (began := self.clock()) < self._resumes_at:
             return False
         if self.machine.compact_revision != self._compact_revision:
             self._end([])  # the state that the others have hashed is gone here
@@ -107,12 +111,12 @@ class StateHasher:
             next(self._steps)
         except StopIteration as done:
             self._end(done.value)
-        self._goes_on_at = began + (self.clock() - began) / STATE_HASH_SHARE
+        self._resumes_at = began + (self.clock() - began) / STATE_HASH_SHARE
         return False
 
     def tick(self) -> None:
-        """Go on after a rest if nothing else wakes the loop."""
-        if self._steps is not None and self.clock() >= self._goes_on_at:
+        """Resume after a pause if nothing else wakes the loop."""
+        if self._steps is not None and self.clock() >= self._resumes_at:
             self.wake()
 
     def _hash_all(self, state: StateCopy, revision: int) -> Generator[None, None, list[int]]:
@@ -122,12 +126,12 @@ class StateHasher:
 
     def _end(self, hashes: list[int]) -> None:
         self._steps = None
-        self._tell(hashes)
+        self._notify(hashes)
 
 
 @define
 class HashCheck:
-    """Starts checks on the leader, regularly and when a member has come back. Every member hashes with `hasher`."""
+    """Starts checks on the leader, regularly and when a member has restarted. Every member hashes with `hasher`."""
 
     machine: StateMachine
     clock: Callable[[], float]
@@ -135,20 +139,20 @@ class HashCheck:
     log: Log
     propose: Callable[[bytes], bool]
     own_request: Callable[[], HashRequest]
-    """Returns a mark that names this process."""
+    """Returns a request that names this process."""
     is_leading: Callable[[], bool]
     is_current: Callable[[], bool]
-    """Tells whether the last applied entry is of the current term. If not, nobody waits for hashes of that state."""
+    """Returns whether the last applied entry is of the current term. If not, nobody waits for hashes of that state."""
     reaches: Callable[[HashRequest], bool]
-    """Tells whether there is a link to exactly the process that a mark names."""
+    """Returns whether there is a link to exactly the process that a request names."""
     send: Callable[[Sequence[HashReport]], None]
     is_linked: Callable[[int], bool]
     has_caught_up: Callable[[int], bool]
-    """Tells a leader whether another member has almost everything that is committed."""
+    """On a leader, returns whether another member has almost everything that is committed."""
     interval_s: float = HASH_CHECK_INTERVAL_S_DEFAULT
     """The time between regular checks. With 0 there are none."""
     hasher: StateHasher = field(init=False)
-    _asked: list[Callable[[Comparison], None]] = field(factory=list)
+    _requested: list[Callable[[Comparison], None]] = field(factory=list)
     """Who waits for a check that has not begun yet."""
     _waiting: list[Callable[[Comparison], None]] = field(factory=list)
     """Who waits for the check that is under way."""
@@ -156,15 +160,15 @@ class HashCheck:
     _began_at: float = 0.0
     _tries: int = 0
     _ends_at: float = 0.0
-    """When the time of the others is up. It begins when this member has reported."""
+    """The deadline for the other members' reports. It is set when this member has reported."""
     _reports: dict[int, HashReport] = field(factory=dict)
-    _lives: dict[int, tuple[int, int]] = field(factory=dict)
-    _returned: dict[int, float] = field(factory=dict)
+    _boots: dict[int, tuple[int, int]] = field(factory=dict)
+    _restarted: dict[int, float] = field(factory=dict)
     """Members that run in a new process, and since when. No check has begun since they caught up."""
     _was_corrupt: bool = False
     """True if members differed when they were last compared."""
     _last_at: float = 0.0
-    """When the last mark was applied here, whoever led. So a new leader keeps the rhythm."""
+    """When the last request was applied here, whoever led. So a new leader keeps the interval."""
 
     def __attrs_post_init__(self) -> None:
         self.hasher = StateHasher(self.machine, self.clock, self.wake, self._report)
@@ -178,49 +182,49 @@ class HashCheck:
 
         It takes some seconds, and more for a large store. If this member does not lead, all members are silent.
         """
-        self._asked.append(done)
+        self._requested.append(done)
         self.check()
 
     def check(self) -> None:
-        """Start what is due, and end what has had its time. Call it about once a second."""
+        """Start what is due, and end what has timed out. Call it about once a second."""
         self._was_corrupt |= self.machine.is_corrupt
         if not self.is_leading():
             self.on_stepping_down()
         elif self._is_under_way:
-            self._judge()
-        elif self._asked or self._waiting or self._is_due():
+            self._finish_if_ready()
+        elif self._requested or self._waiting or self._is_due():
             self._tries = 0
             self._begin()
 
     def on_hello(self, member: int, incarnation: int, boot: int) -> None:
         """Learn from a hello which process a member runs in."""
-        if self._lives.get(member) != (incarnation, boot):
-            self._lives[member] = (incarnation, boot)
-            self._returned[member] = self.clock()
+        if self._boots.get(member) != (incarnation, boot):
+            self._boots[member] = (incarnation, boot)
+            self._restarted[member] = self.clock()
 
-    def on_request(self, mark: HashRequest) -> None:
-        """Learn that a mark was applied just now."""
+    def on_request(self, request: HashRequest) -> None:
+        """Learn that a request was applied just now."""
         self._last_at = now = self.clock()
-        if mark == self.own_request():
-            self.hasher.begin(mark)
+        if request == self.own_request():
+            self.hasher.begin(request)
         elif self.is_current():
-            self._returned = {member: at for member, at in self._returned.items() if now - at < SETTLED_S}
+            self._restarted = {member: at for member, at in self._restarted.items() if now - at < RESTART_DELAY_S}
             self._was_corrupt = False
-            self.hasher.begin(mark)
+            self.hasher.begin(request)
 
     def on_report(self, report: HashReport) -> None:
-        """Take a member's report."""
+        """Store a member's report."""
         if self._is_under_way:
             self._reports[report.sender] = report
-            self._judge()
+            self._finish_if_ready()
 
     def on_stepping_down(self) -> None:
         """End the check, because this member does not lead."""
         self._is_under_way = False
-        if self._asked or self._waiting:
-            self._waiting += self._asked
-            self._asked = []
-            self._tell(compare(0, self.machine.members, {}))
+        if self._requested or self._waiting:
+            self._waiting += self._requested
+            self._requested = []
+            self._notify(compare(0, self.machine.members, {}))
 
     def _is_due(self) -> bool:
         now, members = self.clock(), self.machine.members
@@ -229,41 +233,41 @@ class HashCheck:
         if self.interval_s and now - self._last_at >= self.interval_s:
             return True
         if self._was_corrupt and not self.machine.is_corrupt:
-            return True  # the alarm was switched off, perhaps before the member was replaced
-        return now - self._last_at >= GAP_S and any(self._has_returned(member, now) for member in members)
+            return True  # the alarm was disarmed, perhaps before the member was replaced
+        return now - self._last_at >= GAP_S and any(self._is_due_after_restart(member, now) for member in members)
 
-    def _has_returned(self, member: int, now: float) -> bool:
-        since = self._returned.get(member, now)
-        return now - since >= SETTLED_S and self.has_caught_up(member)
+    def _is_due_after_restart(self, member: int, now: float) -> bool:
+        since = self._restarted.get(member, now)
+        return now - since >= RESTART_DELAY_S and self.has_caught_up(member)
 
     def _begin(self) -> None:
-        """Propose a mark. If there is no room for it now, the next `check` tries again."""
+        """Propose a request. If there is no room for it now, the next `check` tries again."""
         now = self.clock()
         self._is_under_way = self.propose(encode_hash_request(self.own_request()))
         if self._is_under_way:
-            self._waiting += self._asked
-            self._asked = []
+            self._waiting += self._requested
+            self._requested = []
             self._reports.clear()
             self._began_at = now
             self._was_corrupt = False
-            self._returned = {
+            self._restarted = {
                 member: at
-                for member, at in self._returned.items()
-                if member in self.machine.members and not self._has_returned(member, now)
+                for member, at in self._restarted.items()
+                if member in self.machine.members and not self._is_due_after_restart(member, now)
             }
 
-    def _report(self, mark: HashRequest, index: int, hashes: list[int]) -> None:
+    def _report(self, request: HashRequest, index: int, hashes: list[int]) -> None:
         own = self.own_request()
-        report = HashReport(own.member, mark.member, index, hashes)
-        if mark == own:
+        report = HashReport(own.member, request.member, index, hashes)
+        if request == own:
             now = self.clock()
-            self._ends_at = now + PATIENCE_S + 2 * (now - self._began_at)
+            self._ends_at = now + REPORT_TIMEOUT_S + 2 * (now - self._began_at)
             self.on_report(report)
-        elif self.reaches(mark):
+        elif self.reaches(request):
             self.send([report])
 
-    def _judge(self) -> None:
-        """End the check if all members that can report have done so, or if their time is up."""
+    def _finish_if_ready(self) -> None:
+        """End the check if all members that can report have done so, or if their deadline has passed."""
         own = self._reports.get(self.own_request().member)
         if own is None:
             return
@@ -293,14 +297,14 @@ class HashCheck:
                 index=found.index,
                 members=sorted(found.differ),
                 silent=silent,
-                hashes=[_told(member, hashes[member]) for member in sorted(found.differ | found.agree)],
+                hashes=[_describe(member, hashes[member]) for member in sorted(found.differ | found.agree)],
             )
             for member in sorted(found.differ):
                 self._raise_alarm(member, found)
         elif len(found.agree) > 1:
             took_ms = round((self.clock() - self._began_at) * 1000, 1)
             self.log("state.check.passed", index=found.index, members=sorted(found.agree), silent=silent, ms=took_ms)
-        self._tell(found)
+        self._notify(found)
 
     def _raise_alarm(self, member: int, found: Comparison) -> None:
         if (member, _CORRUPT) in self.machine.alarms:
@@ -311,11 +315,11 @@ class HashCheck:
             reason = f"its state at index {found.index} differs from that of most members: {remedy}, then run {_DISARM}"
             self.log("alarm.state.raised", alarm="CORRUPT", member=member, reason=reason)
 
-    def _tell(self, found: Comparison) -> None:
+    def _notify(self, found: Comparison) -> None:
         waiting, self._waiting = self._waiting, []
         for done in waiting:
             done(found)
 
 
-def _told(member: int, hashes: Sequence[int]) -> str:
+def _describe(member: int, hashes: Sequence[int]) -> str:
     return f"{member:x}: " + " ".join(f"{part} {value:x}" for part, value in zip(PARTS, hashes, strict=False))

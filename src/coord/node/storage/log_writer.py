@@ -26,7 +26,7 @@ _SHORT_BYTES = 4096
 
 @define
 class _Write:
-    """What goes to the disk at once, and who waits for it. A snapshot's mark comes before the entries."""
+    """What goes to the disk at once, and who waits for it. A snapshot's marker comes before the entries."""
 
     state: HardState
     entries: list[Entry] = field(factory=list)
@@ -60,7 +60,7 @@ class LogWriter:
     send: Callable[[Sequence[RaftMessage]], None]
     observe_sync: Callable[[float], None]
     is_answer_due: Callable[[], bool] = lambda: False
-    """Tells whether committed entries wait to be applied, and somebody waits for them."""
+    """Returns whether committed entries wait to be applied, and somebody waits for them."""
     syncs: int = 0
     written_bytes: int = 0
     written_entries: int = 0
@@ -135,7 +135,7 @@ class LogWriter:
     def turn(self) -> bool:
         """Start the next write, if the disk is free.
 
-        On a leader, a short write that would run in place waits for `turn_late` if an answer is due. The followers have
+        On a leader, a short write that would run inline waits for `turn_late` if an answer is due. The followers have
         the entries already, and take longer than this disk.
         """
         if self._queue and self._writing is None and self.worker.is_quick and self.is_answer_due():
@@ -168,7 +168,7 @@ class LogWriter:
 
     def _write(self, job: WriteJob, write: _Write, term: int, index: int) -> None:
         started = self._started = self.clock()
-        is_at_once = True
+        is_inline = True
 
         def done(error: BaseException | None) -> None:
             if isinstance(error, DiskFullError):
@@ -191,11 +191,11 @@ class LogWriter:
                 self.send(write.messages)
             if write.marked is not None:
                 write.marked()
-            if not is_at_once:
+            if not is_inline:
                 self.wake()
 
         self.worker.submit(job.run, done, is_short=job.bytes <= _SHORT_BYTES and not job.segments)
-        is_at_once = False
+        is_inline = False
 
     def _written(self, job: WriteJob, count: int, index: int, took_s: float) -> None:
         self.syncs += 1

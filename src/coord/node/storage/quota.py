@@ -2,8 +2,8 @@
 
 Each member compares its own disk with its own quota. As in etcd, an alarm names the member whose space it is about.
 
-A member above its quota restricts all. A full disk does so only if the members with room are no quorum. Otherwise the
-others go on without that member, as if it were down. All are told of a full disk, so that each can name it.
+A member above its quota restricts all. A full disk does so only if the members with free space are no quorum. Otherwise
+the others go on without that member, as if it were down. All members hear of a full disk, so that each can name it.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from coord.protocol.peer.messages import SpaceReport
 from coord.store.port import Space, StorePort
 from coord.types import AlarmType
 
-BY_HAND_S = 5.0
-"""An alarm that somebody set or cleared stays so for at least this long, so that it can be looked at."""
+MANUAL_ALARM_S = 5.0
+"""An alarm that somebody set or cleared stays so for at least this long, so that operators can see it."""
 SILENT_S = 3 * SPACE_REPORT_INTERVAL_S
-"""A member that has reported nothing for this long is away, and its last report no longer counts."""
+"""A member that has reported nothing for this long is down, and its last report no longer counts."""
 
 
 @define
@@ -48,9 +48,9 @@ class QuotaMonitor:
     send: Callable[[Sequence[SpaceReport]], None]
     is_disk_full: Callable[[], bool]
     is_quorum: Callable[[Set[int]], bool]
-    """Tells whether these members can commit without the others."""
+    """Returns whether these members can commit without the others."""
     hand_over: Callable[[], bool]
-    """Lets another member lead. Returns False if that is not possible now."""
+    """Starts a leadership transfer. Returns False if that is not possible now."""
     size_bytes: int = 0
     in_use_bytes: int = 0
     _pending: set[tuple[AlarmAction, int]] = field(factory=set)
@@ -58,21 +58,21 @@ class QuotaMonitor:
     _reports: dict[int, tuple[float, SpaceReport]] = field(factory=dict)
     """The newest report of each other member, and when it came. A follower gets only those of full disks."""
     _led_since: float = 0.0
-    _told: tuple[int, bool, bool] = (0, False, False)
+    _last_report: tuple[int, bool, bool] = (0, False, False)
     """A follower's last report: to which leader, whether it was over a limit, and whether it was clear of it."""
     _report_at: float = 0.0
-    _changed_by_hand_at: float = -math.inf
+    _changed_manually_at: float = -math.inf
     _has_refused: bool = False
     _is_full: bool = False
     """Whether this member's disk was full at the last check."""
     _known_full: Set[int] = frozenset()
-    _is_short: bool = False
-    """True if the members with room on their disks are no quorum."""
+    _lacks_quorum: bool = False
+    """True if the members with free space on their disks are no quorum."""
 
     def has_space(self, growth_bytes: int) -> bool:
-        """Tell whether a write may grow the store by `growth_bytes`: disk and quota have room, and no alarm is on."""
+        """Return whether a write may grow the store by `growth_bytes`: disk and quota have room, and no alarm is on."""
         # S16: refuse at once, so that what is applied until the alarm is on fits into the reserve.
-        if self._is_short or (self.is_disk_full() and not self._is_dispensable()):
+        if self._lacks_quorum or (self.is_disk_full() and not self._is_dispensable()):
             return False
         # What apply would refuse must not take room in the log. On a full disk, deletes will need it.
         if self.machine.alarms and self.is_raised():
@@ -82,33 +82,33 @@ class QuotaMonitor:
         return self.in_use_bytes + self.store.overlay_bytes + growth_bytes <= self.quota_bytes
 
     def on_refusal(self) -> bool:
-        """Learn that a write is refused for lack of space, and look at the sizes at once. Return False."""
+        """Learn that a write is refused for lack of space, and check the sizes at once. Return False."""
         if self.is_raised() or self._pending:
             return False
-        self._has_refused = not self._is_short and not self.is_disk_full()
+        self._has_refused = not self._lacks_quorum and not self.is_disk_full()
         if self.is_leader():
-            self._judge_all(self._own_report(self.measure()))
+            self._update_alarms(self._own_report(self.measure()))
         return False
 
     def check(self) -> None:
         """Read the sizes. A leader raises and clears alarms, and others report to it. Call it about once a second."""
         report = self._own_report(self.measure())
         self._has_refused = False
-        self._tell(report, has_changed=report.is_full != self._is_full)
+        self._send_reports(report, has_changed=report.is_full != self._is_full)
         self._is_full = report.is_full
-        self._count_room()
+        self._update_full_members()
         if not self.is_leader():
             self._pending.clear()
             return
-        self._judge_all(report)
+        self._update_alarms(report)
         # Clients of this leader would wait for a log that takes no more. Under another leader they do not.
         if report.is_full and self._is_dispensable() and self.hand_over():
             self.log("raft.leader.full")
 
     def on_report(self, report: SpaceReport) -> None:
-        """Take another member's report. A leader acts on it at its next `check`."""
+        """Store another member's report. A leader acts on it at its next `check`."""
         self._reports[report.sender] = (self.clock(), report)
-        self._count_room()
+        self._update_full_members()
 
     def on_leading(self) -> None:
         """Begin to act on reports. Reports from an earlier leadership no longer count, except of full disks."""
@@ -125,11 +125,11 @@ class QuotaMonitor:
     def alarms_changed(self) -> None:
         """Learn that an alarm entry was applied, of this node or of a client. The next check decides anew."""
         if not self._pending:
-            self._changed_by_hand_at = self.clock()
+            self._changed_manually_at = self.clock()
         self._pending.clear()
 
     def is_raised(self) -> bool:
-        """Tell whether a NOSPACE alarm is on, for any member."""
+        """Return whether a NOSPACE alarm is on, for any member."""
         return bool(self._raised())
 
     def alarms(self) -> list[tuple[int, int]]:
@@ -147,15 +147,15 @@ class QuotaMonitor:
         }
         return others | {self.member_id} if self._is_full else others
 
-    def _count_room(self) -> None:
+    def _update_full_members(self) -> None:
         full = self._full()
         for member in sorted(full ^ self._known_full):
             self.log("alarm.disk.full" if member in full else "alarm.disk.cleared", member=member)
         self._known_full = full
-        self._is_short = bool(full) and not self.is_quorum(self.machine.members.keys() - full)
+        self._lacks_quorum = bool(full) and not self.is_quorum(self.machine.members.keys() - full)
 
     def _is_dispensable(self) -> bool:
-        """Tell whether the others can commit without this member and all members with full disks."""
+        """Return whether the others can commit without this member and all members with full disks."""
         return self.is_quorum(self.machine.members.keys() - self._full() - {self.member_id})
 
     def _raised(self) -> list[int]:
@@ -168,21 +168,21 @@ class QuotaMonitor:
         in_use_bytes = max(space.in_use_bytes, quota_bytes) if self._has_refused else space.in_use_bytes
         return SpaceReport(self.member_id, self.leader_id(), in_use_bytes, quota_bytes, is_full)
 
-    def _tell(self, report: SpaceReport, *, has_changed: bool) -> None:
+    def _send_reports(self, report: SpaceReport, *, has_changed: bool) -> None:
         """Report at once if it may change the leader's decision, else now and then, because messages may be lost.
 
-        All members are told when the disk becomes full, and when it has room again.
+        All members get a report when the disk becomes full, and when it has room again.
         """
         now = self.clock()
-        told = (report.to, _is_over(report, True), _is_clear(report, True))
-        if told == self._told and now < self._report_at:
+        state = (report.to, _is_over(report, True), _is_clear(report, True))
+        if state == self._last_report and now < self._report_at:
             return
-        self._told, self._report_at = told, now + SPACE_REPORT_INTERVAL_S
+        self._last_report, self._report_at = state, now + SPACE_REPORT_INTERVAL_S
         to = self.machine.members.keys() if report.is_full or has_changed else {report.to}
         if reports := [evolve(report, to=member) for member in sorted(to) if member not in (0, self.member_id)]:
             self.send(reports)
 
-    def _judge_all(self, own: SpaceReport) -> None:
+    def _update_alarms(self, own: SpaceReport) -> None:
         now = self.clock()
         members = self.machine.members
         self._reports = {
@@ -192,22 +192,26 @@ class QuotaMonitor:
         }
         reports = {self.member_id: own, **{member: report for member, (_, report) in self._reports.items()}}
         raised = self._raised()
-        is_settled = now - self._led_since >= SILENT_S
-        away = members.keys() - reports.keys() if is_settled else set()
+        has_waited = now - self._led_since >= SILENT_S
+        silent = members.keys() - reports.keys() if has_waited else set()
         full = {member for member, report in reports.items() if report.is_full}
-        is_short = not self.is_quorum(members.keys() - full - away)
+        lacks_quorum = not self.is_quorum(members.keys() - full - silent)
         for member, report in reports.items():
-            if member not in raised and _is_over(report, is_short):
-                self._act(AlarmAction.ACTIVATE, report)
+            if member not in raised and _is_over(report, lacks_quorum):
+                self._propose_alarm(AlarmAction.ACTIVATE, report)
         for member in raised:
             found = reports.get(member)
-            if found is None and (is_settled or member not in members):
+            if found is None and (has_waited or member not in members):
                 # Otherwise the alarm of a member that is gone would stay for ever. If it comes back, it reports again.
                 found = evolve(own, sender=member)
-            if found is not None and _is_clear(found, is_short) and now - self._changed_by_hand_at >= BY_HAND_S:
-                self._act(AlarmAction.DEACTIVATE, found)
+            if (
+                found is not None
+                and _is_clear(found, lacks_quorum)
+                and now - self._changed_manually_at >= MANUAL_ALARM_S
+            ):
+                self._propose_alarm(AlarmAction.DEACTIVATE, found)
 
-    def _act(self, action: AlarmAction, report: SpaceReport) -> None:
+    def _propose_alarm(self, action: AlarmAction, report: SpaceReport) -> None:
         member = report.sender
         if (action, member) in self._pending:
             return
@@ -221,11 +225,12 @@ class QuotaMonitor:
             self.log(event, alarm="NOSPACE", member=member, reason=reason)
 
 
-def _is_over(report: SpaceReport, is_short: bool) -> bool:
-    """Tell whether a member's space restricts all. `is_short`: the members with room on their disks are no quorum."""
-    return (report.is_full and is_short) or report.in_use_bytes >= report.quota_bytes
+def _is_over(report: SpaceReport, lacks_quorum: bool) -> bool:
+    """Return whether a member's space restricts all. `lacks_quorum`: the members with free space on their disks are no
+    quorum."""
+    return (report.is_full and lacks_quorum) or report.in_use_bytes >= report.quota_bytes
 
 
-def _is_clear(report: SpaceReport, is_short: bool) -> bool:
+def _is_clear(report: SpaceReport, lacks_quorum: bool) -> bool:
     # Between the two limits an alarm stays as it is. Otherwise one write could switch it on and off.
-    return not (report.is_full and is_short) and report.in_use_bytes < report.quota_bytes * QUOTA_CLEAR_RATIO
+    return not (report.is_full and lacks_quorum) and report.in_use_bytes < report.quota_bytes * QUOTA_CLEAR_RATIO

@@ -19,8 +19,8 @@ def recovered_log(store: StorePort, recovery: Recovery, catch_up_entries: int) -
     applied = store.applied_index
     recovery.check_store(applied)
     first = max(0, applied - catch_up_entries - recovery.start_index)
-    base_index, base_term = _place(recovery, first)
-    if _place(recovery, applied - recovery.start_index) != (applied, store.applied_term):
+    base_index, base_term = _entry_id(recovery, first)
+    if _entry_id(recovery, applied - recovery.start_index) != (applied, store.applied_term):
         # A released segment may have overwritten entries of an older one that is still there. Those are below the
         # store's entry, but are not what the store holds.
         base_index, base_term, first = applied, store.applied_term, applied - recovery.start_index
@@ -35,9 +35,9 @@ def applied_entries(store: StorePort, recovery: Recovery) -> tuple[tuple[int, in
     """Return the entries of the log that the store has already, and index and term of the one before them."""
     applied = store.applied_index, store.applied_term
     count = applied[0] - recovery.start_index
-    if _place(recovery, count) != applied:
+    if _entry_id(recovery, count) != applied:
         return applied, []  # see `recovered_log`
-    return _place(recovery, 0), recovery.entries[:count]
+    return _entry_id(recovery, 0), recovery.entries[:count]
 
 
 def lowered_index(store: StorePort, recovery: Recovery) -> int:
@@ -49,7 +49,7 @@ def lowered_index(store: StorePort, recovery: Recovery) -> int:
     return max((index for index, _, data in applied_entries(store, recovery)[1] if data == lowering), default=0)
 
 
-def _place(recovery: Recovery, count: int) -> tuple[int, int]:
+def _entry_id(recovery: Recovery, count: int) -> tuple[int, int]:
     """Return index and term of the entry after which `count` entries were recovered."""
     if not count:
         return recovery.start_index, recovery.start_term

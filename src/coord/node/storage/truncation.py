@@ -17,7 +17,7 @@ from coord.store.port import StorePort
 
 @define
 class LogTruncation:
-    """Owned by the node's loop."""
+    """Drops the start of the log from memory and disk, step by step. The node's loop calls it."""
 
     store: StorePort
     raft_log: RaftLog

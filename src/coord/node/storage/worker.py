@@ -1,12 +1,12 @@
 """Threads for blocking jobs: one for the log, one for the store, one that prepares segments.
 
-Completions run on the loop, in the order of submission. `Worker` is a seam: a simulated worker finishes after a seeded
-delay, and so shows the races of real threads (law 10).
+Completions run on the loop, in the order of submission. `Worker` is part of the node's environment: a simulated worker
+finishes after a seeded delay, and so shows the races of real threads (law 10).
 
-A short job, such as the write of a single entry to a good disk, costs less than the way to a thread and back. So it may
-run in its caller's place, if short jobs have been quick so far. The worker saves up the time by which they stay below
-`QUICK_S`, and takes off what they take above. So a disk that becomes slow holds up the loop for no longer than was
-saved, or once if it stalls. Other jobs do not count, because their time depends on their size.
+A short job, such as the write of a single entry to a good disk, costs less than the round trip to a thread. So it may
+run inline, if short jobs have been quick so far. The worker earns credit for the time by which they stay below
+`QUICK_S`, and pays for what they take above. So a disk that becomes slow blocks the loop for no longer than the credit,
+or once if it stalls. Other jobs do not count, because their time depends on their size.
 """
 
 from __future__ import annotations
@@ -15,24 +15,22 @@ import threading
 from collections.abc import Callable
 from queue import SimpleQueue
 from time import perf_counter
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 import trio
 
-from coord.node.ports import Worker
+from coord.node.ports import Done, Job, Worker
 from coord.runtime.poller import current_poller
 
 CLOSE_TIMEOUT_S = 5.0
 QUICK_S: Final = 0.0005
-"""About three times what the way to the thread and back costs."""
+"""About three times the cost of a round trip to the thread."""
 TRUSTED_S: Final = 0.05
-"""Short jobs run in place while this much is saved up. That takes a hundred quick jobs or more."""
+"""Short jobs run inline while there is this much credit. That takes a hundred quick jobs or more."""
 SAVED_S: Final = (-1.0, 2 * TRUSTED_S)
-"""The least and the most that can be saved up. Quick jobs have to make up for the time of a stall."""
+"""The lowest and the highest credit. Quick jobs have to make up for the time of a stall."""
 
 T = TypeVar("T")
-Job = Callable[[], Any]
-Done = Callable[[BaseException | None], None]
 
 
 def ignore(_: BaseException | None) -> None:
@@ -48,12 +46,12 @@ async def run_on_worker(worker: Worker, job: Callable[[], T]) -> T:
     failure: BaseException | None = None
     is_done = trio.Event()
 
-    def take(error: BaseException | None) -> None:
+    def done(error: BaseException | None) -> None:
         nonlocal failure
         failure = error
         is_done.set()
 
-    worker.submit(lambda: outcome.append(job()), take)
+    worker.submit(lambda: outcome.append(job()), done)
     await is_done.wait()
     if failure is not None:
         raise failure
@@ -70,18 +68,18 @@ class ThreadWorker:
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._open = 0
         """Jobs whose completion has not run yet."""
-        self._saved_s = 0.0
+        self._credit_s = 0.0
         self._thread.start()
 
     @property
     def is_quick(self) -> bool:
         """See `Worker`."""
-        return not self._open and self._saved_s >= TRUSTED_S
+        return not self._open and self._credit_s >= TRUSTED_S
 
     def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
         """See `Worker`."""
         if is_short and self.is_quick:
-            done(self._do(job, is_short))
+            done(self._execute(job, is_short))
             return
         self._open += 1
         if self._poller is not None:
@@ -97,7 +95,7 @@ class ThreadWorker:
     def _run(self) -> None:
         while (item := self._jobs.get()) is not None:
             job, done, is_short = item
-            error = self._do(job, is_short)
+            error = self._execute(job, is_short)
             try:
                 self._token.run_sync_soon(self._finish, done, error)
             except trio.RunFinishedError:
@@ -105,7 +103,7 @@ class ThreadWorker:
             if self._poller is not None:
                 self._poller.kick()
 
-    def _do(self, job: Job, is_short: bool) -> BaseException | None:
+    def _execute(self, job: Job, is_short: bool) -> BaseException | None:
         began = perf_counter()
         error: BaseException | None = None
         try:
@@ -114,7 +112,7 @@ class ThreadWorker:
             error = caught
         if is_short:
             least, most = SAVED_S
-            self._saved_s = max(least, min(most, self._saved_s + QUICK_S - (perf_counter() - began)))
+            self._credit_s = max(least, min(most, self._credit_s + QUICK_S - (perf_counter() - began)))
         return error
 
     def _finish(self, done: Done, error: BaseException | None) -> None:

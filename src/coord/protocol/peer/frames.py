@@ -219,10 +219,10 @@ def _decode_append(item: list[Any], sender: int, to: int) -> Append:
     for entry_term, count in zip(runs[::2], runs[1::2], strict=True):
         if count < 1 or not last_term <= entry_term <= term:
             raise DecodeError(f"append's terms must rise from {previous_term} to {term} at most, each with a count")
-        place = len(entries)
-        first = previous_index + 1 + place
+        start = len(entries)
+        first = previous_index + 1 + start
         # `repeat` has no end. The other two have `count` items.
-        entries += zip(range(first, first + count), repeat(entry_term), datas[place : place + count], strict=False)
+        entries += zip(range(first, first + count), repeat(entry_term), datas[start : start + count], strict=False)
         last_term = entry_term
     return Append(sender, to, term, previous_index, previous_term, commit, entries)
 

@@ -53,10 +53,10 @@ class RefusalCode(StrEnum):
     @property
     def is_final(self) -> bool:
         """True if waiting does not help, and somebody must do what the text says."""
-        return self not in _PASSING
+        return self not in _TEMPORARY
 
 
-_PASSING: Final = {
+_TEMPORARY: Final = {
     RefusalCode.NOT_READY,
     RefusalCode.RETURNING,
     RefusalCode.FLAGS_DIFFER,
@@ -80,8 +80,8 @@ class Hello:
     """What a dialer says of itself.
 
     `bootstrap_id` proves equal flags, and is 0 for a member that joined an existing cluster. `cluster_id` is 0 without
-    a cluster, `member` is 0 before the member is told its id, and `to` is 0 if the receiver is unknown. `incarnation`,
-    `boot` and `nonce` identify one start of one data directory (S1). `last_index` is the end of its log.
+    a cluster, `member` is 0 before the member is assigned its id, and `to` is 0 if the receiver is unknown.
+    `incarnation`, `boot` and `nonce` identify one start of one data directory (S1). `last_index` is the end of its log.
 
     `listen_urls` are the addresses where it listens for members. They can differ from its peer URLs. `claimants` asks
     the receiver whether it is one of these processes.
@@ -130,7 +130,7 @@ class Welcome:
 class Refusal:
     """The other answer to a hello. `text` tells the operator of the refused member what to do.
 
-    A member that is refused for its past gets `knowledge` all the same, because it needs that most (S33).
+    A member that is refused for a disk rollback gets `knowledge` all the same, because it needs that most (S33).
     """
 
     code: RefusalCode
@@ -200,7 +200,7 @@ def encode_hello(hello: Hello) -> bytes:
             int(hello.purpose),
             list(hello.listen_urls),
             [[one.incarnation, one.boot, one.nonce, one.address] for one in hello.claimants],
-            *_told(hello.knowledge, hello.release),
+            *_later_items(hello.knowledge, hello.release),
         ]
     )
 
@@ -241,8 +241,8 @@ def decode_hello(data: bytes) -> Hello:
 def encode_answer(answer: Welcome | Refusal) -> bytes:
     """Return the answer to a hello."""
     if isinstance(answer, Refusal):
-        told = [] if answer.knowledge is None else [answer.knowledge.to_wire()]
-        return encode([int(PeerFrame.REFUSAL), PEER_PROTOCOL_VERSION, str(answer.code), answer.text, *told])
+        knowledge = [] if answer.knowledge is None else [answer.knowledge.to_wire()]
+        return encode([int(PeerFrame.REFUSAL), PEER_PROTOCOL_VERSION, str(answer.code), answer.text, *knowledge])
     return encode(
         [
             int(PeerFrame.WELCOME),
@@ -255,7 +255,7 @@ def encode_answer(answer: Welcome | Refusal) -> bytes:
             answer.boot,
             answer.nonce,
             answer.leader,
-            *_told(answer.knowledge, answer.release),
+            *_later_items(answer.knowledge, answer.release),
         ]
     )
 
@@ -293,7 +293,7 @@ def decode_answer(data: bytes) -> Welcome | Refusal:
     )
 
 
-def _told(knowledge: Knowledge | None, release: Release) -> list[Any]:
+def _later_items(knowledge: Knowledge | None, release: Release) -> list[Any]:
     """Return the items that the first release neither sends nor reads."""
     return [None if knowledge is None else knowledge.to_wire(), release.to_wire()]
 

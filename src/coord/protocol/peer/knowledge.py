@@ -1,4 +1,4 @@
-"""What members tell each other at a hello, in case a disk has gone back in time (S1).
+"""What members tell each other at a hello, to detect a disk rollback (S1).
 
 It is an item at the end of a hello and of its answer. The first release neither sends nor reads it.
 """
@@ -35,9 +35,9 @@ class Knowledge:
     """What the sender knows.
 
     `committed` is the last entry that it knows to be committed, and `last` the last one in its log. `former` are its
-    incarnations before its own disk went back in time. While `is_rejoining`, the cluster has not published its new one yet.
-    `acknowledged` holds `(member, incarnation, place)`: the last committed entry that each member is known to have
-    acknowledged. Its term is 0 if only the index is known.
+    incarnations before its own disk was rolled back. While `is_rejoining`, the cluster has not published its new one
+    yet. `acknowledged` holds `(member, incarnation, position)`: the last committed entry that each member is known to
+    have acknowledged. Its term is 0 if only the index is known.
 
     Release 0.2 does not send the rest. `term` is the sender's current term, and `is_voter` holds even while it is away.
     `held` is the last committed entry of its own log: `committed` may be one that it was only told of.
@@ -59,20 +59,21 @@ class Knowledge:
         return [*self.committed, *self.last, self.is_rejoining, list(self.former), rows, *later]
 
 
-def read_knowledge(what: str, items: list[Any], place: int) -> Knowledge | None:
-    """Return the knowledge at `place` of a message, or None if the sender's release has none. Raises `DecodeError`."""
-    if len(items) <= place or items[place] is None:
+def read_knowledge(what: str, items: list[Any], position: int) -> Knowledge | None:
+    """Return the knowledge at `position` of a message, or None if the sender's release has none. Raises
+    `DecodeError`."""
+    if len(items) <= position or items[position] is None:
         return None
     name = f"the knowledge of {what}"
-    *places, is_rejoining, former, rows = read_fields(name, items[place], _FIELDS)
+    *ids, is_rejoining, former, rows = read_fields(name, items[position], _FIELDS)
     if len(former) > _ROWS_MAX or len(rows) > _ROWS_MAX:
         raise DecodeError(f"{name} has more than {_ROWS_MAX} rows")
     for incarnation in former:
         if type(incarnation) is not int or incarnation < 1:
             raise DecodeError(f"a former incarnation of {what} must be a positive integer, not {name_of(incarnation)}")
-    committed, last = (places[0], places[1]), (places[2], places[3])
+    committed, last = (ids[0], ids[1]), (ids[2], ids[3])
     term, is_voter, held = 0, False, committed if committed <= last else (0, 0)
-    if later := items[place][len(_FIELDS) :]:
+    if later := items[position][len(_FIELDS) :]:
         term, is_voter, held_term, held_index = read_fields(name, later, _LATER)
         held = held_term, held_index
     acknowledged = tuple(_read_row(f"a row of {name}", row) for row in rows)

@@ -1,4 +1,4 @@
-"""The messages between members of a cluster. `peer_protocol` encodes and decodes them.
+"""The messages between members of a cluster. `frames` encodes and decodes them.
 
 The first group is Raft's (thesis §3, §4, §6, §9.6). The second carries clients' requests to the leader (S14). Every
 message names its sender and receiver, so that a link can refuse a message from another sender (S2).
@@ -80,7 +80,7 @@ class AppendReply:
 class Heartbeat:
     """The leader is alive. `commit` is never above what the follower is known to hold.
 
-    `round` is the newest read round of the leader's term (thesis §6.4). The reply repeats it (S8).
+    `round` is the newest ReadIndex round of the leader's term (thesis §6.4). The reply repeats it (S8).
     """
 
     sender: int
@@ -106,7 +106,7 @@ class HeartbeatReply:
 
 @frozen
 class ReadIndexRequest:
-    """A follower asks for a current index for its reads. `round` is unique over all its boots (S8)."""
+    """A follower asks for a read index (thesis §6.4). `round` is unique over all its boots (S8)."""
 
     sender: int
     to: int
@@ -130,7 +130,7 @@ class ReadIndexReply:
 
 @frozen
 class TimeoutNow:
-    """The leader tells a voter to campaign at once (thesis §3.10, TimeoutNow)."""
+    """The leader tells a voter to campaign at once (thesis §3.10)."""
 
     sender: int
     to: int
@@ -194,8 +194,8 @@ class Proposed:
 class Call:
     """Any other request for the leader, such as a keep-alive or a change of members.
 
-    `method` and `arguments` are those of coord.cddl's `request`. `user` is the client's, whose login the sender has
-    checked.
+    `method` and `arguments` are those of coord.cddl's `request`. `user` is the client's, whom the sender has
+    authenticated.
     """
 
     sender: int
@@ -241,7 +241,7 @@ class HashReport:
     """Hashes of the sender's state after entry `index`, in the order of `coord.mvcc.state_hash.PARTS`.
 
     They are missing if a compaction or a snapshot came in between. The report goes only to the process that asked for
-    it by a mark in the log, because older releases do not know this message.
+    it by a `HashRequest` in the log, because older releases do not know this message.
     """
 
     sender: int
@@ -252,7 +252,7 @@ class HashReport:
 
 @frozen
 class BackupClaim:
-    """The sender makes a backup by schedule or, without `is_under_way`, waits for its turn."""
+    """The sender makes a scheduled backup or, without `is_under_way`, waits for its turn."""
 
     sender: int
     to: int

@@ -21,7 +21,7 @@ MAP_BYTES_MIN: Final = 256 * MIB
 
 _FULL: Final = (lmdb.MapFullError, lmdb.DiskError)
 """lmdb raises `DiskError` only for ENOSPC."""
-_SHORT_OF: Final = tuple(map(os.strerror, (errno.EDQUOT, errno.EMFILE, errno.ENFILE)))
+_EXHAUSTED: Final = tuple(map(os.strerror, (errno.EDQUOT, errno.EMFILE, errno.ENFILE)))
 """LMDB reports these errors only by their text. Like a full disk, they end when there is room again."""
 _DAMAGED: Final = (
     lmdb.CorruptedError,
@@ -34,7 +34,7 @@ _DAMAGED: Final = (
 
 def translate(operation: str, error: lmdb.Error) -> NodeError:
     """Return coord's error for an error of LMDB."""
-    if isinstance(error, _FULL) or any(text in str(error) for text in _SHORT_OF):
+    if isinstance(error, _FULL) or any(text in str(error) for text in _EXHAUSTED):
         return DiskFullError(f"store {operation}: {error}; free space on its file system, or compact and delete")
     if isinstance(error, _DAMAGED):
         return DamageError(f"store {operation}: {error}; {REMEDY}")

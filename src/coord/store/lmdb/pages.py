@@ -19,7 +19,7 @@ _PAGE: Final = struct.Struct("<QHHHH")
 """Number, padding, flags, lower, upper. The offsets of the nodes follow, with two bytes each."""
 _NODE: Final = struct.Struct("<HHHH")
 """Low and high half of the data size, flags, key size. In a branch, these hold the number of the child page instead."""
-_PLACE: Final = struct.Struct("<H")
+_OFFSET: Final = struct.Struct("<H")
 _NUMBER: Final = struct.Struct("<Q")
 
 _MAGIC: Final = 0xBEEFC0DE
@@ -73,7 +73,7 @@ def _referred(data: Buffer, page_bytes: int, number: int) -> list[int]:
             referred.append(low | high << 16 | node_flags << 32)
         elif node_flags & _BIG:
             (first,) = _NUMBER.unpack_from(data, content)
-            _check_there(data, page_bytes, first, -(-(_PAGE.size + (low | high << 16)) // page_bytes))
+            _check_present(data, page_bytes, first, -(-(_PAGE.size + (low | high << 16)) // page_bytes))
         elif node_flags & _SUBTREE:
             referred += _root(data[content : content + _TREE.size])
     return referred
@@ -81,14 +81,14 @@ def _referred(data: Buffer, page_bytes: int, number: int) -> list[int]:
 
 def _page(data: Buffer, page_bytes: int, number: int) -> tuple[int, int, list[int]]:
     """Return the offset of a page, its flags, and the offsets of its nodes."""
-    _check_there(data, page_bytes, number, 1)
+    _check_present(data, page_bytes, number, 1)
     start = number * page_bytes
     named, _, flags, lower, _ = _PAGE.unpack_from(data, start)
     if named != number or not flags & (_BRANCH | _LEAF) or not _PAGE.size <= lower <= page_bytes:
         raise MalformedPage(f"page {number} is damaged")
-    return start, flags, [_PLACE.unpack_from(data, start + place)[0] for place in range(_PAGE.size, lower, _PLACE.size)]
+    return start, flags, [_OFFSET.unpack_from(data, start + at)[0] for at in range(_PAGE.size, lower, _OFFSET.size)]
 
 
-def _check_there(data: Buffer, page_bytes: int, number: int, pages: int) -> None:
+def _check_present(data: Buffer, page_bytes: int, number: int, pages: int) -> None:
     if (number + pages) * page_bytes > len(data):
         raise MalformedPage(f"its last commit refers to page {number + pages - 1}")

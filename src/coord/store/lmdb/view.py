@@ -33,13 +33,13 @@ _BATCH_BYTES: Final = 64 * KIB
 
 @define(eq=False)
 class LmdbView:
-    """See `View`. One thread reads it at a time. Other threads may call `committed`, `give_up` and `end`."""
+    """See `View`. One thread reads it at a time. Other threads may call `committed`, `abort` and `end`."""
 
     _env: Any
     _databases: dict[str, Any]
     _disk: Disk
     _copy_path: Path
-    _size_at_first: tuple[int, int, int]
+    _initial_size: tuple[int, int, int]
     """See `Engine.size`."""
     pair_count: int = 0
     _applied: tuple[int, int] = (0, 0)
@@ -87,7 +87,7 @@ class LmdbView:
 
     def committed(self, size: tuple[int, int, int]) -> None:
         """Learn the store's size after a commit. If this view holds too much of it, it begins to move out."""
-        (file_before, data_bytes, limit), (file_bytes, in_use, _) = self._size_at_first, size
+        (file_before, data_bytes, limit), (file_bytes, in_use, _) = self._initial_size, size
         held = min(file_bytes - file_before, file_bytes - in_use)
         allowed = min(max(HELD_BYTES, data_bytes // 8), max(MIB, limit - file_before) // 4)
         if held > allowed and self._mover is None:
@@ -96,7 +96,7 @@ class LmdbView:
             try:
                 self._mover.start()
             except RuntimeError:
-                self._mover = None  # No thread can be had now. The next commit tries again.
+                self._mover = None  # No thread is available now. The next commit tries again.
 
     def _move_out(self) -> None:
         with self._lock:
@@ -125,13 +125,13 @@ class LmdbView:
             str(self._copy_path), map_size=size + MIB, max_dbs=len(DATABASES), subdir=False, readonly=True, lock=False
         )
 
-    def give_up(self, why: str) -> None:
+    def abort(self, why: str) -> None:
         """Let the reader, and a copy that is under way, fail soon."""
         self._failure = self._failure or DiskFullError(f"store snapshot: {why}; take it again")
 
     def end(self) -> None:
-        """Let go of the store. Afterwards it may be closed."""
-        self.give_up("the store was closed or replaced meanwhile")
+        """Release the transaction. Afterwards it may be closed."""
+        self.abort("the store was closed or replaced meanwhile")
         with self._lock:
             self._txn.abort()
             if self._copy is not None:

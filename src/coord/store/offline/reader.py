@@ -1,7 +1,7 @@
 """Reads the data directory of a member that does not run, without changing anything.
 
 The log can hold entries that the store does not have yet. They are applied in memory. The last of them may not be
-committed: nobody can tell that any more when a majority is lost, so all count.
+committed: nobody can know that any more when a majority is lost, so all count.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ from coord.store.store import Store
 from coord.wal.recovery import Recovery, read_log
 from coord.wal.segment import REMEDY as LOG_REMEDY
 
-_OF_MAJORITIES: Final = (f": {REJOIN_REMEDY}", f"; {REMEDY}", f". {LOG_REMEDY}")
-"""How errors end that say what to do while the others have a majority."""
+_REMEDIES_WITH_QUORUM: Final = (f": {REJOIN_REMEDY}", f"; {REMEDY}", f". {LOG_REMEDY}")
+"""The remedies at the end of errors that apply only while the other members have a quorum."""
 _REMEDY: Final = ": take the directory of another member, or restore a backup"
 
 
@@ -72,7 +72,7 @@ class ReadOnlyEngine(LmdbEngine):
         """See `Engine`."""
         return LmdbEngine.rows(self, table) if table.value in self._databases else {}
 
-    def settle(self) -> None:
+    def finish_install(self) -> None:
         """Do what a start would do if a crash prevented the switch to an installed snapshot (S6)."""
         if self.name == STAGED_FILE:
             self.install()
@@ -157,7 +157,7 @@ def open_survivor(disk: Disk, path: Path) -> Iterator[Survivor]:
             yield survivor
     except DamageError as error:
         text = str(error)
-        for remedy in _OF_MAJORITIES:
+        for remedy in _REMEDIES_WITH_QUORUM:
             text = text.replace(remedy, _REMEDY)
         raise DamageError(text if str(path) in text else f"{path}: {text}") from error
 
@@ -166,7 +166,7 @@ def open_survivor(disk: Disk, path: Path) -> Iterator[Survivor]:
 def _opened(disk: Disk, path: Path) -> Iterator[Survivor]:
     lock = disk.lock(path / LOCK_NAME, "coord recover") if disk.exists(path / LOCK_NAME) else None
     try:
-        identity, past = read_data_directory(disk, path)
+        identity, history = read_data_directory(disk, path)
         log = read_log(disk, path / LOG_NAME, identity.member)
         engine = _open_engine(disk, path / STORE_NAME, log.marker)
         try:
@@ -180,7 +180,7 @@ def _opened(disk: Disk, path: Path) -> Iterator[Survivor]:
             machine.flush_rows()
             if not machine.cluster_id:
                 raise DataDirError(f"{path} holds nothing yet: its member never came into a cluster")
-            yield Survivor(path, identity, past, log, engine, store, machine)
+            yield Survivor(path, identity, history, log, engine, store, machine)
         finally:
             engine.close()
     finally:

@@ -1,4 +1,4 @@
-"""Makes a cluster of one out of the data directory of a member that lost the others for good.
+"""Recovers from quorum loss, like etcd's `--force-new-cluster`: a surviving member becomes a new single voter.
 
 It works like the installation of a snapshot (S6): a new store is built beside the old one, and one record of the log
 puts it in force. A crash before that record leaves the old cluster. After a later one, the next start switches the
@@ -42,13 +42,13 @@ def force_new_cluster(disk: Disk, survivor: Survivor, random64: Callable[[], int
     Returns what to tell the operator.
     """
     check_recoverable(survivor)
-    survivor.engine.settle()
+    survivor.engine.finish_install()
     index, term = survivor.applied
     stage = survivor.engine.stage()
     try:
-        renewal = NewClusterWriter.begin(stage, random64)
-        copy_pairs(survivor, renewal)
-        index = renewal.finish(_membership(survivor), index, term)
+        writer = NewClusterWriter.begin(stage, random64)
+        copy_pairs(survivor, writer)
+        index = writer.finish(_membership(survivor), index, term)
     finally:
         stage.close()
     wal, log = recover_log(
@@ -64,7 +64,7 @@ def force_new_cluster(disk: Disk, survivor: Survivor, random64: Callable[[], int
     finally:
         wal.close()
     survivor.engine.install()
-    return renewal.imports.notes
+    return writer.imports.notes
 
 
 def _membership(survivor: Survivor) -> Membership:

@@ -1,4 +1,4 @@
-"""Brings a backup to a later moment, with the entries of an archive.
+"""Point-in-time restore: brings a backup to a later moment, with the entries of an archive.
 
 The backup becomes a store of its own, and a state machine applies the entries to it, as a node would. The result is a
 snapshot file. Leases end only by entries, so the time that this takes changes nothing.
@@ -30,7 +30,7 @@ from coord.wal.archive.file import EntryChunk
 from coord.wal.archive.reader import ArchiveReader
 
 ReportProgress = Callable[[int], object]
-"""Takes the time of what was applied last."""
+"""Called with the time of what was applied last."""
 
 
 @frozen
@@ -69,20 +69,20 @@ def replay(
     archive: Path,
     moment: RestorePoint,
     work: Path,
-    show: ReportProgress = lambda time_ms: None,
+    report: ReportProgress = lambda time_ms: None,
 ) -> ReplayResult:
     """Make a snapshot of a later moment in the new directory `work`, which the caller removes. This blocks.
 
-    `read` returns the backup, and `name` is for errors. `show` is told now and then how far the replay is. Raises
+    `read` returns the backup, and `name` is for errors. `report` is called now and then with the progress. Raises
     `NodeError` that says what is missing and what is possible, and errors as `scan_snapshot`.
     """
     engine = open_engine(disk, work / "store", reserve_bytes=0)
     try:
         stage = engine.stage()
         try:
-            counter = ContentsCollector(name, stage)
-            head = scan_snapshot(read, name, counter)
-            meta = counter.result(head).meta
+            collector = ContentsCollector(name, stage)
+            head = scan_snapshot(read, name, collector)
+            meta = collector.result(head).meta
             stage.finish(head.index, head.term)
         finally:
             stage.close()
@@ -94,7 +94,7 @@ def replay(
         machine = StateMachine(store)
         for _ in machine.load():
             pass
-        run = _Replay(machine, store, ArchiveReader(archive, meta.cluster_id), name, moment, show)
+        run = _Replay(machine, store, ArchiveReader(archive, meta.cluster_id), name, moment, report)
         run.run()
         job = store.snapshot_job(work, is_backup=True)
         job.run()
@@ -111,7 +111,7 @@ class _Replay:
     archive: ArchiveReader
     name: str
     moment: RestorePoint
-    show: ReportProgress
+    report: ReportProgress
     time_ms: int = 0
     """The time of the last entry that was applied and has one."""
     is_within_import: bool = False
@@ -126,35 +126,35 @@ class _Replay:
                 f"{self.name} has revision {machine.revision} already: for revision {moment.revision}, take an older "
                 "backup"
             )
-        if not self._has_arrived() and not self._apply_all():
+        if not self._is_at_revision() and not self._apply_all():
             self._check_end()
         if moment != RestorePoint():
             # The new cluster would write the rest of an import, which is from after the moment.
             self.is_within_import |= machine.imports.abandon()
         self._flush()
 
-    def _has_arrived(self) -> bool:
+    def _is_at_revision(self) -> bool:
         return self.moment.revision == self.machine.revision
 
     def _apply_all(self) -> bool:
         """Apply what the archive has. Return True if it reaches the moment."""
         machine, moment = self.machine, self.moment
         start = machine.applied_index
-        for stretch in self.archive.after(start, machine.applied_term):
-            for index, term, data in stretch.entries:
+        for chunk in self.archive.after(start, machine.applied_term):
+            for index, term, data in chunk.entries:
                 entry = read_entry(index, data)
-                time_ms = _time_of(entry, stretch, self._archived_ms)
+                time_ms = _time_of(entry, chunk, self._archived_ms)
                 if moment.time_ms and time_ms > moment.time_ms:
                     if not self.time_ms:
                         self._check_backup(start)
                     return True
                 self.time_ms = time_ms or self.time_ms
                 self._apply(index, term, data, entry)
-                if self._has_arrived():
+                if self._is_at_revision():
                     return True
-            self._check(stretch)
-            self._archived_ms = stretch.time_ms
-            self.show(stretch.time_ms)
+            self._check(chunk)
+            self._archived_ms = chunk.time_ms
+            self.report(chunk.time_ms)
         return 0 < moment.time_ms <= self._archived_ms
 
     def _apply(self, index: int, term: int, data: bytes, entry: Decoded) -> None:
@@ -167,14 +167,14 @@ class _Replay:
             if applied.compacted:
                 for positions in machine.compaction_steps():
                     self.store.remove(positions)
-                    self._make_room()
-            self._make_room()
-            if self._has_arrived():
+                    self._flush_if_full()
+            self._flush_if_full()
+            if self._is_at_revision():
                 if part[0] == EntryKind.IMPORT_STEP:
                     self.is_within_import = decode_trusted(part[2])[0] in machine.imports.committed
                 return
 
-    def _make_room(self) -> None:
+    def _flush_if_full(self) -> None:
         if self.store.overlay_bytes >= FLUSH_BYTES:
             self._flush()
 
@@ -187,20 +187,20 @@ class _Replay:
             job.run()
             store.flushed(job)
 
-    def _check(self, stretch: EntryChunk) -> None:
-        if stretch.revision and stretch.revision != self.machine.revision:
+    def _check(self, chunk: EntryChunk) -> None:
+        if chunk.revision and chunk.revision != self.machine.revision:
             raise DamageError(
-                f"{self.name} and the archive in {self.archive.directory} do not fit: entry {stretch.last_index} made "
-                f"revision {stretch.revision}, but now makes {self.machine.revision}. Take another backup"
+                f"{self.name} and the archive in {self.archive.directory} do not fit: entry {chunk.last_index} made "
+                f"revision {chunk.revision}, but now makes {self.machine.revision}. Take another backup"
             )
 
     def _check_backup(self, index: int) -> None:
         """Raise `NodeError` unless the backup is from before the moment, when all that follows is from after it."""
         last_ms = 0
-        for stretch in self.archive.before(index):
-            for number, _, data in stretch.entries:
+        for chunk in self.archive.before(index):
+            for number, _, data in chunk.entries:
                 if number <= index:
-                    last_ms = _time_of(read_entry(number, data), stretch, stretch.time_ms) or stretch.time_ms
+                    last_ms = _time_of(read_entry(number, data), chunk, chunk.time_ms) or chunk.time_ms
         if not 0 < last_ms <= self.moment.time_ms:
             raise NodeError(f"{self.name} is from after {self.moment}: take an older backup")
 
@@ -208,7 +208,7 @@ class _Replay:
         """Raise `NodeError` if the archive should go on."""
         archive, machine, moment = self.archive, self.machine, self.moment
         missing = machine.applied_index + 1
-        later = archive.goes_on_at(missing)
+        later = archive.first_after(missing)
         damage = f" ({archive.damage})" if archive.damage else ""
         if archive.is_empty:
             raise NodeError(
@@ -228,16 +228,16 @@ class _Replay:
             )
 
 
-def _time_of(entry: Decoded, stretch: EntryChunk, unknown_ms: int) -> int:
+def _time_of(entry: Decoded, chunk: EntryChunk, unknown_ms: int) -> int:
     """Return when an entry was proposed, or 0 for one that changes no key.
 
     `unknown_ms` stands for the time that an older release did not write.
     """
-    told_ms = proposed_at_ms(entry[0], entry[1])
-    if told_ms is None:
+    proposed_ms = proposed_at_ms(entry[0], entry[1])
+    if proposed_ms is None:
         return 0
     # If the clock of the proposer was ahead, the time of the archive is closer.
-    return min(told_ms or unknown_ms, stretch.time_ms)
+    return min(proposed_ms or unknown_ms, chunk.time_ms)
 
 
 def _parts(machine: StateMachine, kind: int, header: Any, body: Any) -> Iterator[Decoded]:
@@ -265,6 +265,8 @@ def _parts_of(frame: Frame) -> Sequence[Frame]:
     except ApiError:
         return [frame]  # nothing of it is applied
     return [
-        frame._replace(resolved={0: frame.resolved[place]} if place in frame.resolved else NOTHING, decoded=[write])
-        for place, write in enumerate(writes_of(frame.decoded))
+        frame._replace(
+            resolved={0: frame.resolved[position]} if position in frame.resolved else NOTHING, decoded=[write]
+        )
+        for position, write in enumerate(writes_of(frame.decoded))
     ]

@@ -1,8 +1,8 @@
 """Makes the data directory of a new cluster from a snapshot file, offline.
 
-Everything is made in a part of the directory, and moved up when it is on the disk. The identity comes last, and without
-it, no node starts. So after a crash, there is either a whole directory, or a rest that the next restore removes. This
-works for a mount point too, and the directory around it need not be writable.
+Everything is made in a subdirectory, and moved up when it is on the disk. The identity comes last, and without
+it, no node starts. So after a crash, there is either a whole directory, or leftovers that the next restore removes.
+This works for a mount point too, and the directory around it need not be writable.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ _LEFT_OUT = frozenset((Table.CLIENTS, Table.ALARMS, Table.MEMBERS))
 """S17: clients register anew. Alarms and members are those of the old cluster."""
 
 
-_MADE: Final = frozenset((RESTORED_PART, LOCK_NAME, LOG_NAME, STORE_NAME))
+_LEFTOVERS: Final = frozenset((RESTORED_PART, LOCK_NAME, LOG_NAME, STORE_NAME))
 """What an unfinished restore can leave."""
 
 
@@ -73,18 +73,18 @@ class NewCluster:
 class NewClusterWriter:
     """Passes pairs to a new store, as those of a new cluster. Tables that it does not know stay.
 
-    `chance` is a random number, from which the id of the new cluster follows. `token_key` signs its logins.
+    `random` is a random number, from which the id of the new cluster follows. `token_key` signs its auth tokens.
     """
 
     stage: Stage
-    chance: int
+    random: int
     token_key: bytes
     jump: int = JUMP
     imports: UnfinishedImports = field(factory=UnfinishedImports)
 
     @classmethod
     def begin(cls, stage: Stage, random64: Callable[[], int], jump: int = JUMP) -> NewClusterWriter:
-        """Return one that has drawn its random numbers."""
+        """Return a writer with a new cluster id and token key."""
         return cls(stage, random64(), b"".join(random64().to_bytes(8, "big") for _ in range(4)), jump)
 
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
@@ -92,7 +92,7 @@ class NewClusterWriter:
         if name in _LEFT_OUT:
             return
         if name == Table.META:
-            values = [restored_meta(value[CHECKSUM_BYTES:], self.chance, self.jump) for value in values]
+            values = [restored_meta(value[CHECKSUM_BYTES:], self.random, self.jump) for value in values]
         elif name == Table.LEASES:
             values = [restored_lease(value[CHECKSUM_BYTES:]) for value in values]
         elif name == Table.AUTH:
@@ -117,7 +117,7 @@ class NewClusterWriter:
 
 
 def restore(
-    disk: Disk, read: Read, name: str, path: Path, founders: NewCluster, random64: Callable[[], int]
+    disk: Disk, read: Read, name: str, path: Path, cluster: NewCluster, random64: Callable[[], int]
 ) -> Contents:
     """Make the data directory `path` from a snapshot. This blocks.
 
@@ -133,9 +133,9 @@ def restore(
     part = path / RESTORED_PART
     _clear(disk, path)
     try:
-        directory = open_data_directory(disk, part, member=founders.own.id, token=founders.token, random64=random64)
+        directory = open_data_directory(disk, part, member=cluster.own.id, token=cluster.token, random64=random64)
         try:
-            contents = _fill(disk, read, name, directory, founders, random64)
+            contents = _fill(disk, read, name, directory, cluster, random64)
             chown_to_owner(path)
             _move_up(disk, part, path)
         finally:
@@ -154,7 +154,7 @@ def check_free(disk: Disk, path: Path) -> None:
     if not disk.exists(path):
         return
     names = set(disk.list(path)) - {LOST_AND_FOUND} if path.is_dir() else {path.name}
-    if names and not (RESTORED_PART in names and names <= _MADE):
+    if names and not (RESTORED_PART in names and names <= _LEFTOVERS):
         raise DataDirError(
             f"{path} is not empty, and a restore makes a new data directory: choose another --data-dir. To replace one "
             "member of a running cluster, use 'coord member remove' and 'coord member add' instead"
@@ -162,12 +162,12 @@ def check_free(disk: Disk, path: Path) -> None:
 
 
 def _clear(disk: Disk, path: Path) -> None:
-    """Remove what a restore has left that did not come to its end. Raises `DataDirError` if it still runs."""
+    """Remove the leftovers of an interrupted restore. Raises `DataDirError` if it still runs."""
     for place in (path / RESTORED_PART, path):
         if disk.exists(place / LOCK_NAME):
             disk.lock(place / LOCK_NAME).release()
-    # The part goes last, because it marks the others as a rest.
-    for name in sorted(_MADE, key=RESTORED_PART.__eq__):
+    # The part goes last, because it marks the others as leftovers.
+    for name in sorted(_LEFTOVERS, key=RESTORED_PART.__eq__):
         if (path / name).is_dir():
             shutil.rmtree(path / name)
         elif disk.exists(path / name):
@@ -185,24 +185,24 @@ def _move_up(disk: Disk, part: Path, path: Path) -> None:
 
 
 def _fill(
-    disk: Disk, read: Read, name: str, directory: DataDirectory, founders: NewCluster, random64: Callable[[], int]
+    disk: Disk, read: Read, name: str, directory: DataDirectory, cluster: NewCluster, random64: Callable[[], int]
 ) -> Contents:
     engine = open_engine(disk, directory.store)
     try:
         stage = engine.stage()
         try:
-            renewal = NewClusterWriter.begin(stage, random64, founders.jump)
-            counter = ContentsCollector(name, renewal)
-            head = scan_snapshot(read, name, counter)
-            contents = evolve(counter.result(head), notes=renewal.imports.notes)
-            index = renewal.finish(founders.membership(directory.identity.incarnation), head.index, head.term)
+            writer = NewClusterWriter.begin(stage, random64, cluster.jump)
+            collector = ContentsCollector(name, writer)
+            head = scan_snapshot(read, name, collector)
+            contents = evolve(collector.result(head), notes=writer.imports.notes)
+            index = writer.finish(cluster.membership(directory.identity.incarnation), head.index, head.term)
         finally:
             stage.close()
         engine.switch()
     finally:
         engine.close()
     # S6: the log begins with the snapshot, as after one from another member.
-    wal, _ = recover(disk, directory.wal, founders.own.id, salt=lambda: random64() & 0xFFFFFFFF)
+    wal, _ = recover(disk, directory.wal, cluster.own.id, salt=lambda: random64() & 0xFFFFFFFF)
     try:
         wal.plan((), HardState(head.term, 0, index), SnapshotMark(index, head.term, b"")).run()
     finally:

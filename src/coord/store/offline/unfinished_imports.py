@@ -1,4 +1,4 @@
-"""What a new cluster does with the imports that were under way in the old one. They still leave nothing or all."""
+"""What a new cluster does with the imports that were under way in the old one. They stay atomic."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from coord.store.layout import CHECKSUM_BYTES
 
 @define
 class UnfinishedImports:
-    """Sorts the stored rows of imports. `notes` tell the operator what became of those that were committed."""
+    """Filters the stored rows of imports. `notes` tell the operator what became of those that were committed."""
 
     notes: list[str] = field(factory=list)
     _head: Pair | None = None

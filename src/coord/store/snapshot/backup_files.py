@@ -1,4 +1,4 @@
-"""Backups that a member makes by schedule: files in a directory that the operator names, and may use for more."""
+"""Scheduled backups: files in a directory that the operator names, and may use for more."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from attrs import define, field, frozen
+from attrs import define, frozen
 
 from coord.disk import Disk, remove_if_there
 from coord.errors import DamageError, DiskError, NodeError
@@ -35,8 +35,8 @@ class Backup:
 class Series:
     """All backups that a member has made of a cluster.
 
-    Their names tell them from other files, which are never touched. After a restore, the cluster has a new id. So the
-    backups from before it are kept too.
+    Their names distinguish them from other files, which are never touched. After a restore, the cluster has a new id.
+    So the backups from before it are kept too.
     """
 
     directory: Path
@@ -75,7 +75,7 @@ class Series:
 
 @define
 class _MetaReader:
-    """Takes the pairs of a snapshot, and keeps what the state machine says of itself."""
+    """Keeps the state machine's `Meta` from the pairs of a snapshot."""
 
     meta: Meta | None = None
 
@@ -89,7 +89,7 @@ class _MetaReader:
 class BackupJob:
     """Writes a backup, reads it back, and gives it its name. Then it removes the oldest ones above `keep`.
 
-    `step` is called between two pieces.
+    `step` is called between two chunks.
     """
 
     engine: Engine
@@ -97,11 +97,11 @@ class BackupJob:
     series: Series
     made_at: int
     keep: int
-    rest: Pause
+    pause: Pause
     step: Callable[[], None]
     backup: Backup | None = None
     size_bytes: int = 0
-    kept_too_many: NodeError | None = field(default=None)
+    kept_too_many: NodeError | None = None
     """Why old backups could not be removed."""
 
     def run(self) -> None:
@@ -110,10 +110,10 @@ class BackupJob:
         check_directory(disk, series.directory)
         remove_if_there(disk, series.part)
         with self.engine.view() as view:
-            head = write_snapshot(disk, series.part, view, self._pause, is_backup=True)
+            head = write_snapshot(disk, series.part, view, self._between_chunks, is_backup=True)
         reader = _MetaReader()
         try:
-            if read_snapshot(disk, series.part, reader, self._pause) != head or reader.meta is None:
+            if read_snapshot(disk, series.part, reader, self._between_chunks) != head or reader.meta is None:
                 raise DamageError(f"{series.part} cannot be read back as it was written: check its disk")
         except BaseException:
             disk.remove(series.part)
@@ -127,9 +127,9 @@ class BackupJob:
         except DiskError as error:
             self.kept_too_many = error
 
-    def _pause(self) -> None:
+    def _between_chunks(self) -> None:
         self.step()
-        self.rest()
+        self.pause()
 
     def _remove_old(self, newest: Backup) -> None:
         others = [one for one in self.series.among(self.disk.list(self.series.directory)) if one != newest]

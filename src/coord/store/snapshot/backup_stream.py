@@ -1,4 +1,4 @@
-"""A backup that is made piece by piece, as a client asks for it. It takes no space on the node's disk."""
+"""A backup that is made in fragments, as a client asks for it. It takes no space on the node's disk."""
 
 from __future__ import annotations
 
@@ -19,42 +19,42 @@ class BackupStream:
     """
 
     _engine: Engine
-    _rest: Pause
+    _pause: Pause
     offset: int = 0
-    piece: bytes = b""
+    fragment: bytes = b""
     """The bytes at `offset`."""
     size_bytes: int = 0
-    """The size of the whole file. Before the last piece, it is an estimate that lies beyond `end`."""
+    """The size of the whole file. Before the last fragment, it is an estimate that lies beyond `end`."""
     head: SnapshotHead | None = None
-    """The facts about the file. They come with the last piece."""
-    _pieces: Generator[bytes, None, None] = field(init=False)
+    """The facts about the file. They come with the last fragment."""
+    _fragments: Generator[bytes, None, None] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._pieces = self._make()
+        self._fragments = self._make()
 
     @property
     def end(self) -> int:
-        """The offset of the next piece."""
-        return self.offset + len(self.piece)
+        """The offset of the next fragment."""
+        return self.offset + len(self.fragment)
 
     def advance(self) -> None:
-        """Make the next piece. Raises `NodeError`."""
-        self.offset, self.piece = self.end, next(self._pieces)
+        """Make the next fragment. Raises `NodeError`."""
+        self.offset, self.fragment = self.end, next(self._fragments)
 
     def close(self) -> None:
-        """Let go of the store."""
-        self._pieces.close()
+        """Release the view of the store."""
+        self._fragments.close()
 
     def _make(self) -> Generator[bytes, None, None]:
         with self._engine.view() as view:
-            packing = SnapshotEncoder(view, self._rest, is_backup=True)
-            for buffers in packing.chunks():
+            encoder = SnapshotEncoder(view, self._pause, is_backup=True)
+            for buffers in encoder.chunks():
                 chunk = b"".join(buffers)
-                if packing.head is not None:
+                if encoder.head is not None:
                     break
-                guess = packing.size_bytes * view.pair_count // max(1, packing.pairs)
-                self.size_bytes = max(guess if packing.pairs else 0, packing.size_bytes + 1)
+                guess = encoder.size_bytes * view.pair_count // max(1, encoder.pairs)
+                self.size_bytes = max(guess if encoder.pairs else 0, encoder.size_bytes + 1)
                 for at in range(0, len(chunk), BACKUP_FRAGMENT_BYTES):
                     yield chunk[at : at + BACKUP_FRAGMENT_BYTES]
-        self.head, self.size_bytes = packing.head, packing.size_bytes
+        self.head, self.size_bytes = encoder.head, encoder.size_bytes
         yield chunk

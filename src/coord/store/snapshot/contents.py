@@ -34,19 +34,20 @@ class Contents:
 
 
 _PARTS: Final = 256
-_TIDY_FROM: Final = 1_024
+_COMPACT_FROM: Final = 1_024
 
 
 @define
 class KeyCount:
-    """Learns of puts and deletes in their order. It needs some ten bytes for each key, and a set would need ninety.
+    """Counts keys from their puts and deletes, in order. It needs some ten bytes for each key, and a set would need
+    ninety.
 
     Only hashes of 62 bits are kept, because the keys could be large.
     """
 
     _parts: list[array[int]] = field(factory=lambda: [array("Q") for _ in range(_PARTS)])
-    """Hashes with a last bit that tells whether the key exists. Later ones count."""
-    _tidy_at: list[int] = field(factory=lambda: [_TIDY_FROM] * _PARTS)
+    """Hashes with a last bit that says whether the key exists. Later ones count."""
+    _compact_at: list[int] = field(factory=lambda: [_COMPACT_FROM] * _PARTS)
 
     def note(self, key: bytes, *, exists: bool) -> None:
         """Learn that a key was put or deleted."""
@@ -54,16 +55,16 @@ class KeyCount:
         at = number % _PARTS
         part = self._parts[at]
         part.append(number << 1 | exists)
-        if len(part) >= self._tidy_at[at]:
-            part = self._parts[at] = array("Q", (living << 1 | 1 for living in _living(part)))
-            self._tidy_at[at] = len(part) + len(part) // 4 + _TIDY_FROM
+        if len(part) >= self._compact_at[at]:
+            part = self._parts[at] = array("Q", (existing << 1 | 1 for existing in _existing(part)))
+            self._compact_at[at] = len(part) + len(part) // 4 + _COMPACT_FROM
 
     def total(self) -> int:
         """Return how many keys exist."""
-        return sum(len(_living(part)) for part in self._parts)
+        return sum(len(_existing(part)) for part in self._parts)
 
 
-def _living(part: array[int]) -> set[int]:
+def _existing(part: array[int]) -> set[int]:
     found: set[int] = set()
     for number in part:
         if number & 1:
@@ -75,10 +76,10 @@ def _living(part: array[int]) -> set[int]:
 
 @define
 class ContentsCollector:
-    """Takes the pairs of a snapshot, notes the facts, and passes the pairs on."""
+    """Collects the `Contents` of a snapshot from its pairs, and passes the pairs on."""
 
     name: str
-    taker: PairConsumer | None = None
+    consumer: PairConsumer | None = None
     meta: Meta | None = None
     _keys: KeyCount = field(factory=KeyCount)
 
@@ -93,8 +94,8 @@ class ContentsCollector:
                     f"{self.name} is of a cluster with version {self.meta.cluster_version}, but coord "
                     f"{RELEASES[NEWEST]} only knows {NEWEST}"
                 )
-        if self.taker is not None:
-            self.taker.put(name, keys, values)
+        if self.consumer is not None:
+            self.consumer.put(name, keys, values)
 
     def _count(self, values: Sequence[bytes]) -> None:
         for value in values:
@@ -110,5 +111,5 @@ class ContentsCollector:
 
 def inspect(read: Read, name: str) -> Contents:
     """Check a whole snapshot, and return what it holds. Raises as `scan_snapshot`."""
-    counter = ContentsCollector(name)
-    return counter.result(scan_snapshot(read, name, counter))
+    collector = ContentsCollector(name)
+    return collector.result(scan_snapshot(read, name, collector))

@@ -26,7 +26,7 @@ from attrs import define, field, frozen
 from crc32c import crc32c
 
 from coord.codec import NotCbor, array_head, bytes_head, decode, encode
-from coord.disk import Disk
+from coord.disk import Disk, sequential_reader
 from coord.errors import DamageError, DataDirError, DecodeError
 from coord.limits import BACKUP_CHUNK_BYTES, MIB, SNAPSHOT_CHUNK_BYTES
 from coord.protocol.features import NEWEST, RELEASES
@@ -54,10 +54,10 @@ class TooNewError(DataDirError):
 
 
 class PairConsumer(Protocol):
-    """Takes what a snapshot holds, such as a `Stage`."""
+    """Receives what a snapshot holds, such as a `Stage`."""
 
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Take pairs of the database `name` as they are stored, in key order."""
+        """Receive pairs of the database `name` as they are stored, in key order."""
 
 
 @frozen
@@ -77,18 +77,18 @@ def file_name(index: int, term: int) -> str:
 
 
 def no_pause() -> None:
-    """Do not rest between chunks."""
+    """Do not pause between chunks."""
 
 
 @define
 class SnapshotEncoder:
     """Makes the bytes of a snapshot file from a view, chunk by chunk. `head` comes with the last one.
 
-    A backup has smaller chunks, names its release, and lacks the key that signs logins.
+    A backup has smaller chunks, names its release, and lacks the key that signs auth tokens.
     """
 
     view: View
-    rest: Pause
+    pause: Pause
     is_backup: bool = False
     head: SnapshotHead | None = None
     pairs: int = 0
@@ -109,7 +109,7 @@ class SnapshotEncoder:
                 check_values(name, keys, values)
                 self.pairs += len(keys)
                 yield self._chunk(_pack_pairs(name, keys, values))
-                self.rest()
+                self.pause()
         sha256 = self._digest.digest()
         tail = self._chunk(encode(["tail", self.pairs, sha256]))
         self.head = SnapshotHead(index, term, self.pairs, self.size_bytes, sha256)
@@ -126,13 +126,13 @@ class SnapshotEncoder:
 
 
 def write_snapshot(
-    disk: Disk, path: Path, view: View, rest: Pause = no_pause, *, is_backup: bool = False
+    disk: Disk, path: Path, view: View, pause: Pause = no_pause, *, is_backup: bool = False
 ) -> SnapshotHead:
     """Write a view into a new file and sync it. An unfinished file is removed."""
     file = disk.create(path)
     try:
-        packing, offset = SnapshotEncoder(view, rest, is_backup), 0
-        for buffers in packing.chunks():
+        encoder, offset = SnapshotEncoder(view, pause, is_backup), 0
+        for buffers in encoder.chunks():
             # Each chunk is synced. The log would have to wait for one large sync at the end.
             file.write_synced(offset, buffers)
             offset += sum(map(len, buffers))
@@ -142,15 +142,15 @@ def write_snapshot(
         disk.remove(path)
         raise
     file.close()
-    assert packing.head is not None
-    return packing.head
+    assert encoder.head is not None
+    return encoder.head
 
 
-def copy_pairs(view: View, taker: PairConsumer) -> None:
-    """Give all pairs of a view to `taker`, without a file."""
+def copy_pairs(view: View, consumer: PairConsumer) -> None:
+    """Give all pairs of a view to `consumer`, without a file."""
     for name in CONTENT:
         for keys, values in batches(view.pairs(name)):
-            taker.put(name, keys, values)
+            consumer.put(name, keys, values)
 
 
 def batches(pairs: Iterator[Pair], chunk_bytes: int | None = None) -> Iterator[tuple[list[bytes], list[bytes]]]:
@@ -194,35 +194,29 @@ def _unpack(sizes: Sequence[int], data: bytes) -> list[bytes]:
     return list(map(BytesIO(data).read, sizes))
 
 
-def read_snapshot(disk: Disk, path: Path, taker: PairConsumer | None = None, rest: Pause = no_pause) -> SnapshotHead:
-    """Check a whole snapshot file, and give its pairs to `taker`. Raises as `scan_snapshot`."""
+def read_snapshot(
+    disk: Disk, path: Path, consumer: PairConsumer | None = None, pause: Pause = no_pause
+) -> SnapshotHead:
+    """Check a whole snapshot file, and give its pairs to `consumer`. Raises as `scan_snapshot`."""
     file = disk.open(path)
-    offset = 0
-
-    def read(length: int) -> bytes:
-        nonlocal offset
-        data = file.read(offset, length)
-        offset += len(data)
-        return data
-
     try:
-        return scan_snapshot(read, str(path), taker, rest)
+        return scan_snapshot(sequential_reader(file), str(path), consumer, pause)
     finally:
         file.close()
 
 
-def scan_snapshot(read: Read, name: str, taker: PairConsumer | None = None, rest: Pause = no_pause) -> SnapshotHead:
-    """Check a whole snapshot from its first byte on, and give its pairs to `taker`. `name` is for errors.
+def scan_snapshot(read: Read, name: str, consumer: PairConsumer | None = None, pause: Pause = no_pause) -> SnapshotHead:
+    """Check a whole snapshot from its first byte on, and give its pairs to `consumer`. `name` is for errors.
 
     Raises `DamageError` if it is cut off, damaged or no snapshot, and `DataDirError` if a newer release wrote it.
     """
     try:
-        return _scan(read, name, taker, rest)
+        return _scan(read, name, consumer, pause)
     except (DecodeError, ValueError, TypeError, IndexError, AttributeError, StructError, NotCbor) as error:
         raise DamageError(f"{name} is not a complete snapshot: {error}; fetch or take it again") from error
 
 
-def _scan(read: Read, name: str, taker: PairConsumer | None, rest: Pause) -> SnapshotHead:
+def _scan(read: Read, name: str, consumer: PairConsumer | None, pause: Pause) -> SnapshotHead:
     digest = hashlib.sha256()
     chunks = _chunks(read, digest)
     _, head, size = next(chunks, (b"", b"", 0))
@@ -231,7 +225,7 @@ def _scan(read: Read, name: str, taker: PairConsumer | None, rest: Pause) -> Sna
         if version > SNAPSHOT_FORMAT:
             raise TooNewError(f"{name} has snapshot format {version}, but this release only knows {SNAPSHOT_FORMAT}")
         index, term = rest_of_head[:2]
-        pairs, size, sha256 = _scan_chunks(chunks, size, name, taker, rest)
+        pairs, size, sha256 = _scan_chunks(chunks, size, name, consumer, pause)
     except TooNewError as error:
         # The release is the last item in all later formats too.
         release = rest_of_head[-1] if rest_of_head else None
@@ -243,7 +237,7 @@ def _scan(read: Read, name: str, taker: PairConsumer | None, rest: Pause) -> Sna
 
 
 def _scan_chunks(
-    chunks: Iterator[tuple[bytes, bytes, int]], size: int, name: str, taker: PairConsumer | None, rest: Pause
+    chunks: Iterator[tuple[bytes, bytes, int]], size: int, name: str, consumer: PairConsumer | None, pause: Pause
 ) -> tuple[int, int, bytes]:
     """Check what follows the head, which ends at `size`. Return the count of pairs, the size and the SHA-256."""
     count = 0
@@ -261,10 +255,10 @@ def _scan_chunks(
         if len(key_sizes) != len(value_sizes):
             raise ValueError("there are not as many values as keys")
         count += len(key_sizes)
-        if taker is not None:
-            taker.put(part, _unpack(key_sizes, keys), _unpack(value_sizes, values))
+        if consumer is not None:
+            consumer.put(part, _unpack(key_sizes, keys), _unpack(value_sizes, values))
         size = end
-        rest()
+        pause()
     raise ValueError(f"it ends at offset {size}, and its tail is missing")
 
 

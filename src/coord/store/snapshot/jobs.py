@@ -37,29 +37,26 @@ class SnapshotJob:
 
     @property
     def index(self) -> int:
-        """See `SnapshotJobPort`."""
         return self.head.index
 
     @property
     def term(self) -> int:
-        """See `SnapshotJobPort`."""
         return self.head.term
 
     @property
     def path(self) -> Path:
-        """See `SnapshotJobPort`."""
         return self._directory / file_name(self.head.index, self.head.term)
 
     def run(self) -> None:
-        """Write the store as it is now (S6). Then check and rename the file. It rests between the chunks."""
-        rest = self._new_pause()
+        """Write the store as it is now (S6). Then check and rename the file. It pauses between the chunks."""
+        pause = self._new_pause()
         self._disk.make_directory(self._directory)
         part = self._directory / f"snapshot{PART_SUFFIX}"
         remove_if_there(self._disk, part)
         with self._engine.view() as view:
             # S6: index and term come from the view itself. The applied state in memory is newer.
-            head = write_snapshot(self._disk, part, ForOldestRelease(view), rest, is_backup=self._is_backup)
-        publish(self._disk, part, head, rest)
+            head = write_snapshot(self._disk, part, ForOldestRelease(view), pause, is_backup=self._is_backup)
+        publish(self._disk, part, head, pause)
         self._head = head
 
 
@@ -117,10 +114,10 @@ class InstallJob:
             stage.close()
 
 
-def publish(disk: Disk, part: Path, head: SnapshotHead, rest: Pause) -> Path:
+def publish(disk: Disk, part: Path, head: SnapshotHead, pause: Pause) -> Path:
     """Read a new file back, and give it its final name. If it is wrong, it is removed."""
     try:
-        found = read_snapshot(disk, part, rest=rest)
+        found = read_snapshot(disk, part, pause=pause)
         if found != head:
             raise DamageError(f"{part} is damaged; take the snapshot again")
     except DamageError:

@@ -1,4 +1,4 @@
-"""What a backup leaves out: whoever finds one must not be able to log in to the cluster that it is from."""
+"""Views that leave something out of a snapshot: a secret, or what an older release would refuse."""
 
 from __future__ import annotations
 
@@ -17,17 +17,18 @@ from coord.store.layout import open_value, seal_value
 
 @frozen
 class WithoutTokenKey:
-    """A `View` without the key that signs logins. A restored cluster makes a new one."""
+    """A `View` without the key that signs auth tokens. A restored cluster makes a new one.
+
+    Whoever finds a backup must not be able to log in to the cluster that it is from.
+    """
 
     view: View
 
     @property
     def applied(self) -> tuple[int, int]:
-        """See `View`."""
         return self.view.applied
 
     def pairs(self, name: str) -> Iterator[Pair]:
-        """See `View`."""
         return _without_token_key(self.view.pairs(name)) if name == Table.AUTH else self.view.pairs(name)
 
 
@@ -39,17 +40,18 @@ def _without_token_key(pairs: Iterator[Pair]) -> Iterator[Pair]:
 
 @frozen
 class ForOldestRelease:
-    """A `View` without the row that deleted users leave, at a cluster version without users. Release 0.1 refuses it."""
+    """A `View` without the row that deleted users leave, at a cluster version without users.
+
+    Members of release 0.1 may get the snapshot then, and they refuse that row (S36).
+    """
 
     view: View
 
     @property
     def applied(self) -> tuple[int, int]:
-        """See `View`."""
         return self.view.applied
 
     def pairs(self, name: str) -> Iterator[Pair]:
-        """See `View`."""
         pairs = self.view.pairs(name)
         return (pair for pair in pairs if self._has_users) if name == Table.AUTH else pairs
 

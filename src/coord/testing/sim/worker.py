@@ -12,7 +12,7 @@ from typing import Final
 
 import trio
 
-from coord.node.storage.worker import Done, Job
+from coord.node.ports import Done, Job
 
 DELAY_S_MAX: Final = 0.002
 AT_ONCE_SHARE: Final = 0.25

@@ -4,10 +4,10 @@ A file is a magic and chunks. Each chunk is `length u32, CRC32C u32, payload`, a
 CBOR:
 
 - first the head: `["head", format, cluster id, member]`
-- then stretches of consecutive entries: `[time, revision, first index, [term, checksum] of the entry before,
+- then runs of consecutive entries: `[time, revision, first index, [term, checksum] of the entry before,
   [[term, count], …], lengths, entries]`, with lengths as u32
 
-A node that dies while it writes leaves a part of a stretch at the end. It never writes to that file again.
+A node that dies while it writes leaves a part of a chunk at the end. It never writes to that file again.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ ARCHIVE_FORMAT: Final = 1
 MAGIC: Final = b"coord-archive\r\n"
 _FRAME: Final = Struct(">II")
 _CHUNK_BYTES_MAX: Final = 2 * (ARCHIVE_CHUNK_BYTES + WAL_BATCH_BYTES_MAX)
-"""The last entry of a stretch can exceed its size. The rest is for lengths and terms."""
+"""The last entry of a chunk can exceed its size. The rest is for lengths and terms."""
 
 Fingerprint = tuple[int, int]
 """Term of an entry, and the CRC32C of its data or 0 if that is not known."""
@@ -55,7 +55,7 @@ class EntryChunk:
     """Consecutive entries, at least one.
 
     `time_ms` is the Unix time at which the node archived them, so none was proposed later. `revision` is that of the
-    store after the last one, or 0 if the node did not know it. `before` is the `fingerprint` to the entry before them.
+    store after the last one, or 0 if the node did not know it. `before` is the `fingerprint` of the entry before them.
     """
 
     time_ms: int
@@ -75,37 +75,37 @@ class EntryChunk:
 
 
 def fingerprint(entry: Entry) -> Fingerprint:
-    """Return what the next stretch says of an entry, so that parts of different logs are not put together."""
+    """Return what the next chunk says of an entry, so that parts of different logs are not put together."""
     return entry[1], crc32c(entry[2])
 
 
 def fingerprints_match(one: Fingerprint, other: Fingerprint) -> bool:
     """Return True if both can be of the same entry, at the same index.
 
-    The term alone would do (Log Matching, thesis §3.5), but for a single node whose data directory was put back to an
-    older copy: it can use a term again.
+    The term alone would do (Log Matching, thesis §3.5), but for a single node whose data directory was rolled back to
+    an older copy: it can use a term again.
     """
     return one[0] == other[0] and (one[1] == other[1] or not one[1] or not other[1])
 
 
 def encode_head(origin: Origin) -> bytes:
     """Return the beginning of a file."""
-    return MAGIC + _chunk(encode(["head", ARCHIVE_FORMAT, origin.cluster_id, origin.member]))
+    return MAGIC + _frame(encode(["head", ARCHIVE_FORMAT, origin.cluster_id, origin.member]))
 
 
-def encode_chunk(stretch: EntryChunk) -> bytes:
-    """Return a stretch as it stands in a file."""
-    entries = stretch.entries
+def encode_chunk(chunk: EntryChunk) -> bytes:
+    """Return a chunk as it stands in a file."""
+    entries = chunk.entries
     terms = [[term, len(list(group))] for term, group in groupby(entries, itemgetter(1))]
     sizes = [len(data) for _, _, data in entries]
-    facts = (stretch.time_ms, stretch.revision, stretch.first_index, stretch.before, terms)
+    facts = (chunk.time_ms, chunk.revision, chunk.first_index, chunk.before, terms)
     head = [encode(fact) for fact in facts]
     lengths = encode(struct_pack(f">{len(sizes)}I", *sizes))
     # The same bytes as from `encode`, but the entries are copied only once.
-    return _chunk(array_head(7), *head, lengths, bytes_head(sum(sizes)), *[data for _, _, data in entries])
+    return _frame(array_head(7), *head, lengths, bytes_head(sum(sizes)), *[data for _, _, data in entries])
 
 
-def _chunk(*payload: bytes) -> bytes:
+def _frame(*payload: bytes) -> bytes:
     checksum = 0
     for part in payload:
         checksum = crc32c(part, checksum)
@@ -114,7 +114,7 @@ def _chunk(*payload: bytes) -> bytes:
 
 @define
 class ArchiveFile:
-    """Reads a file from its beginning. `name` is for errors. Call `origin` first, then `stretches`."""
+    """Reads a file from its beginning. `name` is for errors. Call `origin` first, then `chunks`."""
 
     read: Read
     name: str
@@ -145,19 +145,19 @@ class ArchiveFile:
         self.offset += _FRAME.size + len(payload)
         return Origin(cluster_id, member)
 
-    def stretches(self) -> Iterator[EntryChunk]:
-        """Yield the stretches. Raises `DamageError` at one that is cut off or damaged. All before it are good."""
+    def chunks(self) -> Iterator[EntryChunk]:
+        """Yield the chunks. Raises `DamageError` at one that is cut off or damaged. All before it are good."""
         last_index = 0
         while payload := self._payload():
             try:
-                stretch = _decode_stretch(payload)
-                if stretch.first_index <= last_index:
+                chunk = _decode_chunk(payload)
+                if chunk.first_index <= last_index:
                     raise ValueError("earlier entries follow later ones")
             except (DecodeError, ValueError, TypeError, OverflowError, StructError) as error:
                 raise self._damage(f"is malformed: {error}") from error
-            last_index = stretch.last_index
+            last_index = chunk.last_index
             self.offset += _FRAME.size + len(payload)
-            yield stretch
+            yield chunk
 
     def _payload(self) -> bytes:
         """Return the payload of the next chunk, or no bytes at the end of the file."""
@@ -180,7 +180,7 @@ class ArchiveFile:
         return DamageError(f"{self.name} is of no use from offset {self.offset} on: what is there {what}")
 
 
-def _decode_stretch(payload: bytes) -> EntryChunk:
+def _decode_chunk(payload: bytes) -> EntryChunk:
     time_ms, revision, index, (term, checksum), runs, lengths, data = decode(payload, is_counted=False)
     sizes = struct_unpack(f">{len(lengths) // 4}I", lengths)
     terms = (run_term for run_term, count in runs for _ in repeat(None, count))

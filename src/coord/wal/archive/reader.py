@@ -40,11 +40,11 @@ class ArchiveReader:
         before, has_more = (term, 0), True
         while has_more:
             has_more = False
-            for name in self._near(index + 1):
-                for stretch in self._read(name):
-                    if stretch.last_index <= index:
+            for name in self._candidates(index + 1):
+                for chunk in self._read(name):
+                    if chunk.last_index <= index:
                         continue
-                    rest = _rest(stretch, index, before)
+                    rest = _entries_after(chunk, index, before)
                     if rest is None:
                         break
                     index, before, has_more = rest.last_index, fingerprint(rest.entries[-1]), True
@@ -54,28 +54,28 @@ class ArchiveReader:
                     break
 
     def before(self, index: int) -> Iterator[EntryChunk]:
-        """Yield stretches that a member has shortly before an entry, up to the one with the entry."""
-        for name in self._near(index)[:1]:
-            for stretch in self._read(name):
-                if stretch.first_index > index:
+        """Yield chunks that a member has shortly before an entry, up to the one with the entry."""
+        for name in self._candidates(index)[:1]:
+            for chunk in self._read(name):
+                if chunk.first_index > index:
                     return
-                yield stretch
+                yield chunk
 
-    def goes_on_at(self, index: int) -> int:
+    def first_after(self, index: int) -> int:
         """Return the first entry after a missing one, or 0 if there is none."""
         found = [
             next((name.first_index for name in self._files if name.first_index > index and self._belongs(name)), 0)
         ]
-        for name in self._near(index):
-            stretches = self._read(name)
-            found.append(next((stretch.first_index for stretch in stretches if stretch.first_index > index), 0))
+        for name in self._candidates(index):
+            chunks = self._read(name)
+            found.append(next((chunk.first_index for chunk in chunks if chunk.first_index > index), 0))
         return min(filter(None, found), default=0)
 
-    def _near(self, index: int) -> list[FileName]:
+    def _candidates(self, index: int) -> list[FileName]:
         """Return the files that can have this entry: two of each member at most, the best ones first."""
         files = [name for name in self._files if name.first_index <= index]
         found: dict[str, FileName] = {}
-        # After a data directory was put back to an older copy, indexes come again, and the newest file counts. But a
+        # After a data directory was rolled back to an older copy, indexes come again, and the newest file counts. But a
         # clock can go back too.
         for order in (attrgetter("name"), attrgetter("first_index")):
             members: set[int] = set()
@@ -95,7 +95,7 @@ class ArchiveReader:
         with self._open(name) as archive:
             if self._is_of_cluster(archive):
                 try:
-                    yield from archive.stretches()
+                    yield from archive.chunks()
                 except DamageError as error:
                     self.damage = str(error)
 
@@ -113,11 +113,9 @@ class ArchiveReader:
             return False
 
 
-def _rest(stretch: EntryChunk, index: int, before: Fingerprint) -> EntryChunk | None:
-    """Return the entries of a stretch that follow an entry, or None if they do not."""
-    known = index + 1 - stretch.first_index
-    if known < 0 or not fingerprints_match(
-        before, fingerprint(stretch.entries[known - 1]) if known else stretch.before
-    ):
+def _entries_after(chunk: EntryChunk, index: int, before: Fingerprint) -> EntryChunk | None:
+    """Return the entries of a chunk that follow an entry, or None if they do not."""
+    known = index + 1 - chunk.first_index
+    if known < 0 or not fingerprints_match(before, fingerprint(chunk.entries[known - 1]) if known else chunk.before):
         return None
-    return evolve(stretch, before=before, entries=stretch.entries[known:])
+    return evolve(chunk, before=before, entries=chunk.entries[known:])

@@ -1,4 +1,4 @@
-"""The archive: a directory with copies of the applied entries, from which a restore can go on after a backup.
+"""Writes the archive: a directory with copies of the applied entries, which a restore replays after a backup.
 
 A node begins a new file after an hour, after 64 MiB, after each start and after each failure. So a torn end is never
 written over. Members can share the directory, because each writes to its own files.
@@ -11,9 +11,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from attrs import define, field, frozen
+from attrs import define, frozen
 
-from coord.disk import Disk, File
+from coord.disk import Disk, File, sequential_reader
 from coord.errors import DamageError, DataDirError, DiskError
 from coord.limits import ARCHIVE_FILE_BYTES, ARCHIVE_FILE_S
 from coord.wal.archive.file import ArchiveFile, EntryChunk, Origin, encode_chunk, encode_head
@@ -47,15 +47,7 @@ def list_files(disk: Disk, directory: Path) -> list[FileName]:
 def open_file(disk: Disk, path: Path) -> tuple[File, ArchiveFile]:
     """Open a file for reading. The caller closes the first of the two."""
     file = disk.open(path)
-    offset = 0
-
-    def read(length: int) -> bytes:
-        nonlocal offset
-        data = file.read(offset, length)
-        offset += len(data)
-        return data
-
-    return file, ArchiveFile(read, str(path))
+    return file, ArchiveFile(sequential_reader(file), str(path))
 
 
 def find_end(disk: Disk, directory: Path, origin: Origin) -> tuple[int, int]:
@@ -73,8 +65,8 @@ def _end_of(disk: Disk, path: Path, origin: Origin) -> tuple[int, int] | None:
     end = None
     try:
         if archive.origin() == origin:
-            for stretch in archive.stretches():
-                end = stretch.entries[-1][:2]
+            for chunk in archive.chunks():
+                end = chunk.entries[-1][:2]
     except (DamageError, DataDirError):
         pass  # a torn end, or a file of a later release; the node goes on in a new file
     finally:
@@ -92,24 +84,24 @@ class ArchiveWriter:
     _origin: Origin | None = None
     _offset: int = 0
     _began_ms: int = 0
-    _is_there: bool = field(default=False)
-    """The directory is there, as far as this process knows."""
+    _directory_exists: bool = False
+    """True if the directory exists, as far as this process knows."""
 
-    def write(self, origin: Origin, stretch: EntryChunk) -> None:
-        """Write a stretch and sync it. After a `DiskError`, it may be written again, and then begins a new file."""
-        if self._file is not None and (self._is_full(origin, stretch.time_ms) or not self.disk.exists(self._file.path)):
+    def write(self, origin: Origin, chunk: EntryChunk) -> None:
+        """Write a chunk and sync it. After a `DiskError`, it may be written again, and then begins a new file."""
+        if self._file is not None and (self._is_full(origin, chunk.time_ms) or not self.disk.exists(self._file.path)):
             # Somebody may have removed the file. What is written to it then would be lost.
             self.close()
-        data = encode_chunk(stretch)
+        data = encode_chunk(chunk)
         try:
             if self._file is None:
-                self._begin(origin, stretch, data)
+                self._begin(origin, chunk, data)
             else:
                 self._file.write_synced(self._offset, (data,))
                 self._offset += len(data)
         except DiskError:
             self.close()
-            self._is_there = False
+            self._directory_exists = False
             raise
 
     def close(self) -> None:
@@ -122,13 +114,13 @@ class ArchiveWriter:
         is_old = not 0 <= time_ms - self._began_ms < ARCHIVE_FILE_S * 1000
         return is_old or self._offset >= ARCHIVE_FILE_BYTES or origin != self._origin
 
-    def _begin(self, origin: Origin, stretch: EntryChunk, data: bytes) -> None:
-        if not self._is_there:
+    def _begin(self, origin: Origin, chunk: EntryChunk, data: bytes) -> None:
+        if not self._directory_exists:
             self.disk.make_directory(self.directory)
             self.disk.sync_directory(self.directory.parent)
-            self._is_there = True
+            self._directory_exists = True
         head = encode_head(origin)
-        path = self.directory / file_name(stretch.time_ms, stretch.first_index, origin.member)
+        path = self.directory / file_name(chunk.time_ms, chunk.first_index, origin.member)
         file = self.disk.create(path)
         try:
             file.write_synced(0, (head, data))
@@ -139,4 +131,4 @@ class ArchiveWriter:
             self.disk.remove(path)
             raise
         self._file, self._origin = file, origin
-        self._offset, self._began_ms = len(head) + len(data), stretch.time_ms
+        self._offset, self._began_ms = len(head) + len(data), chunk.time_ms
