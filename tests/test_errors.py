@@ -87,7 +87,7 @@ def caused(error: CoordError, cause: BaseException) -> CoordError:
 
 
 @pytest.mark.parametrize("way", WAYS.values(), ids=WAYS)
-def test_every_error_travels_whole(way: Callable[[Any], Any]) -> None:
+def test_every_error_survives_pickle_and_copy(way: Callable[[Any], Any]) -> None:
     for kind in kinds():
         travel(sample(kind), way)
 
@@ -117,14 +117,14 @@ class Odd(LockTimeout):
 
 
 @pytest.mark.parametrize("way", WAYS.values(), ids=WAYS)
-def test_a_subclass_of_a_program_travels(way: Callable[[Any], Any]) -> None:
+def test_a_subclass_of_a_program_survives_pickling(way: Callable[[Any], Any]) -> None:
     assert shown(way(Odd(3, who="me"))) == shown(Odd(3, who="me"))
     made = type("Deeper", (type("Made", (LockLost,), {}),), {})("by its name")
     assert shown(way(made)) == shown(made)
 
 
 @pytest.mark.parametrize("way", WAYS.values(), ids=WAYS)
-def test_details_and_code_travel(way: Callable[[Any], Any]) -> None:
+def test_details_and_code_survive_pickling(way: Callable[[Any], Any]) -> None:
     error = errors.Compacted("gone", 17, code=Code.ABORTED)
     travelled = way(error)
     assert (travelled.compact_revision, travelled.code, travelled.to_wire()) == (17, Code.ABORTED, error.to_wire())
@@ -137,7 +137,7 @@ class Unfriendly(Exception):
         super().__init__(f"{first} and {second}")
 
 
-def test_no_cause_keeps_an_error_from_travelling() -> None:
+def test_no_cause_keeps_an_error_from_being_pickled() -> None:
     group = ExceptionGroup("several", [Unfriendly(1, 2), Unavailable("no leader")])
     travelled = pickle.loads(pickle.dumps(caused(LockLost("a"), group)))
     assert "several" in str(travelled.__cause__)

@@ -1,4 +1,4 @@
-"""Values in JSON: what a program puts is what it reads, and anything else is told in one sentence."""
+"""Values in JSON: what a program puts is what it reads, and anything else gets an error of one sentence."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def test_people_can_read_what_is_stored() -> None:
 
 
 @pytest.mark.parametrize("value", [b"", b"green", b"\xff", b"{", b"NaN", b"[" * 100_000])
-def test_a_value_that_is_no_json_is_told_with_its_key(value: bytes) -> None:
+def test_the_error_for_invalid_json_names_the_key(value: bytes) -> None:
     with pytest.raises(ValueError, match=r"^the value of cfg/limits is no JSON: [^\n]+$"):
         pair(value).json()
 

@@ -36,7 +36,18 @@ FLOORS = (
 )
 """A package imports only from rows below its own; the lowest row may import from itself."""
 
-OF_CLIENTS = {"protocol", "transport", "runtime", "_version", "types", "errors", "limits", "durations", "codec", "moved"}
+OF_CLIENTS = {
+    "protocol",
+    "transport",
+    "runtime",
+    "_version",
+    "types",
+    "errors",
+    "limits",
+    "durations",
+    "codec",
+    "moved",
+}
 """The only packages that the client may load, because it runs in other people's programs."""
 RUNNING_NODES = {
     "cli.commands.serve",

@@ -84,11 +84,11 @@ def test_an_error_names_option_value_source_and_what_is_allowed() -> None:
     ]
 
 
-def test_all_mistakes_are_told_at_once() -> None:
+def test_all_mistakes_are_reported_at_once() -> None:
     assert len(mistakes({"name": "a,b", "cors": "ui.example"}, {"COORD_SNAPSHOT_COUNT": "many"})) == 3
 
 
-def test_unknown_options_are_refused_with_a_guess() -> None:
+def test_unknown_options_are_refused_with_a_suggestion() -> None:
     assert mistakes({"config-file": "c.toml"}, file="data_dir = 1") == [
         "c.toml: data_dir is no option; is data-dir meant?"
     ]
@@ -148,7 +148,7 @@ def test_variables_that_are_no_option_are_noticed() -> None:
         ({"max-request-bytes": "8MiB"}, "from 1KiB to 7MiB"),
     ],
 )
-def test_values_that_cannot_be_are_refused(flags: dict[str, object], expected: str) -> None:
+def test_invalid_values_are_refused(flags: dict[str, object], expected: str) -> None:
     assert expected in "\n".join(mistakes(flags))
 
 
@@ -160,7 +160,7 @@ PEER_FILES = {"peer-cert-file": "c", "peer-key-file": "k", "peer-trusted-ca-file
 
 
 @pytest.mark.parametrize("flags", [CLIENTS, CLIENTS | CLIENT_FILES, PEERS, PEERS | PEER_FILES | {"peer-tls": "prefer"}])
-def test_other_machines_are_let_in_without_tls_only_if_it_is_said(flags: dict[str, object]) -> None:
+def test_a_public_listener_without_tls_needs_insecure(flags: dict[str, object]) -> None:
     """At `http://` URLs, clients may still do without TLS. So may members, unless it is required."""
     assert "can be reached from other machines without TLS" in "\n".join(mistakes(flags))
     load({**flags, "insecure": True}, {}, no_file)
@@ -175,7 +175,7 @@ def test_other_machines_are_let_in_without_tls_only_if_it_is_said(flags: dict[st
         PEERS | {"peer-auto-tls": True},
     ],
 )
-def test_tls_needs_no_further_word(flags: dict[str, object]) -> None:
+def test_a_public_listener_with_tls_needs_no_other_option(flags: dict[str, object]) -> None:
     load(flags, {}, no_file)
 
 
@@ -189,14 +189,14 @@ def test_tls_needs_no_further_word(flags: dict[str, object]) -> None:
         "peer-crl-file",
     ],
 )
-def test_a_setting_that_would_keep_nobody_out_is_refused(option: str) -> None:
-    (told,) = mistakes({option: "x", "auto-tls": True, "peer-auto-tls": True})
-    assert told.startswith(f"--{option} is")
-    assert "trusted-ca-file, the authority that signs" in told
+def test_certificate_checks_without_a_ca_are_refused(option: str) -> None:
+    (message,) = mistakes({option: "x", "auto-tls": True, "peer-auto-tls": True})
+    assert message.startswith(f"--{option} is")
+    assert "trusted-ca-file, the CA that signs" in message
 
 
 @pytest.mark.parametrize("flags", [PEER_FILES, {"peer-client-key-file": "k"}])
-def test_a_second_certificate_of_a_member_needs_its_key_and_the_first(flags: dict[str, object]) -> None:
+def test_a_peer_client_certificate_needs_its_key_and_the_peer_certificate(flags: dict[str, object]) -> None:
     assert "it goes together with" in mistakes({**flags, "peer-client-cert-file": "c"})[0]
 
 
@@ -205,7 +205,7 @@ def test_the_level_of_the_log_cannot_hide_the_audit() -> None:
     assert "it needs --audit" in mistakes({"audit-strict": True})[0]
 
 
-def test_the_archive_does_not_go_with_the_data_directory() -> None:
+def test_the_archive_must_be_outside_the_data_directory() -> None:
     assert load({"archive-dir": "/backup"}, {"COORD_DATA_DIR": "/data"}, no_file).archive_dir == "/backup"
     assert load({}, {"COORD_ARCHIVE_DIR": "/data2"}, no_file).archive_dir == "/data2"
     for inside in ("/data", "/data/archive"):
@@ -213,7 +213,7 @@ def test_the_archive_does_not_go_with_the_data_directory() -> None:
             load({"archive-dir": inside, "data-dir": "/data"}, {}, no_file)
 
 
-def test_etcds_grammar_of_compaction_and_quota() -> None:
+def test_compaction_and_quota_have_etcds_syntax() -> None:
     def config(**flags: str) -> ServeConfig:
         return load({name.replace("_", "-"): text for name, text in flags.items()}, {}, no_file)
 
@@ -227,7 +227,7 @@ def test_etcds_grammar_of_compaction_and_quota() -> None:
     assert config(quota_backend_bytes="64MiB").quota_backend_bytes == 64 * 1024**2
 
 
-def test_a_plain_number_of_a_tokens_life_is_seconds_as_with_etcd() -> None:
+def test_a_token_ttl_without_a_unit_is_seconds_as_in_etcd() -> None:
     assert load({"auth-token-ttl": "300"}, {}, no_file).auth_token_ttl_ms == 300_000
     assert load({"auth-token-ttl": "90m"}, {}, no_file).auth_token_ttl_ms == 5_400_000
     assert "from 1s to 720h" in mistakes({"auth-token-ttl": "0"})[0]
@@ -267,7 +267,7 @@ def test_durations(text: str, expected: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "s", "1", "-1s", "1 s", "1d", "1s5", "½s", "1e3s", "٣s"])
-def test_what_is_no_duration(text: str) -> None:
+def test_invalid_durations_are_refused(text: str) -> None:
     if text == "1":
         assert duration_ms(text, plain_ms=7) == 7
         return

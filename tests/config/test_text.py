@@ -38,7 +38,7 @@ def test_the_editor_makes_no_difference(data: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    ("data", "told"),
+    ("data", "message"),
     [
         (TEXT.encode("cp1252"), "line 3 is not UTF-8; save the file in that encoding"),
         ("name = 'n1'\n".encode("utf-16-le"), "save the file as UTF-8"),
@@ -48,8 +48,8 @@ def test_the_editor_makes_no_difference(data: bytes) -> None:
         (b"election-timeout = 5\n", "without a unit 5 is milliseconds: is 5s meant"),
     ],
 )
-def test_a_file_that_is_wrong_is_told_with_the_remedy(data: bytes, told: str) -> None:
-    with pytest.raises(ConfigError, match=told):
+def test_an_unreadable_file_is_reported_with_the_remedy(data: bytes, message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
         read(data)
 
 

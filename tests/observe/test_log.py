@@ -28,7 +28,7 @@ def make(level: Level = Level.INFO) -> tuple[Log, MemoryOutput, Clock]:
     return Log(output, level=level, now_ns=clock), output, clock
 
 
-def test_a_line_has_who_where_and_when() -> None:
+def test_a_line_has_node_cluster_term_and_time() -> None:
     log, output, _ = make()
     log.context = lambda: LogContext("n1", 2**64 - 1, 7, "leader")
     log("wal.segment.rolled", segment=3, index=1200)
@@ -71,7 +71,7 @@ def test_levels() -> None:
     assert len(output.lines) == 1
 
 
-def test_limited_events_tell_how_many_were_left_out() -> None:
+def test_limited_events_count_the_suppressed_lines() -> None:
     log, output, clock = make()
     for _ in range(LIMITED_PER_S + 5):
         log("client.message.refused", peer="10.0.0.1:5", error="not CBOR")
@@ -83,7 +83,7 @@ def test_limited_events_tell_how_many_were_left_out() -> None:
     assert "suppressed" not in json.loads(output.lines[-1])
 
 
-def test_strangers_cannot_forge_lines_or_move_the_cursor() -> None:
+def test_untrusted_text_cannot_forge_lines_or_move_the_cursor() -> None:
     output = MemoryOutput()
     log = Log(output, console=True)
     log("client.message.refused", peer="10.0.0.1:5", error="a\nINFO forged \x1b[2J\u202e\x9b")
@@ -143,7 +143,7 @@ def test_every_kind_of_event_can_be_written() -> None:
         RecordingLog()(name, **fields)
 
 
-def test_names_are_regular_and_tell_no_secrets() -> None:
+def test_names_are_regular_and_no_field_holds_a_secret() -> None:
     own = {"ts", "level", "event", "node", "cluster", "term", "role", "seq", "suppressed"}
     for name, spec in CATALOGUE.items():
         assert len(name.split(".")) == 3, name
@@ -169,8 +169,8 @@ def drain(descriptor: int) -> bytes:
     os.set_blocking(descriptor, False)
     data = b""
     try:
-        while piece := os.read(descriptor, 65536):
-            data += piece
+        while chunk := os.read(descriptor, 65536):
+            data += chunk
     except BlockingIOError:
         pass
     return data
@@ -187,7 +187,7 @@ def pipe():
             assert descriptor == reader  # one test closes it
 
 
-def test_a_stuck_reader_holds_nobody_up_and_lost_lines_are_counted(pipe) -> None:
+def test_a_stuck_reader_blocks_nobody_and_lost_lines_are_counted(pipe) -> None:
     reader, writer = pipe
     output = DescriptorOutput(writer, backlog_bytes_max=1000)
     log = Log(output)
@@ -205,7 +205,7 @@ def test_a_stuck_reader_holds_nobody_up_and_lost_lines_are_counted(pipe) -> None
     assert lines[-1]["lines"] == 100 - len(kept) + 1
 
 
-def test_a_long_backlog_is_written_in_pieces(pipe) -> None:
+def test_a_long_backlog_is_written_in_chunks(pipe) -> None:
     reader, writer = pipe
     output = DescriptorOutput(writer)
     fill(writer)
@@ -227,7 +227,7 @@ def test_a_reader_that_has_gone_ends_nothing(pipe) -> None:
     assert output.dropped == 1
 
 
-def test_a_log_on_a_full_disk_ends_nothing_and_tells_what_was_lost_when_there_is_room() -> None:
+def test_a_log_on_a_full_disk_ends_nothing_and_reports_lost_lines_later() -> None:
     reader, writer = os.pipe()
     log = Log(DescriptorOutput(writer))
     with open("/dev/full", "wb") as full:  # noqa: PTH123

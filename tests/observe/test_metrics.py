@@ -97,14 +97,14 @@ def test_no_name_and_no_series_comes_twice() -> None:
     assert len(families) > len(fields(Metrics))
 
 
-def test_every_family_is_told_with_its_meaning_type_and_samples() -> None:
+def test_every_family_has_help_type_and_samples() -> None:
     suffixes = {"counter": {"_total"}, "gauge": {""}, "histogram": {"_bucket", "_sum", "_count"}}
     for family in parsed(render(Metrics()) + render_process()):
         assert family.documentation.endswith("."), family.name
         assert {sample.name.removeprefix(family.name) for sample in family.samples} <= suffixes[family.type]
 
 
-def test_the_process_figures_are_plausible() -> None:
+def test_the_process_metrics_are_plausible() -> None:
     found = samples(render_process())
     assert found["process_cpu_seconds_total"] > 0
     assert 1e6 < found.get("process_resident_memory_bytes", 1e7) < 1e10

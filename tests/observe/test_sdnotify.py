@@ -18,7 +18,7 @@ def manager(request, tmp_path):
         yield server, name
 
 
-def test_what_is_said(manager) -> None:
+def test_each_call_sends_its_message(manager) -> None:
     server, name = manager
     environ = {"NOTIFY_SOCKET": name, "WATCHDOG_USEC": "10000000", "WATCHDOG_PID": str(os.getpid()), "A": "b"}
     notifier = Notifier.from_environ(environ)

@@ -38,7 +38,7 @@ class Schema:
         return cls((resources.files("coord.protocol") / "peer.cddl").read_text("utf-8"))
 
     def allows(self, rule: str, value: Any) -> bool:
-        """Tell whether `value` is what `rule` describes."""
+        """Return whether `value` is what `rule` describes."""
         if rule in self.rules:
             return self._is(self.rules[rule], value)
         return bool(_BUILT_IN[rule](value))

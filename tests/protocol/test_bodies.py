@@ -120,7 +120,7 @@ TREES = st.recursive(
 
 @settings(max_examples=400, deadline=None, derandomize=True)
 @given(st.one_of(st.lists(st.integers(-1, 1) | TREES | st.just(K), max_size=7), TREES))
-def test_rubbish_is_refused_and_never_raises(body: Any) -> None:
+def test_garbage_is_refused_and_never_raises(body: Any) -> None:
     try:
         count = check_body(body)
     except ApiError:

@@ -24,11 +24,11 @@ def test_writes_are_as_the_schema_says_and_come_back() -> None:
     put, grant, bad = [1, int(Op.PUT), None, [b"k", b"v"]], [2, int(Op.LEASE_GRANT), None, [60]], [3, 99, None, []]
     # The array's head is longer than necessary. Coord's own clients never encode it like this.
     foreign = b"\x81\x98\x04" + encode(put)[1:]
-    settled = {0: (Resolved.LEASE, 77, 60), 1: (Resolved.REFUSED, ["Unimplemented", "unknown", []])}
+    resolved = {0: (Resolved.LEASE, 77, 60), 1: (Resolved.REFUSED, ["Unimplemented", "unknown", []])}
     header = WritesHeader(2**64 - 1, 2**63, 128)
     frames = [
         Frame(5, 1, "", NOTHING, foreign, [put]),
-        Frame(2**64 - 1, 2, "root", settled, encode([grant, bad]), [grant, bad]),
+        Frame(2**64 - 1, 2, "root", resolved, encode([grant, bad]), [grant, bad]),
         Frame(0, 0, "", NOTHING, b"\xff", None),
     ]
     data = encode_writes(header, frames)
@@ -37,16 +37,16 @@ def test_writes_are_as_the_schema_says_and_come_back() -> None:
     assert read_writes(*decode_entry(data)[1:]) == (header, frames)
 
 
-def test_a_mark_is_a_no_op_whose_header_names_a_process() -> None:
-    mark = HashRequest(2**64 - 1, 5, 7)
-    data = encode_hash_request(mark)
+def test_a_hash_request_is_a_no_op_whose_header_names_a_process() -> None:
+    request = HashRequest(2**64 - 1, 5, 7)
+    data = encode_hash_request(request)
     schema = Schema.of_coord()
     kind, header, body = decode_entry(data)
     assert schema.allows("entry", decode(data))
     assert schema.allows("mark-header", header)
     assert not schema.allows("mark-header", ["other", *header[1:]])
-    assert (kind, read_hash_request(header), body) == (EntryKind.NOOP, mark, b"")
+    assert (kind, read_hash_request(header), body) == (EntryKind.NOOP, request, b"")
     # No-ops can also come from a later release or a new leader, or have other contents one day.
-    assert read_hash_request([*header, "more"]) == mark
+    assert read_hash_request([*header, "more"]) == request
     assert read_hash_request(decode_entry(encode_entry(EntryKind.NOOP, None, b""))[1]) is None
     assert read_hash_request(["check"]) is read_hash_request(["other", 1, 2, 3]) is read_hash_request("check") is None

@@ -45,7 +45,7 @@ def test_a_password_that_bcrypt_would_cut_is_refused() -> None:
 @pytest.mark.parametrize(
     "text", ["", "allmine", "$2a$10$short", OF_GO + "x", OF_GO.replace("$10", "$31"), "$2c" + OF_GO[3:]]
 )
-def test_what_is_no_hash_is_told_apart(text: str) -> None:
+def test_text_that_is_no_hash_is_recognized(text: str) -> None:
     assert not is_hash(text)
 
 
@@ -55,7 +55,7 @@ def test_nobody_has_a_password_that_is_always_right() -> None:
     assert is_hash(DUMMY_HASH)
 
 
-def test_a_hash_whose_salt_bcrypt_refuses_fits_no_password() -> None:
+def test_a_hash_whose_salt_bcrypt_refuses_matches_no_password() -> None:
     text = "$2a$04$" + "z" * 53
     assert is_hash(text)
     assert not is_password("secret", text)

@@ -89,9 +89,9 @@ MESSAGES: list[PeerMessage] = [
     BackupClaim(7, 8, True),
 ]
 MEMBER = Member(9, "n3", ("http://n3:7380",), (), True, 0, True)
-TOLD = Knowledge((2, 90), (3, 100), True, (5, 6), ((8, 21, (2, 80)),), 4, True, (2, 85))
-HELLO = Hello(5, 0, 7, ("http://n1:7380",), 11, 1, 12, 8, "n1", ("http://n1:7379",), 100, knowledge=TOLD)
-WELCOME = Welcome(99, 8, 7, (MEMBER, Member(8, "", (), (), incarnation=4)), 21, 3, 22, 0, knowledge=TOLD)
+KNOWLEDGE = Knowledge((2, 90), (3, 100), True, (5, 6), ((8, 21, (2, 80)),), 4, True, (2, 85))
+HELLO = Hello(5, 0, 7, ("http://n1:7380",), 11, 1, 12, 8, "n1", ("http://n1:7379",), 100, knowledge=KNOWLEDGE)
+WELCOME = Welcome(99, 8, 7, (MEMBER, Member(8, "", (), (), incarnation=4)), 21, 3, 22, 0, knowledge=KNOWLEDGE)
 SNAPSHOT: list[SnapshotFrame] = [
     SnapshotHead(7, 8, 4, 100, 3, 5_000_000),
     SnapshotChunk(4096, b"x"),
@@ -105,7 +105,7 @@ def test_schema_defines_every_name_it_uses() -> None:
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
-def test_a_message_comes_out_as_it_went_in(message: PeerMessage) -> None:
+def test_a_message_survives_a_round_trip(message: PeerMessage) -> None:
     frame = encode_frame([message])
     assert SCHEMA.allows("messages", decode(frame))
     assert decode_frame(frame) == [message]
@@ -122,7 +122,7 @@ entries = st.lists(st.tuples(st.integers(1, 3), st.binary(max_size=20)), max_siz
 
 
 @given(previous=st.integers(0, 1 << 40), term=st.integers(3, MAX), items=entries)
-def test_entries_keep_place_term_and_bytes(previous: int, term: int, items: list[tuple[int, bytes]]) -> None:
+def test_entries_keep_index_term_and_bytes(previous: int, term: int, items: list[tuple[int, bytes]]) -> None:
     terms = sorted(entry_term for entry_term, _ in items)
     placed = [(previous + 1 + place, terms[place], data) for place, (_, data) in enumerate(items)]
     message = Append(1, 2, term, previous, 0, previous, placed)
@@ -137,8 +137,8 @@ def test_the_knowledge_of_release_0_2_is_understood() -> None:
     )
 
 
-def test_a_refusal_can_tell_what_its_sender_knows() -> None:
-    refusal = Refusal(RefusalCode.RETURNING, "wait", TOLD)
+def test_a_refusal_can_carry_its_senders_knowledge() -> None:
+    refusal = Refusal(RefusalCode.RETURNING, "wait", KNOWLEDGE)
     assert SCHEMA.allows("refusal", decode(encode_answer(refusal)))
     assert decode_answer(encode_answer(refusal)) == refusal
 
@@ -195,7 +195,7 @@ def frame_of(*items: Any) -> bytes:
         (frame_of([12, 1, False, None, ["a", 1, []]]), "text of the error of call-reply must be text"),
     ],
 )
-def test_what_is_wrong_is_said(data: bytes, text: str) -> None:
+def test_a_malformed_frame_gets_a_clear_error(data: bytes, text: str) -> None:
     with pytest.raises(DecodeError, match=text):
         decode_frame(data)
 
@@ -209,7 +209,7 @@ hellos = st.builds(
 
 
 @given(hellos)
-def test_a_hello_comes_out_as_it_went_in(hello: Hello) -> None:
+def test_a_hello_survives_a_round_trip(hello: Hello) -> None:
     data = encode_hello(hello)
     assert SCHEMA.allows("hello", decode(data))
     assert decode_hello(data) == hello
@@ -223,13 +223,13 @@ def test_a_hello_of_the_first_release_is_understood() -> None:
 
 
 @pytest.mark.parametrize("answer", [WELCOME, *(Refusal(code, "do this") for code in RefusalCode)], ids=str)
-def test_an_answer_comes_out_as_it_went_in(answer: Welcome | Refusal) -> None:
+def test_an_answer_survives_a_round_trip(answer: Welcome | Refusal) -> None:
     data = encode_answer(answer)
     assert SCHEMA.allows("peer-message", decode(data))
     assert decode_answer(data) == answer
 
 
-def test_a_refusal_for_an_unknown_reason_may_pass() -> None:
+def test_a_refusal_for_an_unknown_reason_is_temporary() -> None:
     answer = decode_answer(encode([2, 2, "too-young", "wait"]))
     assert answer == Refusal(RefusalCode.NOT_READY, "wait")
     assert not answer.code.is_final
@@ -246,7 +246,7 @@ def test_a_refusal_for_an_unknown_reason_may_pass() -> None:
         ([0, 1, 0, 0, 0, [], 1, 1, 1, 0, "", [], 0, 0, [], [[1, 1, 1]]], "a claimant lacks address"),
     ],
 )
-def test_what_is_wrong_with_a_hello_is_said(items: list[Any], text: str) -> None:
+def test_a_malformed_hello_gets_a_clear_error(items: list[Any], text: str) -> None:
     with pytest.raises(DecodeError, match=text):
         decode_hello(encode(items))
 
@@ -262,13 +262,13 @@ def test_what_is_wrong_with_a_hello_is_said(items: list[Any], text: str) -> None
         ([1, 1, 0, 0, 0, [0] * 1_001, 1, 1, 1, 0], "has 1001 members"),
     ],
 )
-def test_what_is_wrong_with_an_answer_is_said(items: Any, text: str) -> None:
+def test_a_malformed_answer_gets_a_clear_error(items: Any, text: str) -> None:
     with pytest.raises(DecodeError, match=text):
         decode_answer(encode(items))
 
 
 @pytest.mark.parametrize("frame", SNAPSHOT, ids=lambda frame: type(frame).__name__)
-def test_a_snapshot_frame_comes_out_as_it_went_in(frame: SnapshotFrame) -> None:
+def test_a_snapshot_frame_survives_a_round_trip(frame: SnapshotFrame) -> None:
     data = encode_snapshot_frame(frame)
     assert data == encode(decode(data)), "it is deterministic"
     assert SCHEMA.allows("peer-message", decode(data))
@@ -285,7 +285,7 @@ def test_a_snapshot_frame_comes_out_as_it_went_in(frame: SnapshotFrame) -> None:
         ([5, 1, "x"], "data of a frame of kind 5 must be a byte string"),
     ],
 )
-def test_what_is_wrong_with_a_snapshot_is_said(items: Any, text: str) -> None:
+def test_a_malformed_snapshot_frame_gets_a_clear_error(items: Any, text: str) -> None:
     with pytest.raises(DecodeError, match=text):
         decode_snapshot_frame(encode(items))
 
@@ -319,16 +319,16 @@ def test_hostile_items_are_refused_or_mean_something(kind: int, rest: list[Any])
 
 
 def test_changed_frames_are_refused_or_mean_something() -> None:
-    chance = random.Random(5)
+    rng = random.Random(5)
     frames = [(decode_frame, encode_frame(MESSAGES)), (decode_hello, encode_hello(HELLO))]
     frames += [(decode_answer, encode_answer(WELCOME)), (decode_snapshot_frame, encode_snapshot_frame(SNAPSHOT[0]))]
     for decoder, frame in frames:
         for _ in range(400):
             changed = bytearray(frame)
-            for _ in range(chance.randint(1, 3)):
-                changed[chance.randrange(len(changed))] = chance.randrange(256)
+            for _ in range(rng.randint(1, 3)):
+                changed[rng.randrange(len(changed))] = rng.randrange(256)
             try:
-                decoder(bytes(changed[: chance.randint(1, len(changed))]))
+                decoder(bytes(changed[: rng.randint(1, len(changed))]))
             except DecodeError:
                 continue
 
@@ -341,7 +341,7 @@ def test_a_frame_of_nothing_much_costs_no_memory() -> None:
         decode_frame(bomb)
 
 
-def test_an_entry_costs_little_to_send_and_to_take() -> None:
+def test_an_entry_costs_little_to_encode_and_decode() -> None:
     count = 1_000
     message = Append(1, 2, 3, 0, 0, 5, [(index, 3, b"x" * 300) for index in range(1, count + 1)])
     best = 1.0

@@ -14,7 +14,7 @@ KEY = (b"k", b"k\0")
 READ, WRITE = Access.READ, Access.WRITE
 
 
-def test_every_request_is_in_it() -> None:
+def test_every_request_is_in_the_table() -> None:
     assert set(SHAPES) == {*map(int, Op), *map(int, Method)}
 
 

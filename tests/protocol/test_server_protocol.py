@@ -260,7 +260,7 @@ def test_bombs_are_refused_soon(data: bytes) -> None:
 # ---- what a node sends
 
 
-def test_hello_and_goodbye() -> None:
+def test_hello_and_shutdown_notice() -> None:
     wire = decode(hello(5, 7, "n1", "0.1.0", 1_572_864, 128))
     assert wire == [0, 1, 5, 7, "n1", "0.1.0", 1_572_864, 128, 1024]
     assert SCHEMA.allows("server-message", wire)
@@ -269,7 +269,7 @@ def test_hello_and_goodbye() -> None:
     assert SCHEMA.allows("server-message", wire)
 
 
-def test_frames_are_spliced_and_carry_where_consensus_stands() -> None:
+def test_frames_are_spliced_and_carry_term_and_leader() -> None:
     heads = FrameHeads(7)
     heads.renew((UINT64, 3, 0))
     replies = [

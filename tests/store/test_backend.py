@@ -268,7 +268,7 @@ def test_space_follows_what_is_held(store: Store) -> None:
     assert store.space().in_use_bytes - before.in_use_bytes < 30_000
 
 
-def test_equal_states_hash_alike_wherever_they_lie(medium: Medium, make_medium) -> None:
+def test_equal_states_hash_alike_in_the_overlay_and_on_disk(medium: Medium, make_medium) -> None:
     hashes = set()
     for other in (medium, make_medium("sim", 2), make_medium("lmdb", 3)):
         store = other.open()

@@ -97,11 +97,11 @@ def test_no_changed_byte_of_a_record_is_ever_served(open_lmdb: Open, directory: 
     fill(open_lmdb(), 500)
     wanted = list(open_lmdb().scan(0, 1_000))
     open_lmdb().close()
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     path = directory / "data.mdb"
     data = bytearray(path.read_bytes())
-    place = data.find(b"record %d " % chance.randrange(2, 502)) + chance.randrange(9)
-    data[place] ^= 1 << chance.randrange(8)
+    place = data.find(b"record %d " % rng.randrange(2, 502)) + rng.randrange(9)
+    data[place] ^= 1 << rng.randrange(8)
     path.write_bytes(data)
     store = open_lmdb()
     with pytest.raises(DamageError):
@@ -176,7 +176,7 @@ def test_a_record_above_what_is_applied_is_damage(open_lmdb: Open) -> None:
     assert open_lmdb().applied_index == 1
 
 
-def test_an_error_of_the_disk_is_one_of_ours(open_lmdb: Open) -> None:
+def test_an_lmdb_io_error_becomes_a_disk_error(open_lmdb: Open) -> None:
     store = open_lmdb()
     store.append(2, 0, b"")
     store.seal(1, 1)

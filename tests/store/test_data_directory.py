@@ -26,8 +26,8 @@ ROOT = Path("/data/n1")
 
 
 def numbers(seed: int = 1) -> Callable[[], int]:
-    chance = random.Random(seed)
-    return lambda: chance.randrange(1, 2**64)
+    rng = random.Random(seed)
+    return lambda: rng.randrange(1, 2**64)
 
 
 def simulated() -> SimDisk:
@@ -53,10 +53,10 @@ def test_a_new_directory_gets_an_incarnation_and_its_first_boot() -> None:
 
 def test_each_start_is_another_boot_with_another_nonce_of_one_incarnation() -> None:
     disk = simulated()
-    chance = numbers()
+    rng = numbers()
     seen = []
     for _ in range(4):
-        opened = start(disk, random64=chance)
+        opened = start(disk, random64=rng)
         seen.append(opened.identity)
         opened.close()
     assert [one.boot for one in seen] == [1, 2, 3, 4]
@@ -65,27 +65,27 @@ def test_each_start_is_another_boot_with_another_nonce_of_one_incarnation() -> N
     assert not opened.is_new
 
 
-def test_a_boot_that_was_told_is_never_told_again() -> None:
+def test_a_boot_number_is_never_reused() -> None:
     """After a power loss at any point of the start, the next boot number is higher than all earlier ones."""
     for seed in range(60):
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         disk, told, incarnations = simulated(), 0, set()
         for _ in range(4):
             opened = start(disk, random64=numbers(seed))
             assert opened.identity.boot > told
             told = opened.identity.boot
             incarnations.add(opened.identity.incarnation)
-            disk.crash(chance.randrange)
+            disk.crash(rng.randrange)
         assert len(incarnations) == 1
 
 
 def test_planted_boot_that_is_not_synced(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(SimDisk, "sync_directory", lambda self, path: None)
     with pytest.raises((AssertionError, DamageError, DiskError)):
-        test_a_boot_that_was_told_is_never_told_again()
+        test_a_boot_number_is_never_reused()
 
 
-def test_another_process_is_told_who_holds_the_directory(tmp_path: Path) -> None:
+def test_another_process_learns_who_holds_the_directory(tmp_path: Path) -> None:
     code = (
         "import sys; from pathlib import Path; from coord.disk import RealDisk\n"
         "from coord.store.data_directory import open_data_directory\n"
@@ -145,7 +145,7 @@ def test_a_directory_names_the_release_that_it_needs_once_the_upgrade_is_finishe
     assert stored(disk)[:2] == [2, 7]
 
 
-def test_a_release_that_skips_one_is_told_which_lies_between() -> None:
+def test_skipping_a_release_is_refused_and_names_the_one_between() -> None:
     assert "start coord 0.2 on it first" in why_unreadable(1, "0.1", oldest=2, newest=3)
     assert not why_unreadable(2, "0.2", oldest=2, newest=3)
     assert "needs coord 0.9 or later" in why_unreadable(9, "0.9")
@@ -166,7 +166,7 @@ def test_a_directory_of_the_single_node_release_opens() -> None:
     assert found.boot == 5
 
 
-def test_how_a_member_came_in_is_decided_once() -> None:
+def test_the_join_mode_is_decided_once() -> None:
     disk = simulated()
     opened = start(disk)
     assert opened.identity.join_mode is JoinMode.UNDECIDED
@@ -178,7 +178,7 @@ def test_how_a_member_came_in_is_decided_once() -> None:
     assert start(disk).identity.join_mode is JoinMode.JOINED
 
 
-def test_an_id_that_was_told_stays_whatever_the_flags_give() -> None:
+def test_an_assigned_id_stays_whatever_the_flags_give() -> None:
     disk = simulated()
     opened = start(disk, member=0)
     assert opened.identity.member == 0
@@ -192,7 +192,7 @@ def test_an_id_that_was_told_stays_whatever_the_flags_give() -> None:
         assert opened.identity.member == 9
 
 
-def test_a_member_that_was_never_told_may_take_the_id_of_its_flags() -> None:
+def test_a_member_without_an_assigned_id_takes_that_of_its_flags() -> None:
     disk = simulated()
     start(disk, member=0).close()
     for member in (7, 8, 0):
@@ -211,7 +211,7 @@ def start_with(disk: SimDisk, member: int, token: str = "coord") -> DataDirector
     return opened
 
 
-def test_a_start_that_came_to_nothing_binds_nobody() -> None:
+def test_a_member_with_an_unused_log_may_start_with_other_flags() -> None:
     """With an empty log, a member has promised nothing yet, so its next start may use other flags."""
     disk = simulated()
     first = start_with(disk, 7, "wrong")
@@ -233,7 +233,7 @@ def test_a_start_that_came_to_nothing_binds_nobody() -> None:
         start_with(disk, 8, "other")
 
 
-def test_a_joined_member_founds_no_cluster_though_its_log_is_unused() -> None:
+def test_a_joined_member_bootstraps_no_cluster_though_its_log_is_unused() -> None:
     disk = simulated()
     first = start_with(disk, 0)
     first.adopt(5)
@@ -250,19 +250,19 @@ def test_a_joined_member_founds_no_cluster_though_its_log_is_unused() -> None:
     )
 
 
-def test_what_is_told_of_peers_survives_any_crash() -> None:
+def test_remembered_peers_survive_any_crash() -> None:
     """S1: when the call returns, what it stored is durable and whole, whatever a crash leaves on the disk."""
     for seed in range(60):
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         disk, told = simulated(), {}
         opened = start(disk, member=0)
         opened.adopt(9)
         opened.decide(JoinMode.JOINED)
         for boot in range(1, 5):
             for member in (2, 3):
-                opened.remember_peer(member, 100 + member, boot, chance.getrandbits(63) | 1)
+                opened.remember_peer(member, 100 + member, boot, rng.getrandbits(63) | 1)
                 told[member] = opened.peers[member]
-            disk.crash(chance.randrange)
+            disk.crash(rng.randrange)
             opened = start(disk, member=0)
             assert opened.peers == told
             assert (opened.identity.member, opened.identity.join_mode) == (9, JoinMode.JOINED)
@@ -273,7 +273,7 @@ def test_what_is_told_of_peers_survives_any_crash() -> None:
 def test_planted_triple_that_is_not_synced(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(SimDisk, "sync_directory", lambda self, path: None)
     with pytest.raises((AssertionError, DamageError, DiskError)):
-        test_what_is_told_of_peers_survives_any_crash()
+        test_remembered_peers_survive_any_crash()
 
 
 def test_a_peer_that_says_the_same_costs_no_write() -> None:
@@ -316,7 +316,7 @@ def test_data_without_an_identity_are_refused(tmp_path: Path) -> None:
         open_data_directory(RealDisk(), tmp_path, member=7, token="t", random64=numbers())
 
 
-def test_a_file_system_of_its_own_is_an_empty_directory(tmp_path: Path) -> None:
+def test_a_mount_point_with_lost_and_found_counts_as_empty(tmp_path: Path) -> None:
     (tmp_path / "lost+found").mkdir()
     opened = open_data_directory(RealDisk(), tmp_path, member=7, token="t", random64=numbers())
     assert opened.is_new
@@ -336,7 +336,7 @@ def test_a_changed_identity_is_damage() -> None:
             start(disk)
 
 
-def test_a_start_that_broke_off_is_taken_up() -> None:
+def test_an_interrupted_first_start_can_be_repeated() -> None:
     disk = simulated()
     start(disk).close()
     disk.create(ROOT / "identity.part").write(0, [b"half"])

@@ -59,15 +59,15 @@ def check(store: Store) -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 def test_what_was_committed_outlives_the_process(open_lmdb: Callable[..., Store], directory: Path, seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     last = 0
     for _ in range(3):
         child = subprocess.Popen([sys.executable, "-c", WRITER, str(directory)], stdout=subprocess.PIPE, text=True)
         assert child.stdout is not None
-        for _ in range(chance.randint(2, 12)):
+        for _ in range(rng.randint(2, 12)):
             last = int(child.stdout.readline())
         # Kill it at any point of the next rounds, each of which takes about a millisecond.
-        time.sleep(chance.uniform(0, 0.004))
+        time.sleep(rng.uniform(0, 0.004))
         child.send_signal(signal.SIGKILL)
         rest = child.communicate()[0].split()
         # The kill may cut the last line, but not those before it.

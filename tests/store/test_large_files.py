@@ -1,4 +1,4 @@
-"""A store is copied in small synced pieces, and the copy ends at once when nobody needs it any more."""
+"""A store is copied in small synced chunks, and the copy ends at once when nobody needs it any more."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def file(tmp_path: Path) -> RealFile:
     return RealDisk().create(tmp_path / "copy")
 
 
-def test_each_piece_is_synced_before_the_next(file: RealFile, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_chunk_is_synced_before_the_next(file: RealFile, monkeypatch: pytest.MonkeyPatch) -> None:
     sizes = []
 
     def write_synced(offset: int, buffers: Sequence[bytes]) -> None:
@@ -54,7 +54,7 @@ def test_a_copy_that_nobody_wants_ends(file: RealFile, copy: Callable[[int], Non
     assert threading.active_count() == before
 
 
-def test_what_goes_wrong_on_either_side_is_raised(file: RealFile, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_errors_of_reader_and_writer_are_raised(file: RealFile, monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(target: int) -> None:
         os.write(target, b"some")
         raise ValueError("the store is damaged")
@@ -70,7 +70,7 @@ def test_what_goes_wrong_on_either_side_is_raised(file: RealFile, monkeypatch: p
         copy_gradually(endless, file, lambda: True)
 
 
-def test_a_large_file_is_freed_piece_by_piece(file: RealFile, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_large_file_is_freed_chunk_by_chunk(file: RealFile, monkeypatch: pytest.MonkeyPatch) -> None:
     sizes = []
     file.truncate(100 * MIB)
     monkeypatch.setattr(file, "sync", lambda: sizes.append(file.size() // MIB))

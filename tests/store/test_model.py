@@ -104,16 +104,16 @@ def play(medium: Medium, seed: int, steps: int = 120) -> StoreModel:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_random_lives_in_memory(seed: int) -> None:
+def test_random_runs_in_memory(seed: int) -> None:
     play(SimMedium(seed), seed)
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_random_lives_on_lmdb(make_medium: Callable[[str, int], Medium], seed: int) -> None:
+def test_random_runs_on_lmdb(make_medium: Callable[[str, int], Medium], seed: int) -> None:
     play(make_medium("lmdb", seed), seed)
 
 
-def test_a_life_repeats_from_its_seed() -> None:
+def test_a_run_repeats_from_its_seed() -> None:
     one, other = (play(SimMedium(5), 5) for _ in range(2))
     assert one.state == other.state
     assert one.revision == other.revision > 10

@@ -15,7 +15,7 @@ from tests.store.test_data_directory import ROOT, simulated, start
 PAST = PeerHistory((5, 6), (3, 40), {2: (22, (2, 17)), 3: (33, (3, 40))}, {2: (21,)})
 
 
-def test_it_is_there_again() -> None:
+def test_the_history_survives_a_restart() -> None:
     disk = simulated()
     opened = start(disk)
     assert opened.history == PeerHistory()
@@ -24,7 +24,7 @@ def test_it_is_there_again() -> None:
     assert start(disk).history == PAST
 
 
-def test_what_is_no_news_changes_nothing() -> None:
+def test_known_facts_change_nothing() -> None:
     assert PAST.with_acknowledged(2, 22, (2, 17)) is PAST
     assert PAST.with_acknowledged(2, 22, (1, 3)) is PAST
     assert PAST.with_acknowledged(2, 99, (1, 1)).acknowledged[2] == (99, (1, 1)), "another data directory begins anew"
@@ -38,15 +38,15 @@ def test_a_row_of_release_0_2_has_no_term() -> None:
     assert PAST.with_acknowledged(2, 22, (0, 19)).acknowledged[2] == (22, (2, 19)), "the term of an earlier entry stays"
 
 
-def test_who_was_told_that_it_went_back_knows_so_after_any_crash() -> None:
+def test_a_member_remembers_its_rollback_after_any_crash() -> None:
     """Otherwise, a member that lost data would vote again."""
     for seed in range(60):
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         disk = simulated()
         opened = start(disk)
         opened.decide(JoinMode.BOOTSTRAPPED)
         incarnation = opened.identity.incarnation
-        disk.write_budget_bytes = chance.choice((None, None, 0, 60, 150))
+        disk.write_budget_bytes = rng.choice((None, None, 0, 60, 150))
         try:
             opened.begin_anew(777)
         except DiskFullError:
@@ -54,7 +54,7 @@ def test_who_was_told_that_it_went_back_knows_so_after_any_crash() -> None:
         else:
             was_told = True
         disk.write_budget_bytes = None
-        disk.crash(chance.randrange)
+        disk.crash(rng.randrange)
         opened = start(disk)
         if was_told:
             assert opened.identity.incarnation != incarnation
@@ -63,10 +63,10 @@ def test_who_was_told_that_it_went_back_knows_so_after_any_crash() -> None:
         opened.close()
 
 
-def test_planted_past_that_is_not_synced(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_history_that_is_not_synced(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(SimDisk, "sync_directory", lambda self, path: None)
     with pytest.raises((AssertionError, DamageError)):
-        test_who_was_told_that_it_went_back_knows_so_after_any_crash()
+        test_a_member_remembers_its_rollback_after_any_crash()
 
 
 def test_changed_bytes_are_damage() -> None:

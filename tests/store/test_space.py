@@ -178,7 +178,7 @@ def sync(store: Store) -> None:
     store.synced(job)
 
 
-def test_the_reserve_is_held_given_up_and_taken_back(open_lmdb: Open, directory: Path) -> None:
+def test_the_reserve_is_held_released_and_restored(open_lmdb: Open, directory: Path) -> None:
     reserve = directory / "reserve"
     store = open_lmdb(map_bytes=32 * MIB, reserve_bytes=8 * MIB)
     assert reserve.stat().st_size == 8 * MIB

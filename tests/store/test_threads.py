@@ -142,15 +142,15 @@ def test_a_snapshot_ends_soon_when_the_node_does(open_lmdb: Open) -> None:
     assert flush is not None
     flush.run()
     store.flushed(flush)
-    rests = 0
+    pauses = 0
 
-    def rest() -> None:
-        nonlocal rests
-        rests += 1
+    def pause() -> None:
+        nonlocal pauses
+        pauses += 1
         store.end_jobs()
 
-    store.new_pause = lambda: rest
+    store.new_pause = lambda: pause
     with pytest.raises(DiskFullError, match="the node ends"):
         store.snapshot_job(store.directory / "snapshots").run()
-    assert rests == 1
+    assert pauses == 1
     assert list((store.directory / "snapshots").iterdir()) == []

@@ -1,4 +1,4 @@
-"""Background work pauses after each piece, so that other work gets its share of the processor."""
+"""Background work pauses after each slice, so that other work gets its share of the CPU."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ class Machine:
         self.now += seconds
 
     def work(self, seconds: float, share: float) -> None:
-        """Work for so much processor time, while getting only a share of a processor."""
+        """Work for so much CPU time, while getting only a share of a CPU."""
         self.now += seconds / share
         self.used += seconds
 
 
-def test_alone_on_its_processor_it_never_rests() -> None:
+def test_work_with_a_full_share_and_its_own_cpu_never_pauses() -> None:
     machine = Machine()
     throttle = machine.throttle()
     for _ in range(10):
@@ -39,24 +39,24 @@ def test_alone_on_its_processor_it_never_rests() -> None:
 
 
 @pytest.mark.parametrize(
-    ("share", "processor", "pause"),
+    ("share", "cpu", "pause"),
     [
         pytest.param(1.0, 0.5, 0.005, id="as long as others kept it waiting"),
         pytest.param(1 / 2, 0.1, 0.015, id="no longer, however much others have to do"),
-        pytest.param(1 / 4, 1.0, 0.015, id="alone on its processor, for its share"),
+        pytest.param(1 / 4, 1.0, 0.015, id="alone on its CPU, for its share"),
     ],
 )
-def test_it_rests(share: float, processor: float, pause: float) -> None:
+def test_the_pause_follows_the_share_and_the_time_waited(share: float, cpu: float, pause: float) -> None:
     machine = Machine()
     throttle = machine.throttle(share)
     for _ in range(4):
         throttle.pause()
-        machine.work(0.005, processor)
+        machine.work(0.005, cpu)
     # A pause is not work, so no further pause follows from it.
     assert machine.pauses == [pause] * 3
 
 
-def test_a_rest_is_bounded() -> None:
+def test_a_pause_is_bounded() -> None:
     machine = Machine()
     throttle = machine.throttle()
     throttle.pause()
@@ -65,13 +65,13 @@ def test_a_rest_is_bounded() -> None:
     assert machine.pauses == [PAUSE_S_MAX]
 
 
-def test_what_came_before_the_first_piece_owes_nothing() -> None:
+def test_time_before_the_first_slice_causes_no_pause() -> None:
     machine = Machine(now=1_000.0)
     machine.throttle().pause()
     assert not machine.pauses
 
 
-def test_work_in_no_hurry_rests_long_only_while_others_get_on() -> None:
+def test_low_priority_work_pauses_long_only_while_others_make_progress() -> None:
     machine, written = Machine(), 0
     throttle = evolve(machine.throttle(1 / 2), busy_share=1 / 20, progress=lambda: written)
     throttle.pause()

@@ -10,7 +10,7 @@ from simulators.stores.crash_states import crash_states
 from .rig import Rig
 
 
-def judge(rig: Rig, image: SimDisk) -> None:
+def check_recovery(rig: Rig, image: SimDisk) -> None:
     """Recover from a crash state. Then do it again, with and without another power failure."""
     wal, found = rig.recover_on(image)
     rig.model.check(found)
@@ -49,17 +49,17 @@ def workload(rig: Rig) -> None:
     rig.append(50)
 
 
-def judge_all_crash_states(rig: Rig, *, random_states: int) -> int:
+def check_all_crash_states(rig: Rig, *, random_states: int) -> int:
     """Recover from each crash state at each operation of the workload. Return how many states there were."""
     images = 0
 
-    def look(_: str) -> None:
+    def observe_disk(_: str) -> None:
         nonlocal images
         for image in crash_states(rig.disk, random_states=random_states, seed=images):
-            judge(rig, image)
+            check_recovery(rig, image)
             images += 1
 
     rig.recover()
-    rig.disk.observer = look
+    rig.disk.observer = observe_disk
     workload(rig)
     return images

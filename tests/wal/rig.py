@@ -99,15 +99,15 @@ class Rig:
 
 
 def _salts(seed: int) -> Callable[[], int]:
-    chance = random.Random(seed)
-    return lambda: chance.getrandbits(32)
+    rng = random.Random(seed)
+    return lambda: rng.getrandbits(32)
 
 
-def random_step(rig: Rig, chance: random.Random) -> None:
+def random_step(rig: Rig, rng: random.Random) -> None:
     """Do one thing that a member may do to its log. A full disk may stop it half way."""
     state = rig.model.acknowledged
     hard, last = state.hard_state, state.last_index
-    kind = chance.choices(
+    kind = rng.choices(
         ["append", "overwrite", "vote", "commit", "snapshot", "release", "prepare"], [8, 2, 1, 1, 1, 2, 2]
     )[0]
     if kind == "prepare":
@@ -115,20 +115,18 @@ def random_step(rig: Rig, chance: random.Random) -> None:
     elif kind == "release":
         rig.release(hard.commit)
     elif kind == "vote":
-        rig.write((), HardState(hard.term + 1, chance.randrange(4), hard.commit))
+        rig.write((), HardState(hard.term + 1, rng.randrange(4), hard.commit))
     elif kind == "commit":
-        rig.write((), HardState(hard.term, hard.vote, chance.randint(hard.commit, last)))
+        rig.write((), HardState(hard.term, hard.vote, rng.randint(hard.commit, last)))
     elif kind == "snapshot":
-        index = chance.randint(hard.commit + 1, last + 5)
+        index = rng.randint(hard.commit + 1, last + 5)
         term = next((e[1] for e in state.entries if e[0] == index), max(hard.term, 1))
-        mark = SnapshotMark(index, term, chance.randbytes(chance.randrange(60)))
+        mark = SnapshotMark(index, term, rng.randbytes(rng.randrange(60)))
         rig.write((), HardState(max(hard.term, term), hard.vote, index), mark)
     else:
         term, first = max(hard.term, 1), last + 1
         if kind == "overwrite" and last > max(hard.commit, state.start[0]):
-            term, first = term + 1, chance.randint(max(hard.commit, state.start[0]) + 1, last)
-        count = chance.choice([1, 1, 1, 2, 3, 9])
-        entries = [
-            (first + at, term, chance.randbytes(chance.choice([0, 1, 100, 400, 512, 1500]))) for at in range(count)
-        ]
+            term, first = term + 1, rng.randint(max(hard.commit, state.start[0]) + 1, last)
+        count = rng.choice([1, 1, 1, 2, 3, 9])
+        entries = [(first + at, term, rng.randbytes(rng.choice([0, 1, 100, 400, 512, 1500]))) for at in range(count)]
         rig.write(entries, HardState(term, hard.vote, min(max(hard.commit, first - 1), first + count)))

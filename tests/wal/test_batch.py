@@ -133,8 +133,8 @@ def test_names_and_numbers_of_segments() -> None:
 
 def test_a_segment_with_any_byte_changed_is_damage_or_a_prefix() -> None:
     """S5: reading never gives a wrong entry. Only the last batch may be taken for torn."""
-    chance = random.Random(5)
-    batches = [framed(41 + n, HardState(3, 7, 20), [(22 + n, 3, chance.randbytes(700 * n))]) for n in (1, 2, 3)]
+    rng = random.Random(5)
+    batches = [framed(41 + n, HardState(3, 7, 20), [(22 + n, 3, rng.randbytes(700 * n))]) for n in (1, 2, 3)]
     good = segment_of(*batches)
     whole = [batch.entries for batch in read_segment("s", good).batches]
     assert len(whole) == 3
@@ -142,7 +142,7 @@ def test_a_segment_with_any_byte_changed_is_damage_or_a_prefix() -> None:
     end = last_start + len(batches[2])
     for offset in [*range(640), *range(640, end, 7), *range(end, len(good), 97)]:
         bad = bytearray(good)
-        bad[offset] ^= 1 << chance.randrange(8)
+        bad[offset] ^= 1 << rng.randrange(8)
         try:
             contents = read_segment("s", bytes(bad))
         except DamageError:

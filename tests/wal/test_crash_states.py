@@ -9,13 +9,13 @@ from coord.raft.types import HardState
 from coord.testing.sim.disk import SimDisk
 from simulators.stores.crash_states import crash_states
 
-from .crashes import judge, judge_all_crash_states, workload
+from .crashes import check_all_crash_states, check_recovery, workload
 from .rig import Rig, random_step
 
 
 def test_every_crash_state_of_a_workload_recovers() -> None:
     rig = Rig()
-    assert judge_all_crash_states(rig, random_states=40) > 2000
+    assert check_all_crash_states(rig, random_states=40) > 2000
     operations = [operation.split()[0] for operation in rig.disk.operations]
     assert {"create", "write", "sync", "rename"} <= set(operations)
     recycled = [line for line in rig.disk.operations if line.startswith("rename 0")]
@@ -25,12 +25,12 @@ def test_every_crash_state_of_a_workload_recovers() -> None:
 def test_every_crash_state_of_the_first_start_recovers() -> None:
     rig = Rig()
 
-    def look(_: str) -> None:
+    def observe_disk(_: str) -> None:
         for image in crash_states(rig.disk):
             _, found = rig.recover_on(image)
             assert (found.entries, found.hard_state) == ([], HardState())
 
-    rig.disk.observer = look
+    rig.disk.observer = observe_disk
     rig.recover()
     assert rig.disk.operations
 
@@ -43,34 +43,34 @@ def test_every_crash_state_of_a_recovery_recovers() -> None:
     torn = rig.issue([(rig.model.acknowledged.last_index + 1, 3, b"torn" * 300)])
     images = 0
 
-    def look(operation: str) -> None:
+    def observe_disk(operation: str) -> None:
         nonlocal images
         if not operation.startswith("write"):
             return
         for number, image in enumerate(crash_states(rig.disk, seed=3)):
 
-            def look_deeper(_: str, image: SimDisk = image) -> None:
+            def observe_recovery(_: str, image: SimDisk = image) -> None:
                 nonlocal images
                 for second in crash_states(image, random_states=1, seed=images):
-                    judge(rig, second)
+                    check_recovery(rig, second)
                     images += 1
 
-            image.observer = look_deeper
+            image.observer = observe_recovery
             rig.recover_on(image)
             assert number < 1000
 
-    rig.disk.observer = look
+    rig.disk.observer = observe_disk
     torn()
     assert images > 20
 
 
 def test_random_workloads_survive_random_crashes() -> None:
     for seed in range(150):
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         rig = Rig(disk=SimDisk(seed))
         rig.recover()
         for _ in range(4):
-            countdown = chance.randrange(1, 60)
+            countdown = rng.randrange(1, 60)
 
             def fuse(_: str) -> None:
                 nonlocal countdown
@@ -81,10 +81,10 @@ def test_random_workloads_survive_random_crashes() -> None:
             rig.disk.observer = fuse
             try:
                 while True:
-                    random_step(rig, chance)
+                    random_step(rig, rng)
             except KeyboardInterrupt:
                 rig.disk.observer = None
-            if chance.random() < 0.7:
+            if rng.random() < 0.7:
                 rig.disk.crash()
             else:
                 rig.disk.restart()
@@ -94,13 +94,13 @@ def test_random_workloads_survive_random_crashes() -> None:
 def test_a_full_disk_and_a_crash_after_it() -> None:
     full = 0
     for seed in range(60):
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         rig = Rig(disk=SimDisk(seed))
         rig.recover()
-        rig.disk.write_budget_bytes = chance.randrange(20_000)
+        rig.disk.write_budget_bytes = rng.randrange(20_000)
         try:
             while True:
-                random_step(rig, chance)
+                random_step(rig, rng)
         except DiskFullError:
             full += 1
         rig.disk.write_budget_bytes = None

@@ -66,7 +66,7 @@ def test_a_flipped_bit_in_the_last_segment_before_a_valid_batch(log: Rig) -> Non
     refuses(log, match="a valid one follows")
 
 
-def test_a_flipped_bit_in_the_last_batch_cannot_be_told_from_a_torn_write(log: Rig) -> None:
+def test_a_flipped_bit_in_the_last_batch_looks_like_a_torn_write(log: Rig) -> None:
     held = log.model.acknowledged.entries
     end = log.wal._offset
     flip(log, -1, end - 200)
@@ -121,7 +121,7 @@ def test_a_segment_of_an_older_copy_of_the_log(log: Rig) -> None:
     refuses(log, match="the next segment says")
 
 
-def test_a_batch_out_of_its_turn(rig: Rig) -> None:
+def test_a_batch_out_of_order(rig: Rig) -> None:
     rig.append(10)
     rig.append(10)
     path = rig.segments()[0]
@@ -138,7 +138,7 @@ def test_entries_that_do_not_join(rig: Rig) -> None:
     refuses(rig, match="does not follow")
 
 
-def test_a_header_that_says_the_log_stood_elsewhere(rig: Rig) -> None:
+def test_a_header_with_the_wrong_last_entry(rig: Rig) -> None:
     rig.append(3000)
     rig.wal._shape.last_index = 5
     rig.wal.plan([(6, 1, bytes(1000))], HardState(1, 0, 0)).run()
@@ -195,7 +195,7 @@ def test_stale_bytes_of_a_recycled_file_are_neither_damage_nor_torn() -> None:
         rig.model.check(found)
 
 
-def test_a_torn_tail_is_told_and_zeroed_to_the_end(rig: Rig) -> None:
+def test_a_torn_tail_is_reported_and_zeroed_to_the_end(rig: Rig) -> None:
     rig.append(100)
     rig.model.issue([(2, 1, b"y" * 1500)], HardState(1, 0, 0))
     disk = rig.disk

@@ -55,20 +55,20 @@ def test_files_are_written_and_read_by_offset(place: tuple[Disk, Path]) -> None:
     again.close()
 
 
-def test_zeros_are_synced_in_small_pieces(place: tuple[Disk, Path], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_zeros_are_synced_in_small_chunks(place: tuple[Disk, Path], monkeypatch: pytest.MonkeyPatch) -> None:
     disk, directory = place
     file = disk.create(directory / "zeros")
-    pieces: list[int] = []
+    chunks: list[int] = []
     write_synced = type(file).write_synced
 
     def noted(self: File, offset: int, buffers: Sequence[bytes]) -> None:
-        pieces.append(sum(map(len, buffers)))
+        chunks.append(sum(map(len, buffers)))
         write_synced(self, offset, buffers)
 
     monkeypatch.setattr(type(file), "write_synced", noted)
     size_bytes = 2 * MIB + 100
     write_zeros(file, 0, size_bytes)
-    assert pieces == [MIB, MIB, 100]
+    assert chunks == [MIB, MIB, 100]
     assert file.read(0, 2 * size_bytes) == bytes(size_bytes)
     if isinstance(disk, SimDisk):
         assert disk.durable_bytes(directory / "zeros") == bytes(size_bytes)
@@ -227,7 +227,7 @@ def test_a_system_without_synced_writes(tmp_path: Path, system: System, refusal:
 
 
 @pytest.mark.parametrize(("number", "kind"), [(errno.ENOSPC, DiskFullError), (errno.EDQUOT, DiskFullError)])
-def test_a_full_disk_is_told_apart(tmp_path: Path, system: System, number: int, kind: type[DiskError]) -> None:
+def test_a_full_disk_has_its_own_error(tmp_path: Path, system: System, number: int, kind: type[DiskError]) -> None:
     file = RealDisk().create(tmp_path / "f")
     system.failure = number
     for call in (file.write, file.write_synced):

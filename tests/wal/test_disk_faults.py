@@ -34,20 +34,20 @@ def test_any_failed_sync_then_restarts_lose_nothing_acknowledged(style: SyncFail
     """A restarted process may read data that never reached the disk. Recovery must write it again, each time."""
     failures = 0
     for seed in range(80):
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         rig = Rig(disk=SimDisk(seed))
         rig.recover()
         rig.disk.sync_failure = style
-        rig.disk.fail_sync_at = chance.randrange(1, 40)
+        rig.disk.fail_sync_at = rng.randrange(1, 40)
         try:
             while True:
-                random_step(rig, chance)
+                random_step(rig, rng)
         except DiskError:
             failures += 1
         (rig.disk.crash if power_fails else rig.disk.restart)()
         rig.recover()
         for _ in range(3):
-            random_step(rig, chance)
+            random_step(rig, rng)
         rig.disk.crash()
         rig.recover()
     assert failures == 80
@@ -69,11 +69,11 @@ def test_what_recovery_read_is_durable_when_it_returns(rig: Rig) -> None:
 @pytest.mark.parametrize("style", STYLES)
 def test_a_sync_that_fails_during_recovery(style: SyncFailure) -> None:
     for seed in range(40):
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         rig = Rig(disk=SimDisk(seed))
         rig.recover()
         for _ in range(12):
-            random_step(rig, chance)
+            random_step(rig, rng)
         rig.model.issue([(rig.wal.last_index + 1, 9, b"torn" * 300)], HardState(9, 0, 0))
         job = rig.wal.plan([(rig.wal.last_index + 1, 9, b"torn" * 300)], HardState(9, 0, 0))
 
@@ -85,11 +85,11 @@ def test_a_sync_that_fails_during_recovery(style: SyncFailure) -> None:
             job.run()
         rig.disk.observer = None
         rig.disk.crash()
-        rig.disk.sync_failure, rig.disk.fail_sync_at = style, chance.randrange(1, 4)
+        rig.disk.sync_failure, rig.disk.fail_sync_at = style, rng.randrange(1, 4)
         with pytest.raises(DiskError):
             rig.recover()
         rig.disk.fail_sync_at = None
-        rig.disk.crash() if chance.random() < 0.5 else rig.disk.restart()
+        rig.disk.crash() if rng.random() < 0.5 else rig.disk.restart()
         rig.recover()
         rig.append(10)
         rig.disk.crash(lambda _: 0)
@@ -204,14 +204,14 @@ def test_files_beyond_the_spare_ones_are_removed(rig: Rig) -> None:
 def test_random_workloads_on_a_disk_that_fills_and_empties() -> None:
     full = 0
     for seed in range(60):
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         rig = Rig(disk=SimDisk(seed))
         rig.recover()
         for _ in range(3):
-            rig.disk.write_budget_bytes = chance.randrange(15_000)
+            rig.disk.write_budget_bytes = rng.randrange(15_000)
             try:
                 while True:
-                    random_step(rig, chance)
+                    random_step(rig, rng)
             except DiskFullError:
                 full += 1
             rig.disk.write_budget_bytes = None

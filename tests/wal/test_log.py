@@ -79,7 +79,7 @@ def test_release_keeps_what_is_above_the_index_and_the_last_segment(rig: Rig) ->
     assert [entry[0] for entry in rig.recover().entries] == [3, 4]
 
 
-def test_release_keeps_a_snapshot_mark_until_the_store_is_past_it(rig: Rig) -> None:
+def test_release_keeps_a_snapshot_marker_until_the_store_is_past_it(rig: Rig) -> None:
     """S6: until then, recovery has to repeat the switch to the snapshot."""
     rig.append(10, 10)
     rig.write((), HardState(3, 0, 50), SnapshotMark(50, 3, b"members"))
@@ -288,12 +288,12 @@ def test_jobs_run_in_the_order_planned(rig: Rig) -> None:
 
 def test_random_workloads_and_restarts_agree_with_the_model() -> None:
     for seed in range(60):
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         rig = Rig(disk=SimDisk(seed))
         rig.recover()
         for _ in range(60):
-            random_step(rig, chance)
-            if chance.random() < 0.1:
+            random_step(rig, rng)
+            if rng.random() < 0.1:
                 rig.disk.restart()
                 rig.recover()
         rig.recover()

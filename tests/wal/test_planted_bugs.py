@@ -15,7 +15,7 @@ from coord.wal.batch import frame_batch
 from coord.wal.segment import Header
 from coord.wal.shape import LogShape
 
-from .crashes import judge_all_crash_states
+from .crashes import check_all_crash_states
 from .rig import Rig
 
 
@@ -50,11 +50,11 @@ class LaxDisk(SimDisk):
 )
 def test_a_forgotten_sync_is_caught(bug: str, after: str) -> None:
     with pytest.raises((AssertionError, DamageError)):
-        judge_all_crash_states(Rig(disk=LaxDisk(after)), random_states=10)
+        check_all_crash_states(Rig(disk=LaxDisk(after)), random_states=10)
 
 
 def test_a_lax_disk_that_forgets_nothing_is_fine() -> None:
-    assert judge_all_crash_states(Rig(disk=LaxDisk("nothing")), random_states=0)
+    assert check_all_crash_states(Rig(disk=LaxDisk("nothing")), random_states=0)
 
 
 def test_writing_the_next_batch_before_the_last_is_synced_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -74,7 +74,7 @@ def test_writing_the_next_batch_before_the_last_is_synced_is_caught(monkeypatch:
     monkeypatch.setattr(log.WriteJob, "run", run_all_unsynced)
     monkeypatch.setattr(log, "WAL_BATCH_BYTES_MAX", 1024)
     with pytest.raises((AssertionError, DamageError)):
-        judge_all_crash_states(Rig(), random_states=10)
+        check_all_crash_states(Rig(), random_states=10)
 
 
 def test_releasing_the_segment_with_term_and_vote_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -84,13 +84,13 @@ def test_releasing_the_segment_with_term_and_vote_is_caught(monkeypatch: pytest.
 
     monkeypatch.setattr(log, "Header", Forgetful)
     with pytest.raises((AssertionError, DamageError)):
-        judge_all_crash_states(Rig(), random_states=0)
+        check_all_crash_states(Rig(), random_states=0)
 
 
 def test_keeping_the_log_beside_a_snapshot_that_contradicts_it_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(LogShape, "install", lambda _shape, _mark: True)
     with pytest.raises((AssertionError, DamageError, ValueError)):
-        judge_all_crash_states(Rig(), random_states=0)
+        check_all_crash_states(Rig(), random_states=0)
 
 
 def forge_by_recycling(salt: Callable[[], int]) -> list[bytes]:

@@ -142,8 +142,7 @@ class DataDirectory:
         self._change(evolve(self.identity, incarnation=incarnation, join_mode=JoinMode.JOINED))
 
     def forget_others(self) -> None:
-        """Forget what was known of other members and of rollbacks, because this is the first member of a new
-        cluster."""
+        """Forget the other members and all rollbacks, because this is the first member of a new cluster."""
         for name in (_PEERS, _HISTORY):
             remove_if_there(self._disk, self.path / name)
         self._disk.sync_directory(self.path)
@@ -229,8 +228,7 @@ def open_data_directory(
 
 
 def read_data_directory(disk: Disk, path: Path) -> tuple[Identity, PeerHistory]:
-    """Return the identity and the peer history of a data directory, and change nothing. Raises as
-    `open_data_directory`."""
+    """Return a directory's identity and peer history, and change nothing. Raises as `open_data_directory`."""
     identity = _read_identity(disk, path, NEWEST) if disk.exists(path / IDENTITY_NAME) else None
     if identity is None:
         why = f"it has no {IDENTITY_NAME} file" if disk.exists(path) else "it is missing"

@@ -164,7 +164,7 @@ def fill(disk: SimDisk, patch: pytest.MonkeyPatch) -> None:
     ("harm", "remedy"),
     [(forbid, f"runs as user {os.geteuid()}: let it write there"), (fill, "keep fewer backups")],
 )
-def test_a_backup_that_fails_is_told_and_made_later(
+def test_a_backup_that_fails_is_reported_and_made_later(
     harm: Callable[[SimDisk, pytest.MonkeyPatch], None], remedy: str
 ) -> None:
     """The data of these nodes is on another disk than the backups."""
@@ -202,7 +202,7 @@ def test_a_missing_directory_is_not_made_because_its_disk_may_be_missing() -> No
     play(story, on_node=lambda name, node: None)
 
 
-def test_a_disk_that_does_not_answer_is_told_and_holds_up_nobody_else() -> None:
+def test_a_stalled_disk_is_reported_and_blocks_no_other_member() -> None:
     async def story(trial: Trial) -> None:
         hanging = trial.nodes["n1"]
         await until(lambda: all(node.backup_schedule.age_s >= 0 for node in trial.nodes.values()), 60)

@@ -1,4 +1,4 @@
-"""A node hands out whole backups in small pieces. It holds few at a time, and none for a client that has gone."""
+"""A node hands out whole backups in small fragments. It holds few at a time, and none for a client that has gone."""
 
 from __future__ import annotations
 
@@ -107,15 +107,15 @@ class Bench:
 
     def ask(self, backup: int, offset: int = 0) -> tuple[int, bytes]:
         self.backups.fetch(self.client, 1, backup, offset)
-        _, size, piece = self.client.last[2]
-        return size, piece
+        _, size, fragment = self.client.last[2]
+        return size, fragment
 
     def fetch(self, backup: int) -> bytes:
         data, size = b"", 1
         while len(data) < size:
-            size, piece = self.ask(backup, len(data))
-            assert len(piece) <= BACKUP_FRAGMENT_BYTES
-            data += piece
+            size, fragment = self.ask(backup, len(data))
+            assert len(fragment) <= BACKUP_FRAGMENT_BYTES
+            data += fragment
         return data
 
 
@@ -151,24 +151,24 @@ def test_a_backup_takes_no_space_on_the_node(bench: Bench, monkeypatch: pytest.M
     assert len(bench.fetch(backup)) > 3 * BACKUP_FRAGMENT_BYTES
 
 
-def test_the_size_is_estimated_early_and_the_last_piece_can_be_asked_for_again(bench: Bench) -> None:
+def test_the_size_is_estimated_early_and_the_last_fragment_can_be_fetched_again(bench: Bench) -> None:
     for index in range(1, 201):
         bench.put(index, 10_000)
     backup = bench.begin()
     bench.flush()
     offsets = [0]
     for _ in range(4):
-        size, piece = bench.ask(backup, offsets[-1])
-        assert bench.ask(backup, offsets[-1]) == (size, piece), "its answer was lost"
-        offsets.append(offsets[-1] + len(piece))
+        size, fragment = bench.ask(backup, offsets[-1])
+        assert bench.ask(backup, offsets[-1]) == (size, fragment), "its answer was lost"
+        offsets.append(offsets[-1] + len(fragment))
     assert size == pytest.approx(2_000_000, rel=0.05)
     for offset in (offsets[1], offsets[-1] + 1):
-        with pytest.raises(InvalidArgument, match=f"next piece is at offset {offsets[-1]}"):
+        with pytest.raises(InvalidArgument, match=f"next fragment is at offset {offsets[-1]}"):
             bench.ask(backup, offset)
     assert bench.ask(backup, offsets[-1])[1], "a mistake does not end it"
 
 
-def test_a_client_is_told_to_ask_again_while_the_worker_is_busy(bench: Bench) -> None:
+def test_a_client_gets_an_empty_fragment_while_the_worker_is_busy(bench: Bench) -> None:
     bench.put(1, 10)
     backup = bench.begin()
     bench.flush()
@@ -198,7 +198,7 @@ def test_a_backup_learns_of_each_write_and_not_only_of_flushes(bench: Bench) -> 
     assert progress() != before
 
 
-def test_a_backup_that_is_dropped_lets_go_of_the_store(bench: Bench) -> None:
+def test_a_dropped_backup_releases_its_view(bench: Bench) -> None:
     bench.put(1, 10)
     bench.begin()
     bench.flush()
@@ -209,7 +209,7 @@ def test_a_backup_that_is_dropped_lets_go_of_the_store(bench: Bench) -> None:
     assert not bench.store.engine._views
 
 
-def test_a_store_that_was_closed_meanwhile_is_told(bench: Bench) -> None:
+def test_a_store_that_was_closed_meanwhile_is_reported(bench: Bench) -> None:
     bench.put(1, 10)
     backup = bench.begin()
     bench.flush()
@@ -236,7 +236,7 @@ def test_few_backups_are_open_and_none_for_long(bench: Bench) -> None:
     bench.begin()
 
 
-def test_a_store_that_takes_nothing_is_told(bench: Bench) -> None:
+def test_a_store_that_cannot_flush_is_reported(bench: Bench) -> None:
     backup = bench.begin()
     bench.now = BACKUP_IDLE_S
     assert bench.ask(backup) == (0, b"")
@@ -248,7 +248,7 @@ def test_a_store_that_takes_nothing_is_told(bench: Bench) -> None:
     assert not bench.store.engine._views, "nothing is read for nobody"
 
 
-def test_a_full_disk_is_told(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_disk_is_reported(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     def create(path: Path) -> Any:
         raise DiskFullError(f"create {path}: no space")
 

@@ -28,44 +28,44 @@ POINTS = 120
 """The number of points at which the power may fail. The installation ends well before the last one."""
 SETTINGS: dict[str, Any] = {"segment_bytes": 16 * 1024, "options": {"catch_up_entries": 10, "catch_up_entries_max": 10}}
 """These settings keep the log of a member short. In real use it is long."""
-Tell = Callable[[str], None]
+Observer = Callable[[str], None]
 
 
 class WatchedEngine:
     """A store's engine that reports before and after each change to what a power loss would leave."""
 
-    def __init__(self, engine: Any, tell: Tell) -> None:
-        self._engine, self._tell = engine, tell
+    def __init__(self, engine: Any, observe: Observer) -> None:
+        self._engine, self._observe = engine, observe
 
     def __getattr__(self, name: str) -> Any:
         found = getattr(self._engine, name)
         if name not in ("commit", "sync", "switch"):
             return found
 
-        def told(*arguments: Any) -> Any:
-            self._tell(f"before a {name} of the store")
+        def observed(*arguments: Any) -> Any:
+            self._observe(f"before a {name} of the store")
             result = found(*arguments)
-            self._tell(f"after a {name} of the store")
+            self._observe(f"after a {name} of the store")
             return result
 
-        return told
+        return observed
 
     def stage(self) -> Any:
-        self._tell("before a stage of the store")
-        return _WatchedStage(self._engine.stage(), self._tell)
+        self._observe("before a stage of the store")
+        return _WatchedStage(self._engine.stage(), self._observe)
 
 
 class _WatchedStage:
-    def __init__(self, stage: Any, tell: Tell) -> None:
-        self._stage, self._tell = stage, tell
+    def __init__(self, stage: Any, observe: Observer) -> None:
+        self._stage, self._observe = stage, observe
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._stage, name)
 
     def finish(self, index: int, term: int) -> None:
-        self._tell("before the end of a stage")
+        self._observe("before the end of a stage")
         self._stage.finish(index, term)
-        self._tell("after the end of a stage")
+        self._observe("after the end of a stage")
 
 
 @define
@@ -73,7 +73,7 @@ class Follower:
     """Records what a member wrote to its log, and what it acknowledged."""
 
     entries: dict[int, Entry]
-    tell: Tell
+    observe: Observer
     index: int = 0
     term: int = 0
 
@@ -87,8 +87,8 @@ class Follower:
 
         outlets.to_log = record
         outlets.send, writer.send = self._noting(outlets.send), self._noting(writer.send)
-        host.disk.observer = self.tell
-        host.store.engine = WatchedEngine(host.store.engine, self.tell)
+        host.disk.observer = self.observe
+        host.store.engine = WatchedEngine(host.store.engine, self.observe)
 
     def _noting(self, send: Callable[[Sequence[Any]], None]) -> Callable[[Sequence[Any]], None]:
         def noting(messages: Sequence[Any]) -> None:
@@ -109,7 +109,7 @@ class Follower:
 class Story:
     """One member is away during many writes, comes back, and gets a snapshot under load."""
 
-    tell: Callable[[Trial, str], None]
+    observe: Callable[[Trial, str], None]
     """Called at every point of the member that was away."""
     until_back: Callable[[Trial], Awaitable[None]]
     entries: dict[int, Entry] = field(factory=dict)
@@ -126,7 +126,7 @@ class Story:
         await trial.kill(self.away)
         assert await trial.leader() == leader
         await self._write(trial, leader, range(150))
-        self.follower = Follower(self.entries, lambda where: self.tell(trial, where))
+        self.follower = Follower(self.entries, lambda where: self.observe(trial, where))
         host = trial.hosts[self.away]
         host.settings.on_node = lambda name, node: self.follower.follow(host, node)
         async with trio.open_nursery() as nursery:
@@ -200,7 +200,7 @@ def test_a_member_that_lost_power_in_an_installation_catches_up(at: int) -> None
     lost = trio.Event()
     count = 0
 
-    def tell(trial: Trial, where: str) -> None:
+    def observe(trial: Trial, where: str) -> None:
         nonlocal count
         count += 1
         if count == at:
@@ -222,6 +222,6 @@ def test_a_member_that_lost_power_in_an_installation_catches_up(at: int) -> None
         await trial.agree()
         assert await client.get(b"before") == b"v"
 
-    story = Story(tell, come_back)
+    story = Story(observe, come_back)
     play_three(story.play, **SETTINGS)
     assert lost.is_set()

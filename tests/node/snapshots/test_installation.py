@@ -1,4 +1,4 @@
-"""The state of a snapshot is loaded in slices, so that other work gets time on the processors."""
+"""The state of a snapshot is loaded in slices, so that other work gets time on the CPUs."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ SLICES = 20
 
 
 class Loading:
-    """An installation that is about to load. Each slice takes a whole turn, and then loading owes `due_pause_s` of rest."""
+    """An installation that is about to load. Each slice takes a whole turn, and then loading pauses for
+    `due_pause_s`."""
 
     def __init__(self, due_pause_s: float) -> None:
         self.now = self.loaded_s = 0.0
@@ -52,7 +53,7 @@ class Loading:
 
 
 @pytest.mark.parametrize("due_pause_s", [0.0, 0.015])
-def test_loading_rests_for_what_it_owes_and_is_woken_after_it(due_pause_s: float) -> None:
+def test_loading_pauses_as_the_throttle_says_and_is_woken_afterwards(due_pause_s: float) -> None:
     loading = Loading(due_pause_s)
     while not loading.installed:
         before = loading.loaded_s

@@ -162,7 +162,7 @@ def test_member_that_lags_gets_the_whole_state() -> None:
     play(story)
 
 
-def test_files_are_synced_piece_by_piece(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_files_are_synced_chunk_by_chunk(monkeypatch: pytest.MonkeyPatch) -> None:
     """One sync of the whole file would delay the syncs of the log."""
     unsynced: list[Path] = []
     write = SimFile.write
@@ -183,7 +183,7 @@ def test_files_are_synced_piece_by_piece(monkeypatch: pytest.MonkeyPatch) -> Non
     play(story)
 
 
-def test_what_is_wanted_before_the_start_is_not_forgotten() -> None:
+def test_a_transfer_requested_before_the_start_is_not_forgotten() -> None:
     async def story(place: Place) -> None:
         leader = await Site.start(place, 1, entries=100)
         leader.snapshotter.send_to(2)
@@ -207,7 +207,7 @@ def test_the_log_is_held_while_the_file_is_made() -> None:
     play(story)
 
 
-def test_label_is_of_what_the_file_holds() -> None:
+def test_index_and_term_are_those_of_the_data_in_the_file() -> None:
     async def story(place: Place) -> None:
         leader, follower = await pair(place)
         # The applier is ahead of what the store has flushed.
@@ -259,7 +259,7 @@ def test_file_that_the_log_has_left_behind_is_not_shared() -> None:
     play(story, size=3)
 
 
-def test_transfer_that_breaks_is_told_and_leaves_nothing() -> None:
+def test_transfer_that_breaks_is_reported_and_leaves_nothing() -> None:
     async def story(place: Place) -> None:
         leader, follower = await pair(place, entries=400)
         leader.snapshotter.send_to(2)
@@ -344,7 +344,7 @@ def test_all_transfers_share_one_rate(monkeypatch: pytest.MonkeyPatch) -> None:
     play(story, size=3)
 
 
-def test_full_disk_is_said_before_anything_is_sent() -> None:
+def test_full_disk_is_reported_before_anything_is_sent() -> None:
     async def story(place: Place) -> None:
         leader, follower = await pair(place)
         follower.disk.capacity_bytes = 64 * MIB
@@ -384,7 +384,7 @@ def test_disk_that_fills_up_or_breaks_meanwhile() -> None:
 @pytest.mark.parametrize(
     ("term", "applied", "why"), [(6, 0, "its term 6 is over"), (7, 100, "entries up to 100 are applied")]
 )
-def test_what_is_of_no_use_is_not_even_fetched(term: int, applied: int, why: str) -> None:
+def test_outdated_snapshot_is_not_fetched(term: int, applied: int, why: str) -> None:
     async def story(place: Place) -> None:
         leader, follower = await pair(place)
         if applied:
@@ -398,7 +398,7 @@ def test_what_is_of_no_use_is_not_even_fetched(term: int, applied: int, why: str
     play(story)
 
 
-def test_what_turns_out_to_be_of_no_use_is_told() -> None:
+def test_snapshot_that_becomes_outdated_is_reported() -> None:
     async def story(place: Place) -> None:
         leader, follower = await pair(place)
         follower.is_useful = False
@@ -463,7 +463,7 @@ def test_sender_that_dies_while_it_is_installed_changes_nothing() -> None:
     play(story)
 
 
-def test_leader_that_leads_no_more_gives_up() -> None:
+def test_leader_that_steps_down_cancels_its_transfers() -> None:
     async def story(place: Place) -> None:
         leader, follower = await pair(place, entries=400)
         leader.snapshotter.send_to(2)
@@ -488,7 +488,7 @@ def test_member_that_cannot_be_reached_is_a_failure() -> None:
     play(story)
 
 
-def test_member_that_falls_silent_is_given_up() -> None:
+def test_transfer_to_a_silent_member_times_out() -> None:
     async def story(place: Place) -> None:
         leader, follower = await pair(place, entries=400)
         leader.snapshotter.send_to(2)

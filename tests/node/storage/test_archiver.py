@@ -27,7 +27,7 @@ OPTIONS = {"archive": ARCHIVE}
 SEGMENT_BYTES = 8 * 1024
 
 
-def stretches_of(host: SimHost) -> list[EntryChunk]:
+def chunks_of(host: SimHost) -> list[EntryChunk]:
     """Return what the archive of a machine holds."""
     found: list[EntryChunk] = []
     for name in list_files(host.disk, ARCHIVE):
@@ -42,12 +42,12 @@ def stretches_of(host: SimHost) -> list[EntryChunk]:
 def archived(host: SimHost) -> list[Entry]:
     """Return the entries in the archive of a machine. They follow each other, and are of one log."""
     found: list[Entry] = []
-    for stretch in stretches_of(host):
+    for chunk in chunks_of(host):
         if found:
-            assert stretch.first_index == found[-1][0] + 1
-            assert fingerprints_match(stretch.before, fingerprint(found[-1]))
-            assert stretch.before[1], "it is known, since the log has this entry"
-        found += stretch.entries
+            assert chunk.first_index == found[-1][0] + 1
+            assert fingerprints_match(chunk.before, fingerprint(found[-1]))
+            assert chunk.before[1], "it is known, since the log has this entry"
+        found += chunk.entries
     return found
 
 
@@ -152,7 +152,7 @@ def test_a_full_disk_of_the_log_does_not_wait_for_an_archive_that_hangs() -> Non
     play(scenario, SimHost(1, SimSettings(options=OPTIONS, segment_bytes=SEGMENT_BYTES)))
 
 
-def test_a_broken_disk_of_the_archive_is_told_and_stops_nobody() -> None:
+def test_a_broken_disk_of_the_archive_is_reported_and_stops_nobody() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         archiver = node.archiver
         assert archiver is not None
@@ -195,7 +195,7 @@ def test_a_node_goes_on_in_a_new_file_when_somebody_removes_its_files() -> None:
     play(scenario, SimHost(1, SimSettings(options=OPTIONS)))
 
 
-def test_an_archive_that_hangs_too_long_gets_a_gap_that_is_told() -> None:
+def test_an_archive_that_hangs_too_long_gets_a_gap_that_is_reported() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         archiver = node.archiver
         assert archiver is not None
@@ -220,7 +220,7 @@ def test_an_archive_that_hangs_too_long_gets_a_gap_that_is_told() -> None:
     play(scenario, SimHost(1, SimSettings(options=OPTIONS, segment_bytes=SEGMENT_BYTES)))
 
 
-def test_a_member_that_gets_a_snapshot_has_a_gap_that_is_told() -> None:
+def test_a_member_that_gets_a_snapshot_has_a_gap_that_is_reported() -> None:
     async def story(trial: Trial) -> None:
         late = trial.followers()[0]
         await trio.sleep(2 * ARCHIVE_INTERVAL_S)
@@ -241,18 +241,18 @@ def test_a_member_that_gets_a_snapshot_has_a_gap_that_is_told() -> None:
         assert "it got a snapshot instead of them" in errors_of(node)[0]
         # What it has after the gap fits the archives of the others.
         others = archived(trial.hosts[await trial.leader()])
-        stretches = stretches_of(host)
-        assert [entry for stretch in stretches for entry in stretch.entries] == [
+        chunks = chunks_of(host)
+        assert [entry for chunk in chunks for entry in chunk.entries] == [
             entry for entry in others if not gap["first_index"] <= entry[0] <= gap["last_index"]
         ]
-        (after,) = [stretch for stretch in stretches if stretch.first_index == gap["last_index"] + 1]
+        (after,) = [chunk for chunk in chunks if chunk.first_index == gap["last_index"] + 1]
         assert fingerprints_match(after.before, fingerprint(others[gap["last_index"] - 1]))
 
     options = {**OPTIONS, "catch_up_entries": 20, "catch_up_entries_max": 40}
     play_three(story, options=options, segment_bytes=SEGMENT_BYTES)
 
 
-def test_a_stretch_names_the_revision_after_it_even_if_a_snapshot_follows_at_once() -> None:
+def test_a_chunk_names_the_revision_after_it_even_if_a_snapshot_follows_at_once() -> None:
     """A restore compares it with what it gets."""
     revisions = []
 
@@ -268,10 +268,10 @@ def test_a_stretch_names_the_revision_after_it_even_if_a_snapshot_follows_at_onc
         await trio.sleep(2 * ARCHIVE_INTERVAL_S)
 
     host = play(scenario, SimHost(1, SimSettings(options=OPTIONS)))
-    assert stretches_of(host)[-1].revision == revisions[0] > 1
+    assert chunks_of(host)[-1].revision == revisions[0] > 1
 
 
-def test_a_node_whose_data_directory_went_back_archives_its_new_log(tmp_path: Path) -> None:
+def test_a_node_with_a_rolled_back_disk_archives_its_new_log(tmp_path: Path) -> None:
     """Nobody else has its log, so the archive then has two that differ. The newer one counts."""
     lives = count(1)
 
@@ -306,7 +306,7 @@ def test_a_node_whose_data_directory_went_back_archives_its_new_log(tmp_path: Pa
     for name in host.disk.list(ARCHIVE):
         (tmp_path / name).write_bytes(read_all(host, name))
     reader = ArchiveReader(tmp_path, cluster_of(host))
-    found = [entry for stretch in reader.after(0, 0) for entry in stretch.entries]
+    found = [entry for chunk in reader.after(0, 0) for entry in chunk.entries]
     assert found[: len(seen)] == seen
     assert len(found) > len(seen) + 30
 

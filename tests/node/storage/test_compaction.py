@@ -41,7 +41,7 @@ def test_a_physical_compaction_does_not_share_the_end_of_an_earlier_one(monkeypa
     play(scenario)
 
 
-def test_a_physical_compaction_holds_up_nobody_with_whom_it_shares_an_entry() -> None:
+def test_a_physical_compaction_does_not_delay_other_writes_of_its_entry() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         for _ in range(2):
             await SimClient(node).write_many([[0, int(Op.PUT), None, [b"k%03d" % key, b"v"]] for key in range(200)])
@@ -213,7 +213,7 @@ def test_compaction_ends_on_a_slow_disk_too(monkeypatch: pytest.MonkeyPatch) -> 
     assert paced.run(is_busy=True) < 100 * (0.001 + 0.05 + 0.1 + 0.002)
 
 
-def test_who_asks_after_the_end_waits_for_no_other_compaction() -> None:
+def test_repeating_a_finished_compaction_waits_for_no_other() -> None:
     paced = Paced(slices=10)
     answered: list[str] = []
     paced.compactor.after_removal(lambda: answered.append("during it"))
@@ -283,7 +283,7 @@ def test_a_window_without_changes_is_not_compacted_again() -> None:
     assert [target for second in range(2 * HOUR_S) if (target := auto.due(float(second)))] == [7]
 
 
-def test_revision_mode_looks_every_five_minutes_and_not_at_the_start() -> None:
+def test_revision_mode_checks_every_five_minutes_and_not_at_the_start() -> None:
     found = compactions("revision", 3, 0.6, revisions_per_minute=2)
     assert [round(minute) for minute, _ in found] == [5, 10, 15, 20, 25, 30, 35]
     assert [revision for _, revision in found] == [109, 119, 129, 139, 149, 159, 169]

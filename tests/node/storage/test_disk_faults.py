@@ -327,7 +327,7 @@ def test_writes_that_met_a_full_disk_wait_and_are_acknowledged_when_there_is_spa
     play(check, host)
 
 
-def test_a_write_whose_time_runs_out_on_a_full_disk_says_that_it_may_still_be_applied() -> None:
+def test_a_write_that_times_out_on_a_full_disk_says_that_it_may_still_be_applied() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         host.disk.write_budget_bytes = 0

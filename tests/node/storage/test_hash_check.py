@@ -37,7 +37,7 @@ def found(agree: set[int], differ: set[int], silent: set[int]) -> Comparison:
         ({1: [5], 2: [5], 3: [5], 4: [6]}, found({1, 2, 3}, set(), set())),
     ],
 )
-def test_who_is_not_as_most_are_differs(hashes: dict[int, list[int]], expected: Comparison) -> None:
+def test_members_without_the_state_of_the_majority_differ(hashes: dict[int, list[int]], expected: Comparison) -> None:
     assert compare(7, MEMBERS, hashes) == expected
 
 
@@ -51,12 +51,12 @@ async def check(trial: Trial) -> Comparison:
 
 async def fill(trial: Trial, seed: int) -> None:
     """Write something of each kind through every member."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     for name in trial.nodes:
         client = trial.client(name)
         client.client = await client.write(Op.REGISTER, [])
         for number in range(1, 10):
-            await client.write(Op.PUT, [b"k%d" % chance.randrange(20), b"v"], number=number)
+            await client.write(Op.PUT, [b"k%d" % rng.randrange(20), b"v"], number=number)
         lease, _ = await client.write(Op.LEASE_GRANT, [60, 0], number=10)
         await client.write(Op.PUT, [b"leased", b"", lease], number=11)
 
@@ -128,7 +128,7 @@ def test_a_member_that_differs_is_named_until_it_is_replaced_and_the_alarm_disar
     play_three(story)
 
 
-def test_two_members_that_differ_are_both_named_while_the_third_is_away() -> None:
+def test_two_members_that_differ_are_both_named_while_the_third_is_down() -> None:
     async def story(trial: Trial) -> None:
         leader = await trial.leader()
         name, away = trial.followers()
@@ -144,7 +144,7 @@ def test_two_members_that_differ_are_both_named_while_the_third_is_away() -> Non
     play_three(story)
 
 
-def test_a_member_that_came_back_is_compared_soon_and_once() -> None:
+def test_a_restarted_member_is_checked_soon_and_once() -> None:
     async def story(trial: Trial) -> None:
         leader = await trial.leader()
         name = trial.followers()[0]
@@ -163,7 +163,7 @@ def test_a_member_that_came_back_is_compared_soon_and_once() -> None:
     play_three(story, options={"hash_check_interval_s": 0.0})
 
 
-def test_regular_checks_keep_their_rhythm_over_leaders() -> None:
+def test_regular_checks_keep_their_interval_across_leaders() -> None:
     async def story(trial: Trial) -> None:
         checks = [0.0]
 
@@ -204,7 +204,7 @@ def test_a_check_begins_anew_when_a_compaction_comes_between(monkeypatch: pytest
     play_three(story)
 
 
-def test_a_check_ends_with_the_lead_and_says_that_nothing_is_known() -> None:
+def test_a_check_ends_without_a_result_when_the_leader_steps_down() -> None:
     async def story(trial: Trial) -> None:
         leader = await trial.leader()
         follower = trial.followers()[0]
@@ -242,7 +242,7 @@ def test_a_report_goes_to_the_process_alone_that_asked() -> None:
     play_three(story)
 
 
-def test_a_lease_whose_time_is_over_ends_when_the_alarm_is_disarmed() -> None:
+def test_an_expired_lease_ends_when_the_alarm_is_disarmed() -> None:
     async def story(trial: Trial) -> None:
         leader = await trial.leader()
         client = trial.client(leader)

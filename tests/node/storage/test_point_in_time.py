@@ -43,19 +43,19 @@ class Witness:
         return next(hashed for _, (found, hashed) in sorted(self.states.items()) if found == revision)
 
 
-async def work(trial: Trial, chance: random.Random) -> None:
+async def work(trial: Trial, rng: random.Random) -> None:
     """Write through the leader, as long as there is one."""
     client = trial.client(await trial.leader())
-    lease = chance.randrange(1, 2**60)
+    lease = rng.randrange(1, 2**60)
     try:
         with trio.move_on_after(5):
             await client.write(Op.LEASE_GRANT, [2, lease])
-            for number in range(chance.randrange(20, 60)):
-                key = b"key%d" % chance.randrange(10)
-                await client.put(key, b"%d" % number, *([lease] if chance.random() < 0.2 else []))
-                if chance.random() < 0.1:
+            for number in range(rng.randrange(20, 60)):
+                key = b"key%d" % rng.randrange(10)
+                await client.put(key, b"%d" % number, *([lease] if rng.random() < 0.2 else []))
+                if rng.random() < 0.1:
                     await client.write(Op.DELETE_RANGE, [b"key3", b"key6"])
-            await client.write(Op.COMPACT, [client.node.revision - chance.randrange(1, 20)])
+            await client.write(Op.COMPACT, [client.node.revision - rng.randrange(1, 20)])
     except ApiError:
         pass  # the leader has changed
 
@@ -63,18 +63,18 @@ async def work(trial: Trial, chance: random.Random) -> None:
 @pytest.mark.parametrize("seed", range(3))
 def test_each_revision_comes_back_equal_in_hash(seed: int, tmp_path: Path) -> None:
     """Leaders change, members lose power and get snapshots, leases end, and keys are compacted."""
-    chance, witness = random.Random(seed), Witness()
+    rng, witness = random.Random(seed), Witness()
     backups: list[Path] = []
 
     async def story(trial: Trial) -> None:
         for round_ in range(6):
-            await work(trial, chance)
+            await work(trial, rng)
             if round_ == 1:
                 backups.append(back_up(trial))
-            victim = chance.choice([await trial.leader(), *trial.followers()])
-            await trial.kill(victim, power=chance.random() < 0.5)
-            await work(trial, chance)
-            await trio.sleep(chance.randrange(5))
+            victim = rng.choice([await trial.leader(), *trial.followers()])
+            await trial.kill(victim, power=rng.random() < 0.5)
+            await work(trial, rng)
+            await trio.sleep(rng.randrange(5))
             await trial.start(victim)
             await trial.agree()
         await trio.sleep(3 * ARCHIVE_INTERVAL_S)
@@ -98,7 +98,7 @@ def test_each_revision_comes_back_equal_in_hash(seed: int, tmp_path: Path) -> No
     index = int(file.stem.split("-")[1])
     revisions = sorted({revision for number, (revision, _) in witness.states.items() if number > index})
     assert len(revisions) > 200
-    for revision in chance.sample(revisions[1:], 12):
+    for revision in rng.sample(revisions[1:], 12):
         at = tmp_path / str(revision)
         reached = moved(file, tmp_path / "archive", RestorePoint(revision=revision), at)
         assert hashes(state_of(reached.file, at)) == witness.first_with(revision)

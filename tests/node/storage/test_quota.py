@@ -24,11 +24,11 @@ def test_an_alarm_that_is_disarmed_at_once_is_raised_again(monkeypatch: pytest.M
         raised = trio.Event()
         changed = node.quota.alarms_changed
 
-        def tell() -> None:
+        def notify() -> None:
             changed()
             raised.set()
 
-        monkeypatch.setattr(QuotaMonitor, "alarms_changed", lambda space: tell())
+        monkeypatch.setattr(QuotaMonitor, "alarms_changed", lambda space: notify())
         await raised.wait()
         node.log_writer.worker.delay_s_max = 0.0  # type: ignore[attr-defined]
         await client.write(Op.ALARM, [int(AlarmAction.DEACTIVATE), node.member_id, int(AlarmType.NOSPACE)])
@@ -41,7 +41,7 @@ def test_an_alarm_that_is_disarmed_at_once_is_raised_again(monkeypatch: pytest.M
 
 
 @pytest.mark.parametrize("is_named", [False, True])
-def test_an_alarm_that_is_raised_by_hand_can_be_looked_at_and_ends_by_itself(is_named: bool) -> None:
+def test_a_manual_alarm_stays_for_a_moment_and_then_clears(is_named: bool) -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         alarm = [node.member_id if is_named else 0, int(AlarmType.NOSPACE)]
@@ -134,7 +134,7 @@ def test_disks_that_leave_no_quorum_restrict_all_until_there_is_one_again() -> N
     play_three(story)
 
 
-def test_each_member_is_judged_by_its_own_quota_and_reports_no_more_than_needed() -> None:
+def test_each_member_has_its_own_quota_and_reports_no_more_than_needed() -> None:
     async def story(trial: Trial) -> None:
         leader = await trial.leader()
         name = trial.followers()[0]

@@ -80,7 +80,7 @@ def test_message_leaves_when_its_write_is_durable() -> None:
     assert desk.recovered().last_index == 1
 
 
-def test_message_without_a_write_waits_for_the_one_that_is_out() -> None:
+def test_message_without_a_write_waits_for_the_pending_one() -> None:
     desk = Desk()
     desk.writer.hold([reply(0)])
     assert desk.sent == [reply(0)]
@@ -101,7 +101,7 @@ def test_message_without_a_write_waits_for_the_one_that_is_out() -> None:
     ("is_quick", "is_due", "size", "waits"),
     [(True, True, 4_000, True), (True, False, 10, False), (False, True, 10, False), (True, True, 5_000, False)],
 )
-def test_a_write_that_is_over_at_once_waits_for_the_answers_that_are_due(
+def test_an_inline_write_waits_for_the_answers_that_are_due(
     is_quick: bool, is_due: bool, size: int, waits: bool
 ) -> None:
     desk = Desk()
@@ -152,8 +152,8 @@ def test_entries_that_overwrite_more_than_the_queue_do_so_on_disk() -> None:
     assert desk.recovered().entries == [*entries(1, 1), *entries(2, 2)]
 
 
-def test_mark_of_a_snapshot_comes_behind_what_was_queued() -> None:
-    """S6: the mark is durable when its caller is told. The log keeps the order of the queue."""
+def test_snapshot_marker_comes_behind_what_was_queued() -> None:
+    """S6: the marker is durable when its callback runs. The log keeps the order of the queue."""
     desk = Desk()
     marked: list[Recovery] = []
     desk.writer.append(entries(1, 1, 2), HardState(1))
@@ -173,7 +173,7 @@ def test_mark_of_a_snapshot_comes_behind_what_was_queued() -> None:
 
 @define(eq=False)
 class StoreDesk:
-    """A store keeper with a simulated store, and a log whose durable end the test sets."""
+    """A flusher with a simulated store, and a log whose durable end the test sets."""
 
     worker: HeldWorker = field(factory=HeldWorker)
     raft_log: RaftLog = field(factory=RaftLog)
@@ -260,7 +260,7 @@ def test_flush_is_done_though_more_is_applied_meanwhile() -> None:
     assert done == [9]
 
 
-def test_keeper_rests_while_the_store_is_switched() -> None:
+def test_flusher_pauses_while_the_store_is_switched() -> None:
     desk = StoreDesk()
     desk.apply(3, durable=3)
     desk.flusher.is_held = True

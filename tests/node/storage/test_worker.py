@@ -16,39 +16,39 @@ QUICK_JOBS = round(TRUSTED_S / QUICK_S)
 """After this many jobs that take no time, the worker runs jobs in place."""
 
 
-def test_jobs_are_done_in_order_and_told_on_the_loop() -> None:
+def test_jobs_run_in_order_and_complete_on_the_loop() -> None:
     async def main() -> list[object]:
         worker = ThreadWorker("test")
-        told: list[object] = []
+        completions: list[object] = []
         finished = trio.Event()
 
         def fail() -> None:
             raise OSError("no")
 
-        worker.submit(lambda: told.append("first"), told.append)
-        worker.submit(fail, lambda error: (told.append(type(error)), finished.set()))
+        worker.submit(lambda: completions.append("first"), completions.append)
+        worker.submit(fail, lambda error: (completions.append(type(error)), finished.set()))
         await finished.wait()
         assert worker.close()
-        return told
+        return completions
 
     assert trio.run(main) == ["first", None, OSError]
 
 
-def test_the_poller_knows_of_each_job_until_it_is_told() -> None:
+def test_the_poller_counts_each_job_until_its_completion() -> None:
     """While a thread runs a job, the poller leaves the interpreter to that thread."""
 
     async def main() -> None:
         worker, poller = ThreadWorker("test"), current_poller()
         assert poller is not None
-        told: list[int] = []
+        completions: list[int] = []
         finished = trio.Event()
         go_on = threading.Event()
-        worker.submit(go_on.wait, lambda _: told.append(poller.thread_jobs))
-        worker.submit(lambda: None, lambda _: (told.append(poller.thread_jobs), finished.set()))
+        worker.submit(go_on.wait, lambda _: completions.append(poller.thread_jobs))
+        worker.submit(lambda: None, lambda _: (completions.append(poller.thread_jobs), finished.set()))
         assert poller.thread_jobs == 2
         go_on.set()
         await finished.wait()
-        assert told == [1, 0]
+        assert completions == [1, 0]
         assert worker.close()
 
     trio.run(main)
@@ -90,7 +90,7 @@ def on_desk(monkeypatch: pytest.MonkeyPatch, body: Callable[[Desk], Awaitable[No
     trio.run(main)
 
 
-def test_short_job_runs_at_once_where_jobs_have_been_quick(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_short_job_runs_inline_where_jobs_have_been_quick(monkeypatch: pytest.MonkeyPatch) -> None:
     async def body(desk: Desk) -> None:
         await desk.do()
         assert desk.was_here
@@ -147,7 +147,7 @@ def test_slow_job_now_and_then_changes_nothing(monkeypatch: pytest.MonkeyPatch) 
     on_desk(monkeypatch, body)
 
 
-def test_large_job_tells_nothing_of_short_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_job_does_not_count_against_short_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise, after a second of large writes, thousands of short ones would run in the thread."""
 
     async def body(desk: Desk) -> None:
@@ -201,14 +201,14 @@ def test_short_job_does_not_overtake_one_in_the_thread(monkeypatch: pytest.Monke
     on_desk(monkeypatch, body)
 
 
-def test_what_a_short_job_raises_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_error_of_a_short_job_reaches_its_completion(monkeypatch: pytest.MonkeyPatch) -> None:
     async def body(desk: Desk) -> None:
         def fail() -> None:
             raise OSError("no")
 
-        told: list[BaseException | None] = []
-        desk.worker.submit(fail, told.append, is_short=True)
-        assert [type(error) for error in told] == [OSError]
+        completions: list[BaseException | None] = []
+        desk.worker.submit(fail, completions.append, is_short=True)
+        assert [type(error) for error in completions] == [OSError]
 
     on_desk(monkeypatch, body)
 

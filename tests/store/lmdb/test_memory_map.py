@@ -28,7 +28,7 @@ def fill(store: Store) -> None:
     store.flushed(job)
 
 
-def test_pages_that_were_read_are_let_go_and_read_again(
+def test_mapped_pages_are_released_and_can_be_read_again(
     directory: Path, open_lmdb: Callable[..., Store], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(open_lmdb())
@@ -45,7 +45,9 @@ def test_pages_that_were_read_are_let_go_and_read_again(
     assert len(found) == RECORDS
 
 
-def test_little_is_kept(directory: Path, open_lmdb: Callable[..., Store], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_small_map_is_not_released(
+    directory: Path, open_lmdb: Callable[..., Store], monkeypatch: pytest.MonkeyPatch
+) -> None:
     fill(open_lmdb())
     monkeypatch.setattr(mapped, "STORE_MAPPED_BYTES_MAX", 2**20 * MIB)
     assert not StoreMap(directory).trim()

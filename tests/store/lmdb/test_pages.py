@@ -32,7 +32,7 @@ def is_whole(data: bytes, page_bytes: int) -> bool:
     return True
 
 
-def fill(open_lmdb: Open, path: Path, chance: random.Random) -> tuple[int, range, int]:
+def fill(open_lmdb: Open, path: Path, rng: random.Random) -> tuple[int, range, int]:
     """Write and remove records, with a restart after each entry.
 
     Return the size of a page, the revisions that remain, and how often the file was shorter than LMDB says.
@@ -41,11 +41,11 @@ def fill(open_lmdb: Open, path: Path, chance: random.Random) -> tuple[int, range
     first = last = 2
     for entry in range(1, 40):
         store = open_lmdb()
-        added = chance.choice((0, 1, 50, 2_000))
+        added = rng.choice((0, 1, 50, 2_000))
         for revision in range(last, last + added):
-            store.append(revision, 0, b"r" * chance.choice((10, 260, 260, 5_000)))
+            store.append(revision, 0, b"r" * rng.choice((10, 260, 260, 5_000)))
         last += added
-        gone = min(chance.choice((0, 1, 100, 4_000)), last - first)
+        gone = min(rng.choice((0, 1, 100, 4_000)), last - first)
         store.remove([(first + number, 0) for number in range(gone)])
         first += gone
         flush(store, entry)
@@ -94,17 +94,17 @@ def whole_file(open_lmdb: Open, path: Path) -> tuple[bytes, int]:
 @pytest.mark.parametrize("seed", range(4))
 def test_whatever_a_file_holds_it_is_whole_or_malformed(open_lmdb: Open, directory: Path, seed: int) -> None:
     """The check raises nothing else, and it always ends."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     data, page_bytes = whole_file(open_lmdb, directory / "data.mdb")
     assert is_whole(data, page_bytes)
     verdicts = set()
     for _ in range(300):
         changed = bytearray(data)
-        for _ in range(chance.choice((1, 20, 200))):
+        for _ in range(rng.choice((1, 20, 200))):
             # Half of the changes are in the page's header: its number, its flags and the places of its first nodes.
-            page = chance.randrange(len(data) // page_bytes) * page_bytes
-            place = page + chance.randrange(chance.choice((32, page_bytes)))
-            changed[place] = chance.choice((0, 1, 2, 255, chance.randrange(256)))
+            page = rng.randrange(len(data) // page_bytes) * page_bytes
+            place = page + rng.randrange(rng.choice((32, page_bytes)))
+            changed[place] = rng.choice((0, 1, 2, 255, rng.randrange(256)))
         verdicts.add(is_whole(bytes(changed), page_bytes))
     assert verdicts == {True, False}
 

@@ -77,7 +77,9 @@ def test_a_view_of_a_store_that_only_grows_needs_no_copy(store: Store) -> None:
         assert not list(store.directory.glob("data.copy*"))
 
 
-def test_a_view_without_room_for_its_copy_fails_and_lets_go(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_view_without_space_for_its_copy_fails_and_ends_its_transaction(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def create(path: Path) -> Any:
         raise DiskFullError(f"create {path}: no space")
 

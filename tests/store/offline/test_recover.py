@@ -60,7 +60,7 @@ def test_all_that_the_log_holds_is_kept(tmp_path: Path) -> None:
         check_recovered(tmp_path / "data", rig)
 
 
-def test_looking_changes_nothing_and_tells_how_new_the_data_are(tmp_path: Path) -> None:
+def test_reading_a_directory_changes_nothing_and_shows_its_last_entry(tmp_path: Path) -> None:
     rig = make_directory(tmp_path / "data")
     before = contents(tmp_path / "data")
     with open_survivor(ReadOnlyDisk(), tmp_path / "data") as survivor:
@@ -90,13 +90,13 @@ def test_a_store_of_the_first_release_is_read(tmp_path: Path) -> None:
     check_recovered(tmp_path / "data", rig)
 
 
-def test_a_removed_member_is_not_the_one_to_take(tmp_path: Path) -> None:
+def test_a_removed_member_cannot_be_recovered(tmp_path: Path) -> None:
     make_directory(tmp_path / "data", members=OTHERS)
     with pytest.raises(DataDirError, match="a member that its cluster has removed: take that of another member"):
         recovered(tmp_path / "data")
 
 
-def test_a_learner_may_be_what_is_left(tmp_path: Path) -> None:
+def test_a_learner_can_be_recovered(tmp_path: Path) -> None:
     rig = make_directory(tmp_path / "data", members=(evolve(OWN, is_learner=True), *OTHERS))
     recovered(tmp_path / "data")
     check_recovered(tmp_path / "data", rig)

@@ -129,7 +129,7 @@ def backup(entries: Sequence[Entry], path: Path) -> Path:
 
 
 def archive(history: History, path: Path, *parts: tuple[int, int], member: int = 7) -> Path:
-    """Write the entries from … to of each part, in stretches of up to four and one file for each part."""
+    """Write the entries from … to of each part, in chunks of up to four and one file for each part."""
     writer = ArchiveWriter(RealDisk(), path)
     for first, last in parts:
         for begin in range(first, last + 1, 4):
@@ -137,8 +137,8 @@ def archive(history: History, path: Path, *parts: tuple[int, int], member: int =
             index = entries[-1][0]
             before = fingerprint(history.entries[begin - 2]) if begin > 1 else (0, 0)
             written_ms = history.times[index] + 900
-            stretch = EntryChunk(written_ms, history.revisions[index], before, entries)
-            writer.write(Origin(CLUSTER, member), stretch)
+            chunk = EntryChunk(written_ms, history.revisions[index], before, entries)
+            writer.write(Origin(CLUSTER, member), chunk)
         writer.close()
     return path
 
@@ -201,18 +201,20 @@ def test_a_time_within_entries_of_an_older_release_is_kept_by_the_second(tmp_pat
         history.apply(entry)
     files = archive(history, tmp_path / "archive", (1, 13))
     file = backup(history.entries[:2], tmp_path)
-    # The stretch after the one of entries 5 to 8 was archived later than this moment.
+    # The chunk after the one of entries 5 to 8 was archived later than this moment.
     reached = moved(file, files, RestorePoint(time_ms=history.times[8]), tmp_path / "1")
     assert state_after(reached, tmp_path / "1") == history.hashes[8]
 
 
-def test_without_a_moment_it_is_all_of_the_archive(history: History, made: tuple[Path, Path], tmp_path: Path) -> None:
+def test_without_a_restore_point_the_whole_archive_is_replayed(
+    history: History, made: tuple[Path, Path], tmp_path: Path
+) -> None:
     reached = moved(*made, RestorePoint(), tmp_path)
     assert (reached.revision, reached.time_ms, reached.damage) == (history.revisions[END], history.times[END], "")
     assert state_after(reached, tmp_path) == history.hashes[END]
 
 
-def test_a_replay_that_often_makes_room_in_memory_gives_the_same(
+def test_a_replay_with_frequent_flushes_gives_the_same_state(
     history: History, made: tuple[Path, Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("coord.store.offline.replay.FLUSH_BYTES", 1)
@@ -277,7 +279,7 @@ def test_damage_is_named_if_no_other_member_has_the_entries(
     assert reached.damage.endswith("what is there is cut off")
 
 
-def test_each_moment_that_is_impossible_is_refused_with_one_that_is_possible(
+def test_an_unreachable_restore_point_is_refused_with_a_reachable_one(
     history: History, made: tuple[Path, Path], tmp_path: Path
 ) -> None:
     end = f"Possible is --at {history.revisions[END]}, the state of 2027-01-15 08:00:20Z; or add later files"
@@ -313,7 +315,7 @@ def test_entries_of_another_log_do_not_follow(
 
 def test_files_of_another_cluster_do_not_count(history: History, made: tuple[Path, Path], tmp_path: Path) -> None:
     files = tmp_path / "archive"
-    stretch = EntryChunk(history.times[END], 1, (1, 0), history.entries[4:])
-    ArchiveWriter(RealDisk(), files).write(Origin(CLUSTER + 1, 7), stretch)
+    chunk = EntryChunk(history.times[END], 1, (1, 0), history.entries[4:])
+    ArchiveWriter(RealDisk(), files).write(Origin(CLUSTER + 1, 7), chunk)
     told = refusal(made[0], files, RestorePoint(revision=20), tmp_path / "1")
     assert told.startswith("the archive in DIR has no files of the cluster that the backup is from")

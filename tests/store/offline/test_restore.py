@@ -100,7 +100,7 @@ def opened(path: Path) -> tuple[StateMachine, Callable[[], None]]:
     return machine, close
 
 
-def test_a_restored_cluster_has_the_data_and_a_life_of_its_own(made: tuple[Path, Rig], tmp_path: Path) -> None:
+def test_a_restored_cluster_has_the_data_and_a_new_identity(made: tuple[Path, Rig], tmp_path: Path) -> None:
     file, rig = made
     before = rig.machine
     contents = restored(file, tmp_path / "data")
@@ -121,7 +121,7 @@ def test_a_restored_cluster_has_the_data_and_a_life_of_its_own(made: tuple[Path,
         close()
 
 
-def test_users_stay_and_old_logins_end(made: tuple[Path, Rig], tmp_path: Path) -> None:
+def test_users_stay_and_old_tokens_become_invalid(made: tuple[Path, Rig], tmp_path: Path) -> None:
     file, rig = made
     assert TOKEN_KEY in rig.machine.auth.copy()
     assert TOKEN_KEY not in file.read_bytes()
@@ -142,7 +142,7 @@ def test_no_directory_is_overwritten(made: tuple[Path, Rig], tmp_path: Path) -> 
     assert [path.name for path in tmp_path.rglob("*")] == ["data", "mine"]
 
 
-def test_a_file_system_of_its_own_is_free(made: tuple[Path, Rig], tmp_path: Path) -> None:
+def test_an_empty_mount_point_can_be_restored_to(made: tuple[Path, Rig], tmp_path: Path) -> None:
     (tmp_path / "data" / "lost+found").mkdir(parents=True)
     restored(made[0], tmp_path / "data")
     opened(tmp_path / "data")[1]()

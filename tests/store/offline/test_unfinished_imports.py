@@ -50,7 +50,7 @@ def history() -> History:
     return history
 
 
-def settled(machine: StateMachine) -> list[bytes]:
+def keys_after_imports(machine: StateMachine) -> list[bytes]:
     """Return the keys after a leader has done what it does with imports."""
     while due := next(machine.imports.due(), None):
         machine.apply(machine.applied_index + 1, machine.applied_term, encode_import_step(*due, 0))
@@ -61,7 +61,7 @@ def settled(machine: StateMachine) -> list[bytes]:
 def keys_in(path: Path) -> list[bytes]:
     machine, close = opened(path)
     try:
-        return settled(machine)
+        return keys_after_imports(machine)
     finally:
         close()
 
@@ -74,7 +74,9 @@ def moments(history: History) -> Iterator[tuple[RestorePoint, list[bytes]]]:
 
 
 @pytest.mark.parametrize("end", [3, COMMITTED])
-def test_a_moment_has_of_an_import_what_was_written_then(history: History, tmp_path: Path, end: int) -> None:
+def test_a_restore_point_keeps_the_part_of_an_import_that_was_written_by_then(
+    history: History, tmp_path: Path, end: int
+) -> None:
     file = backup(history.entries[:end], tmp_path)
     files = archive(history, tmp_path / "archive", (1, len(history.entries)))
     for number, (moment, keys) in enumerate(moments(history)):
@@ -98,7 +100,7 @@ def test_a_backup_and_a_recovery_leave_nothing_or_all_and_say_which(
     with open_survivor(RealDisk(), tmp_path / "left") as survivor:
         assert force_new_cluster(RealDisk(), survivor, random64) == notes
     with started(tmp_path / "left") as found:
-        assert settled(found.machine) == keys
+        assert keys_after_imports(found.machine) == keys
 
 
 def leave_directory(entries: list[Entry], path: Path) -> None:

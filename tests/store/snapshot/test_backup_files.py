@@ -1,4 +1,4 @@
-"""A backup by schedule gets its name when it was read back. Whatever happens, there is a whole one."""
+"""A scheduled backup gets its name when it was read back. Whatever happens, there is a whole one."""
 
 from __future__ import annotations
 

@@ -9,10 +9,10 @@ from coord.store.snapshot.contents import KeyCount
 
 
 def test_the_last_write_of_a_key_counts() -> None:
-    chance, count, living = random.Random(1), KeyCount(), set()
+    rng, count, living = random.Random(1), KeyCount(), set()
     for _ in range(400_000):
-        key = b"%d" % chance.randrange(20_000)
-        exists = chance.random() < 0.6
+        key = b"%d" % rng.randrange(20_000)
+        exists = rng.random() < 0.6
         count.note(key, exists=exists)
         (living.add if exists else living.discard)(key)
     assert count.total() == len(living)

@@ -112,12 +112,12 @@ def check_label(store: Store) -> None:
     assert job.path.name == "snapshot-00000000000000000006-00000000000000000002.snapshot"
 
 
-def test_the_label_is_of_what_the_file_holds(store: Store) -> None:
+def test_index_and_term_are_those_of_the_data_in_the_file(store: Store) -> None:
     check_label(store)
 
 
 @pytest.mark.parametrize("kind", ["sim", "lmdb"])
-def test_planted_label_of_the_applier(make_medium: MakeMedium, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_index_of_the_applier(make_medium: MakeMedium, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     store = make_medium(kind, 1).open()
     label = property(lambda _view: (store._overlay.index, store._overlay.term))
     for view in (SimView, LmdbView):
@@ -195,20 +195,20 @@ def test_a_chunk_is_what_the_codec_makes_of_it() -> None:
         assert snapshot._pack_pairs("leases", keys[:count], values[:count]) == encode(expected)
 
 
-def test_jobs_on_a_snapshot_rest_between_its_chunks(store: Store) -> None:
+def test_snapshot_jobs_pause_between_chunks(store: Store) -> None:
     """The maker writes each chunk and reads it again. The receiver reads each chunk once."""
-    rests: list[str] = []
-    store.new_pause = lambda: lambda: rests.append("maker")
+    pauses: list[str] = []
+    store.new_pause = lambda: lambda: pauses.append("sender")
     fill(store, 40, size=40_000)
     job = take(store)
-    chunks = rests.count("maker") // 2
+    chunks = pauses.count("sender") // 2
     assert chunks > 4
     other = SimMedium(3).open()
-    other.new_pause = lambda: lambda: rests.append("taker")
+    other.new_pause = lambda: lambda: pauses.append("receiver")
     staging = other.install_job(bring(store.disk, job.path, other), job.index, job.term)
     assert staging is not None
     staging.run()
-    assert rests == ["maker"] * 2 * chunks + ["taker"] * chunks
+    assert pauses == ["sender"] * 2 * chunks + ["receiver"] * chunks
 
 
 def small_snapshot() -> tuple[SimDisk, Path, bytes]:
@@ -304,7 +304,7 @@ def prepared(medium: Medium) -> tuple[Store, str, str]:
     return store, before, state_hash(other)
 
 
-def test_a_crash_before_the_record_in_the_log_leaves_the_old_store(medium: Medium) -> None:
+def test_a_crash_before_the_marker_leaves_the_old_store(medium: Medium) -> None:
     _, before, _ = prepared(medium)
     medium.kill()
     assert state_hash(medium.open()) == before
@@ -313,7 +313,7 @@ def test_a_crash_before_the_record_in_the_log_leaves_the_old_store(medium: Mediu
         medium.open((9, 2))
 
 
-def test_a_crash_after_the_record_is_made_good_at_the_next_start(medium: Medium) -> None:
+def test_after_a_crash_behind_the_marker_the_next_start_switches(medium: Medium) -> None:
     _, _, after = prepared(medium)
     medium.kill()
     for _ in range(2):
@@ -323,13 +323,13 @@ def test_a_crash_after_the_record_is_made_good_at_the_next_start(medium: Medium)
         medium.kill()
 
 
-def test_an_older_record_does_not_bring_a_newer_stage_in(medium: Medium) -> None:
+def test_an_older_marker_does_not_install_a_newer_stage(medium: Medium) -> None:
     _, before, _ = prepared(medium)
     medium.kill()
     assert state_hash(medium.open((2, 1))) == before
 
 
-def test_a_switch_is_for_good(medium: Medium) -> None:
+def test_a_switch_is_durable(medium: Medium) -> None:
     store, _, after = prepared(medium)
     store.switch()
     assert state_hash(store) == after
@@ -377,8 +377,8 @@ def files_after_power_loss(*, seeds: int) -> list[SimDisk]:
     assert isinstance(store.disk, SimDisk)
     images = []
     for seed in range(seeds):
-        chance = random.Random(seed)
-        images.append(store.disk.image(chance.randrange))
+        rng = random.Random(seed)
+        images.append(store.disk.image(rng.randrange))
     return images
 
 
@@ -433,7 +433,7 @@ def test_unfinished_and_old_files_are_cleaned_away(tmp_path: Path) -> None:
     clean_snapshots(disk, tmp_path / "absent")
 
 
-def test_a_job_that_has_not_run_has_no_label(store: Store) -> None:
+def test_a_job_that_has_not_run_has_no_index(store: Store) -> None:
     with pytest.raises(RuntimeError, match="not written yet"):
         _ = store.snapshot_job(Path("/data")).index
 
@@ -466,7 +466,7 @@ def test_the_name_of_what_is_staged_is_durable_before_the_log_names_it(make_medi
     store.close()
 
 
-def test_what_is_staged_is_synced_piece_by_piece(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stage_is_synced_chunk_by_chunk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The log's syncs wait for it, and must not wait until the whole store is written."""
     monkeypatch.setattr(snapshot, "SNAPSHOT_CHUNK_BYTES", 1_000)
     source = SimMedium(1).open()

@@ -20,12 +20,12 @@ WHOLE = HEAD + encode_chunk(FIRST) + encode_chunk(SECOND)
 
 
 def read(data: bytes) -> tuple[Origin, list[EntryChunk], str]:
-    """Return the origin, the good stretches, and what is wrong behind them."""
+    """Return the origin, the good chunks, and what is wrong behind them."""
     file = ArchiveFile(BytesIO(data).read, "a.archive")
     origin, found = file.origin(), []
     try:
-        for stretch in file.chunks():
-            found.append(stretch)
+        for chunk in file.chunks():
+            found.append(chunk)
     except DamageError as error:
         return origin, found, str(error)
     assert file.offset == len(data)
@@ -33,12 +33,12 @@ def read(data: bytes) -> tuple[Origin, list[EntryChunk], str]:
 
 
 @given(st.lists(st.tuples(st.integers(1, 2**60), st.binary(max_size=300)), min_size=1), st.integers(1, 2**60))
-def test_a_stretch_is_read_as_it_was_written(entries: list[tuple[int, bytes]], first: int) -> None:
-    stretch = EntryChunk(1, 2, (3, 4), [(index, term, data) for index, (term, data) in enumerate(entries, first)])
-    assert read(HEAD + encode_chunk(stretch)) == (ORIGIN, [stretch], "")
+def test_a_chunk_is_read_as_it_was_written(entries: list[tuple[int, bytes]], first: int) -> None:
+    chunk = EntryChunk(1, 2, (3, 4), [(index, term, data) for index, (term, data) in enumerate(entries, first)])
+    assert read(HEAD + encode_chunk(chunk)) == (ORIGIN, [chunk], "")
 
 
-def test_each_cut_leaves_the_stretches_before_it_and_is_named_by_its_place() -> None:
+def test_each_cut_leaves_the_chunks_before_it_and_is_named_by_its_place() -> None:
     assert read(WHOLE) == (ORIGIN, [FIRST, SECOND], "")
     ends = [len(HEAD), len(HEAD + encode_chunk(FIRST)), len(WHOLE)]
     for size in range(len(HEAD), len(WHOLE)):
@@ -83,11 +83,11 @@ def test_earlier_entries_behind_later_ones_are_damage() -> None:
         b"\xff",
     ],
 )
-def test_a_wrong_stretch_with_a_right_checksum_is_damage(payload: bytes) -> None:
+def test_a_wrong_chunk_with_a_right_checksum_is_damage(payload: bytes) -> None:
     assert f"from offset {len(HEAD)} on: what is there is malformed" in read(HEAD + _chunk(payload))[2]
 
 
-def test_other_files_and_later_formats_are_told_apart() -> None:
+def test_foreign_files_and_later_formats_get_different_errors() -> None:
     for data, why in ((b"", "is empty"), (b"coord-snapshot\r\n" * 9, "does not begin like an archive file")):
         with pytest.raises(DamageError, match=f"a.archive {why}"):
             read(data)

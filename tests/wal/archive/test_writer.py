@@ -15,8 +15,8 @@ DISK, NOW_MS = RealDisk(), 1_800_000_000_123
 ORIGIN, OTHER = Origin(99, 7), Origin(99, 2**64 - 1)
 
 
-def stretch(index: int, *, after_s: float = 0.0, size_bytes: int = 10) -> EntryChunk:
-    """Return a stretch of one entry."""
+def chunk(index: int, *, after_s: float = 0.0, size_bytes: int = 10) -> EntryChunk:
+    """Return a chunk of one entry."""
     return EntryChunk(NOW_MS + int(after_s * 1000), 5, (1, 0), [(index, 1, bytes(size_bytes))])
 
 
@@ -27,16 +27,16 @@ def first_indexes(path: Path) -> list[int]:
 def test_a_file_is_for_an_hour_or_a_number_of_bytes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.wal.archive.writer.ARCHIVE_FILE_BYTES", 1_000)
     writer, path = ArchiveWriter(DISK, tmp_path / "archive"), tmp_path / "archive"
-    writer.write(ORIGIN, stretch(1))
-    writer.write(ORIGIN, stretch(2, after_s=ARCHIVE_FILE_S - 1))
+    writer.write(ORIGIN, chunk(1))
+    writer.write(ORIGIN, chunk(2, after_s=ARCHIVE_FILE_S - 1))
     assert first_indexes(path) == [1]
-    writer.write(ORIGIN, stretch(3, after_s=ARCHIVE_FILE_S))
-    writer.write(ORIGIN, stretch(4, after_s=ARCHIVE_FILE_S, size_bytes=1_000))
+    writer.write(ORIGIN, chunk(3, after_s=ARCHIVE_FILE_S))
+    writer.write(ORIGIN, chunk(4, after_s=ARCHIVE_FILE_S, size_bytes=1_000))
     assert first_indexes(path) == [1, 3]
-    writer.write(ORIGIN, stretch(5, after_s=ARCHIVE_FILE_S))
+    writer.write(ORIGIN, chunk(5, after_s=ARCHIVE_FILE_S))
     assert first_indexes(path) == [1, 3, 5]
     # The clock went back.
-    writer.write(ORIGIN, stretch(6))
+    writer.write(ORIGIN, chunk(6))
     assert first_indexes(path) == [1, 3, 5, 6]
 
 
@@ -44,7 +44,7 @@ def test_members_and_clusters_share_a_directory(tmp_path: Path) -> None:
     later = Origin(100, 7)
     for origin, index in ((ORIGIN, 5), (OTHER, 8), (later, 12)):
         writer = ArchiveWriter(DISK, tmp_path)
-        writer.write(origin, stretch(index))
+        writer.write(origin, chunk(index))
         writer.close()
     (tmp_path / "notes.txt").write_text("mine")
     assert [file.name for file in list_files(DISK, tmp_path)] == [

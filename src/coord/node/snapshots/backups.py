@@ -97,8 +97,7 @@ class Backups:
         return encode([backup.id, 0, b""])
 
     def fetch(self, sink: Sink, request_id: int, backup_id: int, offset: int) -> None:
-        """Answer with the fragment at `offset`. It is empty if it is not made yet, and at the end, which drops the
-        backup.
+        """Answer with the fragment at `offset`. It is empty if not made yet, and at the end, which drops the backup.
 
         An offset beyond the size that was announced also drops it: nobody waits for it any more.
         """

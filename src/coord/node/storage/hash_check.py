@@ -203,7 +203,7 @@ class HashCheck:
             self._restarted[member] = self.clock()
 
     def on_request(self, request: HashRequest) -> None:
-        """Learn that a request was applied just now."""
+        """Learn that a hash request was applied just now."""
         self._last_at = now = self.clock()
         if request == self.own_request():
             self.hasher.begin(request)
@@ -241,7 +241,7 @@ class HashCheck:
         return now - since >= RESTART_DELAY_S and self.has_caught_up(member)
 
     def _begin(self) -> None:
-        """Propose a request. If there is no room for it now, the next `check` tries again."""
+        """Propose a hash request. If there is no room for it now, the next `check` tries again."""
         now = self.clock()
         self._is_under_way = self.propose(encode_hash_request(self.own_request()))
         if self._is_under_way:

@@ -226,8 +226,7 @@ class QuotaMonitor:
 
 
 def _is_over(report: SpaceReport, lacks_quorum: bool) -> bool:
-    """Return whether a member's space restricts all. `lacks_quorum`: the members with free space on their disks are no
-    quorum."""
+    """Return whether a member's space restricts all. `lacks_quorum`: the members with free space are no quorum."""
     return (report.is_full and lacks_quorum) or report.in_use_bytes >= report.quota_bytes
 
 

@@ -73,7 +73,7 @@ class NewCluster:
 class NewClusterWriter:
     """Passes pairs to a new store, as those of a new cluster. Tables that it does not know stay.
 
-    `random` is a random number, from which the id of the new cluster follows. `token_key` signs its auth tokens.
+    The id of the new cluster follows from the number `random`. `token_key` signs its auth tokens.
     """
 
     stage: Stage

@@ -39,8 +39,7 @@ _COMPACT_FROM: Final = 1_024
 
 @define
 class KeyCount:
-    """Counts keys from their puts and deletes, in order. It needs some ten bytes for each key, and a set would need
-    ninety.
+    """Counts keys from their puts and deletes, in order. It needs some ten bytes a key, where a set needs ninety.
 
     Only hashes of 62 bits are kept, because the keys could be large.
     """

@@ -4,7 +4,7 @@ A file is a magic and chunks. Each chunk is `length u32, CRC32C u32, payload`, a
 CBOR:
 
 - first the head: `["head", format, cluster id, member]`
-- then runs of consecutive entries: `[time, revision, first index, [term, checksum] of the entry before,
+- then chunks of consecutive entries: `[time, revision, first index, [term, checksum] of the entry before,
   [[term, count], …], lengths, entries]`, with lengths as u32
 
 A node that dies while it writes leaves a part of a chunk at the end. It never writes to that file again.
