@@ -334,7 +334,8 @@ _SECURITY: Final = (
     ),
     Option(
         "self-signed-cert-validity", "Security", "YEARS", "1",
-        "How long such a certificate is valid. The node renews it 30 days before its expiry.", _integer(1, 100), "_years",
+        "How long such a certificate is valid. The node renews it 30 days before its expiry.",
+        _integer(1, 100), "_years",
     ),
     Option(
         "tls-min-version", "Security", "VERSION", "TLS1.2", "Oldest TLS version that is accepted.",

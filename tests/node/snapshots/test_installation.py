@@ -41,7 +41,7 @@ class Loading:
             due_pause_s=lambda: due_pause_s,
             configuration=lambda: Configuration(frozenset({1})),
             hold=ignore,
-            go_on=ignore,
+            resume=ignore,
         )
         self.installation.received(SnapshotReceived(2, 1, 1, 10, 1), self.installed.append)
 

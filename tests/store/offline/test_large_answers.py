@@ -16,7 +16,7 @@ from coord.wal.recovery import recover
 from tests.mvcc.drawn_logs import entry_of
 from tests.mvcc.rig import ALL, PUT, RANGE, TXN, frame
 
-from .survivors import OWN, SEGMENT_BYTES, make_directory
+from .directories import OWN, SEGMENT_BYTES, make_directory
 from .test_replay import History, archive, backup, moved
 
 VALUES = [entry_of(frame([0, PUT, None, [b"large%d" % number, bytes(40_000)]])) for number in range(10)]

@@ -22,7 +22,7 @@ from coord.wal.recovery import recover
 from tests.killing import kill_at_every_step
 from tests.mvcc.rig import Rig
 
-from .survivors import OTHERS, OWN, SEGMENT_BYTES, install_unswitched, keys_of, make_directory, random64, started
+from .directories import OTHERS, OWN, SEGMENT_BYTES, install_unswitched, keys_of, make_directory, random64, started
 
 
 def recovered(path: Path) -> None:

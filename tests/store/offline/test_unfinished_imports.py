@@ -21,7 +21,7 @@ from coord.store.store import open_store
 from coord.wal.recovery import recover
 from tests.mvcc.rig import DELETE, GRANT
 
-from .survivors import OTHERS, OWN, SEGMENT_BYTES, TOKEN, keys_of, random64, started
+from .directories import OTHERS, OWN, SEGMENT_BYTES, TOKEN, keys_of, random64, started
 from .test_replay import History, archive, backup, moved
 from .test_restore import opened, restored
 

@@ -27,7 +27,7 @@ from coord.wal.batch import SnapshotMark
 
 @define
 class Installation:
-    """Owns the switch to another state. `hold` and `go_on` pause and resume everything that reads the state."""
+    """Owns the switch to another state. `hold` and `resume` pause and resume everything that reads the state."""
 
     raft: Raft
     machine: StateMachine
@@ -42,7 +42,7 @@ class Installation:
     due_pause_s: Callable[[], float]
     configuration: Callable[[], Configuration]
     hold: Callable[[], None]
-    go_on: Callable[[int], None]
+    resume: Callable[[int], None]
     """Called with the revision before the switch."""
     installed: int = 0
     _message: SnapshotReceived | None = None
@@ -117,7 +117,7 @@ class Installation:
         self.applier.waiters.skipped_to(message.index)
         # S6: acknowledge only after the switch, because the leader then counts on it.
         self.raft.installed(self.configuration())
-        self.go_on(self._revision_before)
+        self.resume(self._revision_before)
         self.log(
             "snapshot.state.installed",
             index=message.index,
