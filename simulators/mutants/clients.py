@@ -34,8 +34,8 @@ MUTANTS: Final = (
         "S17",
         (
             "coord.client.core.client_core",
-            "    def _forgotten(self, call: Call) -> None:\n        if call.is_in_doubt:\n",
-            "    def _forgotten(self, call: Call) -> None:\n        if False:\n",
+            "    def _handle_expired(self, call: Call) -> None:\n        if call.is_in_doubt:\n",
+            "    def _handle_expired(self, call: Call) -> None:\n        if False:\n",
         ),
         setting="a_forgotten_client_is_in_doubt",
         seeds_max=5,
@@ -64,9 +64,9 @@ MUTANTS: Final = (
             "coord.client.core.client_core",
             "        if call.is_write:\n            call.doubt = why\n",
             "        if call.is_write:\n            call.doubt = why\n"
-            "            if call.numbering is not None:\n"
-            "                call.numbering.close(call.number)\n"
-            "                call.number = call.numbering.issue()\n",
+            "            if call.sequence is not None:\n"
+            "                call.sequence.close(call.number)\n"
+            "                call.number = call.sequence.issue()\n",
         ),
     ),
     _mutant(
@@ -206,8 +206,8 @@ MUTANTS: Final = (
         "S30",
         (
             "coord.client.driver",
-            "            attempt_deadline=now + patience,\n",
-            "            attempt_deadline=now + patience if is_write else NEVER,\n",
+            "            attempt_deadline=now + attempt_timeout,\n",
+            "            attempt_deadline=now + attempt_timeout if is_write else NEVER,\n",
         ),
         setting="the_node_that_it_talks_to_stands_still",
         seeds_max=5,
@@ -229,7 +229,7 @@ MUTANTS: Final = (
     _mutant(
         "go on from the last event, however long ago",
         "S30",
-        ("coord.client.core.watch_state", "if revision >= self.next_revision and not self._parts:", "if False:"),
+        ("coord.client.core.watch_state", "if revision >= self.next_revision and not self._fragments:", "if False:"),
         setting="a_watch_without_news_outlives_compactions",
         seeds_max=5,
     ),

@@ -21,10 +21,10 @@ _CORE: Final = (
         (
             "coord.client.core.client_core",
             "            call.close()\n            self._withdraw(call)\n",
-            "            numbering, number = call.numbering, call.number\n"
+            "            sequence, number = call.sequence, call.number\n"
             "            call.close()\n"
-            "            if numbering is not None and numbering._next == number + 1:\n"
-            "                numbering._next = numbering.low = number\n"
+            "            if sequence is not None and sequence._next == number + 1:\n"
+            "                sequence._next = sequence.low = number\n"
             "            self._withdraw(call)\n",
         ),
         rule="S18",
@@ -43,9 +43,9 @@ _CORE: Final = (
         "continue a watch one revision too late",
         (
             "coord.client.core.subscriptions",
-            "            subscription.connection = None\n            self.desk.counters.watches_resumed += 1\n"
+            "            subscription.connection = None\n            self.core.counters.watches_resumed += 1\n"
             "            self.subscribe(subscription)\n",
-            "            subscription.connection = None\n            self.desk.counters.watches_resumed += 1\n"
+            "            subscription.connection = None\n            self.core.counters.watches_resumed += 1\n"
             "            subscription.state.next_revision += 1\n"
             "            self.subscribe(subscription)\n",
         ),
@@ -74,8 +74,8 @@ _CORE: Final = (
         "send a lone call of a forked child",
         (
             "coord.client.driver",
-            "line.link.buffered_bytes or self._forks != forks.count():",
-            "line.link.buffered_bytes:",
+            "channel.link.buffered_bytes or self._forks != forks.count():",
+            "channel.link.buffered_bytes:",
         ),
         rule="S21",
     ),

@@ -10,8 +10,8 @@ import trio
 from attrs import define, field
 
 from coord.client import driver as driver_module
-from coord.client.arrivals import CROWD_BYTES
 from coord.client.client import Client
+from coord.client.driver import FAN_OUT_BYTES
 from coord.client.endpoints import Endpoint, Rotation
 from coord.client.watch import Watch
 from coord.codec import encode
@@ -21,7 +21,7 @@ from .fake_node import FakeNode, Session
 from .trio_fakes import Network, a_client, a_network, run, settle
 
 ONE = "n1:1"
-CROWD = bytes(CROWD_BYTES)
+CROWD = bytes(FAN_OUT_BYTES)
 """A value so large that its notification may be for many watches."""
 
 
@@ -88,14 +88,14 @@ def test_events_wait_for_nobody_where_nobody_was_answered() -> None:
             watching.start_soon(scene.follow)
             await settle()
             driver = scene.client._driver
-            line = next(line for line in driver._lines.values() if line.connection.subscriptions)
+            channel = next(channel for channel in driver._channels.values() if channel.connection.subscriptions)
             messages: list[bytes] = []
             scene.session.send = messages.append
             for _ in range(3):
                 scene.node.put(b"k", CROWD)
             for message in messages:
-                driver._take(line, [message])
-                assert not line.held
+                driver._receive(channel, [message])
+                assert not channel.held
                 await settle()
             assert scene.happened == ["watched"] * 3
             watching.cancel_scope.cancel()
@@ -152,17 +152,17 @@ def test_what_comes_while_events_are_held_back_is_taken_behind_them() -> None:
     async def test(nursery: trio.Nursery) -> None:
         async with a_scene(nursery) as scene:
             driver, messages = scene.client._driver, list[bytes]()
-            line = next(line for line in driver._lines.values() if line.connection.subscriptions)
+            channel = next(channel for channel in driver._channels.values() if channel.connection.subscriptions)
             scene.session.send = messages.append
             scene.answer()
             for _ in range(2):
                 scene.node.put(b"k", CROWD)
             last = scene.node.revision
             replies, *events = messages
-            driver._take(line, [replies])
-            driver._take(line, [events[0]])
-            assert line.held == [events[0]]
-            driver._take(line, [events[1]])
+            driver._receive(channel, [replies])
+            driver._receive(channel, [events[0]])
+            assert channel.held == [events[0]]
+            driver._receive(channel, [events[1]])
             await settle()
             assert [batch.revision for batch in scene.watch.take()] == [last - 1, last]
 

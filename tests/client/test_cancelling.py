@@ -99,7 +99,7 @@ def assert_clean(client: Client, node: FakeNode) -> None:
     core = client._core
     assert not any(connection.pending for connection in core.connections)
     assert not any(connection.subscriptions for connection in core.connections)
-    assert not any(connection.orders for connection in core.connections)
+    assert not any(connection.control_requests for connection in core.connections)
     assert core.outbox == []
     assert core.wakes == []
     assert len(node.sessions) == 1

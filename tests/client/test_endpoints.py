@@ -117,7 +117,7 @@ def test_the_leader_is_tried_first_unless_something_just_failed() -> None:
         rotation.reached(endpoint, number + 1)
     rotation.leader_id = 2
     assert {rotation.next_endpoint() for _ in range(9)} == {rotation.endpoints[1]}
-    assert rotation.leads(rotation.endpoints[1])
+    assert rotation.is_leader(rotation.endpoints[1])
     assert rotation.endpoints[1] not in {rotation.next_endpoint({rotation.endpoints[1]}) for _ in range(9)}
     # The connection to the leader broke, so the leader is probably dead and loses its preference.
     rotation.failed(rotation.endpoints[1], "reset")

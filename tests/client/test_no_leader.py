@@ -195,7 +195,7 @@ def test_what_turned_a_client_away_is_forgotten_once_its_node_is_gone() -> None:
         async with a_client(network, timeout=1.0) as client:
             rotation = client._core.rotation
             (endpoint,) = rotation.endpoints
-            rotation.turned_away(endpoint, ALONE)
+            rotation.not_ready(endpoint, ALONE)
             network.cut("n1:1")
             with pytest.raises(ConnectionFailed):
                 await client.get("k")

@@ -145,7 +145,7 @@ def test_cancelled_and_closed() -> None:
             assert not client._core.active.pending  # type: ignore[union-attr]
             await client.put("next", b"")
             # All write numbers are settled, so they do not block later writes.
-            assert client._core.once.numbering.room == CLIENT_WINDOW
+            assert client._core.sequencer.sequence.capacity == CLIENT_WINDOW
         with pytest.raises(ClientClosed):
             await client.put_many(pairs(2))
 

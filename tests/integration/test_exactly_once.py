@@ -283,12 +283,12 @@ def test_a_client_that_was_evicted_registers_anew(cluster: ProcessCluster) -> No
                 message = protocol.decode_message(link.recv(TIMEOUT_S))
                 assert isinstance(message, protocol.Frame)
                 answered += len(message.items)
-        once = client._driver.core.once
-        before = once.numbering.client_id
+        sequencer = client._driver.core.sequencer
+        before = sequencer.sequence.client_id
         # A write would wait behind all the registrations and be sent again, and its outcome would be unknown.
         client.get("evicted")
         client.put("evicted", b"2")
-        assert once.numbering.client_id > before
+        assert sequencer.sequence.client_id > before
         pair = client.get("evicted")
         assert pair is not None
         assert (pair.value, pair.version) == (b"2", 2)

@@ -54,14 +54,14 @@ def test_a_data_directory_of_an_earlier_release_opens_whole_and_goes_back(node: 
         client.member_add([f"http://127.0.0.1:{free_port()}"], is_learner=True)
         for release in (TODAY, earlier, TODAY):
             revision = write(client, release.name)
-            registered = client._driver.core.once.numbering.client_id
+            registered = client._driver.core.sequencer.sequence.client_id
             before = content(client, revision)
             node.kill()
             release.put_on(node)
             node.start()
             assert content(client, revision) == before
             assert client.put("next", b"") == revision + 1
-            assert client._driver.core.once.numbering.client_id == registered, "the cluster knows its clients"
+            assert client._driver.core.sequencer.sequence.client_id == registered, "the cluster knows its clients"
     (loaded,), (recovered,) = node.events("store.state.loaded"), node.events("wal.log.recovered")
     assert loaded["applied"] < recovered["last_index"], "the kill left something to replay"
 

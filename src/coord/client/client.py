@@ -1,4 +1,4 @@
-"""The async client."""
+"""The async client: `connect`, watches and recipes. Its plain calls, such as `put`, are in `methods.py`."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
       been applied.
     - `tls`: a `coord.Tls` with files for TLS. Then every endpoint is called by TLS, whatever its scheme. Without it,
       `https://` endpoints need a certificate that this system trusts.
-    - `user` and `password`: who this client is, if the cluster [has users](../users.md).
+    - `user` and `password`: who this client is, if [authentication](../users.md) is enabled.
     - `random`, `dial` and `clock`: for tests.
 
     Raises `ValueError` if an endpoint is malformed. Entering the block raises `ConnectionFailed` if no endpoint can be
@@ -109,7 +109,7 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         await self._stop()
 
     async def _serve(self, connected: Event) -> None:
-        """Run the tasks that carry all calls, until `_stop`.
+        """Run the tasks that serve all calls, until `_stop`.
 
         Shielded cleanup in the body still makes calls after a scope around the client is cancelled. If these tasks
         ended first, closing a session or taking from a queue would wait for ever.
@@ -133,8 +133,8 @@ class Client(Methods):
     Every call takes a `timeout` in seconds; None means the client's.
 
     Until the timeout, the client repeats a call that was refused or not answered, also through other nodes. Each write
-    has a number, so the cluster applies it at most once. If the client cannot know whether a write was applied, the
-    call raises `OutcomeUnknown`.
+    has a sequence number, so the cluster applies it at most once. If the client cannot know whether a write was
+    applied, the call raises `OutcomeUnknown`.
 
     Calls that are made at the same time take effect in any order. A cancelled write may still be applied until older
     writes of this client are answered, and a later one has succeeded.
@@ -206,7 +206,7 @@ class Client(Methods):
         error = ""
         try:
             async with self._probe(endpoint, timeout) as probe:
-                with suppress(PermissionDenied):  # the node has read before it judges the user
+                with suppress(PermissionDenied):  # the node checks permissions after the read
                     await probe.get("health")
                 error = r.describe_alarms((await probe.alarms()).alarms)
         except CoordError as failure:

@@ -120,7 +120,7 @@ class Rotation:
     leader_id: int = 0
     is_closed: bool = False
     """The client ends its connections itself."""
-    _turned_away: dict[Endpoint, str] = field(factory=dict)
+    _not_ready: dict[Endpoint, str] = field(factory=dict)
     _members: dict[Endpoint, int] = field(factory=dict)
     _next: int = 0
     _failed_in_row: int = 0
@@ -141,21 +141,21 @@ class Rotation:
                 break
         return endpoint
 
-    def begun(self, endpoint: Endpoint) -> None:
+    def dialing(self, endpoint: Endpoint) -> None:
         """Note that `endpoint` is being tried."""
         self.failures.setdefault(endpoint, _NO_ANSWER)
 
-    def leads(self, endpoint: Endpoint) -> bool:
-        """Tell whether `endpoint` is known to be the leader's."""
+    def is_leader(self, endpoint: Endpoint) -> bool:
+        """Return whether `endpoint` is known to be the leader's."""
         return bool(self.leader_id) and self._members.get(endpoint) == self.leader_id
 
-    def may_lead(self) -> Endpoint | None:
+    def leader_candidate(self) -> Endpoint | None:
         """Return the leader's endpoint, or one whose member is not known yet. None if no leader is known."""
         if not self.leader_id:
             return None
-        leading = (endpoint for endpoint in self.endpoints if self.leads(endpoint))
-        unmet = (endpoint for endpoint in self.endpoints if endpoint not in self._members)
-        return next(leading, None) or next(unmet, None)
+        leading = (endpoint for endpoint in self.endpoints if self.is_leader(endpoint))
+        unknown = (endpoint for endpoint in self.endpoints if endpoint not in self._members)
+        return next(leading, None) or next(unknown, None)
 
     def reached(self, endpoint: Endpoint, member_id: int) -> None:
         """Note that `endpoint` answered, as `member_id`."""
@@ -163,7 +163,7 @@ class Rotation:
         LOG.log(level, "connected to %s", endpoint)
         self._members[endpoint] = member_id
         self.failures.pop(endpoint, None)
-        self._turned_away.clear()
+        self._not_ready.clear()
         self._failed_in_row = 0
 
     def failed(self, endpoint: Endpoint, reason: str, *, is_standby: bool = False) -> None:
@@ -172,7 +172,7 @@ class Rotation:
         The failure of a standby does not lengthen the next pause, because the next call must be served at once.
         """
         self.failures[endpoint] = reason
-        self._turned_away.pop(endpoint, None)
+        self._not_ready.pop(endpoint, None)
         if not is_standby:
             self._failed_in_row += 1
         if not self.is_closed:
@@ -180,14 +180,14 @@ class Rotation:
             if not is_standby and self._failed_in_row == len(self.endpoints):
                 LOG.warning("no endpoint can be reached; the client goes on trying: %s", self.explain())
 
-    def turned_away(self, endpoint: Endpoint, reason: str) -> None:
+    def not_ready(self, endpoint: Endpoint, reason: str) -> None:
         """Note that `endpoint` was reached but does not accept clients yet, and why; call it after `failed`."""
-        self._turned_away[endpoint] = reason
+        self._not_ready[endpoint] = reason
 
     @property
-    def why_turned_away(self) -> str:
+    def why_not_ready(self) -> str:
         """What a node said that was reached but does not accept clients yet; empty if there is none."""
-        return next(iter(self._turned_away.values()), "")
+        return next(iter(self._not_ready.values()), "")
 
     @property
     def rounds(self) -> int:
@@ -201,7 +201,7 @@ class Rotation:
         """
         if not self.rounds:
             return 0.0
-        return refusal_pause_s(self.rounds, self.random) if self._turned_away else backoff_s(self.rounds, self.random)
+        return refusal_pause_s(self.rounds, self.random) if self._not_ready else backoff_s(self.rounds, self.random)
 
     def explain(self) -> str:
         """Return a line that names each endpoint, and why it cannot be used."""

@@ -1,8 +1,8 @@
 """What a forked process must not share with its parent (S21).
 
-Two processes with one client id would give the same number to different writes. Two processes with one session would
-both believe that they own its locks. A thread lock is no use to the child either, because the thread that held it does
-not exist there.
+Two processes with one client id would give the same sequence number to different writes. Two processes with one session
+would both believe that they own its locks. A thread lock is no use to the child either, because the thread that held it
+does not exist there.
 """
 
 from __future__ import annotations

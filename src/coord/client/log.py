@@ -1,4 +1,4 @@
-"""What clients tell a program's log, as `coord.client`: nothing above `INFO` while all is well.
+"""The logger `coord.client`. It logs nothing above `INFO` while all is well.
 
 A program that sets up `logging` sees it. In one that does not, clients are silent.
 """

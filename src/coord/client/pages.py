@@ -21,7 +21,7 @@ from coord.types import KeyValue, SortOrder, SortTarget
 
 Outcome = TypeVar("Outcome")
 PageRequest = tuple[bytes, RangeOptions]
-Reading = Generator[PageRequest, RangeResponse, Outcome]
+Reader = Generator[PageRequest, RangeResponse, Outcome]
 Fetch = Callable[[bytes, RangeOptions], RangeResponse]
 FetchAsync = Callable[[bytes, RangeOptions], Awaitable[RangeResponse]]
 
@@ -31,7 +31,7 @@ PAGE_KEYS_FIRST: Final = 250
 """The most keys in the first page, when their sizes are still unknown."""
 PAGE_KEYS_MAX: Final = 20_000
 _PAIR_BYTES: Final = 64
-_FEWER: Final = 16
+_SHRINK_FACTOR: Final = 16
 """If a page is too large, its number of keys is divided by this."""
 
 _SORTED_BY: Final[dict[SortTarget, Callable[[KeyValue], Any]]] = {
@@ -45,7 +45,7 @@ _SORTED_BY: Final[dict[SortTarget, Callable[[KeyValue], Any]]] = {
 
 @define(eq=False)
 class Cursor:
-    """The place where the next page of an interval starts, in the order of the keys."""
+    """Where the next page of an interval starts, in the order of the keys."""
 
     start: bytes
     options: RangeOptions
@@ -75,7 +75,7 @@ class Cursor:
             kept["range_end"] = end
         return cls(start, kept, page, max(options.get("limit", 0), 0))
 
-    def next_page(self) -> Reading[RangeResponse]:
+    def next_page(self) -> Reader[RangeResponse]:
         """Read the next page. In the last page, `more` tells whether the limit left keys out."""
         while True:
             limit = min(self._keys, self.left or self._keys)
@@ -85,18 +85,18 @@ class Cursor:
             except ResourceExhausted as error:
                 if limit == 1 or not is_too_large(error):
                     raise
-                self._keys = max(limit // _FEWER, 1)
+                self._keys = max(limit // _SHRINK_FACTOR, 1)
             except DeadlineExceeded:
                 if limit == 1 or not self.shrinks_on_timeout:
                     raise
                 # One key next, so that a cluster that is down costs only one more timeout.
-                self._keys, self.page = 1, max(limit // _FEWER, 1)
+                self._keys, self.page = 1, max(limit // _SHRINK_FACTOR, 1)
         self.is_last = not response.more or limit == self.left
         if not self.is_last:
-            self._go_on_behind(response)
+            self._advance(response)
         return response
 
-    def _go_on_behind(self, response: RangeResponse) -> None:
+    def _advance(self, response: RangeResponse) -> None:
         kvs = response.kvs
         self.left -= len(kvs) if self.left else 0
         self.start = kvs[-1].key + b"\0"
@@ -106,7 +106,7 @@ class Cursor:
         self._keys = min(max(PAGE_BYTES * len(kvs) // size, 1), self.page)
 
 
-def read_all(key: Key, options: RangeOptions) -> Reading[RangeResponse]:
+def read_all(key: Key, options: RangeOptions) -> Reader[RangeResponse]:
     """Read a range that is too large for one answer, and return it as one response.
 
     If its revision is compacted in the meantime, it is read again at a new one, unless the caller asked for the
@@ -114,13 +114,13 @@ def read_all(key: Key, options: RangeOptions) -> Reading[RangeResponse]:
     """
     while True:
         try:
-            return (yield from _whole(key, options))
+            return (yield from _read_all_once(key, options))
         except Compacted:
             if options.get("revision", 0) > 0:
                 raise
 
 
-def _whole(key: Key, options: RangeOptions) -> Reading[RangeResponse]:
+def _read_all_once(key: Key, options: RangeOptions) -> Reader[RangeResponse]:
     cursor = Cursor.of(key, options)
     limit, is_sorted = cursor.left, not is_in_key_order(options)
     order, target = options.get("sort_order", SortOrder.NONE), options.get("sort_target", SortTarget.KEY)
@@ -143,13 +143,13 @@ def _whole(key: Key, options: RangeOptions) -> Reading[RangeResponse]:
 
 
 def is_in_key_order(options: RangeOptions) -> bool:
-    """Tell whether a range comes in the order of its keys, so that it can be read page by page."""
+    """Return whether a range comes in the order of its keys, so that it can be read page by page."""
     is_by_key = options.get("sort_target", SortTarget.KEY) == SortTarget.KEY
     return is_by_key and options.get("sort_order") != SortOrder.DESCEND
 
 
 def is_too_large(error: ResourceExhausted) -> bool:
-    """Tell whether a node refused a range because its answer would be too large."""
+    """Return whether a node refused a range because its answer would be too large."""
     return error.text == answer_too_large().text
 
 
@@ -157,9 +157,9 @@ def _has_filter(options: RangeOptions) -> bool:
     return any(value for name, value in options.items() if name.startswith(("min_", "max_")))
 
 
-async def read_async(reading: Reading[Outcome], fetch: FetchAsync) -> Outcome:
-    """Run a reading with calls that are awaited."""
-    advance: Callable[[], PageRequest] = partial(next, reading)
+async def read_async(reader: Reader[Outcome], fetch: FetchAsync) -> Outcome:
+    """Run a reader with calls that are awaited."""
+    advance: Callable[[], PageRequest] = partial(next, reader)
     while True:
         try:
             request = advance()
@@ -167,20 +167,20 @@ async def read_async(reading: Reading[Outcome], fetch: FetchAsync) -> Outcome:
             outcome: Outcome = end.value
             return outcome
         try:
-            advance = partial(reading.send, await fetch(*request))
+            advance = partial(reader.send, await fetch(*request))
         except CoordError as error:
-            advance = partial(reading.throw, error)
+            advance = partial(reader.throw, error)
 
 
-def read(reading: Reading[Outcome], fetch: Fetch) -> Outcome:
-    """Run a reading with calls that block."""
+def read(reader: Reader[Outcome], fetch: Fetch) -> Outcome:
+    """Run a reader with calls that block."""
 
     async def fetch_now(start: bytes, options: RangeOptions) -> RangeResponse:
         return fetch(start, options)
 
     try:
         # A coroutine that never waits ends at its first step.
-        read_async(reading, fetch_now).send(None)
+        read_async(reader, fetch_now).send(None)
     except StopIteration as end:
         outcome: Outcome = end.value
         return outcome

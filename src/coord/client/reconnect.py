@@ -1,4 +1,4 @@
-"""Keeps a client connected. With several endpoints, a second connection stands by."""
+"""Connects a client, logs it in, and reconnects it. With several endpoints, it also keeps a standby connection."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ _AUTHENTICATE: Final = int(Method.AUTHENTICATE)
 async def dial_websocket(endpoint: Endpoint, timeout: float, tls: Tls | None = None) -> Link:
     """Open a WebSocket to a node. Raises `LinkFailed`."""
     if endpoint.is_tls and tls is None:
-        from coord.transport.tls.context import Tls  # only for who uses it: it loads OpenSSL
+        from coord.transport.tls.context import Tls  # imported late, because it loads OpenSSL
 
         tls = Tls()
     return await open_link(
@@ -67,16 +67,16 @@ class Reconnector:
     dial: Dial
     connected: Event
     """Set by the first connection, or when it is refused."""
-    _mistrusting: set[Endpoint] = field(factory=set)
-    """The endpoints with which a certificate was wrong or missing."""
+    _tls_failures: set[Endpoint] = field(factory=set)
+    """The endpoints at which a certificate was wrong or missing."""
 
     def start(self) -> None:
         """Start all tasks of the client."""
         self.nursery.start_soon(self.driver.pump)
-        self.nursery.start_soon(self.driver.time)
+        self.nursery.start_soon(self.driver.run_timer)
         self.nursery.start_soon(self._keep_active)
         if self.driver.core.credentials.user:
-            self.nursery.start_soon(self._keep_token)
+            self.nursery.start_soon(self._refresh_token)
         if len(self.driver.core.rotation.endpoints) > 1:
             self.nursery.start_soon(self._keep_standby)
 
@@ -88,37 +88,37 @@ class Reconnector:
                 if active is not None and not active.is_leaving:
                     await self.driver.changed.park()
                     continue
-                await self._race(active)
+                await self._connect_to_fastest(active)
         except self.driver.loop.cancelled:
             # `asyncio.run` cancels all tasks at its end. Then no task sends calls or ends them at their deadlines, and
             # the release of a lock would wait for ever.
             self.driver.close()
             raise
 
-    async def _race(self, leaving: Connection | None) -> None:
+    async def _connect_to_fastest(self, leaving: Connection | None) -> None:
         """Open a connection to the endpoint that says hello first, so that a silent one delays nobody."""
         core, rotation = self.driver.core, self.driver.core.rotation
-        dialling: set[Endpoint] = set()
-        news = self.driver.loop.event()
+        dialing: set[Endpoint] = set()
+        attempt_ended = self.driver.loop.event()
         async with self.driver.loop.nursery() as nursery:
 
             async def attempt(endpoint: Endpoint) -> None:
                 if await self._open(endpoint, HANDSHAKE_TIMEOUT_S, is_standby=False):
                     nursery.cancel_scope.cancel()
-                dialling.discard(endpoint)
-                news.set()
+                dialing.discard(endpoint)
+                attempt_ended.set()
 
             # The standby's task may be the first to find a connection that can take over.
             while core.active is leaving:
                 await self.driver.loop.sleep(rotation.pause_s())
-                avoid = dialling if leaving is None else {*dialling, leaving.endpoint}
+                avoid = dialing if leaving is None else {*dialing, leaving.endpoint}
                 endpoint = rotation.next_endpoint(avoid)
-                if endpoint not in dialling:
-                    dialling.add(endpoint)
+                if endpoint not in dialing:
+                    dialing.add(endpoint)
                     nursery.start_soon(attempt, endpoint)
-                news = self.driver.loop.event()
+                attempt_ended = self.driver.loop.event()
                 with self.driver.loop.within(STAGGER_S):
-                    await news.wait()
+                    await attempt_ended.wait()
             nursery.cancel_scope.cancel()
 
     async def _keep_standby(self) -> None:
@@ -129,8 +129,8 @@ class Reconnector:
                 await driver.changed.park()
                 continue
             standby = driver.standby
-            leading = core.rotation.may_lead() if driver.seeks_leader else None
-            if standby is not None and not standby.is_unfit and leading is None:
+            leading = core.rotation.leader_candidate() if driver.seeks_leader else None
+            if standby is not None and not standby.is_degraded and leading is None:
                 await driver.changed.park()
                 continue
             used = {core.active.endpoint} if standby is None else {core.active.endpoint, standby.endpoint}
@@ -141,7 +141,7 @@ class Reconnector:
 
     async def _open(self, endpoint: Endpoint, timeout: float, *, is_standby: bool) -> bool:
         core, rotation = self.driver.core, self.driver.core.rotation
-        rotation.begun(endpoint)
+        rotation.dialing(endpoint)
         if isinstance(core.refusal, ConnectionFailed):
             core.refusal = None  # the files may be new, so later calls wait for this try
         try:
@@ -149,19 +149,19 @@ class Reconnector:
         except LinkFailed as error:
             rotation.failed(endpoint, str(error).removeprefix(f"{endpoint}: "), is_standby=is_standby)
             if error.is_certificate_error or error.status == _FORBIDDEN:
-                self._mistrusted(endpoint)
+                self._note_tls_failure(endpoint)
             return False
         is_kept = False
         try:
-            is_kept = await self._greet(Connection(endpoint), link, timeout)
+            is_kept = await self._handshake(Connection(endpoint), link, timeout)
         except (LinkClosed, ProtocolViolation) as error:
             rotation.failed(endpoint, str(error), is_standby=is_standby)
             if isinstance(error, LinkClosed) and error.code == CLOSE_TRY_LATER:
-                rotation.turned_away(endpoint, error.reason)
+                rotation.not_ready(endpoint, error.reason)
         except LoginRefused as refused:
             rotation.failed(endpoint, refused.error.text, is_standby=is_standby)
             if is_clear_refusal(refused.error):
-                rotation.turned_away(endpoint, refused.error.text)
+                rotation.not_ready(endpoint, refused.error.text)
             elif not is_standby:
                 self._refuse(refused.error)
         finally:
@@ -169,20 +169,20 @@ class Reconnector:
                 link.abort()
         return is_kept
 
-    def _mistrusted(self, endpoint: Endpoint) -> None:
-        """Tell a new client at once if its settings fit no endpoint. One that has worked waits for new certificates."""
+    def _note_tls_failure(self, endpoint: Endpoint) -> None:
+        """Fail a new client at once if TLS fails at all endpoints. One that has worked waits for new certificates."""
         rotation = self.driver.core.rotation
-        self._mistrusting.add(endpoint)
-        if len(self._mistrusting) == len(rotation.endpoints) and not self.connected.is_set():
+        self._tls_failures.add(endpoint)
+        if len(self._tls_failures) == len(rotation.endpoints) and not self.connected.is_set():
             self._refuse(ConnectionFailed(f"no endpoint reached: {rotation.explain()}"))
 
     def _refuse(self, error: CoordError) -> None:
-        self.driver.core.refused(error)
-        self.driver.settle()
+        self.driver.core.reject_all(error)
+        self.driver.dispatch()
         self.driver.changed.unpark_all()
         self.connected.set()
 
-    async def _greet(self, connection: Connection, link: Link, timeout: float) -> bool:
+    async def _handshake(self, connection: Connection, link: Link, timeout: float) -> bool:
         """Exchange hellos; return whether the connection is used. Raises `LinkClosed`, `ProtocolViolation`."""
         core = self.driver.core
         link.send(protocol.hello(self.name, core.cluster_id))
@@ -207,16 +207,16 @@ class Reconnector:
         if core.credentials.user:
             messages = await self._log_in(link, hello, timeout)
         core.rotation.reached(connection.endpoint, hello.member_id)
-        line = self.driver.opened(connection, link)
-        self.nursery.start_soon(self.driver.read, line, messages[1:])
-        if self.driver.place(connection):
+        channel = self.driver.opened(connection, link)
+        self.nursery.start_soon(self.driver.read, channel, messages[1:])
+        if self.driver.assign_role(connection):
             self.connected.set()
         else:
             link.close()
         return True
 
     async def _log_in(self, link: Link, hello: protocol.ServerHello, timeout: float) -> list[bytes]:
-        """Say who the user is, and return the messages from the answer on.
+        """Authenticate, and return the messages from the answer on.
 
         Raises `LoginRefused`, `LinkClosed`, `ProtocolViolation`.
         """
@@ -238,15 +238,15 @@ class Reconnector:
             if token and isinstance(error, Unauthenticated):
                 credentials.token = ""
                 continue
-            # The first release knows no users, and lets everybody in.
+            # The first release has no authentication.
             if error is not None and not isinstance(error, Unimplemented):
                 raise LoginRefused(error)
             credentials.token = reply[2] or ""
             core.refusal = None
             return messages
 
-    async def _keep_token(self) -> None:
-        """Get a new token long before the old one ends. So those who come back after days have one that counts."""
+    async def _refresh_token(self) -> None:
+        """Get a new token long before the old one expires, so that a client can reconnect with it after days."""
         core = self.driver.core
         while True:
             await self.driver.loop.sleep(TOKEN_TTL_S_DEFAULT * core.rotation.random.uniform(0.3, 0.5))
@@ -256,4 +256,4 @@ class Reconnector:
             except Unauthenticated:
                 core.credentials.token = ""
             except CoordError:
-                continue  # the old one still counts when the next try comes
+                continue  # the old one is still valid at the next attempt

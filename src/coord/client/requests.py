@@ -1,4 +1,4 @@
-"""The calls to a node: their arguments on the wire, and how to read the answers. Pure; for both clients."""
+"""The requests to a node: their arguments on the wire, and how to parse the answers. Pure, but for password salts."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from coord.codec import array_head, bytes_head, uint
 from coord.errors import PutsFailed, lease_not_found
 from coord.limits import PUTS_AT_ONCE_MAX
 from coord.protocol.entries import Member
-from coord.protocol.ops import CLUSTER_CHANGES, AlarmAction, Method, OldPassword, Op
+from coord.protocol.ops import AlarmAction, Method, OldPassword, Op
 from coord.types import (
     AlarmType,
     CompareResult,
@@ -30,23 +30,23 @@ from coord.types import (
 
 Answer = TypeVar("Answer")
 Pairs = Mapping[str, bytes] | Mapping[bytes, bytes] | Iterable[tuple[Key, bytes]]
-KEEP_ALIVE_PATIENCE: Final = 6
+KEEP_ALIVE_ATTEMPTS_PER_TTL: Final = 6
 """S30: another node is asked after this share of a TTL. So a silent node ends no lease of 5 s or more."""
 
 
 _IS_ABSENT: Final = b"\x85" + uint(CompareTarget.CREATE) + uint(CompareResult.EQUAL)
-"""For `queue`: the start of a compare, up to its key."""
+"""For `contend`: the start of a compare, up to its key."""
 _NEWEST: Final = b"\x82" + uint(Op.RANGE) + b"\x88"
-"""For `queue`: the start of a range, up to its key."""
+"""For `contend`: the start of a range, up to its key."""
 _KEYS_ONLY: Final = b"\0" + uint(SortOrder.DESCEND) + uint(SortTarget.CREATE) + b"\xf4\xf5"
-"""For `queue`: the options of that range after its limit."""
+"""For `contend`: the options of that range after its limit."""
 _PUT_WITH_LEASE: Final = b"\x82" + uint(Op.PUT) + b"\x84"
-"""For `queue`: the start of a put, up to its key."""
+"""For `contend`: the start of a put, up to its key."""
 
 
 @frozen
 class Request(Generic[Answer]):
-    """A call: a write (`code` is an `Op`) or a request (`code` is a `Method`), and how to read its answer."""
+    """What to send, and how to parse the answer. `code` is an `Op` for a write, and otherwise a `Method`."""
 
     is_write: bool
     code: int
@@ -57,11 +57,6 @@ class Request(Generic[Answer]):
     """After this time without an answer, another node is asked; only for calls that may be repeated."""
     fence: Fence | None = None
     """For a write: it is applied only while this is held; otherwise the answer is `FenceLost` (S27)."""
-
-    @property
-    def is_change(self) -> bool:
-        """True if it may take effect although no answer comes, so that repeating it could do it twice (S14)."""
-        return self.is_write or self.code in CLUSTER_CHANGES
 
 
 class RangeOptions(TypedDict, total=False):
@@ -256,10 +251,10 @@ def compare_and_set(key: Key, current: KeyValue | None, value: bytes | None) -> 
     return txn([is_same], change, [Operation(Op.RANGE, [start])])
 
 
-def queue(
+def contend(
     key: bytes, value: bytes, lease: int, rivals: Iterable[tuple[bytes, bytes]], limit: int
 ) -> Request[r.TxnResponse]:
-    """Put `key` behind the keys in the rivals' intervals.
+    """Put the key of a lock's contender behind the keys in the rivals' intervals.
 
     If there are any, the newest `limit` of each interval are read too. The message is written directly as bytes. Built
     from operations, it would cost a free lock a tenth more time.
@@ -296,7 +291,7 @@ def lease_grant(ttl_s: int, lease: int) -> Request[r.LeaseGrantResponse]:
 
 
 def lease_revoke(lease: int) -> Request[r.LeaseRevokeResponse]:
-    """End a lease, and delete its keys."""
+    """Revoke a lease, and delete its keys."""
     return Request(True, Op.LEASE_REVOKE, [integer(lease)], lambda header, _: r.LeaseRevokeResponse(header))
 
 
@@ -305,7 +300,7 @@ def lease_keep_alive(lease: int, ttl_s: float) -> Request[r.LeaseKeepAliveRespon
 
     The answer raises `NotFound` if there is no such lease.
     """
-    attempt_timeout_s = ttl_s / KEEP_ALIVE_PATIENCE if ttl_s else inf
+    attempt_timeout_s = ttl_s / KEEP_ALIVE_ATTEMPTS_PER_TTL if ttl_s else inf
     return Request(False, Method.LEASE_KEEP_ALIVE, [[integer(lease)]], _keep_alive, attempt_timeout_s)
 
 
@@ -320,7 +315,7 @@ def lease_keep_alives(leases: Sequence[int], ttl_s: float) -> Request[list[tuple
         Method.LEASE_KEEP_ALIVE,
         arguments,
         lambda _, wire: [(item[0], item[1]) for item in wire],
-        ttl_s / KEEP_ALIVE_PATIENCE,
+        ttl_s / KEEP_ALIVE_ATTEMPTS_PER_TTL,
     )
 
 
@@ -393,7 +388,7 @@ def member_update(member_id: int, peer_urls: Sequence[str]) -> Request[r.MemberU
 
 
 def member_promote(member_id: int) -> Request[r.MemberPromoteResponse]:
-    """Give a learner a vote."""
+    """Promote a learner to a voter."""
     return Request(
         False,
         Method.MEMBER_PROMOTE,
@@ -403,7 +398,7 @@ def member_promote(member_id: int) -> Request[r.MemberPromoteResponse]:
 
 
 def move_leader(member_id: int) -> Request[r.MoveLeaderResponse]:
-    """Hand the leadership over to another voter; with 0, the leader chooses."""
+    """Transfer the leadership to another voter; with 0, the leader chooses."""
     return Request(False, Method.MOVE_LEADER, [_member(member_id)], r.MoveLeaderResponse)
 
 
@@ -418,18 +413,18 @@ def hash_kv(revision: int) -> Request[r.HashKVResponse]:
 
 
 def snapshot(backup: int, offset: int, serializable: bool) -> Request[r.SnapshotResponse]:
-    """Begin a backup, or return a piece of it."""
+    """Begin a backup, or return a chunk of it."""
     arguments: list[Any] = [backup, offset, True] if serializable else [backup, offset]
     return Request(False, Method.SNAPSHOT, arguments, lambda header, wire: r.SnapshotResponse(header, *wire[:3]))
 
 
 def alarm_list() -> Request[r.AlarmResponse]:
-    """Return the alarms that are on."""
+    """Return the active alarms."""
     return Request(False, Method.ALARM_LIST, [], _alarms)
 
 
 def alarm(action: AlarmAction, member_id: int, alarm_type: AlarmType) -> Request[r.AlarmResponse]:
-    """Switch alarms on or off."""
+    """Raise or disarm alarms."""
     return Request(True, Op.ALARM, [int(action), member_id, int(alarm_type)], _alarms)
 
 
@@ -471,7 +466,7 @@ def client_list(user: str) -> Request[r.ClientListResponse]:
 
 
 def auth_status() -> Request[r.AuthStatusResponse]:
-    """Tell whether users count."""
+    """Return whether authentication is enabled."""
     return Request(False, Method.AUTH_STATUS, [], lambda header, wire: r.AuthStatusResponse(header, wire[0], wire[1]))
 
 
@@ -496,7 +491,7 @@ def role_grant(name: str, allows: str, key: Key, prefix: bool, range_end: Key | 
 
 
 def role_revoke(name: str, key: Key, prefix: bool, range_end: Key | None) -> Request[r.AuthResponse]:
-    """Take a permission from a role."""
+    """Revoke a permission from a role."""
     return auth_change(Op.ROLE_REVOKE, name, *interval(key, prefix, range_end))
 
 

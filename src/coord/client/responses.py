@@ -116,9 +116,9 @@ class LeaseTimeToLiveResponse:
 
 @frozen
 class SnapshotResponse:
-    """A piece of a backup. It is empty if the node has not made it yet: ask again.
+    """A chunk of a backup. It is empty if the node has not made it yet: ask again.
 
-    `size` is that of the whole file. It is 0 at first, then an estimate, and exact with the last piece.
+    `size` is that of the whole file. It is 0 at first, then an estimate, and exact with the last chunk.
     """
 
     header: Header
@@ -164,7 +164,7 @@ class StatusResponse:
     backup_age_s: int = -1
     """Age in seconds of the last backup that this member made by schedule; -1 if there is none."""
     plain_links: int = -1
-    """How many clients and members are connected to this member without TLS; -1 if it does not tell."""
+    """How many clients and members are connected to this member without TLS; -1 if it does not report that."""
 
 
 @frozen
@@ -244,7 +244,7 @@ class Alarm:
 
 @frozen
 class AlarmResponse:
-    """The alarms that are on, or that were switched off."""
+    """The alarms that are active, or that were disarmed."""
 
     header: Header
     alarms: list[Alarm]
@@ -259,7 +259,7 @@ class AuthResponse:
 
 @frozen
 class AuthStatusResponse:
-    """`enabled` is True if only users are let in. `revision` rises with each change of users and roles."""
+    """`enabled` is True if authentication is enabled. `revision` rises with each change of users and roles."""
 
     header: Header
     enabled: bool

@@ -87,7 +87,7 @@ class Watch(EnteredAsync):
         """Wait until there are batches, or `is_live` has changed; return the batches, perhaps none."""
         subscription = self._subscription
         if not subscription.batches and self.is_live is self._was_live:
-            self._take_up()
+            self._prepare_wait()
             while not subscription.batches and self.is_live is self._was_live:
                 if subscription.error is not None:
                     raise subscription.error
@@ -107,7 +107,7 @@ class Watch(EnteredAsync):
         return self._subscription.batches
 
     def header(self) -> Header | None:
-        """Return a header with the node that the watch heard last; None if there was none."""
+        """Return a header with the node that served the watch last; None if there was none."""
         connection = self._subscription.served_by
         if connection is None:
             return None
@@ -133,8 +133,8 @@ class Watch(EnteredAsync):
         call = await self._driver.call_progress(self._subscription, timeout)
         return Revision(call.reply[2])
 
-    def _take_up(self) -> None:
-        """Continue after all batches were taken."""
+    def _prepare_wait(self) -> None:
+        """Resume a paused watch, because all batches were taken. Raises if this task must not wait for it."""
         subscription = self._subscription
         subscription.buffered_bytes = 0
         if not subscription.is_created and subscription.error is None:
@@ -147,7 +147,7 @@ class Watch(EnteredAsync):
     async def wait(self) -> None:
         """Wait until there are batches. Raises the error that ended the watch."""
         subscription = self._subscription
-        self._take_up()
+        self._prepare_wait()
         while not subscription.batches:
             if subscription.error is not None:
                 raise subscription.error

@@ -43,28 +43,28 @@ def a_cluster(nursery: trio.Nursery, *names: str) -> tuple[FakeNode, Network]:
 
 
 def test_low_follows_the_lowest_open_number() -> None:
-    numbering = SequenceNumbers(client_id=9)
-    first, second, third = numbering.issue(), numbering.issue(), numbering.issue()
+    sequence = SequenceNumbers(client_id=9)
+    first, second, third = sequence.issue(), sequence.issue(), sequence.issue()
     assert (first, second, third) == (1, 2, 3)
-    numbering.close(second)
-    assert numbering.low == 1
-    numbering.close(first)
-    assert numbering.low == 3
-    numbering.close(third)
-    assert numbering.low == 4
-    assert numbering.issue() == 4
+    sequence.close(second)
+    assert sequence.low == 1
+    sequence.close(first)
+    assert sequence.low == 3
+    sequence.close(third)
+    assert sequence.low == 4
+    assert sequence.issue() == 4
 
 
 def test_a_window_of_numbers_is_open_at_most() -> None:
-    numbering = SequenceNumbers(client_id=9)
-    assert numbering.room == CLIENT_WINDOW
+    sequence = SequenceNumbers(client_id=9)
+    assert sequence.capacity == CLIENT_WINDOW
     for _ in range(CLIENT_WINDOW):
-        numbering.issue()
-    assert numbering.room == 0
-    numbering.close(2)
-    assert numbering.room == 0, "the window begins at low, not at how many are open"
-    numbering.close(1)
-    assert numbering.room == 2
+        sequence.issue()
+    assert sequence.capacity == 0
+    sequence.close(2)
+    assert sequence.capacity == 0, "the window begins at low, not at how many are open"
+    sequence.close(1)
+    assert sequence.capacity == 2
     assert SequenceNumbers().room == 0, "nothing is numbered before the client is registered"
 
 
@@ -418,7 +418,7 @@ def test_after_fork_each_process_has_a_client_id_and_a_connection_of_its_own() -
         if not child:
             try:
                 client.put("child", b"v")
-                os.write(writing, b"%d" % client._driver.core.once.numbering.client_id)
+                os.write(writing, b"%d" % client._driver.core.sequencer.sequence.client_id)
             finally:
                 os._exit(0)
         os.close(writing)
@@ -426,7 +426,7 @@ def test_after_fork_each_process_has_a_client_id_and_a_connection_of_its_own() -
         theirs = int(os.read(reading, 100))
         os.close(reading)
         client.put("parent", b"v")
-        ours = client._driver.core.once.numbering.client_id
+        ours = client._driver.core.sequencer.sequence.client_id
         assert theirs != ours
         assert {(ours, 1), (ours, 2), (theirs, 1)} == set(state.applied)
         assert set(state.keys) == {b"k", b"child", b"parent"}

@@ -17,7 +17,6 @@ from coord.client.responses import Batch, Header
 from coord.errors import ApiError
 from coord.protocol import client_protocol as protocol
 from coord.protocol.ops import CLUSTER_CHANGES, UNNUMBERED, Op
-from coord.types import Revision
 
 NEVER: Final = math.inf
 _REGISTER: Final = int(Op.REGISTER)
@@ -54,17 +53,17 @@ class Call:
     attempt_timeout_s: float = NEVER
     """After this time without an answer, it is sent again on another connection. The time doubles each time."""
     attempt_deadline: float = NEVER
-    numbering: SequenceNumbers | None = None
-    """For a write that has its number: the registration that the number belongs to."""
+    sequence: SequenceNumbers | None = None
+    """For a write that has its sequence `number`: the registration that the number belongs to."""
     number: int = 0
     sends: int = 0
     """How often it was sent. S20: the answer to a write that was sent more than once may be a recorded one."""
     doubt: str = ""
-    """For a write: why a sending was not answered. That sending may have been applied, or may still be."""
+    """For a write: why an attempt was not answered. That attempt may have been applied, or may still be."""
 
     @property
     def is_in_doubt(self) -> bool:
-        """True if an earlier sending may have been applied, even if a later one is refused (S19)."""
+        """True if an earlier attempt may have been applied, even if a later one is refused (S19)."""
         return bool(self.doubt)
 
     @property
@@ -79,17 +78,17 @@ class Call:
 
     @property
     def may_repeat(self) -> bool:
-        """True if it may be sent twice: it only reads, or the cluster recognizes its number (S18)."""
+        """True if it may be sent twice: it only reads, or the cluster recognizes its sequence number (S18)."""
         if self.is_write:
-            return self.numbering is not None or self.code in UNNUMBERED
+            return self.sequence is not None or self.code in UNNUMBERED
         return self.code not in CLUSTER_CHANGES
 
     def close(self) -> None:
         """End it: nobody waits for its answer, and it is not sent again."""
         self.is_done = True
-        if self.numbering is not None:
-            self.numbering.close(self.number)
-            self.numbering = None
+        if self.sequence is not None:
+            self.sequence.close(self.number)
+            self.sequence = None
 
     def header(self) -> Header:
         """Return the header of the answer; only for a call that is done without an error."""
@@ -116,11 +115,6 @@ class Subscription:
     is_paused: bool = False
     """True if the consumer is too slow: the node forgets the watch until the batches are taken."""
 
-    @property
-    def next_revision(self) -> Revision:
-        """The first revision that is not yet in a batch."""
-        return Revision(self.state.next_revision)
-
 
 @define(eq=False)
 class Connection:
@@ -130,7 +124,7 @@ class Connection:
     member_id: int = 0
     hello: protocol.ServerHello | None = None
     pending: dict[int, Call] = field(factory=dict)
-    orders: list[protocol.Request] = field(factory=list)
+    control_requests: list[protocol.Request] = field(factory=list)
     """Requests to send without waiting for their replies."""
     subscriptions: dict[int, Subscription] = field(factory=dict)
     refusals: int = 0
@@ -140,16 +134,16 @@ class Connection:
     is_standby: bool = False
     """It stands by for the active connection. Its loss does not delay the next try."""
     is_leaving: bool = False
-    """The node said goodbye. It may still answer pending calls, but gets no new ones."""
+    """The node is shutting down. It may still answer pending calls, but gets no new ones."""
     is_silent: bool = False
     """A call was not answered here, and nothing has arrived since."""
 
     @property
-    def is_hopeful(self) -> bool:
+    def is_responsive(self) -> bool:
         """True if it may answer what a silent one does not. It may have refused calls earlier, in an election."""
         return not (self.is_leaving or self.is_silent)
 
     @property
-    def is_unfit(self) -> bool:
+    def is_degraded(self) -> bool:
         """True if a new connection might serve better."""
         return self.is_leaving or self.is_silent or self.refusals >= REFUSALS_BEFORE_MOVING

@@ -17,22 +17,22 @@ from attrs import define, field
 from coord.client.core.calls import NEVER, Call, Connection, Subscription
 from coord.client.core.counters import Counters
 from coord.client.core.credentials import Credentials
-from coord.client.core.exactly_once import Once
+from coord.client.core.exactly_once import Sequencer
 from coord.client.core.retry import (
     Verdict,
-    asks_for_login,
+    classify,
     error_of,
-    forgotten_in_doubt,
+    expired_in_doubt,
     has_no_leader,
-    judge,
     lost_after_sending,
+    needs_login,
     other_cluster,
     timed_out,
     unanswered,
     unreachable,
 )
 from coord.client.core.sequence import SequenceNumbers
-from coord.client.core.subscriptions import Watches
+from coord.client.core.subscriptions import Subscriptions
 from coord.client.endpoints import ANOTHER_TRY_S, REFUSALS_BEFORE_MOVING, Rotation, refusal_pause_s
 from coord.client.log import LOG, SENT_AGAIN
 from coord.errors import OutcomeUnknown, ProtocolViolation
@@ -63,9 +63,9 @@ class ClientCore:
     """The connection for new calls."""
     connections: list[Connection] = field(factory=list)
     outbox: list[Call] = field(factory=list)
-    """Calls to send now. Writes that were never sent wait in `once`."""
+    """Calls to send now. Writes that were never sent wait in `sequencer`."""
     wakes: list[Any] = field(factory=list)
-    """The waiters of calls and watches that have news. The driver takes them and wakes them."""
+    """The waiters of calls and watches that have an update. The driver takes them and wakes them."""
     next_due: float = NEVER
     """The time at which `expire` has something to do."""
     counters: Counters = field(factory=Counters)
@@ -75,21 +75,21 @@ class ClientCore:
     """Why the last login, or the first connection, was refused."""
     on_restored: Callable[[], None] = lambda: None
     """Called when the client meets a cluster that was restored from a backup of its own."""
-    watches: Watches = field(init=False)
-    once: Once = field(init=False)
+    watches: Subscriptions = field(init=False)
+    sequencer: Sequencer = field(init=False)
     next_id: Callable[[], int] = field(factory=lambda: count(1).__next__)
-    _resting: list[tuple[float, int, Call]] = field(factory=list)
+    _backing_off: list[tuple[float, int, Call]] = field(factory=list)
 
     def __attrs_post_init__(self) -> None:
-        self.watches = Watches(self)
-        self.once = Once(self.submit, self.next_id)
+        self.watches = Subscriptions(self)
+        self.sequencer = Sequencer(self.submit, self.next_id)
 
     # -- calls
 
     def submit(self, call: Call) -> None:
-        """Take a call; it is sent with the next frames."""
+        """Queue a call; it is sent with the next frames."""
         if call.is_write and self.exactly_once and call.code not in UNNUMBERED:
-            self.once.submit(call)
+            self.sequencer.submit(call)
         else:
             self.outbox.append(call)
         self._note_due(call)
@@ -102,25 +102,25 @@ class ClientCore:
     @property
     def has_frames(self) -> bool:
         """True if there is something to send."""
-        if self.outbox or (self.once.waiting and self.once.has_work):
+        if self.outbox or (self.sequencer.waiting and self.sequencer.has_work):
             return True
         for connection in self.connections:  # noqa: SIM110  # a generator costs a lone call a microsecond
-            if connection.orders:
+            if connection.control_requests:
                 return True
         return False
 
     def submit_progress(self, call: Call, subscription: Subscription) -> None:
-        """Take a request for progress, and send it on the connection that carries the watch."""
+        """Queue a request for progress on the connection that serves the watch."""
         connection = call.connection = subscription.connection
         if connection is None:
             self.submit(call)
             return
         connection.pending[call.id] = call
-        connection.orders.append((call.id, call.code, call.timeout_ms, call.arguments))
+        connection.control_requests.append((call.id, call.code, call.timeout_ms, call.arguments))
         self.next_due = min(self.next_due, call.deadline)
 
-    def rest(self, call: Call, now: float) -> None:
-        """Take a call that was refused, and send it again after a pause. The pause grows with each refusal."""
+    def retry_later(self, call: Call, now: float) -> None:
+        """Send a refused call again after a backoff, which grows with each refusal."""
         call.connection = None
         call.attempts += 1
         due = now + refusal_pause_s(call.attempts, self.rotation.random)
@@ -134,13 +134,13 @@ class ClientCore:
             # The first write that needed the registration may have had little time left. Others wait for it too, so
             # allow more.
             call.timeout_ms = max(call.timeout_ms, min(2 * call.timeout_ms, REQUEST_TIMEOUT_MS_DEFAULT))
-        heapq.heappush(self._resting, (due, call.id, call))
+        heapq.heappush(self._backing_off, (due, call.id, call))
         self.next_due = min(self.next_due, due)
 
     def abandon(self, call: Call) -> None:
         """Forget a call whose caller was cancelled. A write that was sent may still be applied."""
         if not call.is_done:
-            # S18: close the number. Once the next write has arrived, this one cannot be applied any more.
+            # S18: close the sequence number. Once the next write has arrived, this one cannot be applied any more.
             call.close()
             self._withdraw(call)
 
@@ -149,7 +149,7 @@ class ClientCore:
         if connection is None or connection.pending.pop(call.id, None) is None:
             return
         if not call.is_write:
-            connection.orders.append((self.next_id(), _CANCEL, 0, (call.id,)))
+            connection.control_requests.append((self.next_id(), _CANCEL, 0, (call.id,)))
 
     def frame_of(self, call: Call, connection: Connection) -> bytes | None:
         """Return the frame of a call that is sent at once and alone; None if it has to wait, and must be submitted.
@@ -158,7 +158,7 @@ class ClientCore:
         """
         if connection is not self.active or connection.is_leaving:
             return None
-        if call.is_write and self.exactly_once and not self.once.number(call):
+        if call.is_write and self.exactly_once and not self.sequencer.try_number(call):
             return None
         try:
             frame = _lone_frame(call)
@@ -173,17 +173,17 @@ class ClientCore:
 
     def take_frames(self, connection: Connection) -> list[bytes]:
         """Return the frames to send on `connection` now."""
-        requests, connection.orders = connection.orders, []
+        requests, connection.control_requests = connection.control_requests, []
         frames = [protocol.requests_frame(requests)] if requests else []
         if connection is not self.active or connection.is_leaving:
             return frames
         # Requests for progress must use the connection of their watch, and may exceed its limit of open calls.
-        room = max(REQUESTS_OPEN_PER_CONNECTION - len(connection.pending), 0)
+        capacity = max(REQUESTS_OPEN_PER_CONNECTION - len(connection.pending), 0)
         calls, self.outbox = self.outbox, []
-        if len(calls) > room:
-            calls, self.outbox = calls[:room], calls[room:]
-        if self.once.waiting:
-            calls += self.once.take(room - len(calls))
+        if len(calls) > capacity:
+            calls, self.outbox = calls[:capacity], calls[capacity:]
+        if self.sequencer.waiting:
+            calls += self.sequencer.take(capacity - len(calls))
         reads: list[Call] = []
         writes: dict[SequenceNumbers | None, list[Call]] = {}
         for call in calls:
@@ -197,7 +197,7 @@ class ClientCore:
                 elif call.code == _REGISTER:
                     frames += self._frames([call], _writes_frame)
                 else:
-                    writes.setdefault(call.numbering, []).append(call)
+                    writes.setdefault(call.sequence, []).append(call)
         if reads:
             frames += self._frames(reads, _requests_frame)
         for of_one_client in writes.values():
@@ -225,7 +225,7 @@ class ClientCore:
         call.close()
         call.error = error
         if call.is_register:
-            for write in self.once.unregistered():
+            for write in self.sequencer.registration_failed():
                 self._finish(write, error)
         if call.waiter is not None:
             self.counters.calls += 1
@@ -244,10 +244,10 @@ class ClientCore:
                 self._time_out(call)
                 continue
             if call.attempt_deadline <= now:
-                self._ask_again(call, now)
+                self._try_other_node(call, now)
             self.next_due = min(self.next_due, call.deadline, call.attempt_deadline)
-        while self._resting and (self._resting[0][0] <= now or self._resting[0][2].is_done):
-            call = heapq.heappop(self._resting)[2]
+        while self._backing_off and (self._backing_off[0][0] <= now or self._backing_off[0][2].is_done):
+            call = heapq.heappop(self._backing_off)[2]
             if call.is_done:
                 continue
             if call.code == _WATCH_PROGRESS and call.subscription is not None:
@@ -255,16 +255,16 @@ class ClientCore:
             else:
                 self.outbox.append(call)
         self.outbox = [call for call in self.outbox if not call.is_done]
-        self.once.prune()
-        if self._resting:
-            self.next_due = min(self.next_due, self._resting[0][0])
+        self.sequencer.prune()
+        if self._backing_off:
+            self.next_due = min(self.next_due, self._backing_off[0][0])
 
     def _open_calls(self) -> Iterator[Call]:
-        waiting = chain(self.outbox, self.once.waiting, (call for _, _, call in self._resting))
+        waiting = chain(self.outbox, self.sequencer.waiting, (call for _, _, call in self._backing_off))
         sent = (call for connection in self.connections for call in connection.pending.values())
         return (call for call in chain(waiting, sent) if not call.is_done)
 
-    def _ask_again(self, call: Call, now: float) -> None:
+    def _try_other_node(self, call: Call, now: float) -> None:
         """Ask another node if this one is silent, there is another one, and the call may be repeated."""
         call.attempt_timeout_s *= 2
         call.attempt_deadline = now + call.attempt_timeout_s
@@ -272,7 +272,7 @@ class ClientCore:
         if (
             silent is None
             or not call.may_repeat
-            or not any(other is not silent and other.is_hopeful for other in self.connections)
+            or not any(other is not silent and other.is_responsive for other in self.connections)
         ):
             return
         silent.is_silent = True
@@ -298,7 +298,7 @@ class ClientCore:
             # A healthy node answers shortly before the client's deadline. So leave this one, even if its link is up.
             call.connection.refusals = max(call.connection.refusals, REFUSALS_BEFORE_MOVING)
         elif call.is_write and not call.sends:
-            refusal = refusal or self.once.refusal()
+            refusal = refusal or self.sequencer.refusal()
         is_in_doubt = call.is_in_doubt or (call.is_change and is_sent)
         error: Exception = timed_out(timeout, is_in_doubt, refusal, call.doubt)
         if not is_sent and not call.is_in_doubt and self.active is None and refusal is None:
@@ -330,8 +330,8 @@ class ClientCore:
             else:
                 self._send_again(call, now, unanswered(connection.endpoint, why))
 
-    def refused(self, error: Exception) -> None:
-        """End all open calls, because the nodes do not let this client in."""
+    def reject_all(self, error: Exception) -> None:
+        """End all open calls, because the nodes reject this client's credentials or certificate."""
         self.refusal = error
         for call in list(self._open_calls()):
             self._finish(call, error)
@@ -345,13 +345,13 @@ class ClientCore:
             for subscription in tuple(connection.subscriptions.values()):
                 self.watches.fail(subscription, error)
         self.outbox.clear()
-        self.once.waiting.clear()
-        self._resting.clear()
+        self.sequencer.waiting.clear()
+        self._backing_off.clear()
 
     # -- what arrives
 
     def receive(self, connection: Connection, data: bytes, now: float) -> None:
-        """Take one message. After a `ProtocolViolation`, the connection cannot be used any more."""
+        """Handle one message. After a `ProtocolViolation`, the connection cannot be used any more."""
         message = protocol.decode_message(data)
         connection.is_silent = False
         try:
@@ -362,9 +362,9 @@ class ClientCore:
                 if message.leader_id not in (0, self.rotation.leader_id):
                     self._note_leader(message.leader_id)
                 if message.kind == _REPLIES:
-                    self._take_replies(connection, message, now)
+                    self._handle_replies(connection, message, now)
                 else:
-                    self.revision = max(self.revision, self.watches.take(connection, message.items, now))
+                    self.revision = max(self.revision, self.watches.receive(connection, message.items, now))
             elif type(message) is protocol.ShutdownNotice:
                 connection.is_leaving = True
         except (TypeError, ValueError, IndexError, KeyError, AttributeError) as error:
@@ -383,7 +383,7 @@ class ClientCore:
             # There is a leader again, so the refusals no longer count.
             connection.refusals = 0
 
-    def _take_replies(self, connection: Connection, frame: protocol.Frame, now: float) -> None:
+    def _handle_replies(self, connection: Connection, frame: protocol.Frame, now: float) -> None:
         pending, wakes = connection.pending, self.wakes
         highest, ended = self.revision, 0
         call: Any = None
@@ -398,12 +398,12 @@ class ClientCore:
                         connection.refusals = 0
                     continue
                 if len(reply) > 3 and reply[3] is not None:
-                    self._take_error(connection, call, reply, now)
+                    self._handle_error(connection, call, reply, now)
                     continue
                 if reply[1] > highest:
                     highest = reply[1]
                 connection.refusals = 0
-                if call.subscription is not None and not self._take_watch_reply(connection, call, reply[2], now):
+                if call.subscription is not None and not self._handle_watch_reply(connection, call, reply[2], now):
                     continue
                 call.reply = reply
                 call.frame = frame
@@ -412,7 +412,7 @@ class ClientCore:
                     ended += 1
                     wakes.append(call.waiter)
                 elif call.is_register:
-                    self.once.registered(reply[2])
+                    self.sequencer.registered(reply[2])
         except (TypeError, ValueError, IndexError, KeyError, AttributeError):
             # The answer was damaged. Keep the call with the others of this connection, which are all sent again
             # elsewhere.
@@ -422,7 +422,7 @@ class ClientCore:
         self.revision = highest
         self.counters.calls += ended
 
-    def _take_watch_reply(self, connection: Connection, call: Call, result: Any, now: float) -> bool:
+    def _handle_watch_reply(self, connection: Connection, call: Call, result: Any, now: float) -> bool:
         assert call.subscription is not None
         if call.code == _WATCH_CREATE:
             self.watches.created(connection, call.subscription, result[1])
@@ -431,32 +431,27 @@ class ClientCore:
         else:
             # S30: the watch has left this connection, whose progress therefore says nothing about it.
             # S40: or the member has not come to its start yet.
-            self.rest(call, now)
+            self.retry_later(call, now)
             return False
         return True
 
-    def _take_error(self, connection: Connection, call: Call, reply: Any, now: float) -> None:
+    def _handle_error(self, connection: Connection, call: Call, reply: Any, now: float) -> None:
         error = error_of(reply, connection.hello)
-        if (
-            asks_for_login(error)
-            and self.credentials.user
-            and call.code != _AUTHENTICATE
-            and call.attempts < _LOGIN_TRIES
-        ):
+        if needs_login(error) and self.credentials.user and call.code != _AUTHENTICATE and call.attempts < _LOGIN_TRIES:
             # Nothing was done, so the call may come again.
-            if not asks_for_login(call.refusal):
+            if not needs_login(call.refusal):
                 self.credentials.token = ""
                 login = self.credentials.arguments()
-                connection.orders.append((self.next_id(), _AUTHENTICATE, call.timeout_ms, login))
+                connection.control_requests.append((self.next_id(), _AUTHENTICATE, call.timeout_ms, login))
             call.refusal = error
-            self.rest(call, now)
+            self.retry_later(call, now)
             return
-        is_recognized = call.is_write and call.may_repeat
-        verdict = judge(error, is_recognized=is_recognized, is_in_doubt=call.is_in_doubt)
+        is_deduplicated = call.is_write and call.may_repeat
+        verdict = classify(error, is_deduplicated=is_deduplicated, is_in_doubt=call.is_in_doubt)
         if verdict is Verdict.FINAL:
             self._finish(call, error)
-        elif verdict is Verdict.FORGOTTEN:
-            self._forgotten(call)
+        elif verdict is Verdict.CLIENT_EXPIRED:
+            self._handle_expired(call)
         else:
             connection.refusals += 1
             if has_no_leader(error):
@@ -464,13 +459,13 @@ class ClientCore:
             if isinstance(error, OutcomeUnknown):
                 call.doubt = error.text
             call.refusal = error
-            self.rest(call, now)
+            self.retry_later(call, now)
 
-    def _forgotten(self, call: Call) -> None:
+    def _handle_expired(self, call: Call) -> None:
         if call.is_in_doubt:
-            self._finish(call, forgotten_in_doubt())
+            self._finish(call, expired_in_doubt())
         else:
-            self.once.forgotten(call)
+            self.sequencer.resubmit_expired(call)
 
 
 def _shorten(call: Call, now: float) -> None:
@@ -481,8 +476,8 @@ def _lone_frame(call: Call) -> bytes:
     """Do the same as the two functions below, without lists of one item."""
     if not call.is_write:
         return protocol.requests_frame(((call.id, call.code, call.timeout_ms, call.arguments),))
-    numbering = call.numbering
-    client, low = (numbering.client_id, numbering.low) if numbering is not None else (0, 0)
+    sequence = call.sequence
+    client, low = (sequence.client_id, sequence.low) if sequence is not None else (0, 0)
     write = (call.number, call.code, call.guard, call.arguments)
     return protocol.writes_frame(((call.id, call.timeout_ms),), (write,), client, low)
 
@@ -492,8 +487,8 @@ def _requests_frame(calls: list[Call]) -> bytes:
 
 
 def _writes_frame(calls: list[Call]) -> bytes:
-    numbering = calls[0].numbering
-    client, low = (numbering.client_id, numbering.low) if numbering is not None else (0, 0)
+    sequence = calls[0].sequence
+    client, low = (sequence.client_id, sequence.low) if sequence is not None else (0, 0)
     ids = [(call.id, call.timeout_ms) for call in calls]
     writes = [(call.number, call.code, call.guard, call.arguments) for call in calls]
     return protocol.writes_frame(ids, writes, client, low)

@@ -1,4 +1,4 @@
-"""How a client says who it is."""
+"""The credentials with which a client logs in."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from attrs import define, field
 class Credentials:
     """A user, or none with an empty name. Shared by the clients that a client opens to single nodes.
 
-    To check a password costs a node 60 ms of a core. So only the first login takes it, and the next ones its token.
+    To check a password costs a node 60 ms of CPU. So only the first login sends it, and later ones send a token.
     """
 
     user: str = ""

@@ -1,4 +1,4 @@
-"""A client's writes before their first sending: they wait for the registration, and for room in the window. Pure."""
+"""Exactly-once writes: before its first attempt, each waits for the registration and a sequence number. Pure."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ _REGISTER: Final = int(Op.REGISTER)
 
 
 @define(eq=False)
-class Once:
-    """Gives writes their numbers.
+class Sequencer:
+    """Registers the client, and gives writes their sequence numbers.
 
     `send` takes the call that registers the client; `next_id` makes its request id.
     """
@@ -28,39 +28,39 @@ class Once:
     next_id: Callable[[], int]
     waiting: deque[Call] = field(factory=deque)
     """Writes without a number; some may be done already."""
-    numbering: SequenceNumbers = field(factory=SequenceNumbers)
+    sequence: SequenceNumbers = field(factory=SequenceNumbers)
     _registration: Call | None = None
 
     def submit(self, call: Call) -> None:
         """Take a write that has no number yet."""
         self.waiting.append(call)
-        if not self.numbering.client_id and self._registration is None:
+        if not self.sequence.client_id and self._registration is None:
             self._register(call)
 
     @property
     def has_work(self) -> bool:
         """True if `take` would return something."""
-        return bool(self.waiting) and self.numbering.room > 0
+        return bool(self.waiting) and self.sequence.capacity > 0
 
-    def take(self, room: int) -> list[Call]:
-        """Return up to `room` writes to send now, each with its number."""
-        waiting, numbering = self.waiting, self.numbering
+    def take(self, capacity: int) -> list[Call]:
+        """Return up to `capacity` writes to send now, each with its number."""
+        waiting, sequence = self.waiting, self.sequence
         taken: list[Call] = []
-        room = min(room, numbering.room)
-        while waiting and len(taken) < room:
+        capacity = min(capacity, sequence.capacity)
+        while waiting and len(taken) < capacity:
             call = waiting.popleft()
             if not call.is_done:
-                call.number = numbering.issue()
-                call.numbering = numbering
+                call.number = sequence.issue()
+                call.sequence = sequence
                 taken.append(call)
         return taken
 
-    def number(self, call: Call) -> bool:
-        """Give a write its number at once. Returns False if it has to wait for the registration, or for room."""
-        numbering = self.numbering
-        if not numbering.room:
+    def try_number(self, call: Call) -> bool:
+        """Give a write its number at once. Returns False if it has to wait for the registration, or for the window."""
+        sequence = self.sequence
+        if not sequence.capacity:
             return False
-        call.number, call.numbering = numbering.issue(), numbering
+        call.number, call.sequence = sequence.issue(), sequence
         return True
 
     def refusal(self) -> ApiError | None:
@@ -70,24 +70,24 @@ class Once:
         return None if isinstance(refusal, OutcomeUnknown) else refusal
 
     def registered(self, client_id: int) -> None:
-        """Take the id from the cluster."""
+        """Start a new sequence under the id that the cluster has given."""
         self._registration = None
-        self.numbering = SequenceNumbers(client_id)
+        self.sequence = SequenceNumbers(client_id)
 
-    def unregistered(self) -> list[Call]:
+    def registration_failed(self) -> list[Call]:
         """Note that the registration has failed for good, and return the writes that fail with it."""
         self._registration = None
         failed, self.waiting = list(self.waiting), deque()
         return failed
 
-    def forgotten(self, call: Call) -> None:
+    def resubmit_expired(self, call: Call) -> None:
         """Give another number to a write that was not applied, because the cluster does not know its client.
 
-        S17: it may be sent under another client id only because no earlier sending is in doubt.
+        S17: it may be sent under another client id only because no earlier attempt is in doubt.
         """
-        if call.numbering is self.numbering:
-            self.numbering = SequenceNumbers()
-        call.numbering, call.number, call.connection = None, 0, None
+        if call.sequence is self.sequence:
+            self.sequence = SequenceNumbers()
+        call.sequence, call.number, call.connection = None, 0, None
         self.submit(call)
 
     def prune(self) -> None:

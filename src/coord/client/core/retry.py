@@ -1,4 +1,4 @@
-"""How failed calls end, and which errors allow another try. Pure."""
+"""How failed calls end, and which errors allow a retry. Pure."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ from coord.protocol.requests import SHAPES
 TIMEOUT_DEFAULT_S: Final = 5.0
 ATTEMPT_TIMEOUT_S_MIN: Final = 0.25
 ATTEMPT_TIMEOUT_S_MAX: Final = 1.0
-_PATIENCE_SHARE: Final = 0.25
-_KNOWS_ALL_CALLS: Final = max((shape.release for shape in SHAPES.values()), key=numbers_of)
+_ATTEMPT_SHARE: Final = 0.25
+_RELEASE_WITH_ALL_CALLS: Final = max((shape.release for shape in SHAPES.values()), key=numbers_of)
 _LEADER_IS_OLDER: Final = "no member calls method"
 """The start of the answer if the leader does not know a method that another member has passed on."""
 
@@ -51,9 +51,9 @@ class Verdict(Enum):
 
     FINAL = "final"
     """The error is the result of the call."""
-    AGAIN = "again"
-    """This sending did nothing, or nothing is known of it. Another one may be answered."""
-    FORGOTTEN = "forgotten"
+    RETRY = "retry"
+    """This attempt did nothing, or its outcome is unknown. Another one may be answered."""
+    CLIENT_EXPIRED = "client expired"
     """The cluster does not know the client, and did nothing."""
 
 
@@ -68,60 +68,60 @@ def error_of(reply: Any, node: ServerHello | None) -> ApiError:
         return error
     if error.text.startswith(_LEADER_IS_OLDER):
         who = f"the leader runs an earlier release than {node.name}"
-    elif numbers_of(node.server_version) < numbers_of(_KNOWS_ALL_CALLS):
+    elif numbers_of(node.server_version) < numbers_of(_RELEASE_WITH_ALL_CALLS):
         who = f"{node.name} runs coord {node.server_version}"
     else:
         return error
-    return Unimplemented(f"coord: {who}, and this call needs coord {_KNOWS_ALL_CALLS} ({error.text})")
+    return Unimplemented(f"coord: {who}, and this call needs coord {_RELEASE_WITH_ALL_CALLS} ({error.text})")
 
 
 def attempt_timeout_s(timeout: float) -> float:
     """Return how long a call with `timeout` seconds waits for one node before it asks another one too."""
-    return min(max(timeout * _PATIENCE_SHARE, ATTEMPT_TIMEOUT_S_MIN), ATTEMPT_TIMEOUT_S_MAX)
+    return min(max(timeout * _ATTEMPT_SHARE, ATTEMPT_TIMEOUT_S_MIN), ATTEMPT_TIMEOUT_S_MAX)
 
 
 def is_clear_refusal(error: ApiError) -> bool:
-    """Tell whether nothing was proposed, so that even a change may be sent again (S14)."""
+    """Return whether nothing was proposed, so that even a change may be sent again (S14)."""
     return isinstance(error, Unavailable) and not isinstance(error, OutcomeUnknown)
 
 
-def judge(error: ApiError, *, is_recognized: bool, is_in_doubt: bool) -> Verdict:
-    """Judge an error that a call was answered with.
+def classify(error: ApiError, *, is_deduplicated: bool, is_in_doubt: bool) -> Verdict:
+    """Classify an error that a call was answered with.
 
-    With `is_recognized`, the call is a write that the cluster recognizes if it comes again. With `is_in_doubt`, an
-    earlier sending was not answered.
+    With `is_deduplicated`, the call is a write that the cluster applies only once. With `is_in_doubt`, an earlier
+    attempt was not answered.
     """
-    if not is_recognized:
-        return Verdict.AGAIN if is_clear_refusal(error) else Verdict.FINAL
+    if not is_deduplicated:
+        return Verdict.RETRY if is_clear_refusal(error) else Verdict.FINAL
     if isinstance(error, ClientExpired):
-        return Verdict.FORGOTTEN
+        return Verdict.CLIENT_EXPIRED
     if isinstance(error, Unavailable | SequenceClosed | SequenceAhead):
-        return Verdict.AGAIN
+        return Verdict.RETRY
     # S19: revision 0 means that a node refused the write before it reached the log. That says nothing of an earlier
-    # sending, which may have reached the log through another node.
-    return Verdict.AGAIN if is_in_doubt and not error.revision else Verdict.FINAL
+    # attempt, which may have reached the log through another node.
+    return Verdict.RETRY if is_in_doubt and not error.revision else Verdict.FINAL
 
 
 def lost_after_sending(endpoint: object, why: object) -> OutcomeUnknown:
     """Return the error of a change whose connection ended before the answer."""
-    # S14: a second sending could apply it twice, so the caller has to decide.
+    # S14: a second attempt could apply it twice, so the caller has to decide.
     return OutcomeUnknown(f"{unanswered(endpoint, why)}: the change may still be applied")
 
 
-def forgotten_in_doubt() -> OutcomeUnknown:
+def expired_in_doubt() -> OutcomeUnknown:
     """Return the error of a write that may have been applied, but whose record is gone (S17)."""
     return OutcomeUnknown("the write may have been applied: the cluster no longer has this client's record")
 
 
 def unanswered(endpoint: object, why: object) -> str:
-    """Return why a sending was not answered."""
+    """Return why an attempt was not answered."""
     return f"connection to {endpoint} lost ({why})"
 
 
 def timed_out(timeout: float, is_in_doubt: bool, refusal: ApiError | None, doubt: str = "") -> ApiError:
     """Return the error of a call that was not answered within `timeout` seconds.
 
-    With `is_in_doubt`, it may have been done, and `doubt` says why an earlier sending was not answered. A call that was
+    With `is_in_doubt`, it may have been done, and `doubt` says why an earlier attempt was not answered. A call that was
     refused each time ends with its last refusal, which says more.
     """
     if is_in_doubt:
@@ -138,12 +138,12 @@ def unreachable(timeout: float, rotation: Rotation) -> CoordError:
     It names each endpoint and the reason. If a node was reached but does not accept clients yet, the error is what that
     node said.
     """
-    if why := rotation.why_turned_away:
+    if why := rotation.why_not_ready:
         return Unavailable(why)
     return ConnectionFailed(f"no endpoint reached within {timeout:g} s: {rotation.explain()}")
 
 
-def asks_for_login(error: Exception | None) -> bool:
+def needs_login(error: Exception | None) -> bool:
     """Return True if a new login may help: the password was set anew, or the user was made after the last login."""
     return isinstance(error, Unauthenticated) or (
         isinstance(error, InvalidArgument) and error.text == "etcdserver: user name is empty"
@@ -151,7 +151,7 @@ def asks_for_login(error: Exception | None) -> bool:
 
 
 def has_no_leader(error: ApiError) -> bool:
-    """Tell whether the node knows no leader; another member may know one."""
+    """Return whether the node knows no leader; another member may know one."""
     return error.text.startswith(no_leader().text)
 
 

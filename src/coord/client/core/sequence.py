@@ -1,4 +1,4 @@
-"""The numbers of a client's writes, by which the cluster applies each at most once (S17, S18). Pure."""
+"""The sequence numbers of a client's writes, by which the cluster applies each at most once (S17, S18). Pure."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from coord.limits import CLIENT_WINDOW
 
 @define(eq=False)
 class SequenceNumbers:
-    """The numbers of one registration. If the cluster forgets the client, the next registration starts another one.
+    """The sequence numbers of one registration. If the cluster forgets the client, it registers again.
 
     A number is open until it has an answer, or until nobody waits for one. Every frame of writes carries `low`. The
     cluster never applies a lower number. So once a later write arrives, it is certain that a write that was given up is
@@ -25,12 +25,12 @@ class SequenceNumbers:
     """The closed numbers above `low`."""
 
     @property
-    def room(self) -> int:
+    def capacity(self) -> int:
         """How many numbers can be issued now. A client's record holds a window of them, from `low` on."""
         return CLIENT_WINDOW - (self._next - self.low) if self.client_id else 0
 
     def issue(self) -> int:
-        """Return a number for a new write; only if there is room."""
+        """Return a number for a new write; only while there is capacity."""
         number = self._next
         self._next = number + 1
         return number

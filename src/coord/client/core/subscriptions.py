@@ -30,31 +30,31 @@ _CANCEL: Final = int(Method.WATCH_CANCEL)
 _CANCEL_CALL: Final = int(Method.CANCEL)
 
 
-class Desk(Protocol):
+class Core(Protocol):
     """What the watches need from the client's core."""
 
     wakes: list[Any]
     counters: Counters
 
     def next_id(self) -> int:
-        """Return an unused number."""
+        """Return an unused id."""
 
     def submit(self, call: Call) -> None:
         """Send a call."""
 
-    def rest(self, call: Call, now: float) -> None:
+    def retry_later(self, call: Call, now: float) -> None:
         """Send a call after a pause."""
 
 
 @define(eq=False)
-class Watches:
-    """The watches of a client; `desk` sends their calls."""
+class Subscriptions:
+    """The watches of a client; `core` sends their calls."""
 
-    desk: Desk
+    core: Core
 
     def subscribe(self, subscription: Subscription) -> None:
         """Create a watch on the connection for new calls."""
-        self.desk.submit(self._create(subscription))
+        self.core.submit(self._create(subscription))
 
     def unsubscribe(self, subscription: Subscription) -> None:
         """End a watch, here and on its node."""
@@ -63,13 +63,13 @@ class Watches:
             call.is_done = True
             connection = call.connection
             if connection is not None and connection.pending.pop(call.id, None) is not None:
-                # The node may still wait for a read round before it creates the watch. It would then create it after
+                # The node may still wait for ReadIndex before it creates the watch. It would then create it after
                 # the request that ends it.
-                connection.orders.append((self.desk.next_id(), _CANCEL_CALL, 0, (call.id,)))
+                connection.control_requests.append((self.core.next_id(), _CANCEL_CALL, 0, (call.id,)))
         if connection is not None:
             # This request comes after the creation, so it also ends a watch that is not confirmed yet.
             connection.subscriptions.pop(subscription.state.watch_id, None)
-            connection.orders.append((self.desk.next_id(), _CANCEL, 0, (subscription.state.watch_id,)))
+            connection.control_requests.append((self.core.next_id(), _CANCEL, 0, (subscription.state.watch_id,)))
         subscription.connection = subscription.call = None
 
     def resume(self, subscription: Subscription) -> None:
@@ -81,7 +81,7 @@ class Watches:
         """Continue the watches of a lost connection elsewhere."""
         for subscription in connection.subscriptions.values():
             subscription.connection = None
-            self.desk.counters.watches_resumed += 1
+            self.core.counters.watches_resumed += 1
             self.subscribe(subscription)
             self._wake(subscription)
         connection.subscriptions.clear()
@@ -93,7 +93,7 @@ class Watches:
         self._wake(subscription)
 
     def created(self, connection: Connection, subscription: Subscription, start_revision: int) -> None:
-        """Take the answer to the creation of a watch."""
+        """Handle the answer to the creation of a watch."""
         subscription.call = None
         subscription.connection = subscription.served_by = connection
         connection.subscriptions[subscription.state.watch_id] = subscription
@@ -102,11 +102,11 @@ class Watches:
         self._wake(subscription)
 
     def progressed(self, subscription: Subscription, revision: int) -> None:
-        """Take the answer to a request for progress. It comes after the events that it vouches for."""
+        """Handle the answer to a request for progress. It comes after the events that it vouches for."""
         self._deliver(subscription, subscription.state.progress(revision))
 
-    def take(self, connection: Connection, notifications: Iterable[Any], now: float) -> int:
-        """Take notifications; return the highest revision in them."""
+    def receive(self, connection: Connection, notifications: Iterable[Any], now: float) -> int:
+        """Handle notifications; return the highest revision in them."""
         highest = 0
         for notification in notifications:
             kind, ids, revision = notification[0], notification[1], notification[2]
@@ -120,33 +120,32 @@ class Watches:
                 continue
             highest = max(highest, revision)
             if kind == Notification.PROGRESS:
-                for subscription in self._carried(connection, ids):
+                for subscription in self._subscriptions_of(connection, ids):
                     self._deliver(subscription, subscription.state.progress(revision))
             elif kind == Notification.EVENTS:
-                # Decode the events once for all watches of the revision. That is most of the work for a crowd of
-                # watches.
-                self._take_events(connection, ids, *r.batch(notification))
+                # Decode the events once for all watches of the revision. With many, that is most of the work.
+                self._receive_events(connection, ids, *r.batch(notification))
         return highest
 
-    def _take_events(self, connection: Connection, ids: list[int], batch: Batch, is_fragment: bool) -> None:
+    def _receive_events(self, connection: Connection, ids: list[int], batch: Batch, is_fragment: bool) -> None:
         size = sum([EVENT_BYTES + len(event.kv.key) + len(event.kv.value) for event in batch.events])
-        for subscription in self._carried(connection, ids):
+        for subscription in self._subscriptions_of(connection, ids):
             subscription.buffered_bytes += size
-            self._deliver(subscription, subscription.state.take(batch, is_fragment))
+            self._deliver(subscription, subscription.state.receive(batch, is_fragment))
 
     def _deliver(self, subscription: Subscription, batch: Batch | None) -> None:
         if batch is None:
             return
         subscription.batches.append(batch)
         if subscription.waiter is not None:
-            self.desk.wakes.append(subscription.waiter)
+            self.core.wakes.append(subscription.waiter)
             subscription.waiter = None
         if subscription.buffered_bytes > BUFFER_BYTES_MAX:
             self.unsubscribe(subscription)
             subscription.is_paused = True
 
     def _canceled(self, connection: Connection, ids: list[int], compact_revision: int, reason: str, now: float) -> None:
-        for subscription in self._carried(connection, ids):
+        for subscription in self._subscriptions_of(connection, ids):
             del connection.subscriptions[subscription.state.watch_id]
             subscription.connection = None
             if compact_revision > 0:
@@ -154,8 +153,8 @@ class Watches:
             elif reason in RESUME_REASONS:
                 # S30: the watch continues, on another connection if there is one.
                 connection.refusals = max(connection.refusals + 1, REFUSALS_BEFORE_MOVING)
-                self.desk.counters.watches_resumed += 1
-                self.desk.rest(self._create(subscription), now)
+                self.core.counters.watches_resumed += 1
+                self.core.retry_later(self._create(subscription), now)
                 self._wake(subscription)
             elif reason.startswith(_DENIED):
                 self.fail(subscription, PermissionDenied(reason))
@@ -164,19 +163,19 @@ class Watches:
 
     def _create(self, subscription: Subscription) -> Call:
         # Each creation gets a new id, so that late messages for the old one are not taken for this one's.
-        subscription.state.watch_id = self.desk.next_id()
+        subscription.state.watch_id = self.core.next_id()
         arguments = subscription.state.create_arguments()
         subscription.call = Call(
-            self.desk.next_id(), False, _CREATE, arguments, REQUEST_TIMEOUT_MS_DEFAULT, NEVER, None, subscription
+            self.core.next_id(), False, _CREATE, arguments, REQUEST_TIMEOUT_MS_DEFAULT, NEVER, None, subscription
         )
         return subscription.call
 
     @staticmethod
-    def _carried(connection: Connection, ids: list[int]) -> list[Subscription]:
+    def _subscriptions_of(connection: Connection, ids: list[int]) -> list[Subscription]:
         # A watch that was just ended may still be named.
         return [connection.subscriptions[one] for one in ids if one in connection.subscriptions]
 
     def _wake(self, subscription: Subscription) -> None:
         if subscription.waiter is not None:
-            self.desk.wakes.append(subscription.waiter)
+            self.core.wakes.append(subscription.waiter)
             subscription.waiter = None

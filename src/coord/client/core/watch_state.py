@@ -15,7 +15,7 @@ RESUME_REASONS = ("etcdserver: no leader", "etcdserver: server stopped")
 
 @define(eq=False)
 class WatchState:
-    """A watch, over all the connections that have carried it.
+    """A watch, over all the connections that have served it.
 
     S30: it continues only at whole revisions. `next_revision` moves when all events of a revision are here, or when the
     node says that there are none up to a revision. A break drops an incomplete revision. `next_revision` is set from
@@ -32,12 +32,12 @@ class WatchState:
     prev_kv: bool = False
     progress_notify: bool = False
     start_revision: int = 0
-    """Where the node that carries it now has started it."""
-    _parts: list[Event] = field(factory=list)
+    """Where the node that serves it now has started it."""
+    _fragments: list[Event] = field(factory=list)
 
     def create_arguments(self) -> list[Any]:
-        """Return coord.cddl's `watch-create`, for a connection that does not carry this watch yet."""
-        self._parts.clear()
+        """Return coord.cddl's `watch-create`, for a connection that does not serve this watch yet."""
+        self._fragments.clear()
         return [
             self.key,
             self.range_end,
@@ -56,34 +56,34 @@ class WatchState:
         if not self.next_revision:
             self.next_revision = start_revision
 
-    def take(self, batch: Batch, is_fragment: bool) -> Batch | None:
-        """Take events of one revision, and return all of them once it is complete.
+    def receive(self, batch: Batch, is_fragment: bool) -> Batch | None:
+        """Collect the events of one revision, and return all of them once it is complete.
 
-        Returns None for a part, and for a repetition.
+        Returns None for a fragment, and for a duplicate.
         """
         revision = batch.revision
         if revision < self.next_revision:
             return None
         if is_fragment:
-            self._parts.extend(batch.events)
+            self._fragments.extend(batch.events)
             return None
-        if self._parts:
-            batch = Batch(revision, [*self._parts, *batch.events])
-            self._parts.clear()
+        if self._fragments:
+            batch = Batch(revision, [*self._fragments, *batch.events])
+            self._fragments.clear()
         self.next_revision = revision + 1
         return batch
 
     def advance(self, revision: int) -> None:
-        """Take an unrequested message that every later event has a higher revision.
+        """Handle an unrequested progress notification: every later event has a higher revision.
 
-        It is no news for the consumer. But a watch on keys that seldom change would otherwise continue from its last
+        The consumer does not see it. But a watch on keys that seldom change would otherwise continue from its last
         event, which may be compacted by then.
         """
-        if revision >= self.next_revision and not self._parts:
+        if revision >= self.next_revision and not self._fragments:
             self.next_revision = revision + 1
 
     def progress(self, revision: int) -> Batch | None:
-        """Take a message for the consumer that every later event has a higher revision; return it as an empty batch."""
+        """Handle a progress notification that the consumer asked for, and return it as an empty batch."""
         if revision < self.next_revision - 1:
             return None
         self.next_revision = revision + 1

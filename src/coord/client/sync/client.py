@@ -1,4 +1,7 @@
-"""The blocking client, for scripts, threads and one-shot commands. It loads neither Trio nor asyncio."""
+"""The blocking client, for scripts, threads and one-shot commands. It loads neither Trio nor asyncio.
+
+Its plain calls, such as `put`, are generated from `client/methods.py`.
+"""
 
 from __future__ import annotations
 
@@ -60,14 +63,14 @@ def connect_sync(
       been applied.
     - `tls`: a `coord.Tls` with files for TLS. Then every endpoint is called by TLS, whatever its scheme. Without it,
       `https://` endpoints need a certificate that this system trusts.
-    - `user` and `password`: who this client is, if the cluster [has users](../users.md).
+    - `user` and `password`: who this client is, if [authentication](../users.md) is enabled.
     - `random` and `clock`: for tests.
 
     Raises `ValueError` if an endpoint is malformed.
     """
     parsed = parse_endpoints(endpoints)
-    chance, credentials = random or Random(), Credentials(user, password)
-    return BlockingClient(parsed, timeout, connect_timeout, name, exactly_once, chance, clock, tls, credentials)
+    random, credentials = random or Random(), Credentials(user, password)
+    return BlockingClient(parsed, timeout, connect_timeout, name, exactly_once, random, clock, tls, credentials)
 
 
 class BlockingClient(BlockingMethods):
@@ -77,8 +80,8 @@ class BlockingClient(BlockingMethods):
     Every call takes a `timeout` in seconds; None means the client's.
 
     Until the timeout, the client repeats a call that was refused or not answered, also through other nodes. Each write
-    has a number, so the cluster applies it at most once. If the client cannot know whether a write was applied, the
-    call raises `OutcomeUnknown`.
+    has a sequence number, so the cluster applies it at most once. If the client cannot know whether a write was
+    applied, the call raises `OutcomeUnknown`.
 
     Any number of threads may share a client, and are served side by side.
 
@@ -188,7 +191,7 @@ class BlockingClient(BlockingMethods):
         error = ""
         try:
             with self._probe(endpoint, timeout) as probe:
-                with suppress(PermissionDenied):  # the node has read before it judges the user
+                with suppress(PermissionDenied):  # the node checks permissions after the read
                     probe.get("health")
                 error = r.describe_alarms(probe.alarms(timeout=deadline - time.monotonic()).alarms)
         except CoordError as failure:

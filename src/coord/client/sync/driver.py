@@ -218,5 +218,5 @@ async def _reach(driver: Driver, seconds: float) -> None:
             await driver.changed.park()
     if core.active is None and core.refusal is not None:
         raise core.refusal
-    if core.active is None and not core.rotation.why_turned_away:
+    if core.active is None and not core.rotation.why_not_ready:
         raise unreachable(seconds, core.rotation)

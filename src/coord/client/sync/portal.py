@@ -226,7 +226,7 @@ class Portal:
         # The parent's thread may have been in the middle of anything. Nothing of it must be cleaned up here.
         _PARENTS.append(self)
         with suppress(Exception):
-            self.driver.let_go()
+            self.driver.abort_links()
         self._scheduler.close()
 
     # ---- in the thread

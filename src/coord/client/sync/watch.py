@@ -72,9 +72,9 @@ class BlockingWatch:
         return self._watch is not None and self._watch.is_live
 
     def header(self, revision: Revision) -> r.Header:
-        """Return a header with `revision`, and with the node that the watch heard last."""
-        if self._watch is not None and (heard := self._watch.header()) is not None:
-            self._header = heard
+        """Return a header with `revision`, and with the node that served the watch last."""
+        if self._watch is not None and (latest := self._watch.header()) is not None:
+            self._header = latest
         known = self._header
         return r.Header(known.cluster_id, known.member_id, revision, known.raft_term)
 
@@ -97,7 +97,7 @@ class BlockingWatch:
     def begin(self, timeout: float) -> None:
         """Create the watch as `start` does, but wrap errors in `Failed`."""
         if self._watch is None:
-            self._watch = self._calls.run(_created, self._state, timeout)
+            self._watch = self._calls.run(_create, self._state, timeout)
 
     def next(self, timeout: float | None = None) -> r.Batch:
         """Return the next batch. Raises `TimeoutError` after `timeout` seconds; None waits for ever."""
@@ -139,7 +139,7 @@ class BlockingWatch:
             raise ValueError("somebody waits for this watch already: make another one")
         self.start(timeout)
         try:
-            return self._calls.run(_ask_progress, self._watch, timeout)
+            return self._calls.run(_request_progress, self._watch, timeout)
         except Failed as failed:
             raise failed.error from failed.error.__cause__
 
@@ -151,7 +151,7 @@ class BlockingWatch:
             self._calls.post(partial(self._watch.close, ClientClosed(_CLOSED)))
 
 
-async def _created(driver: Driver, state: WatchState, timeout: float) -> Watch:
+async def _create(driver: Driver, state: WatchState, timeout: float) -> Watch:
     watch = Watch(driver, state, timeout)
     return await watch.__aenter__()
 
@@ -161,5 +161,5 @@ async def _await_batch(driver: Driver, watch: Watch, until: float) -> None:
         await watch.wait()
 
 
-async def _ask_progress(_: Driver, watch: Watch, timeout: float) -> Revision:
+async def _request_progress(_: Driver, watch: Watch, timeout: float) -> Revision:
     return await watch.request_progress(timeout=timeout)

@@ -82,7 +82,7 @@ def test_queueing_is_a_transaction_as_the_codec_would_write_it() -> None:
     put = [1, [key, value, lease, True]]
     alone = [[1, 0, start, 0, end] for start, end in rivals]
     newest = [[20, [start, end, 3, 0, 2, 2, False, True]] for start, end in rivals]
-    request = requests.queue(key, value, lease, rivals, 3)
+    request = requests.contend(key, value, lease, rivals, 3)
     assert request.arguments == encode([alone, [put], [*newest, put]])
 
 

@@ -158,7 +158,7 @@ class Contender:
     def _queue(self, tries_once: bool) -> Steps[Reply[TxnResponse] | None]:
         # Usually nobody contends, and this takes one round trip without a scan. Otherwise the answer shows who is
         # ahead.
-        request = requests.queue(
+        request = requests.contend(
             self.key, self.value, self.lease_deadline.lease, map(interval_of, self.rivals), self._wanted
         )
         try:
