@@ -9,8 +9,7 @@ from coord.client.core.counters import Counters
 from coord.errors import no_leader
 from coord.protocol.ops import Notification
 from tests.client.recipes.lock.test_locks import ONE, MachineNode, told
-
-from .trio_fakes import Client, Network, a_client, a_network, run, settle
+from tests.client.trio_fakes import Client, Network, a_client, a_network, run, settle
 
 NAMES = ("n1:1", "n2:2")
 

@@ -27,10 +27,9 @@ from coord.errors import (
 from coord.limits import CLIENT_WINDOW
 from coord.protocol.bodies import registers
 from coord.protocol.ops import Op
-
-from .fake_node import FakeNode
-from .threaded_fakes import listening
-from .trio_fakes import Network, a_client, run, settle
+from tests.client.fake_node import FakeNode
+from tests.client.threaded_fakes import listening
+from tests.client.trio_fakes import Network, a_client, run, settle
 
 
 def a_cluster(nursery: trio.Nursery, *names: str) -> tuple[FakeNode, Network]:

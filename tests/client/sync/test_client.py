@@ -26,9 +26,8 @@ from coord.errors import (
     Unavailable,
     no_leader,
 )
-
-from .fake_node import FakeNode
-from .threaded_fakes import Listener, listening
+from tests.client.fake_node import FakeNode
+from tests.client.threaded_fakes import Listener, listening
 
 
 def a_client(*listeners: Listener, timeout: float = 5.0, exactly_once: bool = True) -> BlockingClient:

@@ -15,9 +15,8 @@ import coord
 from coord.client.endpoints import STAGGER_S
 from coord.client.sync.portal import Portal
 from coord.errors import ConnectionFailed
-
-from .fake_node import FakeNode
-from .threaded_fakes import listening
+from tests.client.fake_node import FakeNode
+from tests.client.threaded_fakes import listening
 
 SLACK_S = 0.5
 """Extra time for a busy machine."""

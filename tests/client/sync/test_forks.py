@@ -19,10 +19,9 @@ import pytest
 
 import coord
 from coord.client.sync.client import BlockingClient
+from tests.client.fake_node import FakeNode
 from tests.client.recipes.blocking_rig import in_thread, served, wait_until
-
-from .fake_node import FakeNode
-from .threaded_fakes import listening
+from tests.client.threaded_fakes import listening
 
 # The children only make calls and exit, so the warning about forks with threads does not apply.
 pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")

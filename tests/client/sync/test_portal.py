@@ -13,10 +13,9 @@ import coord
 from coord.client.sync.client import BlockingClient
 from coord.client.sync.portal import Portal
 from coord.errors import ClientClosed
+from tests.client.fake_node import FakeNode
 from tests.client.recipes.blocking_rig import ended, in_thread, wait_until
-
-from .fake_node import FakeNode
-from .threaded_fakes import listening
+from tests.client.threaded_fakes import listening
 
 
 def carrier_of(client: BlockingClient) -> Portal:

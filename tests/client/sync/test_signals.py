@@ -16,10 +16,9 @@ import pytest
 import coord
 from coord.client.sync.client import BlockingClient
 from coord.errors import ClientClosed, ConnectionFailed
+from tests.client.fake_node import FakeNode
 from tests.client.recipes.blocking_rig import served, wait_until
-
-from .fake_node import FakeNode
-from .threaded_fakes import listening
+from tests.client.threaded_fakes import listening
 
 # Python drops an exception that is raised while it closes a generator or runs a destructor, and warns about it.
 pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
