@@ -23,7 +23,7 @@ from coord.codec import decode, encode
 from coord.etcd.encoding.protobuf import read, write
 from coord.etcd.encoding.schema import MESSAGES
 from coord.etcd.json_paths import PATHS
-from coord.etcd.services.unary import CALLS
+from coord.etcd.services.unary import UNARY_CALLS
 from coord.protocol.ops import SUBPROTOCOL, ClientMessage, Method, Op, ServerMessage
 
 Values = Sequence[Any]
@@ -73,7 +73,7 @@ class OwnDoor:
         self.ask(Method.AUTHENTICATE, [user, PASSWORD])
 
     def encoded(self, method: str, requests: Sequence[Values]) -> Callable[[], int]:
-        translated = [CALLS[path_of(method)].request(list(values)) for values in requests]
+        translated = [UNARY_CALLS[path_of(method)].request(list(values)) for values in requests]
         return self._sender(translated[0][0], [arguments for _, arguments in translated])
 
     def ask(self, code: int, *requests: Values) -> int:
@@ -141,7 +141,7 @@ class GrpcDoor:
         self._options["metadata"] = [("token", token)]
 
     def encoded(self, method: str, requests: Sequence[Values]) -> Callable[[], int]:
-        bodies = [write(CALLS[path_of(method)].takes, values) for values in requests]
+        bodies = [write(UNARY_CALLS[path_of(method)].request_type, values) for values in requests]
         return lambda: self._exchange(method, bodies)
 
     def raw(self, method: str, body: bytes) -> int:
@@ -187,7 +187,7 @@ class JsonDoor:
             self._headers["Authorization"] = json.load(answer)["token"]
 
     def encoded(self, method: str, requests: Sequence[Values]) -> Callable[[], int]:
-        bodies = [_json(CALLS[path_of(method)].takes, values) for values in requests]
+        bodies = [_json(UNARY_CALLS[path_of(method)].request_type, values) for values in requests]
 
         def send() -> int:
             with ThreadPoolExecutor(JSON_CONNECTIONS) as threads:
@@ -226,7 +226,7 @@ def _json(name: str, values: Values) -> bytes:
         return {
             field.name: [plain(field.type, item) for item in given] if field.is_repeated else plain(field.type, given)
             for field, given in zip(MESSAGES[kind], value, strict=False)
-            if given or (field.is_choice and given is not None)
+            if given or (field.is_oneof and given is not None)
         }
 
     return json.dumps(plain(name, values), separators=(",", ":")).encode()

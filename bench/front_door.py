@@ -108,11 +108,11 @@ def a_door(data: list[bytes]) -> Callable[[], object]:
     node: Any = Node()
     link: Any = Link()
     connection = EtcdConnection(link, node, Http2Server(), ProtobufEncoding(node), Metrics())
-    connection._take([PREFACE + WIDE_WINDOWS])
+    connection._receive([PREFACE + WIDE_WINDOWS])
 
     def run() -> None:
         for one in data:
-            connection._take([one])
+            connection._receive([one])
 
     return run
 

@@ -16,8 +16,8 @@ MUTANTS: Final = (
             Patch("coord.etcd.services.concurrency", "[int(Op.TXN), [[is_first], [], [delete]]])", "delete)"),
             Patch(
                 "coord.etcd.services.concurrency",
-                "        if self.is_gone and place.revision != place.create_revision:\n",
-                "        if self.is_gone:\n            yield from _leave(place)\n",
+                "        if self.is_gone and contender.revision != contender.create_revision:\n",
+                "        if self.is_gone:\n            yield from _withdraw(contender)\n",
             ),
         ),
         SEEDS_MAX,
@@ -88,8 +88,8 @@ MUTANTS: Final = (
             Patch(
                 "coord.node.watches.broadcaster",
                 "                    self._remove(watch)\n"
-                "                    self.delivery.tell_canceled(sink, [watch], 0, reason)\n",
-                "                    self.delivery.tell_canceled(sink, [watch], 0, reason)\n"
+                "                    self.delivery.send_canceled(sink, [watch], 0, reason)\n",
+                "                    self.delivery.send_canceled(sink, [watch], 0, reason)\n"
                 "                    self._remove(watch)\n",
             ),
             Patch(
@@ -105,7 +105,11 @@ MUTANTS: Final = (
     Mutant(
         "let a watch outlive its right",
         "S30",
-        (Patch("coord.node.watches.broadcaster", "if not life.is_over and (reason :=", "if False and (reason :="),),
+        (
+            Patch(
+                "coord.node.watches.broadcaster", "if not watch_set.is_closed and (reason :=", "if False and (reason :="
+            ),
+        ),
         SEEDS_MAX,
         finds="without the right",
         setting="users",

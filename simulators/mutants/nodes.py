@@ -374,8 +374,8 @@ MUTANTS: Final = (
         "S30",
         (
             "coord.node.watches.broadcaster",
-            "self._make_late(lagging, revision)",
-            "self._make_late(lagging, revision + 1)",
+            "self._make_unsynced(lagging, revision)",
+            "self._make_unsynced(lagging, revision + 1)",
         ),
     ),
     _mutant(
@@ -383,7 +383,7 @@ MUTANTS: Final = (
         "S30",
         (
             "coord.node.watches.broadcaster",
-            "                watch.next_revision = max(watch.next_revision, given + 1)\n",
+            "                watch.next_revision = max(watch.next_revision, sent_revision + 1)\n",
             "                watch.next_revision = max(watch.next_revision, revision + 1)\n",
         ),
         setting="installs",
@@ -393,26 +393,30 @@ MUTANTS: Final = (
         "S30",
         (
             "coord.node.watches.delivery",
-            "                slow = _with(slow, receivers)\n",
-            "                slow = _with(slow, receivers)\n"
+            "                slow = _extended(slow, receivers)\n",
+            "                slow = _extended(slow, receivers)\n"
             "                self.send(receivers, revision, 1, self.encode(changes[:1], prev_kv))\n",
         ),
         (
             "coord.node.watches.broadcaster",
-            "self._make_late(lagging, revision)",
-            "self._make_late(lagging, revision + 1)",
+            "self._make_unsynced(lagging, revision)",
+            "self._make_unsynced(lagging, revision + 1)",
         ),
     ),
     # etcd #15220.
     _mutant(
         "let a progress notice overtake events",
         "S30",
-        ("coord.node.watches.progress", "else self.late.lowest(sink, given + 1) - 1\n", "else given\n"),
+        (
+            "coord.node.watches.progress",
+            "else self.unsynced.lowest(sink, sent_revision + 1) - 1\n",
+            "else sent_revision\n",
+        ),
     ),
     _mutant(
         "tell how far the quick watches are for the slow ones",
         "S30",
-        ("coord.node.watches.progress", "self.late.lowest(sink, given + 1) - 1)\n", "given)\n"),
+        ("coord.node.watches.progress", "self.unsynced.lowest(sink, sent_revision + 1) - 1)\n", "sent_revision)\n"),
     ),
 )
 

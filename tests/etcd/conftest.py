@@ -7,7 +7,7 @@ import grpc
 import pytest
 
 from coord.etcd.encoding.protobuf import read, write
-from coord.etcd.services.unary import CALLS
+from coord.etcd.services.unary import UNARY_CALLS
 from tests.integration.cluster import NodeProcess
 
 Ask = Callable[..., list[Any]]
@@ -38,8 +38,8 @@ def ask(channel: grpc.Channel) -> Ask:
 
     def call(method: str, *fields: Any) -> list[Any]:
         path = f"/etcdserverpb.{method}"
-        known = CALLS[path]
-        answer = channel.unary_unary(path)(write(known.takes, fields), timeout=30)
-        return read(known.gives, answer)
+        known = UNARY_CALLS[path]
+        answer = channel.unary_unary(path)(write(known.request_type, fields), timeout=30)
+        return read(known.response_type, answer)
 
     return call

@@ -71,7 +71,7 @@ class Rig:
         return b"".join(self.sent).partition(b"\r\n\r\n")[2].decode()
 
     def post(self, path: str, request: dict[str, Any] | bytes) -> Rig:
-        self.connection._take([posted(path, request)])
+        self.connection._receive([posted(path, request)])
         return self
 
 

@@ -19,9 +19,8 @@ from coord.errors import DecodeError
 from coord.etcd.encoding.protobuf import read, write
 from coord.etcd.encoding.schema import ENUMS, MESSAGES, Field
 from coord.etcd.json_paths import PATHS
-from coord.etcd.services.health import LOCAL
-from coord.etcd.services.streaming import STREAMS
-from coord.etcd.services.unary import CALLS
+from coord.etcd.services.streaming import HANDLERS
+from coord.etcd.services.unary import UNARY_CALLS
 from coord.protocol.ops import Method, Op
 from coord.protocol.passwords import DUMMY_HASH
 from coord.protocol.requests import SHAPES
@@ -34,7 +33,7 @@ HASH = "$2a$04$" + "x" * 53
 HASHED = b64encode(HASH.encode()).decode()
 LEADER = {"name": A, "key": b64encode(b"a/7").decode(), "rev": 3, "lease": 7}
 KEYS = {"key": A, "range_end": B}
-TAKES = {path: kind.takes for path, kind in (*CALLS.items(), *STREAMS.items())}
+TAKES = {path: kind.request_type for path, kind in (*UNARY_CALLS.items(), *HANDLERS.items())}
 
 
 def asks(code: int, **named: Any) -> tuple[int, list[Any]]:
@@ -179,7 +178,7 @@ def variants(path: str, request: Request) -> Iterator[tuple[str, Field, Request,
 
 
 def all_fields() -> set[tuple[str, str]]:
-    names = [*TAKES.values(), *(path.rpartition("/")[2] + "Request" for path in LOCAL)]
+    names = list(TAKES.values())
     for name in names:
         names.extend({field.type for field in MESSAGES[name] if field.type in MESSAGES} - set(names))
     return {(name, field.name) for name in set(names) - REFUSED_WHOLE for field in MESSAGES[name]}
@@ -203,9 +202,11 @@ def test_each_field_of_each_request_has_a_row_that_depends_on_it() -> None:
 @pytest.mark.parametrize(("path", "values"), GRPC_ROWS)
 def test_a_field_that_only_grpc_has_changes_the_answer(channel: grpc.Channel, path: str, values: list[Any]) -> None:
     def answer(values: list[Any]) -> object:
-        kind = STREAMS[path]
+        kind = HANDLERS[path]
         try:
-            answered = read(kind.gives, next(channel.stream_stream(path)(iter([write(kind.takes, values)]), 30)))
+            answered = read(
+                kind.response_type, next(channel.stream_stream(path)(iter([write(kind.request_type, values)]), 30))
+            )
         except grpc.RpcError as error:
             return error.code()
         return answered[:1] + answered[2:]  # the second field of reflection repeats the request

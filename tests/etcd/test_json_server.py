@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coord.errors import DecodeError
-from coord.etcd.encoding.json import JsonEncoding, Pieces
+from coord.etcd.encoding.json import JsonEncoding, ObjectSplitter
 from coord.etcd.encoding.schema import MESSAGES
 from coord.etcd.json_server import JsonServer
 from coord.transport.http2.events import Called, Event, HalfClosed, Message
@@ -44,7 +44,7 @@ def test_it_does_not_matter_how_a_request_is_cut(cuts: list[int]) -> None:
 def test_objects_in_a_row_are_told_apart_whatever_their_texts_hold(texts: list[str], size: int) -> None:
     objects = [{"a": text, "b": {"c": [{}]}} for text in texts]
     data = "\n".join(map(json.dumps, objects)).encode()
-    pieces = Pieces()
+    pieces = ObjectSplitter()
     found = [piece for at in range(0, len(data), size) for piece in pieces.feed(data[at : at + size])]
     assert list(map(json.loads, found)) == objects
     assert not pieces.rest()
@@ -81,13 +81,13 @@ def test_any_json_is_a_message_or_is_told_why_not(name: str, value: object) -> N
 
 
 def test_a_message_is_read_as_it_was_written() -> None:
-    form = JsonEncoding(FakeNode())
+    encoding = JsonEncoding(FakeNode())
     values = [
         [[0, 1, b"k", 2, None, None, None, None, b""]],
         [[None, [b"k", b"\xff\xfe", 3, True, False, False], None, None]],
         [],
     ]
-    assert form.read("TxnRequest", form.write("TxnRequest", values)) == values
+    assert encoding.read("TxnRequest", encoding.write("TxnRequest", values)) == values
 
 
 def test_transactions_nest_only_so_deep() -> None:

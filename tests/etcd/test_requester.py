@@ -37,25 +37,25 @@ class CountingNode(FakeNode):
 
 def test_writes_that_came_together_reach_the_node_together() -> None:
     node = CountingNode()
-    asker = Requester(node, Metrics(), Nowhere())
+    requester = Requester(node, Metrics(), Nowhere())
     for key in (b"a", b"b"):
-        asker.request(Op.PUT, [key, b""], lambda *_: None)
+        requester.request(Op.PUT, [key, b""], lambda *_: None)
     assert not node.frames
-    asker.send_writes()
+    requester.send_writes()
     assert node.frames == [2]
-    assert not asker.open
+    assert not requester.open
 
 
 def test_one_request_too_many_is_refused_and_the_others_are_not() -> None:
     node = FakeNode()
     node.is_lazy = True
-    asker = Requester(node, Metrics(), Nowhere())
+    requester = Requester(node, Metrics(), Nowhere())
     told: list[Any] = []
 
     def answered(revision: int, result: Any, error: ApiError | None) -> None:
         told.append(str(error))
 
     for _ in range(REQUESTS_OPEN_PER_CONNECTION + 1):
-        asker.request(Method.RANGE, [b"a"], answered)
+        requester.request(Method.RANGE, [b"a"], answered)
     assert len(node.waiting) == REQUESTS_OPEN_PER_CONNECTION
     assert told == ["etcdserver: too many requests"]

@@ -13,18 +13,16 @@ from typing import Final
 import h11
 import orjson
 
-from coord.etcd.encoding.json import Pieces
+from coord.etcd.encoding.json import ObjectSplitter
 from coord.etcd.json_paths import method_of
-from coord.etcd.status import UNIMPLEMENTED
+from coord.etcd.status import NOT_FOUND, RESOURCE_EXHAUSTED, UNIMPLEMENTED
 from coord.limits import HTTP_HEAD_BYTES_MAX, SEND_BUFFER_HIGH_BYTES
 from coord.transport.http import HttpRequest, HttpResponse, RefusedError, request_of
 from coord.transport.http2.events import Called, Ended, Event, HalfClosed, Message
 
 _METADATA: Final = "grpc-metadata-"
-_STREAMS: Final = frozenset(("/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"))
+_CLIENT_STREAMING: Final = frozenset(("/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"))
 """Calls whose body can have several messages, and which are answered before the body ends."""
-_NOT_FOUND: Final = 5
-_RESOURCE_EXHAUSTED: Final = 8
 _HTTP_STATUS: Final[Mapping[int, int]] = {
     **dict.fromkeys((3, 9, 11), 400),
     1: 499,
@@ -40,7 +38,7 @@ _HTTP_STATUS: Final[Mapping[int, int]] = {
 }
 """By gRPC status. The others are errors of the server."""
 _PHRASES: Final = {int(status): status.phrase.encode() for status in HTTPStatus}
-_ALLOWED: Final = [
+_CORS_HEADERS: Final = [
     ("Access-Control-Allow-Methods", "POST, GET, OPTIONS"),
     ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
 ]
@@ -66,11 +64,11 @@ class JsonServer:
         """The stream waits for its answer, or for the rest of it."""
         self._has_begun = False
         self._is_in_message = False
-        self._is_over = False
+        self._is_closed = False
         self._is_head = False
         self._is_next_waiting = False
         self._origin = ""
-        self._pieces: Pieces | None = None
+        self._splitter: ObjectSplitter | None = None
         """The incomplete body of a call with several messages."""
         self._body = bytearray()
         self._has_message = False
@@ -80,9 +78,9 @@ class JsonServer:
     def receive(self, data: bytes) -> list[Event]:
         """Return the events in `data`. If it is empty, return those of earlier data."""
         try:
-            if data and not self._is_over:
+            if data and not self._is_closed:
                 self._http.receive_data(data)
-            while not self._is_over:
+            while not self._is_closed:
                 event = self._http.next_event()
                 if event is h11.NEED_DATA or event is h11.PAUSED:
                     break
@@ -110,7 +108,7 @@ class JsonServer:
     @property
     def is_full(self) -> bool:
         """Return True if further requests wait for the answer to this one. Then `receive` would only pile them up."""
-        return not self._is_over and len(self._http.trailing_data[0]) > HTTP_HEAD_BYTES_MAX
+        return not self._is_closed and len(self._http.trailing_data[0]) > HTTP_HEAD_BYTES_MAX
 
     @property
     def is_busy(self) -> bool:
@@ -120,11 +118,11 @@ class JsonServer:
     @property
     def incomplete_bytes(self) -> int:
         """The size of the message that has begun to arrive."""
-        return len(self._body) if self._pieces is None else len(self._pieces)
+        return len(self._body) if self._splitter is None else len(self._splitter)
 
     def close(self) -> None:
         """Free the buffers."""
-        self._pieces, self._body, self._is_over = None, bytearray(), True
+        self._splitter, self._body, self._is_closed = None, bytearray(), True
 
     def _begin(self, event: h11.Request) -> None:
         self._stream += 1
@@ -142,39 +140,39 @@ class JsonServer:
         self._origin = request.headers.get("origin", "")
         path = method_of(request.path)
         if request.method == "OPTIONS":
-            self._respond(200, b"", "text/plain", tuple(_ALLOWED))
+            self._respond(200, b"", "text/plain", tuple(_CORS_HEADERS))
         elif path is None:
-            self.finish(self._stream, _NOT_FOUND, "Not Found")
+            self.finish(self._stream, NOT_FOUND, "Not Found")
         elif request.method != "POST":
             self.finish(self._stream, UNIMPLEMENTED, "Method Not Allowed")
         else:
-            if path in _STREAMS:
-                self._pieces = Pieces()
+            if path in _CLIENT_STREAMING:
+                self._splitter = ObjectSplitter()
             metadata = {name.removeprefix(_METADATA): value for name, value in request.headers.items()}
             self._events.append(Called(self._stream, path, metadata, None, "application/json"))
 
     def _on_body(self, data: bytes) -> None:
-        if self._pieces is not None:
-            for piece in self._pieces.feed(data):
-                self._pass_on(piece)
+        if self._splitter is not None:
+            for message in self._splitter.feed(data):
+                self._emit(message)
         else:
             self._body += data
         if (size := self.incomplete_bytes) > self._message_bytes_max:
             text = f"grpc: received message larger than max ({size} vs. {self._message_bytes_max})"
-            self.finish(self._stream, _RESOURCE_EXHAUSTED, text)
+            self.finish(self._stream, RESOURCE_EXHAUSTED, text)
             self._end()
 
     def _on_end(self) -> None:
-        rest = bytes(self._body) if self._pieces is None else self._pieces.rest()
-        self._pieces, self._body = None, bytearray()
+        rest = bytes(self._body) if self._splitter is None else self._splitter.rest()
+        self._splitter, self._body = None, bytearray()
         if not self._is_open:
             self._next()
             return
         if rest or not self._has_message:
-            self._pass_on(rest or b"{}")
+            self._emit(rest or b"{}")
         self._events.append(HalfClosed(self._stream))
 
-    def _pass_on(self, message: bytes) -> None:
+    def _emit(self, message: bytes) -> None:
         self._has_message = True
         self._events.append(Message(self._stream, message))
 
@@ -252,7 +250,7 @@ class JsonServer:
 
     def is_open(self, stream: int) -> bool:
         """See `Http2Server`."""
-        return stream == self._stream and self._is_open and not self._is_over
+        return stream == self._stream and self._is_open and not self._is_closed
 
     def _begin_stream(self) -> None:
         if not self._has_begun:
@@ -296,6 +294,6 @@ class JsonServer:
             self._end()
 
     def _end(self) -> None:
-        if not self._is_over:
-            self._is_over = True
+        if not self._is_closed:
+            self._is_closed = True
             self._events.append(Ended(""))

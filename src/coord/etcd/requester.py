@@ -19,7 +19,7 @@ from coord.protocol.id_run import REPLY_RUN_HEAD, IdRun, Ids, each_reply
 from coord.protocol.ops import Method, Op
 from coord.protocol.server_protocol import reply_id
 
-Then = Callable[[int, Any, ApiError | None], None]
+OnReply = Callable[[int, Any, ApiError | None], None]
 """Takes the revision, the result and the error of an answer."""
 
 LARGE_REPLY_BYTES: Final = 64 * KIB
@@ -27,7 +27,7 @@ _REPLY_OK: Final = 0x83
 _WRITES: Final = frozenset(map(int, Op)) - {int(Op.RANGE)}
 
 
-class Outlet(Protocol):
+class Output(Protocol):
     """Where the answers are finally sent."""
 
     def flush(self) -> None:
@@ -37,47 +37,47 @@ class Outlet(Protocol):
         """Return True if so much waits to be sent that watches should read from history."""
 
 
-class ThenInSlices(ABC):
-    """A `Then` that can also take an answer that is too large to decode at once."""
+class OnLargeReply(ABC):
+    """A `OnReply` that can also take an answer that is too large to decode at once."""
 
     __slots__ = ()
 
     @abstractmethod
     def __call__(self, revision: int, result: Any, error: ApiError | None) -> None:
-        """See `Then`."""
+        """See `OnReply`."""
 
     @abstractmethod
-    def take_large(self, answer: View | bytes) -> bool:
+    def accept_large(self, answer: View | bytes) -> bool:
         """Take a view or an encoded reply. Return False if the reply is to be decoded after all."""
 
 
 class Requester(ClientSink, SlicedSink):
     """Collects writes, and sends them together. Call `send_writes` after the last `request`.
 
-    `notified` gets the notifications of watches that were created here.
+    `on_notification` gets the notifications of watches that were created here.
     """
 
-    __slots__ = ("_last_id", "_notified", "_outlet", "_waiting", "_writes")
+    __slots__ = ("_last_id", "_on_notification", "_output", "_waiting", "_writes")
 
     def __init__(
         self,
         node: NodePort,
         metrics: Metrics,
-        outlet: Outlet,
-        notified: Callable[[bytes], None] = lambda _: None,
+        output: Output,
+        on_notification: Callable[[bytes], None] = lambda _: None,
         login: Login = ANONYMOUS,
     ) -> None:
         super().__init__(node, metrics, login)
-        self._outlet = outlet
-        self._notified = notified
-        self._waiting: dict[int, Then] = {}
+        self._output = output
+        self._on_notification = on_notification
+        self._waiting: dict[int, OnReply] = {}
         self._writes: list[tuple[int, Write]] = []
         self._last_id = 0
 
-    def request(self, code: int, arguments: list[Any], then: Then) -> int:
-        """Send the request for an `Op` or a `Method`, and return its id. `then` is called with the answer."""
+    def request(self, code: int, arguments: list[Any], on_reply: OnReply) -> int:
+        """Send the request for an `Op` or a `Method`, and return its id. `on_reply` is called with the answer."""
         self._last_id = request_id = self._last_id + 1
-        self._waiting[request_id] = then
+        self._waiting[request_id] = on_reply
         if code in _WRITES:
             self._writes.append((request_id, [0, code, None, arguments]))
         else:
@@ -101,27 +101,27 @@ class Requester(ClientSink, SlicedSink):
 
     def reply(self, reply: bytes) -> None:
         """See `Sink`."""
-        if len(reply) > LARGE_REPLY_BYTES and reply[0] == _REPLY_OK and self._pass_on(reply_id(reply), reply):
+        if len(reply) > LARGE_REPLY_BYTES and reply[0] == _REPLY_OK and self._offer_large(reply_id(reply), reply):
             return
         replies = [decode_trusted(reply)]
         for request_id, revision, result, *error in each_reply(replies) if reply[0] == REPLY_RUN_HEAD else replies:
             self.open.discard(request_id)
-            then = self._waiting.pop(request_id, None)
-            if then is not None and not self.is_gone:
-                then(revision, result, ApiError.from_wire(error[0]) if error else None)
+            on_reply = self._waiting.pop(request_id, None)
+            if on_reply is not None and not self.is_gone:
+                on_reply(revision, result, ApiError.from_wire(error[0]) if error else None)
 
     def takes_view(self, request_id: int) -> bool:
         """See `SlicedSink`."""
-        return isinstance(self._waiting.get(request_id), ThenInSlices)
+        return isinstance(self._waiting.get(request_id), OnLargeReply)
 
     def reply_from(self, request_id: int, view: View) -> None:
         """See `SlicedSink`."""
-        if not self._pass_on(request_id, view):
+        if not self._offer_large(request_id, view):
             view.close()
 
-    def _pass_on(self, request_id: int, answer: View | bytes) -> bool:
-        then = self._waiting.get(request_id)
-        if self.is_gone or not isinstance(then, ThenInSlices) or not then.take_large(answer):
+    def _offer_large(self, request_id: int, answer: View | bytes) -> bool:
+        on_reply = self._waiting.get(request_id)
+        if self.is_gone or not isinstance(on_reply, OnLargeReply) or not on_reply.accept_large(answer):
             return False
         self.open.discard(request_id)
         del self._waiting[request_id]
@@ -130,13 +130,13 @@ class Requester(ClientSink, SlicedSink):
     def notify(self, notification: bytes) -> None:
         """See `Sink`."""
         if not self.is_gone:
-            self._notified(notification)
+            self._on_notification(notification)
 
     def flush(self) -> None:
         """See `Sink`."""
         if not self.is_gone:
-            self._outlet.flush()
+            self._output.flush()
 
     def is_slow(self) -> bool:
         """See `Sink`."""
-        return self._outlet.is_slow()
+        return self._output.is_slow()

@@ -17,25 +17,26 @@ from coord import errors
 from coord.codec import encode
 from coord.errors import ApiError, InvalidArgument, Unimplemented
 from coord.limits import PEER_SEND_BUFFER_HIGH_BYTES, REPLY_BYTES_MAX, REQUEST_TIMEOUT_MS_MAX
+from coord.mvcc.auth.store import AuthStore
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.ranges import encode_range
 from coord.mvcc.slicing import SliceBudget
 from coord.node.clients.logins import Logins
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_value
-from coord.node.leader_proxy import Caller, LeaderProxy
+from coord.node.leader_proxy import LeaderProxy, PeerCaller
 from coord.node.leases.lessor import Lessor
 from coord.node.leases.lookahead import Lookahead
 from coord.node.members.change_requests import ChangeRequests
 from coord.node.ports import Sink
-from coord.node.reads.long_reads import SMALL_RESULT_BYTES, Steps
-from coord.node.reads.reader import Read, Reader
+from coord.node.reads.long_reads import SMALL_RESULT_BYTES
+from coord.node.reads.read import Read, Steps
+from coord.node.reads.reader import Reader
 from coord.node.reads.sorted_lists import sorted_list
-from coord.node.reads.users import SHOWING, show
 from coord.node.reads.views import SlicedSink
 from coord.node.snapshots.backups import Backups
 from coord.node.watches.broadcaster import Broadcaster
-from coord.node.watches.watcher import Life, Watch
+from coord.node.watches.watcher import Watch, WatchSet
 from coord.node.writes.audit import Audit
 from coord.protocol.ops import CLUSTER_CHANGES, Method
 from coord.protocol.ranges import RangeRequest, parse_range
@@ -43,8 +44,9 @@ from coord.protocol.requests import SHAPES, Privilege, check_request
 
 _Handler = Callable[[Sink, int, float, list[Any]], None]
 _RANGE: Final = Method.RANGE
-_FREE: Final = frozenset(int(method) for method in Method if SHAPES[method].privilege is Privilege.ANYBODY)
+_WITHOUT_LOGIN: Final = frozenset(int(method) for method in Method if SHAPES[method].privilege is Privilege.ANYBODY)
 """Methods of requests that need no user."""
+_AUTH_READS: Final = (Method.AUTH_STATUS, Method.USER_LIST, Method.USER_GET, Method.ROLE_LIST, Method.ROLE_GET)
 _CHECKED_BY_THEMSELVES: Final = frozenset((Method.RANGE, Method.TXN, Method.CANCEL))
 """A cancel has no reply that could say what is wrong with it."""
 
@@ -93,7 +95,7 @@ class Dispatcher:
             Method.AUTHENTICATE: self.logins.log_in,
             Method.PASSWORD_HASH: self.logins.hash,
             Method.CLIENT_LIST: self.logins.list_clients,
-            **{method: partial(self._users, method) for method in SHOWING},
+            **{method: partial(self._auth, method) for method in _AUTH_READS},
         }
         # Ranges are frequent, and are checked when they are parsed. So are transactions, with all that is in them.
         for code in self._handlers.keys() - _CHECKED_BY_THEMSELVES:
@@ -110,7 +112,7 @@ class Dispatcher:
             if handler is None:
                 raise Unimplemented(f"unknown method {method}")
             auth = self.machine.auth
-            if auth.is_enabled and sink.login is not auth.last_valid_login and method not in _FREE:
+            if auth.is_enabled and sink.login is not auth.last_valid_login and method not in _WITHOUT_LOGIN:
                 auth.check_login(sink.login)
             handler(sink, request_id, self.clock() + timeout_s, arguments)
         except ApiError as error:
@@ -182,7 +184,7 @@ class Dispatcher:
         def serve() -> Steps:
             auth = self.machine.auth
             if not self.leases.is_leading:
-                self._elsewhere(sink, request_id, deadline, Method.LEASE_TIME_TO_LIVE, arguments)
+                self._forward(sink, request_id, deadline, Method.LEASE_TIME_TO_LIVE, arguments)
                 return None
             granted_s = self.machine.lease_ttl(lease)
             if not granted_s:
@@ -192,7 +194,7 @@ class Dispatcher:
             if auth.is_enabled:
                 yield from auth.check_reading(sink.login.name, lease, keys, SliceBudget())
             # A larger answer would break the link to the member that asks.
-            bytes_max = PEER_SEND_BUFFER_HIGH_BYTES if isinstance(sink, Caller) else REPLY_BYTES_MAX
+            bytes_max = PEER_SEND_BUFFER_HIGH_BYTES if isinstance(sink, PeerCaller) else REPLY_BYTES_MAX
             return head + (yield from sorted_list(keys, bytes_max))
 
         # The keys are left out of the reader's check, because `serve` judges them in slices.
@@ -232,13 +234,13 @@ class Dispatcher:
         else:
             self.leader_proxy.forward(read.sink, read.request_id, read.deadline, read.method, arguments)
 
-    def _elsewhere(self, sink: Sink, request_id: int, deadline: float, method: Method, arguments: list[Any]) -> None:
+    def _forward(self, sink: Sink, request_id: int, deadline: float, method: Method, arguments: list[Any]) -> None:
         # S9: this member led when it took the request, but no longer does. What it knows of its leases is void.
         self.leader_proxy.forward(sink, request_id, deadline, method, arguments)
 
     def _renew(self, read: Read, arguments: list[Any]) -> bytes | None:
         if not self.leases.is_leading:
-            self._elsewhere(read.sink, read.request_id, read.deadline, Method.LEASE_KEEP_ALIVE, arguments)
+            self._forward(read.sink, read.request_id, read.deadline, Method.LEASE_KEEP_ALIVE, arguments)
             return None
         ids = self.lookahead.not_ending(arguments[0])
         if expiring := self.leases.is_expiring(ids):
@@ -324,8 +326,8 @@ class Dispatcher:
         read.method = Method.ALARM_LIST
         self.reader.linearizable(read)
 
-    def _users(self, method: int, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        read = Read(sink, request_id, deadline, lambda: show(self.machine.auth, method, arguments))
+    def _auth(self, method: int, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        read = Read(sink, request_id, deadline, lambda: _read_auth(self.machine.auth, method, arguments))
         read.method, read.arguments = method, arguments
         self.reader.linearizable(read)
 
@@ -359,7 +361,7 @@ def _parse_watch(sink: Sink, arguments: list[Any]) -> Watch:
         raise InvalidArgument(f"watch-create: watch-id {watch_id} is negative")
     no_put, no_delete, prev_kv, progress_notify, fragment = options
     return Watch(
-        Life(sink),
+        WatchSet(sink),
         key or b"\0",
         range_end,
         id=watch_id,
@@ -370,3 +372,15 @@ def _parse_watch(sink: Sink, arguments: list[Any]) -> Watch:
         progress_notify=progress_notify,
         fragment=fragment,
     )
+
+
+def _read_auth(auth: AuthStore, method: int, arguments: list[Any]) -> bytes:
+    """Return the result of one of `_AUTH_READS`. Raises `ApiError` if there is no such user or role."""
+    if method == Method.AUTH_STATUS:
+        return encode([auth.is_enabled, auth.revision])
+    if method == Method.USER_LIST:
+        return encode(sorted(auth.users))
+    if method == Method.ROLE_LIST:
+        return encode(sorted(auth.roles))
+    name = arguments[0]
+    return encode(auth.roles_of(name) if method == Method.USER_GET else auth.permissions(name))

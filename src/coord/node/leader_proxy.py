@@ -24,20 +24,20 @@ from coord.protocol.ops import CLUSTER_CHANGES, Method
 from coord.protocol.peer.frames import check_call
 from coord.protocol.peer.messages import Call, CallReply, PeerMessage
 
-REPEATABLE: Final = frozenset((Method.LEASE_KEEP_ALIVE, Method.LEASE_TIME_TO_LIVE))
+IDEMPOTENT: Final = frozenset((Method.LEASE_KEEP_ALIVE, Method.LEASE_TIME_TO_LIVE))
 """Methods whose requests may be sent twice."""
 
 _IS_ERROR: Final = 0x84
 
 _LOST = OutcomeUnknown("etcdserver: the link to the leader broke: the change may still happen")
-_LATE = OutcomeUnknown("etcdserver: request timed out: the change may still happen")
+_TIMED_OUT = OutcomeUnknown("etcdserver: request timed out: the change may still happen")
 
 Serve = Callable[[Sink, int, int, int, list[Any]], None]
 """Takes a request here: sink, request id, method, timeout in ms, arguments."""
 
 
 @define(eq=False)
-class Caller:
+class PeerCaller:
     """A member that sent a call. To the leader's actors, it is like a client's connection."""
 
     leader_proxy: LeaderProxy
@@ -71,7 +71,7 @@ class _Pending:
     method: int
     arguments: list[Any]
     sent_to: int = 0
-    turned_away_by: int = 0
+    rejected_by: int = 0
     """The member that said that it does not lead. It is not asked again before the next tick."""
 
 
@@ -107,22 +107,22 @@ class LeaderProxy:
     @property
     def is_idle(self) -> bool:
         """True if no change has been sent whose outcome only the leader's answer tells."""
-        return all(pending.method in REPEATABLE for pending in self._open.values())
+        return all(pending.method in IDEMPOTENT for pending in self._open.values())
 
     def forward(self, sink: Sink, request_id: int, deadline: float, method: int, arguments: list[Any]) -> None:
         """Let the leader answer a request. Raises `ApiError` if there are too many.
 
         A request that another member sent here by mistake, as to the leader, goes back to it.
         """
-        if isinstance(sink, Caller):
-            self._turn_away(sink)
+        if isinstance(sink, PeerCaller):
+            self._reject(sink)
             return
         if self.open_count >= READS_PENDING_MAX:
             raise errors.too_many_requests()
         check_call(arguments)
         # If this member is the leader, it has only just begun or is about to stop. So wait for the next tick.
-        turned_away_by = self.member_id if self.is_leader else 0
-        self._waiting.append(_Pending(sink, request_id, deadline, method, arguments, 0, turned_away_by))
+        rejected_by = self.member_id if self.is_leader else 0
+        self._waiting.append(_Pending(sink, request_id, deadline, method, arguments, 0, rejected_by))
         self.wake()
 
     def receive(self, message: Call | CallReply) -> None:
@@ -135,7 +135,7 @@ class LeaderProxy:
         for call_id, pending in list(self._open.items()):
             if pending.sent_to == member:
                 del self._open[call_id]
-                if pending.method in REPEATABLE:
+                if pending.method in IDEMPOTENT:
                     self._wait_again(pending)
                 else:
                     self._fail(pending, _LOST)
@@ -145,14 +145,14 @@ class LeaderProxy:
         inbox, self._inbox = self._inbox, []
         for message in inbox:
             if isinstance(message, Call):
-                self._take_call(message)
+                self._on_call(message)
             else:
-                self._take_reply(message)
+                self._on_reply(message)
         leader = self.leader_id()
         if not leader:
             return False
         for call_id, pending in list(self._open.items()):
-            if pending.sent_to != leader and pending.method in REPEATABLE:
+            if pending.sent_to != leader and pending.method in IDEMPOTENT:
                 del self._open[call_id]
                 self._wait_again(pending)
         if self._waiting and (leader == self.member_id or self.is_linked(leader)):
@@ -163,21 +163,21 @@ class LeaderProxy:
         """Answer calls past their deadline. Call it at every tick."""
         now = self.clock()
         for pending in self._waiting:
-            pending.turned_away_by = 0
+            pending.rejected_by = 0
         for pending in self._drop(lambda pending: pending.deadline <= now):
-            if pending.sent_to and pending.method not in REPEATABLE:
-                self._fail(pending, _LATE)
+            if pending.sent_to and pending.method not in IDEMPOTENT:
+                self._fail(pending, _TIMED_OUT)
             else:
                 self._fail(pending, errors.request_timed_out() if self.leader_id() else self.no_leader())
 
     def cancel(self, sink: Sink, request_id: int) -> None:
         """Answer a call that still waits with Canceled. A change that was sent goes on, and may still happen."""
 
-        def is_meant(pending: _Pending) -> bool:
-            is_free = not pending.sent_to or pending.method in REPEATABLE
+        def matches(pending: _Pending) -> bool:
+            is_free = not pending.sent_to or pending.method in IDEMPOTENT
             return pending.sink is sink and pending.request_id == request_id and is_free
 
-        for pending in self._drop(is_meant):
+        for pending in self._drop(matches):
             self._fail(pending, ApiError("request canceled", code=errors.Code.CANCELED))
 
     def forget(self, sink: Sink) -> None:
@@ -187,27 +187,27 @@ class LeaderProxy:
     def fail_all(self, error: ApiError) -> None:
         """Answer everything that waits with `error`. Changes that were sent may still happen."""
         for pending in self._drop(lambda pending: True):
-            self._fail(pending, _LOST if pending.sent_to and pending.method not in REPEATABLE else error)
+            self._fail(pending, _LOST if pending.sent_to and pending.method not in IDEMPOTENT else error)
 
-    def _take_call(self, call: Call) -> None:
-        caller = Caller(self, call.sender, call.id, Login(call.user))
+    def _on_call(self, call: Call) -> None:
+        caller = PeerCaller(self, call.sender, call.id, Login(call.user))
         if not self.is_leader:
-            self._turn_away(caller)
-        elif call.method not in REPEATABLE and call.method not in CLUSTER_CHANGES:
+            self._reject(caller)
+        elif call.method not in IDEMPOTENT and call.method not in CLUSTER_CHANGES:
             self.outbox.reply(caller, reply_error(call.id, 0, Unimplemented(f"no member calls method {call.method}")))
         else:
             self.serve(caller, call.id, call.method, call.timeout_ms, call.arguments)
 
-    def _turn_away(self, caller: Caller) -> None:
+    def _reject(self, caller: PeerCaller) -> None:
         error = errors.no_leader().to_wire()
         self.send((CallReply(self.member_id, caller.member, caller.call_id, None, error, is_unhandled=True),))
 
-    def _take_reply(self, reply: CallReply) -> None:
+    def _on_reply(self, reply: CallReply) -> None:
         pending = self._open.pop(reply.id, None)
         if pending is None:
             return
         if reply.is_unhandled:
-            pending.turned_away_by = reply.sender
+            pending.rejected_by = reply.sender
             self._wait_again(pending)
         elif reply.result is not None:
             # Pass on the leader's reply as it is, under the id that the client gave.
@@ -230,7 +230,7 @@ class LeaderProxy:
         now = self.clock()
         for pending in waiting:
             timeout_ms = max(1, round((pending.deadline - now) * 1000))
-            if pending.turned_away_by == leader:
+            if pending.rejected_by == leader:
                 self._waiting.append(pending)
             elif leader == self.member_id:
                 self.serve(pending.sink, pending.request_id, pending.method, timeout_ms, pending.arguments)

@@ -9,7 +9,7 @@ from tests.server.fake_node import FakeNode
 def test_a_header_tells_of_the_node_as_it_stands_though_the_client_is_silent() -> None:
     """A client that only watches must also see a new term, because clients leave a member whose term is outdated."""
     node = FakeNode()
-    form = ProtobufEncoding(node)
-    assert form.read("ResponseHeader", form.header(5)) == [0xC0FFEE, 7, 5, 3]
+    encoding = ProtobufEncoding(node)
+    assert encoding.read("ResponseHeader", encoding.header(5)) == [0xC0FFEE, 7, 5, 3]
     node.raft_term = 4
-    assert form.read("ResponseHeader", form.header(0)) == [0xC0FFEE, 7, 0, 4]
+    assert encoding.read("ResponseHeader", encoding.header(0)) == [0xC0FFEE, 7, 0, 4]

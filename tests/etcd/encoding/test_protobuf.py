@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from coord.errors import DecodeError
 from coord.etcd.encoding.protobuf import read, write
 from coord.etcd.encoding.schema import ENUMS, PACKAGES, Field
-from coord.etcd.services.reflection import _files
+from coord.etcd.services.streaming import proto_files
 
 DEPTH = 3
 NAMES = sorted(f"{package}.{name}" for package in ("mvccpb", "etcdserverpb", "authpb") for name in PACKAGES[package])
@@ -33,7 +33,7 @@ SCALARS: dict[str, st.SearchStrategy[Any]] = {
 def google() -> DescriptorPool:
     pool = DescriptorPool()
     for name in ("kv.proto", "auth.proto", "rpc.proto"):
-        pool.AddSerializedFile(_files()[name].data)
+        pool.AddSerializedFile(proto_files()[name].data)
     return pool
 
 
@@ -57,7 +57,7 @@ def values_of(name: str, depth: int = 0) -> st.SearchStrategy[list[Any]]:
         return st.lists(one, max_size=3) if field.is_repeated else one
 
     fields = FIELDS[name]
-    choices = [place for place, field in enumerate(fields) if field.is_choice]
+    choices = [place for place, field in enumerate(fields) if field.is_oneof]
 
     def choose(drawn: tuple[list[Any], int]) -> list[Any]:
         values, chosen = drawn

@@ -10,17 +10,16 @@ import grpc
 import pytest
 
 from coord.errors import ApiError, DecodeError
-from coord.etcd.encoding import request_limits as decoding
+from coord.etcd.encoding import request_limits
 from coord.etcd.encoding.json import JsonEncoding
 from coord.etcd.encoding.protobuf import ProtobufEncoding, write
 from coord.etcd.encoding.request_limits import FIELDS_AT_ONCE, TXN_LEVELS_MAX
 from coord.limits import SHORT_MESSAGE_BYTES
 from coord.mvcc.auth.store import user_empty
+from tests.etcd.conftest import Ask
+from tests.etcd.rig import Rig, posted
 from tests.integration.cluster import NodeProcess
 from tests.server.test_intake import refuse
-
-from .conftest import Ask
-from .rig import Rig, posted
 
 NO_NODE: Any = None
 PROTOBUF, JSON = ProtobufEncoding(NO_NODE), JsonEncoding(NO_NODE)
@@ -44,21 +43,21 @@ def test_a_stranger_s_long_request_is_refused_unread(path: str) -> None:
     ],
     ids=["compares", "nested", "unknown", "json compares", "json unknown"],
 )
-def test_decoding_ends_at_the_limit(form: Any, data: bytes, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(decoding, "ETCD_FIELDS_MAX", 8_000)
-    monkeypatch.setattr(decoding, "ETCD_MESSAGES_MAX", 4_000)
+def test_decoding_ends_at_the_limit(encoding: Any, data: bytes, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(request_limits, "ETCD_FIELDS_MAX", 8_000)
+    monkeypatch.setattr(request_limits, "ETCD_MESSAGES_MAX", 4_000)
     steps: list[None] = []
     with pytest.raises(ApiError, match=text):
-        steps.extend(form.reading("TxnRequest", data))
+        steps.extend(encoding.read_in_steps("TxnRequest", data))
     assert len(steps) <= 8_000 // FIELDS_AT_ONCE
 
 
-@pytest.mark.parametrize("form", [PROTOBUF, JSON], ids=["protobuf", "json"])
-def test_a_long_request_is_decoded_in_steps(form: Any) -> None:
+@pytest.mark.parametrize("encoding", [PROTOBUF, JSON], ids=["protobuf", "json"])
+def test_a_long_request_is_decoded_in_steps(encoding: Any) -> None:
     puts = [[None, [b"%d" % number, b"v", 0, False, False, False], None, None] for number in range(3_000)]
 
     def steps() -> Iterator[None]:
-        request = yield from form.reading("TxnRequest", form.write("TxnRequest", [[], puts, []]))
+        request = yield from encoding.read_in_steps("TxnRequest", encoding.write("TxnRequest", [[], puts, []]))
         assert request == [[], puts, []]
 
     assert len(list(steps())) >= 4 * len(puts) // FIELDS_AT_ONCE - 1
@@ -96,7 +95,7 @@ def test_requests_that_are_sent_without_waiting_are_all_answered(node: NodeProce
 
 def test_requests_behind_a_call_that_goes_on_are_not_piled_up() -> None:
     rig = Rig().post("watch", {})
-    speaker: Any = rig.connection._speaker
-    assert not speaker.is_full
-    speaker.receive(bytes(2 * SHORT_MESSAGE_BYTES))
-    assert speaker.is_full
+    server: Any = rig.connection._server
+    assert not server.is_full
+    server.receive(bytes(2 * SHORT_MESSAGE_BYTES))
+    assert server.is_full

@@ -31,7 +31,7 @@ from tests.integration.cluster import NodeProcess
 from tests.integration.mirrors import Side, sides
 
 from .files import opened
-from .test_moves import etcd_file, refused
+from .test_round_trips import etcd_file, refused
 
 READ, WRITE, READWRITE = PermissionType.READ, PermissionType.WRITE, PermissionType.READWRITE
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from coord.errors import DamageError, DataDirError
-from coord.etcd.files import bolt_pages as pages
+from coord.etcd.files import bolt_pages
 from coord.etcd.files.bolt_pages import BRANCH, HEAD, read_meta
 from coord.etcd.files.bolt_reader import Bolt
 from coord.etcd.files.bolt_writer import PAGE_BYTES
@@ -97,7 +97,7 @@ def test_a_file_whose_first_pages_are_wrong_says_so(tmp_path: Path) -> None:
     later = bytearray(whole)
     later[20] = 3
     body = bytes(later[16:72])
-    later[72:80] = pages.fnv(body).to_bytes(8, "little")
+    later[72:80] = bolt_pages.fnv(body).to_bytes(8, "little")
     with pytest.raises(DataDirError, match="later cannot be read: it has version 3 of bbolt"):
         opened(written(tmp_path / "later", bytes(later)))
 
@@ -143,6 +143,6 @@ def test_trees_of_all_sizes_are_as_bbolt_needs_them(tmp_path: Path, key_bytes: i
 def test_rows_that_share_their_bytes_are_damage(tmp_path: Path) -> None:
     """A page of some MiB could else become rows of many GiB."""
     data = bytearray(made(tmp_path / "file", {b"key": [(b"a", b"1"), (b"b", b"2")]}).read_bytes())
-    pages.ROW.pack_into(data, 3 * PAGE_BYTES + HEAD.size, 0, 2 * pages.ROW.size, 1, 3)
+    bolt_pages.ROW.pack_into(data, 3 * PAGE_BYTES + HEAD.size, 0, 2 * bolt_pages.ROW.size, 1, 3)
     with pytest.raises(DamageError, match=r"page 3 .* row 1 is not well-formed"):
         contents(of(bytes(data)))

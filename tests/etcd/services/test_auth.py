@@ -15,7 +15,7 @@ import pytest
 
 import coord
 from coord.etcd.encoding.protobuf import read, write
-from coord.etcd.services.streaming import STREAMS
+from coord.etcd.services.streaming import HANDLERS
 from coord.protocol.passwords import is_password
 from tests.conformance.etcd import EtcdServer
 from tests.integration.cluster import NodeProcess
@@ -109,8 +109,10 @@ def test_etcd_does_what_the_cases_say(tmp_path: Any) -> None:
 @pytest.mark.usefixtures("told")
 def test_no_door_takes_an_empty_password(node: NodeProcess, channel: grpc.Channel) -> None:
     def call(method: str, *fields: Any, token: str = "") -> list[Any]:
-        kind = STREAMS[path := f"/etcdserverpb.Auth/{method}"]
-        return read(kind.gives, channel.unary_unary(path)(write(kind.takes, fields), 30, [("token", token)]))
+        kind = HANDLERS[path := f"/etcdserverpb.Auth/{method}"]
+        return read(
+            kind.response_type, channel.unary_unary(path)(write(kind.request_type, fields), 30, [("token", token)])
+        )
 
     token = call("Authenticate", "root", "top")[1]
     call("UserAdd", "by-grpc", "first", token=token)

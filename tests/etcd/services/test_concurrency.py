@@ -11,10 +11,9 @@ import pytest
 
 import coord
 from coord.etcd.encoding.protobuf import read, write
-from coord.etcd.services.streaming import STREAMS
+from coord.etcd.services.streaming import HANDLERS
+from tests.etcd.conftest import Ask
 from tests.integration.cluster import NodeProcess
-
-from .conftest import Ask
 
 LOCK, ELECTION = "/v3lockpb.Lock/", "/v3electionpb.Election/"
 TIMEOUT_S = 30
@@ -24,12 +23,14 @@ class Call:
     """A call that has not ended yet."""
 
     def __init__(self, channel: grpc.Channel, path: str, *fields: Any) -> None:
-        kind = STREAMS[path]
-        self._gives = kind.gives
-        make = channel.unary_stream if kind.gives_many else channel.unary_unary
-        request = write(kind.takes, fields)
+        kind = HANDLERS[path]
+        self._gives = kind.response_type
+        make = channel.unary_stream if kind.is_server_streaming else channel.unary_unary
+        request = write(kind.request_type, fields)
         self.answers = (
-            make(path)(request, timeout=TIMEOUT_S) if kind.gives_many else make(path).future(request, timeout=TIMEOUT_S)
+            make(path)(request, timeout=TIMEOUT_S)
+            if kind.is_server_streaming
+            else make(path).future(request, timeout=TIMEOUT_S)
         )
 
     def result(self) -> list[Any]:

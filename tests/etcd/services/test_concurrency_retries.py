@@ -13,7 +13,7 @@ from coord.etcd.services.concurrency import Campaign, Lock
 from coord.protocol.ops import Method, Op
 from coord.testing.model.store import Model
 
-from .test_program import KEY, LEASE, OTHER, PatientNode, begin
+from .test_multi_step import KEY, LEASE, OTHER, PatientNode, begin
 
 Step = Callable[[], None]
 

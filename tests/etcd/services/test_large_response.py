@@ -12,18 +12,17 @@ import grpc
 import pytest
 
 from coord.codec import encode
-from coord.etcd.encoding.base import Form
-from coord.etcd.encoding.chunked import Encoder, of_reply
+from coord.etcd.encoding.base import Encoding
+from coord.etcd.encoding.chunked import ChunkedEncoder, values_of_reply
 from coord.etcd.encoding.json import JsonEncoding
 from coord.etcd.encoding.protobuf import ProtobufEncoding, read, write
-from coord.etcd.services.unary import CALLS
+from coord.etcd.services.unary import UNARY_CALLS
 from coord.limits import MIB, REPLY_BYTES_MAX
 from coord.protocol.ops import Op
+from tests.etcd.conftest import Ask
+from tests.etcd.test_json import Http, b64
 from tests.integration.cluster import NodeProcess
 from tests.server.fake_node import FakeNode
-
-from .conftest import Ask
-from .test_json import Http, b64
 
 PAIRS = [[b"k%d" % number, 2, 3, 1, 0, b"v" * (number % 200)] for number in range(1200)]
 INNER = [False, [[Op.RANGE, 9, [[], False, 0]], [Op.DELETE_RANGE, 9, [0, []]], [Op.TXN, 0, [False, []]]]]
@@ -38,7 +37,7 @@ COUNT = REPLY_BYTES_MAX // MIB + 6
 RANGE = [b"big/", b"big0", 0, 0, 0, 0, False, False, False, 0, 0, 0, 0]
 
 
-@pytest.mark.parametrize("form", [ProtobufEncoding(FakeNode()), JsonEncoding(FakeNode())], ids=["gRPC", "JSON"])
+@pytest.mark.parametrize("encoding", [ProtobufEncoding(FakeNode()), JsonEncoding(FakeNode())], ids=["gRPC", "JSON"])
 @pytest.mark.parametrize(
     ("method", "result"),
     [
@@ -48,18 +47,18 @@ RANGE = [b"big/", b"big0", 0, 0, 0, 0, False, False, False, 0, 0, 0, 0]
         ("Lease/LeaseLeases", list(range(1, 1200))),
     ],
 )
-def test_the_pieces_of_an_answer_are_its_plain_encoding(form: Form, method: str, result: Any) -> None:
-    call = CALLS[f"/etcdserverpb.{method}"]
+def test_the_pieces_of_an_answer_are_its_plain_encoding(encoding: Encoding, method: str, result: Any) -> None:
+    call = UNARY_CALLS[f"/etcdserverpb.{method}"]
     assert call.answer is not None
-    revision, values = of_reply(call.gives, encode([1, 9, result]))
-    encoder = Encoder(form, call.gives, form.header(revision), values)
-    whole = form.write(call.gives, [form.header(9), *call.answer(result)])
-    first = list(encoder.pieces())
+    revision, values = values_of_reply(call.response_type, encode([1, 9, result]))
+    encoder = ChunkedEncoder(encoding, call.response_type, encoding.header(revision), values)
+    whole = encoding.write(call.response_type, [encoding.header(9), *call.answer(result)])
+    first = list(encoder.chunks())
     assert b"".join(filter(None, first)) == whole
     assert None in first
     assert encoder.size_bytes == len(whole)
     # The second run is sent as it is made.
-    assert b"".join([bytes(piece) for piece in encoder.pieces() if piece]) == whole
+    assert b"".join([bytes(chunk) for chunk in encoder.chunks() if chunk]) == whole
 
 
 @pytest.fixture(scope="module")

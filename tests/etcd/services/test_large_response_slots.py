@@ -9,7 +9,7 @@ import trio
 import trio.testing
 
 from coord.etcd.encoding.protobuf import ProtobufEncoding
-from coord.etcd.services.large_response import LargeAnswer
+from coord.etcd.services.large_response import LargeResponse
 from coord.limits import LARGE_ANSWER_STALL_S
 from coord.node.reads.views import Views
 from coord.protocol.ranges import RangeRequest
@@ -26,7 +26,7 @@ class Connection:
 
     def __init__(self) -> None:
         self.node = FakeNode()
-        self.form = ProtobufEncoding(self.node)
+        self.encoding = ProtobufEncoding(self.node)
         self.statuses: dict[int, int] = {}
 
     def begin_message(self, stream: int, size_bytes: int) -> None: ...
@@ -51,8 +51,10 @@ def test_an_unread_answer_is_given_up_only_for_another(monkeypatch: pytest.Monke
     views = Views(rig.machine, float)
     connection: Any = Connection()
 
-    def answer(stream: int) -> LargeAnswer:
-        return LargeAnswer(connection, stream, "RangeResponse", views.open(rig.machine.revision, [RangeRequest(*ALL)]))
+    def answer(stream: int) -> LargeResponse:
+        return LargeResponse(
+            connection, stream, "RangeResponse", views.open(rig.machine.revision, [RangeRequest(*ALL)])
+        )
 
     async def main() -> None:
         answer(1)

@@ -17,11 +17,11 @@ from coord.etcd.encoding.protobuf import read, write
 from coord.etcd.services.maintenance import Snapshot
 from coord.limits import BACKUP_FRAGMENT_BYTES, BACKUP_IDLE_S, BACKUPS_MAX, KIB
 from coord.protocol.ops import Method
+from tests.etcd.conftest import Ask
 from tests.etcd.files.files import contents, opened, written
 from tests.integration.cluster import NodeProcess
 
-from .conftest import Ask
-from .test_program import Connection, PatientNode
+from .test_multi_step import Connection, PatientNode
 
 BLOB_BYTES = 32 * KIB
 PATH = "/etcdserverpb.Maintenance/Snapshot"
@@ -82,7 +82,7 @@ def test_without_a_leader_it_is_what_this_member_has() -> None:
     node = PatientNode()
     connection = Connection(node)
     connection.call = Snapshot(connection, 1, {})  # type: ignore[arg-type]
-    connection.call.take(b"")
+    connection.call.on_message(b"")
     assert node.answer(Method.SNAPSHOT, no_leader()) == [0, 0, False, True]
     assert node.answer(Method.SNAPSHOT, PermissionDenied("permission denied")) == [0, 0, True, True]
     assert connection.told == [(7, "permission denied")]
@@ -96,7 +96,7 @@ async def read_slowly() -> None:
     node = PatientNode()
     connection = SlowReader(node)
     connection.call = Snapshot(connection, 1, {})  # type: ignore[arg-type]
-    connection.call.take(b"")
+    connection.call.on_message(b"")
     size, kept = BACKUP_FRAGMENT_BYTES + 32, 0
     assert node.answer(Method.SNAPSHOT, [7, 0, b""]) == [0, 0, False, True]
     await trio.sleep(1)

@@ -59,12 +59,12 @@ class Connection:
     """The part of a connection that a call uses."""
 
     def __init__(self, node: FakeNode) -> None:
-        self.node, self.metrics, self.form = node, Metrics(), ProtobufEncoding(node)
+        self.node, self.metrics, self.encoding = node, Metrics(), ProtobufEncoding(node)
         self.told: list[Any] = []
         self.call: Any = None
         self.login = ANONYMOUS
 
-    def asker_of(self, metadata: Mapping[str, str]) -> Any:
+    def requester_for(self, metadata: Mapping[str, str]) -> Any:
         return self
 
     def answer(self, stream: int, message: bytes) -> None:
@@ -93,7 +93,7 @@ def node() -> PatientNode:
 def begin(node: PatientNode, kind: type, *request: Any) -> SimpleNamespace:
     connection = Connection(node)
     call = connection.call = kind(connection, 1, {})
-    call.take(write(kind.takes, request))
+    call.on_message(write(kind.request_type, request))
     return SimpleNamespace(told=connection.told, end=call.end)
 
 

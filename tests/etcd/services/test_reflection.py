@@ -10,9 +10,8 @@ from google.protobuf import descriptor_pb2
 from google.protobuf.descriptor_pool import DescriptorPool
 
 from coord.etcd.encoding.protobuf import read, write
-from coord.etcd.services.health import LOCAL
-from coord.etcd.services.streaming import STREAMS
-from coord.etcd.services.unary import CALLS
+from coord.etcd.services.streaming import HANDLERS
+from coord.etcd.services.unary import UNARY_CALLS
 
 SERVICES = {
     "etcdserverpb.KV",
@@ -61,7 +60,7 @@ def test_each_service_is_listed_and_its_files_are_a_whole(reflect: Ask) -> None:
             pool.AddSerializedFile(files.pop(ready).SerializeToString())
         found = pool.FindServiceByName(service)
         paths = {f"/{service}/{method.name}" for method in found.methods}
-        assert paths == {path for path in (*CALLS, *LOCAL, *STREAMS) if path.startswith(f"/{service}/")}
+        assert paths == {path for path in (*UNARY_CALLS, *HANDLERS) if path.startswith(f"/{service}/")}
         assert {method.input_type.file.package for method in found.methods} == {service.rpartition(".")[0]}
 
 

@@ -8,8 +8,7 @@ import grpc
 import pytest
 
 from coord.etcd.encoding.protobuf import read, write
-
-from .conftest import Ask
+from tests.etcd.conftest import Ask
 
 FUTURE = "etcdserver: mvcc: required revision is a future revision"
 

@@ -10,8 +10,7 @@ import grpc
 import pytest
 
 from coord.etcd.encoding.protobuf import read, write
-
-from .conftest import Ask
+from tests.etcd.conftest import Ask
 
 TIMEOUT_S = 30
 
@@ -19,8 +18,8 @@ TIMEOUT_S = 30
 class Stream:
     """A bidirectional stream."""
 
-    def __init__(self, channel: grpc.Channel, path: str, takes: str, gives: str) -> None:
-        self._takes, self._gives = takes, gives
+    def __init__(self, channel: grpc.Channel, path: str, request_type: str, response_type: str) -> None:
+        self._takes, self._gives = request_type, response_type
         self._sent: queue.Queue[bytes | None] = queue.Queue()
         self.answers = channel.stream_stream(path)(iter(self._sent.get, None), timeout=TIMEOUT_S)
 

@@ -11,8 +11,7 @@ from coord.errors import Compacted, ResourceExhausted, Unavailable
 from coord.limits import COMPACTION_HELD_S_MAX, RANGE_SLICE_KEYS, RANGES_COLLECTED_MAX
 from coord.mvcc.auth.store import ANONYMOUS
 from coord.mvcc.slicing import run
-from coord.node.reads.long_reads import Steps
-from coord.node.reads.reader import Read
+from coord.node.reads.read import Read, Steps
 from coord.node.reads.sorted_lists import sorted_list
 from coord.node.reads.views import SlicedSink, View, Views
 from coord.protocol.ranges import RangeRequest

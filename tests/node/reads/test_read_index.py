@@ -11,7 +11,8 @@ from coord.errors import ApiError, no_leader
 from coord.mvcc.auth.store import ANONYMOUS
 from coord.mvcc.machine import StateMachine
 from coord.node.clients.outbox import Outbox
-from coord.node.reads.reader import NOBODY, Read, Reader
+from coord.node.reads.read import Read
+from coord.node.reads.reader import INTERNAL, Reader
 from simulators.stores.memory_backend import MemoryBackend
 
 
@@ -137,7 +138,7 @@ def test_a_member_without_a_leader_refuses_what_has_waited_for_an_election_timeo
     """The client can then try another member in time. The node's own rounds keep waiting."""
     rig = Rig(has_leader=False)
     own: list[int] = []
-    rig.reader.linearizable(Read(NOBODY, 0, float("inf"), lambda: own.append(1)))
+    rig.reader.linearizable(Read(INTERNAL, 0, float("inf"), lambda: own.append(1)))
     rig.reader.fail_leaderless(rig.now, 1.0)
     rig.ask(1)
     for _ in range(20):
@@ -173,7 +174,7 @@ def test_a_reader_on_hold_looks_at_nothing_and_serves_what_was_begun_anew() -> N
         runs.append("ended")
         return encode("whole")
 
-    client_read = Read(NOBODY, 5, rig.now + 60, slices)
+    client_read = Read(INTERNAL, 5, rig.now + 60, slices)
     rig.reader.linearizable(client_read)
     rig.confirm(rig.reader.start_read_index())
     assert runs == ["begun"]

@@ -12,7 +12,7 @@ import trio
 
 from coord.limits import WATCH_HOLD_IDLE_S, WATCH_HOLD_S_MAX
 from coord.node.node import Node
-from coord.node.watches.fragments import Piece
+from coord.node.watches.fragments import Fragment
 from coord.protocol.ops import Method, Op
 from coord.testing.sim.node import SimClient, SimHost
 from tests.node.conftest import play
@@ -25,18 +25,18 @@ KEYS = [b"k%03d" % number for number in range(300)]
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {
         "delivery.WATCH_REVISION_RECORDS_MAX": 20,
-        "late.WATCH_REVISION_RECORDS_MAX": 20,
+        "unsynced.WATCH_REVISION_RECORDS_MAX": 20,
         "delivery.WATCH_MATCHES_MAX": 30,
         "delivery.WATCH_FRAGMENT_BYTES": 5_000,
-        "pieces.WATCH_SLICE_RECORDS": 8,
-        "pieces.WATCH_FRAGMENT_CACHE_BYTES": 12_000,
-        "transfers.WATCH_SLICE_RECORDS": 8,
-        "late.WATCH_SLICE_RECORDS": 8,
+        "fragments.WATCH_SLICE_RECORDS": 8,
+        "fragments.WATCH_FRAGMENT_CACHE_BYTES": 12_000,
+        "large_revisions.WATCH_SLICE_RECORDS": 8,
+        "unsynced.WATCH_SLICE_RECORDS": 8,
         "spans._STEP": 16,
         "spans._HITS_MAX": 4,
         "broadcaster.WATCH_TURN_WORK": 10,
         "broadcaster.WATCH_INBOX_REVISIONS_MAX": 4,
-        "broadcaster._LATE_PER_LOOK": 2,
+        "broadcaster._UNSYNCED_PER_STEP": 2,
     }.items():
         monkeypatch.setattr(f"coord.node.watches.{name}", value)
 
@@ -134,7 +134,7 @@ def test_a_client_that_does_not_read_holds_up_no_other() -> None:
         assert (len(received(other, same)), len(received(other, apart))) == (300, 1)
         node.forget(stuck)
         assert node.watches.unsynced_count == 0
-        assert not node.watches.late.transfers._queues
+        assert not node.watches.unsynced.transfers._queues
 
     play(scenario)
 
@@ -146,9 +146,9 @@ def test_transfers_that_wait_keep_no_events() -> None:
         ids = [await watch(client, KEYS[number], b"l") for number, client in enumerate(clients)]
         await writer.write(Op.DELETE_RANGE, [b"k", b"l"])
         await trio.sleep(1)
-        pieces = [one for one in gc.get_objects() if isinstance(one, Piece)]
-        assert len(pieces) >= len(clients)
-        assert sum(len(piece.events()) for piece in pieces if piece.kept) <= 12_000
+        fragments = [one for one in gc.get_objects() if isinstance(one, Fragment)]
+        assert len(fragments) >= len(clients)
+        assert sum(len(fragment.events()) for fragment in fragments if fragment.encoded) <= 12_000
         await read_for(clients[0], 2)
         assert received(clients[0], ids[0]) == deleted(node.revision, KEYS)
 

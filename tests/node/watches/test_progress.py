@@ -38,14 +38,14 @@ def test_no_more_is_told_than_the_latest_watch_was_given() -> None:
         client, others = SimClient(node), SimClient(node)
         await client.request(Method.WATCH_CREATE, [b"cfg"])
         await client.request(Method.WATCH_CREATE, [b"other"])
-        given = await write(others, 5)
+        sent_revision = await write(others, 5)
         client.slow = True
         last = await write(others, 5)
-        await others.write(Op.COMPACT, [given])
-        assert client.told == [given]
+        await others.write(Op.COMPACT, [sent_revision])
+        assert client.told == [sent_revision]
         client.slow = False
         await others.write(Op.COMPACT, [last])
-        assert client.told == [given, last]
+        assert client.told == [sent_revision, last]
 
     play(scenario)
 

@@ -96,13 +96,13 @@ def test_watches_that_ask_for_the_same_are_one_for_what_gives_out_events() -> No
                 ids[client].append((await watch(client, b"a", b"b"))[0])
             await clients[0].put(b"a", b"%d" % number)
         deletes, _ = await watch(clients[0], b"a", b"b", 0, 0, True)
-        receivers = node.watches.current.wanted([(b"a", 0, b"", None)])
+        receivers = node.watches.synced.wanted([(b"a", 0, b"", None)])
         assert [len(receivers[client]) for client in clients] == [2, 1]
         before = [len(client.notifications) for client in clients]
         await clients[0].put(b"a", b"x")
         last = node.machine.revision
-        for client, given in zip(clients, before, strict=True):
-            (notification,) = client.notifications[given:]
+        for client, sent_revision in zip(clients, before, strict=True):
+            (notification,) = client.notifications[sent_revision:]
             assert sorted(notification[1]) == ids[client]
         for client in clients:
             for place, one in enumerate(ids[client]):
@@ -112,7 +112,7 @@ def test_watches_that_ask_for_the_same_are_one_for_what_gives_out_events() -> No
             await clients[1].request(Method.WATCH_CANCEL, [one])
             await clients[0].put(b"a", b"y")
             assert events(clients[1], one)[-1][0] == node.machine.revision - 1
-        assert list(node.watches.current.wanted([(b"a", 0, b"", None)])) == [clients[0]]
+        assert list(node.watches.synced.wanted([(b"a", 0, b"", None)])) == [clients[0]]
         await clients[0].write(Op.DELETE_RANGE, [b"a"])
         assert [(kind, key) for _, kind, key, _ in events(clients[0], deletes)] == [(1, b"a")]
 

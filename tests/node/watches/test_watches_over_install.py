@@ -7,7 +7,7 @@ from typing import Any
 import trio
 
 from coord.node.node import Node
-from coord.node.watches.watcher import Life, Watch
+from coord.node.watches.watcher import Watch, WatchSet
 from coord.protocol.ops import Method, Op
 from coord.testing.sim.node import SimClient, SimHost
 from tests.node.conftest import play
@@ -122,7 +122,7 @@ def test_watches_that_were_ended_give_nothing_to_their_successors_of_the_same_id
         node.watches.cancel_all("etcdserver: no leader")
         assert node.watches.watch_count == 0
         # This all happens in one pass of the loop, so the index still has the old watches.
-        node.watches.create(Watch(Life(client), b"other", b"", id=1))
+        node.watches.create(Watch(WatchSet(client), b"other", b"", id=1))
         node.watches.on_events([(3, changes)])
         node.watches._broadcast(3, changes)
         await trio.sleep(0.1)

@@ -10,7 +10,7 @@ from coord.etcd.encoding.protobuf import Message
 from coord.etcd.encoding.schema import Field
 
 
-class Form(Protocol):
+class Encoding(Protocol):
     """Encodes and decodes the messages of `schema`. Only `header` makes and reads headers."""
 
     separator: ClassVar[bytes]
@@ -19,10 +19,10 @@ class Form(Protocol):
     def read(self, name: str, data: bytes) -> Message:
         """Decode a message into the values of its fields. Raises `DecodeError`."""
 
-    def reading(self, name: str, data: bytes) -> Generator[None, None, Message]:
+    def read_in_steps(self, name: str, data: bytes) -> Generator[None, None, Message]:
         """Decode a long message in steps. It also raises `ApiError`, if the message is past a limit."""
 
-    def unreadable(self, error: DecodeError) -> tuple[int, str]:
+    def decode_error_status(self, error: DecodeError) -> tuple[int, str]:
         """Return the gRPC status and text for a message that cannot be decoded."""
 
     def header(self, revision: int) -> Any:
@@ -31,16 +31,16 @@ class Form(Protocol):
     def write(self, name: str, values: Sequence[Any]) -> bytes:
         """Encode a message. A message in it may be the result of `header`."""
 
-    def only_header(self, revision: int) -> bytes:
+    def write_header_only(self, revision: int) -> bytes:
         """Return an answer with nothing but a header."""
 
-    def only_key(self, data: bytes) -> bytes:
+    def read_plain_get(self, data: bytes) -> bytes:
         """Return the key if `data` is a `RangeRequest` with only a key, as most are.
 
         Otherwise return an empty string.
         """
 
-    def found(self, revision: int, record: Message) -> bytes:
+    def write_plain_get(self, revision: int, record: Message) -> bytes:
         """Return the answer to such a request, from a record of coord."""
 
     def field(self, name: str, place: int, value: Any) -> bytes:

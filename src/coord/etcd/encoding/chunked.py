@@ -12,7 +12,7 @@ from typing import Any, Final
 from attrs import define, field, frozen
 
 from coord.codec import decode_trusted, head_at
-from coord.etcd.encoding.base import Form
+from coord.etcd.encoding.base import Encoding
 from coord.etcd.encoding.schema import MESSAGES, Field
 from coord.etcd.services.unary import key_value
 from coord.limits import RANGE_SLICE_BYTES
@@ -20,7 +20,7 @@ from coord.mvcc.ranges import RangeSlices
 from coord.node.reads.views import View
 from coord.protocol.ops import Op
 
-Piece = bytes | bytearray | None
+Chunk = bytes | bytearray | None
 """None is a pause."""
 Values = Iterator[Any]
 
@@ -42,14 +42,14 @@ class _Repeated:
 
 
 @define
-class Encoder:
+class ChunkedEncoder:
     """Encodes one answer, as often as it is asked to.
 
     In protobuf, the size of a nested message comes before it. The first run yields an empty `bytearray` there, and
     fills it at the end of that message. Later runs know the sizes.
     """
 
-    form: Form
+    encoding: Encoding
     name: str
     header: Any
     values: Callable[[], Values]
@@ -59,10 +59,10 @@ class Encoder:
     _sizes: list[int] = field(factory=list)
     _begun: int = 0
 
-    def pieces(self) -> Iterator[Piece]:
+    def chunks(self) -> Iterator[Chunk]:
         """Yield the encoded message."""
         self.size_bytes = self._begun = 0
-        opening, closing = self.form.around_message(None, 0)
+        opening, closing = self.encoding.around_message(None, 0)
         yield self._counted(opening)
         yield from self._fields(self.name, _with_header(self.header, self.values()))
         yield self._counted(closing)
@@ -71,51 +71,51 @@ class Encoder:
         self.size_bytes += len(data)
         return data
 
-    def _fields(self, name: str, values: Iterable[Any]) -> Iterator[Piece]:
-        form, before = self.form, b""
+    def _fields(self, name: str, values: Iterable[Any]) -> Iterator[Chunk]:
+        encoding, before = self.encoding, b""
         for place, value in enumerate(values):
-            known = MESSAGES[name][place]
+            spec = MESSAGES[name][place]
             size_bytes = self.size_bytes
             if type(value) is _Repeated:
                 yield from self._repeated(name, place, value, before)
             elif type(value) is _Nested:
                 yield self._counted(before)
-                yield from self._nested(known, value)
-            elif value and (data := form.field(name, place, value)):
+                yield from self._nested(spec, value)
+            elif value and (data := encoding.field(name, place, value)):
                 yield self._counted(before + data)
             if self.size_bytes > size_bytes:
-                before = form.separator
+                before = encoding.separator
 
-    def _repeated(self, name: str, place: int, value: _Repeated, before: bytes) -> Iterator[Piece]:
-        form, known = self.form, MESSAGES[name][place]
-        opening, closing = form.around_items(known)
+    def _repeated(self, name: str, place: int, value: _Repeated, before: bytes) -> Iterator[Chunk]:
+        encoding, spec = self.encoding, MESSAGES[name][place]
+        opening, closing = encoding.around_items(spec)
         before, after = before + opening, b""
         for batch in value.batches:
             if not batch:
                 yield None
                 continue
             yield self._counted(before)
-            before, after = form.separator, closing
+            before, after = encoding.separator, closing
             if isinstance(batch, _Nested):
-                yield from self._nested(known, batch)
+                yield from self._nested(spec, batch)
             else:
-                yield self._counted(form.items(name, place, batch))
+                yield self._counted(encoding.items(name, place, batch))
         yield self._counted(after)
 
-    def _nested(self, known: Field, value: _Nested) -> Iterator[Piece]:
+    def _nested(self, spec: Field, value: _Nested) -> Iterator[Chunk]:
         number, self._begun = self._begun, self._begun + 1
         is_measured = number < len(self._sizes)
         if not is_measured:
             self._sizes.append(0)
-        opening, closing = self.form.around_message(known, self._sizes[number])
-        piece = bytearray(opening)
-        yield piece
+        opening, closing = self.encoding.around_message(spec, self._sizes[number])
+        chunk = bytearray(opening)
+        yield chunk
         began = self.size_bytes
-        yield from self._fields(known.type, value.values)
+        yield from self._fields(spec.type, value.values)
         if not is_measured:
             self._sizes[number] = self.size_bytes - began
-            piece[:], _ = self.form.around_message(known, self._sizes[number])
-        self.size_bytes += len(piece)
+            chunk[:], _ = self.encoding.around_message(spec, self._sizes[number])
+        self.size_bytes += len(chunk)
         yield self._counted(closing)
 
 
@@ -126,16 +126,16 @@ def _with_header(header: Any, values: Values) -> Values:
 
 def _operation(op: int, revision: int, values: Values) -> _Nested:
     """Return a `ResponseOp`."""
-    return _Nested([*[None] * _PLACES.index(op), _Nested(_with_header([0, 0, revision, 0], values))])
+    return _Nested([*[None] * _RESPONSE_OPS.index(op), _Nested(_with_header([0, 0, revision, 0], values))])
 
 
-_PLACES: Final = (Op.RANGE, Op.PUT, Op.DELETE_RANGE, Op.TXN)
+_RESPONSE_OPS: Final = (Op.RANGE, Op.PUT, Op.DELETE_RANGE, Op.TXN)
 
 
 # ---- from a view
 
 
-def of_view(view: View) -> Values:
+def values_of_view(view: View) -> Values:
     """Yield the values of a `RangeResponse` or a `TxnResponse`."""
     ranges = (_range_of(view.slices(request, revision)) for request, revision in view.ranges)
     if view.succeeded is None:
@@ -166,7 +166,7 @@ def _range_of(slices: RangeSlices) -> Values:
 
 
 @define
-class _Reply:
+class _ReplyReader:
     """Decodes a reply of coord.cddl from front to back. Each method yields the values of one kind of result."""
 
     data: bytes
@@ -229,7 +229,7 @@ class _Reply:
     def _operation(self) -> _Nested:
         self.length()
         op, revision = self.item(), self.item()
-        return _operation(op, revision, (self.range, self.put, self.delete, self.txn)[_PLACES.index(op)]())
+        return _operation(op, revision, (self.range, self.put, self.delete, self.txn)[_RESPONSE_OPS.index(op)]())
 
     def time_to_live(self) -> Values:
         """The result of `lease-time-to-live`."""
@@ -243,18 +243,18 @@ class _Reply:
 
 
 _SIMPLE: Final = {20: False, 21: True, 22: None}
-RESULTS: Final[Mapping[str, Callable[[_Reply], Values]]] = {
-    "TxnResponse": _Reply.txn,
-    "DeleteRangeResponse": _Reply.delete,
-    "LeaseTimeToLiveResponse": _Reply.time_to_live,
-    "LeaseLeasesResponse": _Reply.leases,
+RESULTS: Final[Mapping[str, Callable[[_ReplyReader], Values]]] = {
+    "TxnResponse": _ReplyReader.txn,
+    "DeleteRangeResponse": _ReplyReader.delete,
+    "LeaseTimeToLiveResponse": _ReplyReader.time_to_live,
+    "LeaseLeasesResponse": _ReplyReader.leases,
 }
 """The answers that can have many items. A range is not among them, because a large one is read from a view."""
 
 
-def of_reply(name: str, reply: bytes) -> tuple[int, Callable[[], Values]]:
+def values_of_reply(name: str, reply: bytes) -> tuple[int, Callable[[], Values]]:
     """Return the revision of a reply without an error, and a function that yields the values of the message `name`."""
-    head = _Reply(reply)
+    head = _ReplyReader(reply)
     head.length()
     _, revision = head.item(), head.item()
-    return revision, lambda: RESULTS[name](_Reply(reply, head.place))
+    return revision, lambda: RESULTS[name](_ReplyReader(reply, head.place))

@@ -8,12 +8,12 @@ from typing import Any, Final
 from attrs import define, field, frozen
 
 from coord.etcd.encoding.protobuf import write
-from coord.etcd.encoding.schema import CHOICES, ENUMS, MESSAGES, PACKAGES, Field
+from coord.etcd.encoding.schema import ENUMS, MESSAGES, ONEOFS, PACKAGES, Field
 
 _TYPES: Final = {"int64": 3, "uint64": 4, "int32": 5, "bool": 8, "string": 9, "bytes": 12, "uint32": 13}
 _MESSAGE, _ENUM = 11, 14
 _OPTIONAL, _REPEATED = 1, 3
-_NAMES: Final = {
+_FILE_NAMES: Final = {
     "mvccpb": "kv.proto",
     "etcdserverpb": "rpc.proto",
     "authpb": "auth.proto",
@@ -25,7 +25,7 @@ _NAMES: Final = {
     "grpc.reflection.v1alpha": "grpc/reflection/v1alpha/reflection.proto",
 }
 """For each package, the file's usual name."""
-_SAME: Final = {"grpc.reflection.v1alpha": "grpc.reflection.v1"}
+_ALIASES: Final = {"grpc.reflection.v1alpha": "grpc.reflection.v1"}
 """Packages with the same messages as another one."""
 
 
@@ -34,10 +34,10 @@ class Method:
     """A method of a service."""
 
     path: str
-    takes: str
-    gives: str
-    takes_many: bool = False
-    gives_many: bool = False
+    request_type: str
+    response_type: str
+    is_client_streaming: bool = False
+    is_server_streaming: bool = False
 
 
 @frozen
@@ -70,7 +70,7 @@ def _owners() -> Iterator[tuple[str, str]]:
 
 _OWNERS: Final[Mapping[str, str]] = dict(_owners())
 """For each enumeration, the message that contains it, if there is one."""
-_HOMES: Final = {name: package for package, messages in PACKAGES.items() for name in messages}
+_PACKAGE_OF: Final = {name: package for package, messages in PACKAGES.items() for name in messages}
 
 
 @define
@@ -78,24 +78,24 @@ class _Builder:
     """Builds the file of one package."""
 
     package: str
-    _needs: set[str] = field(factory=set)
+    _imports: set[str] = field(factory=set)
     _symbols: set[str] = field(factory=set)
 
     def build(self, services: Mapping[str, list[Method]]) -> File:
-        messages = PACKAGES[_SAME.get(self.package, self.package)]
+        messages = PACKAGES[_ALIASES.get(self.package, self.package)]
         described = [self._message(name, fields) for name, fields in messages.items()]
         used = {one.type for fields in messages.values() for one in fields}
         enums = [self._enum(name, "") for name in ENUMS if name in used and name not in _OWNERS]
         offered = [[service, [self._method(service, one) for one in inside]] for service, inside in services.items()]
-        name, needs = _NAMES[self.package], tuple(sorted(self._needs))
-        data = write("FileDescriptorProto", [name, self.package, needs, described, enums, offered, "proto3"])
+        name, imports = _FILE_NAMES[self.package], tuple(sorted(self._imports))
+        data = write("FileDescriptorProto", [name, self.package, imports, described, enums, offered, "proto3"])
         names = tuple(f"{self.package}.{service}" for service in services)
-        return File(name, data, needs, names, frozenset((*self._symbols, *names)))
+        return File(name, data, imports, names, frozenset((*self._symbols, *names)))
 
     def _message(self, name: str, fields: tuple[Field, ...]) -> list[Any]:
         self._add(name)
         enums = [self._enum(enum, f"{name}.") for enum, owner in _OWNERS.items() if owner == name]
-        choice = [[CHOICES[name]]] if name in CHOICES else []
+        choice = [[ONEOFS[name]]] if name in ONEOFS else []
         return [name, list(map(self._field, fields)), enums, choice]
 
     def _field(self, one: Field) -> list[Any]:
@@ -103,7 +103,7 @@ class _Builder:
         kind, type_name = _TYPES.get(one.type, 0), ""
         if not kind:
             kind, type_name = _MESSAGE if one.type in MESSAGES else _ENUM, self._full_name(one.type)
-        return [one.name, one.number, label, kind, type_name, 0 if one.is_choice else None]
+        return [one.name, one.number, label, kind, type_name, 0 if one.is_oneof else None]
 
     def _enum(self, name: str, scope: str) -> list[Any]:
         self._add(scope + name)
@@ -112,17 +112,17 @@ class _Builder:
     def _method(self, service: str, method: Method) -> list[Any]:
         name = method.path.rpartition("/")[2]
         self._add(f"{service}.{name}")
-        types = self._full_name(method.takes), self._full_name(method.gives)
-        return [name, *types, method.takes_many, method.gives_many]
+        types = self._full_name(method.request_type), self._full_name(method.response_type)
+        return [name, *types, method.is_client_streaming, method.is_server_streaming]
 
     def _add(self, name: str) -> None:
         self._symbols.add(f"{self.package}.{name}")
 
     def _full_name(self, name: str) -> str:
         owner = _OWNERS.get(name)
-        home = _HOMES.get(owner or name, self.package)
-        if home == _SAME.get(self.package):
-            home = self.package
-        if home != self.package:
-            self._needs.add(_NAMES[home])
-        return f".{home}.{owner}.{name}" if owner else f".{home}.{name}"
+        package = _PACKAGE_OF.get(owner or name, self.package)
+        if package == _ALIASES.get(self.package):
+            package = self.package
+        if package != self.package:
+            self._imports.add(_FILE_NAMES[package])
+        return f".{package}.{owner}.{name}" if owner else f".{package}.{name}"

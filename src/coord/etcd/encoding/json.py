@@ -20,9 +20,9 @@ from coord.etcd.encoding.protobuf import Message
 from coord.etcd.encoding.request_limits import DEPTH_MAX, FIELDS_AT_ONCE, Todo, check_counts, in_steps, too_deep
 from coord.etcd.encoding.schema import ENUMS, MESSAGES, Field
 from coord.etcd.services.unary import key_value
+from coord.etcd.status import INVALID_ARGUMENT
 from coord.node.ports import NodePort
 
-_INVALID_ARGUMENT: Final = 3
 _TO_URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
 _BITS: Final = {
     "int64": (-(1 << 63), 1 << 63),
@@ -37,20 +37,20 @@ _BLANKS: Final = b" \t\r\n"
 
 @define
 class JsonEncoding:
-    """The encoding of the JSON gateway: see `Form`."""
+    """The encoding of the JSON gateway: see `Encoding`."""
 
     node: NodePort
     separator: ClassVar[bytes] = b","
 
     def read(self, name: str, data: bytes) -> Message:
-        """See `Form`."""
+        """See `Encoding`."""
         values, steps = _steps(name, data)
         for _ in steps:
             pass
         return values
 
-    def reading(self, name: str, data: bytes) -> Generator[None, None, Message]:
-        """See `Form`."""
+    def read_in_steps(self, name: str, data: bytes) -> Generator[None, None, Message]:
+        """See `Encoding`."""
         # The parser cannot pause, and makes 70 bytes of each `{}`. No real name or URL has many of these characters.
         objects = data.count(b"{")
         check_counts(name, data.count(b",") + data.count(b"[") + objects, objects - 1)
@@ -59,55 +59,55 @@ class JsonEncoding:
         yield from steps
         return values
 
-    def unreadable(self, error: DecodeError) -> tuple[int, str]:
-        """See `Form`."""
-        return _INVALID_ARGUMENT, str(error)
+    def decode_error_status(self, error: DecodeError) -> tuple[int, str]:
+        """See `Encoding`."""
+        return INVALID_ARGUMENT, str(error)
 
     def header(self, revision: int) -> Message:
-        """See `Form`."""
+        """See `Encoding`."""
         cluster, term, _ = self.node.context
         return [cluster, self.node.member_id, revision, term]
 
     def write(self, name: str, values: Sequence[Any]) -> bytes:
-        """See `Form`."""
+        """See `Encoding`."""
         return orjson.dumps(_write(name, values))
 
-    def only_header(self, revision: int) -> bytes:
-        """See `Form`."""
+    def write_header_only(self, revision: int) -> bytes:
+        """See `Encoding`."""
         return self.write("DefragmentResponse", [self.header(revision)])
 
-    def only_key(self, data: bytes) -> bytes:
-        """See `Form`. JSON does not need the fast path."""
+    def read_plain_get(self, data: bytes) -> bytes:
+        """See `Encoding`. JSON does not need the fast path."""
         return b""
 
-    def found(self, revision: int, record: Message) -> bytes:
-        """See `Form`."""
+    def write_plain_get(self, revision: int, record: Message) -> bytes:
+        """See `Encoding`."""
         return self.write("RangeResponse", [self.header(revision), [key_value(record)], False, 1])
 
     def field(self, name: str, place: int, value: Any) -> bytes:
-        """See `Form`."""
+        """See `Encoding`."""
         return self.write(name, [*[None] * place, value])[1:-1]
 
     def items(self, name: str, place: int, items: Sequence[Any]) -> bytes:
-        """See `Form`."""
+        """See `Encoding`."""
         return orjson.dumps(list(map(_to_json(MESSAGES[name][place].type), items)))[1:-1]
 
     def around_items(self, field: Field) -> tuple[bytes, bytes]:
-        """See `Form`."""
+        """See `Encoding`."""
         return b'"%b":[' % field.name.encode(), b"]"
 
     def around_message(self, field: Field | None, size_bytes: int) -> tuple[bytes, bytes]:
-        """See `Form`."""
+        """See `Encoding`."""
         return b"{" if field is None or field.is_repeated else b'"%b":{' % field.name.encode(), b"}"
 
     def events(self, revision: int, watches: Sequence[int], events: Message) -> Iterator[bytes]:
-        """See `Form`."""
+        """See `Encoding`."""
         for watch_id in watches:
             values = [self.header(revision), watch_id, False, False, 0, "", False, events]
             yield self.write("WatchResponse", values)
 
 
-class Pieces:
+class ObjectSplitter:
     """Splits a body into its JSON objects. Each byte is read only once."""
 
     def __init__(self) -> None:
@@ -120,15 +120,15 @@ class Pieces:
         self._data += data
         found, start, place = [], 0, self._seen
         while match := _BRACES.search(self._data, place):
-            mark, place = match[0], match.end()
+            token, place = match[0], match.end()
             if self._is_text:
-                if mark == b"\\":
+                if token == b"\\":
                     place += 1
-                self._is_text = mark != b'"'
-            elif mark == b'"':
+                self._is_text = token != b'"'
+            elif token == b'"':
                 self._is_text = True
-            elif mark != b"\\":
-                self._depth += 1 if mark == b"{" else -1
+            elif token != b"\\":
+                self._depth += 1 if token == b"{" else -1
                 if self._depth <= 0:
                     self._depth = 0
                     found.append(bytes(self._data[start:place]))
@@ -172,7 +172,7 @@ def _plan(name: str) -> _Plan:
         convert = _from_json(field)
         for spelling in (field.name, _camel(field.name)):
             places[spelling] = place, field, convert
-        is_absent = field.is_choice or field.is_repeated or field.type in MESSAGES
+        is_absent = field.is_oneof or field.is_repeated or field.type in MESSAGES
         initial.append(None if is_absent else _DEFAULTS.get(field.type, 0))
     return _Plan(initial, tuple(at for at, field in enumerate(MESSAGES[name]) if field.is_repeated), places)
 
@@ -208,7 +208,7 @@ def _fill(todo: Todo, name: str, values: Message, value: Any, depth: int) -> tup
         if known is None or item is None:
             continue
         place, field, convert = known
-        if field.is_choice:
+        if field.is_oneof:
             if chosen:
                 raise DecodeError(f"a {name} has {chosen} or {key}, not both")  # S42
             chosen = key
@@ -243,17 +243,17 @@ def _from_json(field: Field) -> Callable[[Any], Any]:
         if kind in _BITS:
             return _number(field, item)
         if kind in ENUMS:
-            return _choice(field, item)
+            return _enum(field, item)
         if kind == "bytes" and type(item) is str:
             return _bytes(field, item)
         if type(item) is (bool if kind == "bool" else str) and kind != "bytes":
             return item
-        raise DecodeError(f"{field.name} is {_WORDS[kind]}, not {_shown(item)}")
+        raise DecodeError(f"{field.name} is {_EXPECTED[kind]}, not {_shown(item)}")
 
     return convert
 
 
-_WORDS: Final = {"bool": "true or false", "string": "text", "bytes": "base64 in quotes"}
+_EXPECTED: Final = {"bool": "true or false", "string": "text", "bytes": "base64 in quotes"}
 
 
 def _number(field: Field, item: Any) -> int:
@@ -270,7 +270,7 @@ def _number(field: Field, item: Any) -> int:
     raise DecodeError(f"{field.name} is a whole number of type {field.type}, not {_shown(item)}")
 
 
-def _choice(field: Field, item: Any) -> int:
+def _enum(field: Field, item: Any) -> int:
     names = ENUMS[field.type]
     if type(item) is int and -(1 << 31) <= item < 1 << 31:
         return item
@@ -296,7 +296,7 @@ def _bytes(field: Field, item: str) -> bytes:
 def _write(name: str, values: Sequence[Any]) -> dict[str, Any]:
     written = {}
     for value, field in zip(values, MESSAGES[name], strict=False):
-        if value or (field.is_choice and value is not None):
+        if value or (field.is_oneof and value is not None):
             to_json = _to_json(field.type)
             written[field.name] = list(map(to_json, value)) if field.is_repeated else to_json(value)
     return written

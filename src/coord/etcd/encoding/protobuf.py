@@ -81,7 +81,7 @@ def read(name: str, data: bytes) -> Message:
     return values
 
 
-def reading(name: str, data: bytes) -> Generator[None, None, Message]:
+def read_in_steps(name: str, data: bytes) -> Generator[None, None, Message]:
     """Do what `read` does in steps, within the limits of a request. Raises `ApiError` too."""
     plan = _plan(name)
     values = plan.new()
@@ -124,7 +124,7 @@ def _plan(name: str) -> _Plan:
     fields = list(enumerate(MESSAGES[name]))
     return _Plan(
         name,
-        [None if field.is_choice or field.is_repeated else _default(field) for _, field in fields],
+        [None if field.is_oneof or field.is_repeated else _default(field) for _, field in fields],
         tuple(place for place, field in fields if field.is_repeated),
         {
             _tag(field): (
@@ -132,7 +132,7 @@ def _plan(name: str) -> _Plan:
                 field.is_repeated,
                 _from_wire(field),
                 field.type if field.type in MESSAGES else "",
-                tuple(at for at, other in fields if field.is_choice and other.is_choice and at != place),
+                tuple(at for at, other in fields if field.is_oneof and other.is_oneof and at != place),
             )
             for place, field in fields
         },
@@ -162,7 +162,7 @@ def _fill(todo: Todo, plan: _Plan, values: Message, data: bytes, place: int, end
                     todo.appendleft((plan, values, data, place, end, depth))
                     return count + 1 + _unpack(plan, values, tag, data[begin:place]), queued
                 continue
-            at, is_repeated, convert, inner, rivals = field
+            at, is_repeated, convert, inner, alternatives = field
             value: Any
             if inner:
                 if depth >= DEPTH_MAX:
@@ -180,8 +180,8 @@ def _fill(todo: Todo, plan: _Plan, values: Message, data: bytes, place: int, end
             else:
                 values[at] = value
                 # As protobuf says, the last field of a `oneof` counts.
-                for rival in rivals:
-                    values[rival] = None
+                for alternative in alternatives:
+                    values[alternative] = None
     except IndexError:
         raise DecodeError(f"a {plan.name} ends too early") from None
     except UnicodeDecodeError as error:
@@ -214,10 +214,10 @@ def _unpack(plan: _Plan, values: Message, tag: int, data: bytes) -> int:
 
 
 def _tag(field: Field) -> int:
-    return field.number << 3 | (_BYTES if _is_long(field) else _VARINT)
+    return field.number << 3 | (_BYTES if _is_length_delimited(field) else _VARINT)
 
 
-def _is_long(field: Field) -> bool:
+def _is_length_delimited(field: Field) -> bool:
     return field.type in ("bytes", "string") or field.type in MESSAGES
 
 
@@ -240,12 +240,12 @@ def _from_wire(field: Field) -> _Convert | None:
 def _writer(name: str) -> Callable[[Sequence[Any]], bytes]:
     if name in _BY_HAND:
         return _BY_HAND[name]
-    plan = [(_to_wire(field), field.is_choice) for field in MESSAGES[name]]
+    plan = [(_to_wire(field), field.is_oneof) for field in MESSAGES[name]]
 
     def write_message(values: Sequence[Any]) -> bytes:
         parts: list[bytes] = []
-        for value, (to_wire, is_choice) in zip(values, plan, strict=False):
-            if value or (is_choice and value is not None):
+        for value, (to_wire, is_oneof) in zip(values, plan, strict=False):
+            if value or (is_oneof and value is not None):
                 parts.append(to_wire(value))
         return b"".join(parts)
 
@@ -270,7 +270,7 @@ def _write_key_value(values: Sequence[Any]) -> bytes:
     return b"".join(parts)
 
 
-def write_found(header: bytes, record: Sequence[Any]) -> bytes:
+def _write_plain_get(header: bytes, record: Sequence[Any]) -> bytes:
     """Return a `RangeResponse` with one pair, from a record of coord."""
     key, create_revision, mod_revision, version, lease, value = record
     created = varint(create_revision)
@@ -305,7 +305,7 @@ _BY_HAND: Final = {"KeyValue": _write_key_value, "RangeResponse": _write_range_r
 def _to_wire(field: Field) -> Callable[[Any], bytes]:
     """Return a function that encodes a field with its tag."""
     tag, kind = varint(_tag(field)), field.type
-    if field.is_repeated and not _is_long(field):
+    if field.is_repeated and not _is_length_delimited(field):
         packed = varint(field.number << 3 | _BYTES)
 
         def write_numbers(value: Any) -> bytes:
@@ -321,7 +321,7 @@ def _to_wire(field: Field) -> Callable[[Any], bytes]:
         data: bytes = value.encode() if kind == "string" else value
         return tag + varint(len(data)) + data
 
-    one = write_one if _is_long(field) else lambda value: tag + varint(int(value))
+    one = write_one if _is_length_delimited(field) else lambda value: tag + varint(int(value))
     return (lambda value: b"".join(map(one, value))) if field.is_repeated else one
 
 
@@ -332,68 +332,68 @@ class ProtobufEncoding:
     node: NodePort
     _context: tuple[int, int, int] = (-1, -1, -1)
     _before: bytes = b""
-    _behind: bytes = b""
+    _after: bytes = b""
     _revision: int = -1
     _header: bytes = b""
     """The last header. Answers that are sent together share it."""
 
     separator: ClassVar[bytes] = b""
     read = staticmethod(read)
-    reading = staticmethod(reading)
+    read_in_steps = staticmethod(read_in_steps)
     write = staticmethod(write)
 
-    def unreadable(self, error: DecodeError) -> tuple[int, str]:
-        """See `Form`. The text is that of Go's servers."""
+    def decode_error_status(self, error: DecodeError) -> tuple[int, str]:
+        """See `Encoding`. The text is that of Go's servers."""
         return INTERNAL, f"grpc: error unmarshalling request: {error}"
 
     def header(self, revision: int) -> bytes:
-        """See `Form`."""
+        """See `Encoding`."""
         context = self.node.context
         if context == self._context and revision == self._revision:
             return self._header
         if context != self._context:
             self._context = cluster, term, _ = context
             self._before = write("ResponseHeader", [cluster, self.node.member_id])
-            self._behind = write("ResponseHeader", [0, 0, 0, term])
+            self._after = write("ResponseHeader", [0, 0, 0, term])
         stated = b"\x18" + varint(revision) if revision else b""
-        self._revision, self._header = revision, b"".join((self._before, stated, self._behind))
+        self._revision, self._header = revision, b"".join((self._before, stated, self._after))
         return self._header
 
-    def only_header(self, revision: int) -> bytes:
-        """See `Form`."""
+    def write_header_only(self, revision: int) -> bytes:
+        """See `Encoding`."""
         header = self.header(revision)
         return b"\x0a" + varint(len(header)) + header
 
-    def only_key(self, data: bytes) -> bytes:
-        """See `Form`."""
+    def read_plain_get(self, data: bytes) -> bytes:
+        """See `Encoding`."""
         size = len(data) - 2
         return data[2:] if 0 < size < 0x80 and data[0] == 0x0A and data[1] == size else b""
 
-    def found(self, revision: int, record: Message) -> bytes:
-        """See `Form`."""
-        return write_found(self.header(revision), record)
+    def write_plain_get(self, revision: int, record: Message) -> bytes:
+        """See `Encoding`."""
+        return _write_plain_get(self.header(revision), record)
 
     def field(self, name: str, place: int, value: Any) -> bytes:
-        """See `Form`."""
+        """See `Encoding`."""
         values: Message = [None] * len(MESSAGES[name])
         values[place] = value
         return write(name, values)
 
     def items(self, name: str, place: int, items: Sequence[Any]) -> bytes:
-        """See `Form`. Encoded parts of a message can simply be joined."""
+        """See `Encoding`. Encoded parts of a message can simply be joined."""
         return self.field(name, place, items)
 
     def around_items(self, field: Field) -> tuple[bytes, bytes]:
-        """See `Form`."""
+        """See `Encoding`."""
         return b"", b""
 
     def around_message(self, field: Field | None, size_bytes: int) -> tuple[bytes, bytes]:
-        """See `Form`."""
+        """See `Encoding`."""
         return b"" if field is None else varint(field.number << 3 | 2) + varint(size_bytes), b""
 
     def events(self, revision: int, watches: Sequence[int], events: Message) -> Iterator[bytes]:
-        """See `Form`. The events are encoded once."""
+        """See `Encoding`. The events are encoded once."""
         tail = write("WatchResponse", [None, 0, False, False, 0, "", False, events])
-        header = self.only_header(revision)
+        header = self.write_header_only(revision)
         for watch_id in watches:
             yield b"%b\x10%b%b" % (header, varint(watch_id), tail) if watch_id else header + tail

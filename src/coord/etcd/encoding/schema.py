@@ -184,7 +184,7 @@ ServiceDescriptorProto name:string method:MethodDescriptorProto*
 MethodDescriptorProto name:string input_type:string output_type:string client_streaming:bool=5 server_streaming:bool
 """
 
-CHOICES: Final[Mapping[str, str]] = {
+ONEOFS: Final[Mapping[str, str]] = {
     "Compare": "target_union",
     "RequestOp": "request",
     "ResponseOp": "response",
@@ -217,7 +217,7 @@ class Field:
     number: int
     type: str
     is_repeated: bool = False
-    is_choice: bool = False
+    is_oneof: bool = False
 
 
 def _fields(words: list[str]) -> Iterator[Field]:
@@ -226,7 +226,7 @@ def _fields(words: list[str]) -> Iterator[Field]:
         name, _, rest = word.partition(":")
         kind, _, stated = rest.partition("=")
         number = int(stated) if stated else number + 1
-        yield Field(name, number, kind.rstrip("*?"), is_repeated="*" in kind, is_choice="?" in kind)
+        yield Field(name, number, kind.rstrip("*?"), is_repeated="*" in kind, is_oneof="?" in kind)
 
 
 def _packages(text: str) -> Iterator[tuple[str, dict[str, tuple[Field, ...]]]]:

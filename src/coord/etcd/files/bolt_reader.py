@@ -35,7 +35,7 @@ Pair = tuple[bytes, bytes]
 _SHA_BYTES: Final = 32
 _UNIT_BYTES: Final = 512
 """All page sizes are multiples of this. So a file with a checksum at its end can be told from one without."""
-_PIECE_BYTES: Final = 1 << 20
+_CHUNK_BYTES: Final = 1 << 20
 _DEPTH_MAX: Final = 32
 _PAGE_BYTES_MAX: Final = 128 << 20
 """With those on which it continues. bbolt splits a page that has more than four rows, and etcd's have some MiB."""
@@ -101,8 +101,8 @@ class Bolt:
                 "directory, which 'coord snapshot restore --skip-hash-check' takes too"
             )
         digest, end = hashlib.sha256(), self.size_bytes - _SHA_BYTES
-        for offset in range(0, end, _PIECE_BYTES):
-            digest.update(self.read(offset, min(_PIECE_BYTES, end - offset)))
+        for offset in range(0, end, _CHUNK_BYTES):
+            digest.update(self.read(offset, min(_CHUNK_BYTES, end - offset)))
         if digest.digest() != self.read(end, _SHA_BYTES):
             for bucket in self.buckets().values():
                 for _ in self.pairs(bucket):

@@ -28,7 +28,7 @@ from coord.etcd.files.bolt_reader import Pair
 
 PAGE_BYTES: Final = 4096
 _FREELIST_PAGE: Final = 2
-_PIECE_BYTES: Final = 1 << 20
+_CHUNK_BYTES: Final = 1 << 20
 _CHILDREN_MIN: Final = 2
 """When bbolt deletes below a branch page with fewer children, it panics or loses pages, depending on its release."""
 
@@ -50,7 +50,7 @@ class _Pages:
         self._waiting += (HEAD.pack(page, kind, len(heads), more), body, bytes(PAGE_BYTES - 1 - rest))
         self._waiting_bytes += (more + 1) * PAGE_BYTES
         self.end += more + 1
-        if self._waiting_bytes >= _PIECE_BYTES:
+        if self._waiting_bytes >= _CHUNK_BYTES:
             self.flush()
         return page
 

@@ -47,11 +47,11 @@ class Counts:
 class EtcdView:
     """A view of etcd's data, for a restore. The restore replaces members, drops alarms, and lets the revision jump.
 
-    `chance` is a random number.
+    `seed` is a random number.
     """
 
     bolt: Bolt
-    chance: int
+    seed: int
     applied: tuple[int, int] = (1, 1)
     counts: Counts = field(factory=Counts)
     """What was read so far."""
@@ -91,7 +91,7 @@ class EtcdView:
         # The last revision can be compacted away, if it was a delete.
         with self._decoding("facts"):
             revision = max([self._revision, *(read_row_key(value)[0] for value in compacted)])
-        return Meta(revision, self.chance >> 1, OLDEST if self.auth().is_empty else USERS.since)
+        return Meta(revision, self.seed >> 1, OLDEST if self.auth().is_empty else USERS.since)
 
     def leases(self) -> Iterator[tuple[int, int]]:
         """Yield the id and the TTL in seconds of each lease. Raises `DataDirError` for one that coord cannot have."""
@@ -171,18 +171,18 @@ class EtcdSnapshot:
         return evolve(contents, head=head)
 
 
-def joined(pieces: Iterable[bytes]) -> Read:
+def joined(chunks: Iterable[bytes]) -> Read:
     """Return what reads pieces like a file."""
-    following = iter(pieces)
+    following = iter(chunks)
     left = b""
 
     def take(length: int) -> bytes:
         nonlocal left
         parts: list[bytes] = [left]
         missing = length - len(left)
-        while missing > 0 and (piece := next(following, b"")):
-            parts.append(piece)
-            missing -= len(piece)
+        while missing > 0 and (chunk := next(following, b"")):
+            parts.append(chunk)
+            missing -= len(chunk)
         data = b"".join(parts)
         left = data[length:]
         return data[:length]

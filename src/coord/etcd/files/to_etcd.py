@@ -27,7 +27,7 @@ from coord.types import NEVER_COMPACTED
 
 _BUCKETS: Final = b"alarm auth authRoles authUsers cluster key lease members members_removed meta".split()
 """etcd ends when one is missing. A restore fills those of the members."""
-_PIECE_BYTES: Final = 1 << 20
+_CHUNK_BYTES: Final = 1 << 20
 
 
 @define
@@ -77,8 +77,8 @@ class _Rows:
             bucket(b"meta").add(b"scheduledCompactRev", compacted)
 
         file, digest, size = self.writer.file, hashlib.sha256(), self.writer.finish()
-        for offset in range(0, size, _PIECE_BYTES):
-            digest.update(file.read(offset, _PIECE_BYTES))
+        for offset in range(0, size, _CHUNK_BYTES):
+            digest.update(file.read(offset, _CHUNK_BYTES))
             rest()
         file.write_synced(size, [digest.digest()])
 

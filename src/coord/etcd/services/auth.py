@@ -5,68 +5,58 @@ from __future__ import annotations
 from base64 import b64decode
 from contextlib import suppress
 
-from coord.errors import ApiError, FailedPrecondition, InvalidArgument
+from coord.errors import FailedPrecondition, InvalidArgument
 from coord.etcd.encoding.protobuf import Message
-from coord.etcd.services.multi_step import Ask, Program, Steps
-from coord.etcd.status import status_of
+from coord.etcd.services.multi_step import MultiStepCall, Request, Steps
 from coord.protocol.ops import Method, Op
 from coord.protocol.passwords import DUMMY_HASH, is_hash
 
 
-class _OfUsers(Program):
-    """A call whose errors have etcd's codes."""
-
-    def refuse(self, error: Exception) -> None:
-        """See `Program`."""
-        if not self.is_gone and isinstance(error, ApiError):
-            self.connection.finish(self.stream, *status_of(error))
-
-
-class Authenticate(_OfUsers):
+class Authenticate(MultiStepCall):
     """Gives a token for a password."""
 
-    takes, gives = "AuthenticateRequest", "AuthenticateResponse"
+    request_type, response_type = "AuthenticateRequest", "AuthenticateResponse"
     needs_login = False
 
     def steps(self, name: str, password: str) -> Steps[None]:
-        """See `Program`."""
-        revision, token = yield Ask(Method.AUTHENTICATE, [name, password])
+        """See `MultiStepCall`."""
+        revision, token = yield Request(Method.AUTHENTICATE, [name, password])
         if not token:
-            self.connection.named = self._asker.login if self._asker.login.name else None
+            self.connection.early_login = self._requester.login if self._requester.login.name else None
             raise FailedPrecondition("etcdserver: authentication is not enabled")
         self.answer(revision, token)
 
 
-class UserAdd(_OfUsers):
+class UserAdd(MultiStepCall):
     """Adds a user. etcd's clients send the password itself, and the log gets only its hash."""
 
-    takes, gives = "AuthUserAddRequest", "AuthUserAddResponse"
+    request_type, response_type = "AuthUserAddRequest", "AuthUserAddResponse"
 
     def steps(self, name: str, password: str, options: Message | None, hashed: str) -> Steps[None]:
-        """See `Program`."""
+        """See `MultiStepCall`."""
         if not (options and options[0]):
             hashed = yield from _hash_of(password, hashed)
         elif password or hashed:
             raise InvalidArgument("coord: a user with no_password takes no password: leave out one of the two")
-        revision, _ = yield Ask(Op.USER_ADD, [name, hashed])
+        revision, _ = yield Request(Op.USER_ADD, [name, hashed])
         self.answer(revision)
 
 
-class UserChangePassword(_OfUsers):
+class UserChangePassword(MultiStepCall):
     """Changes a password. As in etcd, a user without a password gains none."""
 
-    takes, gives = "AuthUserChangePasswordRequest", "AuthUserChangePasswordResponse"
+    request_type, response_type = "AuthUserChangePasswordRequest", "AuthUserChangePasswordResponse"
 
     def steps(self, name: str, password: str, hashed: str) -> Steps[None]:
-        """See `Program`."""
+        """See `MultiStepCall`."""
         hashed = yield from _hash_of(password, hashed)
         # After this read, the node knows of each change that was acknowledged before the call.
-        yield Ask(Method.USER_GET, [name])
+        yield Request(Method.USER_GET, [name])
         if not self.connection.node.logins.has_password(name):
             if hashed != DUMMY_HASH:
                 raise FailedPrecondition(f"coord: user {name!r} has no password: give it one with 'coord user passwd'")
             hashed = ""
-        revision, _ = yield Ask(Op.USER_PASSWORD, [name, hashed])
+        revision, _ = yield Request(Op.USER_PASSWORD, [name, hashed])
         self.answer(revision)
 
 
@@ -84,5 +74,5 @@ def _hash_of(password: str, hashed: str) -> Steps[str]:
     if not password:
         # S42: the hash of the empty text would let in anybody who knows the name.
         return DUMMY_HASH
-    _, made = yield Ask(Method.PASSWORD_HASH, [password])
+    _, made = yield Request(Method.PASSWORD_HASH, [password])
     return str(made)

@@ -11,8 +11,9 @@ from typing import Any, Final
 from attrs import frozen
 
 from coord.errors import ApiError
-from coord.etcd.services.multi_step import Ask, AwaitChange, Gone, Program, Steps
+from coord.etcd.services.multi_step import AwaitChange, CallerGone, MultiStepCall, Request, Steps
 from coord.etcd.services.unary import key_value
+from coord.etcd.status import UNAVAILABLE, UNKNOWN, status_of
 from coord.protocol.ops import Method, Op
 from coord.types import EventType, SortOrder, SortTarget
 
@@ -23,7 +24,7 @@ _CREATE, _MOD, _EQUAL, _GREATER = 1, 2, 0, 1
 
 
 @frozen
-class Place:
+class Contender:
     """The key of a contender."""
 
     prefix: bytes
@@ -44,110 +45,127 @@ def _end(prefix: bytes) -> bytes:
     return prefix[:-1] + b"0"
 
 
-def _if_still(target: int, key: bytes, revision: int, operation: list[Any]) -> Ask:
-    return Ask(Op.TXN, [[[target, _EQUAL, key, revision]], [operation], []])
+def _if_unchanged(target: int, key: bytes, revision: int, operation: list[Any]) -> Request:
+    return Request(Op.TXN, [[[target, _EQUAL, key, revision]], [operation], []])
 
 
-def _enter(name: bytes, lease: int, value: bytes | None) -> Steps[Place]:
+def _enqueue(name: bytes, lease: int, value: bytes | None) -> Steps[Contender]:
     """Create the contender's key.
 
     If the lease has one already, it keeps its place, and its value unless a new one is given.
     """
     if not lease:
-        _, (lease, _) = yield Ask(Op.LEASE_GRANT, [_LEASE_S])
+        _, (lease, _) = yield Request(Op.LEASE_GRANT, [_LEASE_S])
     prefix = name + b"/"
     key = b"%b%x" % (prefix, lease)
-    look = [[int(Method.RANGE), [key]], [int(Method.RANGE), _oldest(prefix)]]
+    reads = [[int(Method.RANGE), [key]], [int(Method.RANGE), _oldest(prefix)]]
     put = [int(Op.PUT), [key, value or b"", lease]]
-    # The key is always written. `_leave` then recognizes whether another call of the same contender came later.
+    # The key is always written. `_withdraw` then recognizes whether another call of the same contender came later.
     again = [int(Op.PUT), [key, value or b"", 0, False, value is None, True]]
-    revision, (_, results) = yield Ask(Op.TXN, [[[_CREATE, _EQUAL, key, 0]], [put, *look], [again, *look]])
+    revision, (_, results) = yield Request(Op.TXN, [[[_CREATE, _EQUAL, key, 0]], [put, *reads], [again, *reads]])
     (own,), (first,) = (result[0] for _, _, result in results[1:])
-    return Place(prefix, key, lease, revision, own[1], first[0] == key)
+    return Contender(prefix, key, lease, revision, own[1], first[0] == key)
 
 
-def _await_turn(place: Place, lost: str) -> Steps[int]:
+def _await_turn(contender: Contender, lost: str) -> Steps[int]:
     """Wait until no older contender is left. Return the revision of that moment."""
-    if place.is_first:
-        return place.revision
-    before = [place.prefix, _end(place.prefix), 1, 0, int(SortOrder.DESCEND), int(SortTarget.CREATE), False, True]
-    before += [False, 0, 0, 0, place.create_revision - 1]
-    look = [[int(Method.RANGE), before], [int(Method.RANGE), [place.key]]]
+    if contender.is_first:
+        return contender.revision
+    before = [
+        contender.prefix,
+        _end(contender.prefix),
+        1,
+        0,
+        int(SortOrder.DESCEND),
+        int(SortTarget.CREATE),
+        False,
+        True,
+    ]
+    before += [False, 0, 0, 0, contender.create_revision - 1]
+    reads = [[int(Method.RANGE), before], [int(Method.RANGE), [contender.key]]]
     while True:
-        revision, (_, results) = yield Ask(Method.TXN, [[], look, []])
-        rivals, own = (result[0] for _, _, result in results)
-        if not own or own[0][1] != place.create_revision:
+        revision, (_, results) = yield Request(Method.TXN, [[], reads, []])
+        older, own = (result[0] for _, _, result in results)
+        if not own or own[0][1] != contender.create_revision:
             raise ApiError(lost)
-        if not rivals:
+        if not older:
             return revision
-        yield AwaitChange(rivals[0][0], revision + 1, only_deletes=True)
+        yield AwaitChange(older[0][0], revision + 1, only_deletes=True)
 
 
-def _leave(place: Place) -> Steps[None]:
+def _withdraw(contender: Contender) -> Steps[None]:
     """Remove the key of a call that was given up, if it still waits and no other call has written it since."""
     # S37: the last write may be that of an old call, which a slow member has held back. So only an older contender
     # proves that nobody takes this key for the owner's. None can appear later, and the delete is atomic with the proof.
-    is_first = [_CREATE, _GREATER, place.prefix, place.create_revision - 1, _end(place.prefix)]
-    delete = [int(Op.DELETE_RANGE), [place.key]]
-    yield _if_still(_MOD, place.key, place.revision, [int(Op.TXN), [[is_first], [], [delete]]])
+    is_first = [_CREATE, _GREATER, contender.prefix, contender.create_revision - 1, _end(contender.prefix)]
+    delete = [int(Op.DELETE_RANGE), [contender.key]]
+    yield _if_unchanged(_MOD, contender.key, contender.revision, [int(Op.TXN), [[is_first], [], [delete]]])
 
 
-class _Contending(Program):
+class _ConcurrencyCall(MultiStepCall):
+    @staticmethod
+    def error_status(error: ApiError) -> tuple[int, str]:
+        """As in etcd, errors have no code of their own here. But clients retry elsewhere only after UNAVAILABLE."""
+        status, text = status_of(error)
+        return UNAVAILABLE if status == UNAVAILABLE else UNKNOWN, text
+
+
+class _Contending(_ConcurrencyCall):
     """A call that waits until its key owns a name."""
 
-    undoes = True
+    cleans_up = True
 
-    def contend(self, name: bytes, lease: int, value: bytes | None, lost: str) -> Steps[tuple[Place, int]]:
+    def contend(self, name: bytes, lease: int, value: bytes | None, lost: str) -> Steps[tuple[Contender, int]]:
         """Queue and wait. Return the key's place, and the revision at which it was seen to own the name."""
-        place = yield from _enter(name, lease, value)
-        if self.is_gone and place.revision != place.create_revision:
+        contender = yield from _enqueue(name, lease, value)
+        if self.is_gone and contender.revision != contender.create_revision:
             # S37: this call came late, and its caller may wait with that key through another member.
-            raise Gone
+            raise CallerGone
         try:
-            return place, (yield from _await_turn(place, lost))
-        except (ApiError, Gone) as error:
-            self.refuse(error)
-            yield from _leave(place)
-            raise Gone from None
+            return contender, (yield from _await_turn(contender, lost))
+        except (ApiError, CallerGone) as error:
+            self.send_error(error)
+            yield from _withdraw(contender)
+            raise CallerGone from None
 
 
 class Lock(_Contending):
     """Waits for a lock."""
 
-    takes, gives = "LockRequest", "LockResponse"
+    request_type, response_type = "LockRequest", "LockResponse"
 
     def steps(self, name: bytes, lease: int) -> Steps[None]:
-        """See `Program`."""
-        place, revision = yield from self.contend(name, lease, None, "mutex: session is expired")
-        self.answer(revision, place.key)
+        """See `MultiStepCall`."""
+        contender, revision = yield from self.contend(name, lease, None, "mutex: session is expired")
+        self.answer(revision, contender.key)
 
 
-class Unlock(Program):
+class Unlock(_ConcurrencyCall):
     """Releases a lock, if it exists."""
 
-    takes, gives = "UnlockRequest", "UnlockResponse"
+    request_type, response_type = "UnlockRequest", "UnlockResponse"
 
     def steps(self, key: bytes) -> Steps[None]:
-        """See `Program`."""
-        revision, _ = yield Ask(Op.DELETE_RANGE, [key])
+        """See `MultiStepCall`."""
+        revision, _ = yield Request(Op.DELETE_RANGE, [key])
         self.answer(revision)
 
 
 class Campaign(_Contending):
     """Waits until the caller is elected."""
 
-    takes, gives = "CampaignRequest", "CampaignResponse"
+    request_type, response_type = "CampaignRequest", "CampaignResponse"
 
     def steps(self, name: bytes, lease: int, value: bytes) -> Steps[None]:
-        """See `Program`."""
-        place, _ = yield from self.contend(name, lease, value, _NOT_LEADER)
-        self.answer(place.revision, [name, place.key, place.create_revision, place.lease])
+        """See `MultiStepCall`."""
+        contender, _ = yield from self.contend(name, lease, value, _NOT_LEADER)
+        self.answer(contender.revision, [name, contender.key, contender.create_revision, contender.lease])
 
 
 _NOT_LEADER: Final = "election: not leader"
 
 
-def _known(leader: list[Any] | None) -> tuple[bytes, int]:
+def _parse_leader(leader: list[Any] | None) -> tuple[bytes, int]:
     if leader is None:
         raise ApiError('"leader" field must be provided')
     name, key, create_revision, lease = leader
@@ -157,61 +175,61 @@ def _known(leader: list[Any] | None) -> tuple[bytes, int]:
     return key, create_revision
 
 
-class Proclaim(Program):
+class Proclaim(_ConcurrencyCall):
     """Changes the value of a leader's key."""
 
-    takes, gives = "ProclaimRequest", "ProclaimResponse"
+    request_type, response_type = "ProclaimRequest", "ProclaimResponse"
 
     def steps(self, leader: list[Any] | None, value: bytes) -> Steps[None]:
-        """See `Program`."""
-        key, create_revision = _known(leader)
+        """See `MultiStepCall`."""
+        key, create_revision = _parse_leader(leader)
         put = [int(Op.PUT), [key, value, 0, False, False, True]]
-        revision, (is_leader, _) = yield _if_still(_CREATE, key, create_revision, put)
+        revision, (is_leader, _) = yield _if_unchanged(_CREATE, key, create_revision, put)
         if not is_leader:
             raise ApiError(_NOT_LEADER)
         self.answer(revision)
 
 
-class Resign(Program):
+class Resign(_ConcurrencyCall):
     """Ends a leadership, if it exists."""
 
-    takes, gives = "ResignRequest", "ResignResponse"
+    request_type, response_type = "ResignRequest", "ResignResponse"
 
     def steps(self, leader: list[Any] | None) -> Steps[None]:
-        """See `Program`."""
-        key, create_revision = _known(leader)
-        revision, _ = yield _if_still(_CREATE, key, create_revision, [int(Op.DELETE_RANGE), [key]])
+        """See `MultiStepCall`."""
+        key, create_revision = _parse_leader(leader)
+        revision, _ = yield _if_unchanged(_CREATE, key, create_revision, [int(Op.DELETE_RANGE), [key]])
         self.answer(revision)
 
 
-class Leader(Program):
+class Leader(_ConcurrencyCall):
     """Returns the current leader."""
 
-    takes, gives = "LeaderRequest", "LeaderResponse"
+    request_type, response_type = "LeaderRequest", "LeaderResponse"
 
     def steps(self, name: bytes) -> Steps[None]:
-        """See `Program`."""
-        revision, (found, _, _) = yield Ask(Method.RANGE, _oldest(name + b"/"))
+        """See `MultiStepCall`."""
+        revision, (found, _, _) = yield Request(Method.RANGE, _oldest(name + b"/"))
         if not found:
             raise ApiError("election: no leader")
         self.answer(revision, key_value(found[0]))
 
 
-class Observe(Program):
+class Observe(_ConcurrencyCall):
     """Returns the current leader, and each later one."""
 
-    takes, gives = "LeaderRequest", "LeaderResponse"
-    gives_many = True
+    request_type, response_type = "LeaderRequest", "LeaderResponse"
+    is_server_streaming = True
 
     def steps(self, name: bytes) -> Steps[None]:
-        """See `Program`."""
+        """See `MultiStepCall`."""
         prefix = name + b"/"
         while True:
-            revision, (found, _, _) = yield Ask(Method.RANGE, _oldest(prefix))
+            revision, (found, _, _) = yield Request(Method.RANGE, _oldest(prefix))
             if not found:
                 yield AwaitChange(prefix, revision + 1, _end(prefix))
             while found:
-                self.send(self.gives, revision, key_value(found[0]))
+                self.send(self.response_type, revision, key_value(found[0]))
                 revision, events = yield AwaitChange(found[0][0], revision + 1)
                 # After a delete, or if events are compacted, the new leader must be read.
                 found = [pair for kind, pair, _ in events if kind == EventType.PUT]

@@ -1,90 +1,99 @@
-"""The base class of etcd's streaming calls, and keep-alives of leases."""
+"""The base class of the calls in `streaming`, and what they may use of their connection."""
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from collections.abc import Callable, Mapping
+from typing import Any, ClassVar, Protocol
 
-from coord.errors import ApiError, DecodeError
-from coord.etcd.status import OK, status_of
-from coord.protocol.ops import Method
-
-if TYPE_CHECKING:
-    from coord.etcd.connection import EtcdConnection
-
-_NO_ID: Final = -1
+from coord.errors import DecodeError
+from coord.etcd.encoding.base import Encoding
+from coord.etcd.requester import Requester
+from coord.mvcc.auth.store import Login
+from coord.node.ports import NodePort
+from coord.observe.metrics import Metrics
 
 
-class CallStream(ABC):
+class Connection(Protocol):
+    """What a handler uses of `EtcdConnection`."""
+
+    node: NodePort
+    encoding: Encoding
+    metrics: Metrics
+    login: Login
+    early_login: Login | None
+
+    def requester_for(self, metadata: Mapping[str, str]) -> Requester:
+        """Return who asks the node for the user of a call's token. Raises `ApiError` if the token is not valid."""
+
+    def answer(self, stream: int, message: bytes) -> None:
+        """Send the whole answer to a successful call."""
+
+    def send(self, stream: int, *messages: bytes) -> None:
+        """Send messages of an answer that will continue."""
+
+    @property
+    def needs_size(self) -> bool:
+        """True if `begin_message` must be told the size."""
+
+    def begin_message(self, stream: int, size_bytes: int, *, is_answer: bool = True) -> None:
+        """Begin a message that follows in parts. With `is_answer`, it is the whole answer to a unary call."""
+
+    def send_part(self, stream: int, part: bytes) -> None:
+        """Send the next bytes of a message. Wait for room between parts."""
+
+    def end_message(self, stream: int, *, is_answer: bool = True) -> None:
+        """End a message, and with `is_answer` its call."""
+
+    def finish(self, stream: int, status: int, text: str) -> None:
+        """End a stream. A message that was begun stays cut, so no client takes it for whole."""
+
+    def flush(self) -> None:
+        """Send what is buffered, and go on with those who have waited for that."""
+
+    def is_slow(self, stream: int = 0) -> bool:
+        """Return True if so much waits to be sent that a stream should get no more. 0 stands for a new stream."""
+
+    def when_ready(self, stream: int, resume: Callable[[], None]) -> None:
+        """Call `resume` once, in a later `flush`, when a stream is no longer slow or has ended."""
+
+    async def wait_for_room(self, stream: int) -> bool:
+        """Let others run, and wait while a stream is slow. Return False if it has ended."""
+
+
+class StreamHandler(ABC):
     """A call on one HTTP/2 stream. The class names its messages, and says whether there can be several."""
 
-    takes: ClassVar[str]
-    gives: ClassVar[str]
-    takes_many: ClassVar[bool] = False
-    gives_many: ClassVar[bool] = False
+    request_type: ClassVar[str]
+    response_type: ClassVar[str]
+    is_client_streaming: ClassVar[bool] = False
+    is_server_streaming: ClassVar[bool] = False
 
-    def __init__(self, connection: EtcdConnection, stream: int, metadata: Mapping[str, str]) -> None:
+    def __init__(self, connection: Connection, stream: int, metadata: Mapping[str, str]) -> None:
         self.connection = connection
         self.stream = stream
         self.metadata = metadata
 
-    def take(self, data: bytes) -> None:
+    def on_message(self, data: bytes) -> None:
         """Handle a message of the client."""
         try:
-            self.asked(self.connection.form.read(self.takes, data))
+            self.on_request(self.connection.encoding.read(self.request_type, data))
         except DecodeError as error:
-            self.connection.finish(self.stream, *self.connection.form.unreadable(error))
+            self.connection.finish(self.stream, *self.connection.encoding.decode_error_status(error))
 
     def send(self, name: str, revision: int, *values: Any) -> None:
         """Send a message that begins with a header."""
-        form = self.connection.form
-        self.connection.send(self.stream, form.write(name, [form.header(revision), *values]))
+        encoding = self.connection.encoding
+        self.connection.send(self.stream, encoding.write(name, [encoding.header(revision), *values]))
 
     @abstractmethod
-    def asked(self, request: list[Any]) -> None:
+    def on_request(self, request: list[Any]) -> None:
         """Handle a decoded message."""
 
-    def half_closed(self) -> None:
+    def on_half_close(self) -> None:
         """Note that the client sends no more messages."""
         return
 
     def end(self) -> None:
         """Note that nothing more can be sent."""
         return
-
-
-class KeepAlive(CallStream):
-    """Renews leases: one answer for each request, in order."""
-
-    takes, gives = "LeaseKeepAliveRequest", "LeaseKeepAliveResponse"
-    takes_many = gives_many = True
-
-    def __init__(self, connection: EtcdConnection, stream: int, metadata: Mapping[str, str]) -> None:
-        super().__init__(connection, stream, metadata)
-        self._asker = connection.asker_of(metadata)
-        self._waiting = 0
-        self._is_half_closed = False
-
-    def asked(self, request: list[Any]) -> None:
-        """See `CallStream`."""
-        self._waiting += 1
-        self._asker.request(int(Method.LEASE_KEEP_ALIVE), [request], self._answered)
-
-    def _answered(self, revision: int, result: Any, error: ApiError | None) -> None:
-        self._waiting -= 1
-        if error is not None:
-            self.connection.finish(self.stream, *status_of(error))
-            return
-        ((lease, ttl_s),) = result
-        self.send(self.gives, revision, lease, ttl_s)
-        self._end_if_done()
-
-    def half_closed(self) -> None:
-        """See `CallStream`."""
-        self._is_half_closed = True
-        self._end_if_done()
-
-    def _end_if_done(self) -> None:
-        if self._is_half_closed and not self._waiting:
-            self.connection.finish(self.stream, OK, "")

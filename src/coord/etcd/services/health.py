@@ -1,51 +1,36 @@
-"""Calls that a node answers by itself."""
+"""gRPC's health service."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from coord.etcd.services.handler import CallStream
-
-if TYPE_CHECKING:
-    from coord.etcd.connection import EtcdConnection
+from coord.etcd.services.handler import StreamHandler
+from coord.etcd.status import NOT_FOUND
 
 _SERVING: Final = 1
 _SERVICE_UNKNOWN: Final = 3
-_NOT_FOUND: Final = 5
 
 
-def _done(connection: EtcdConnection, stream: int) -> None:
-    connection.answer(stream, connection.form.write("DefragmentResponse", []))
-
-
-class HealthCheck(CallStream):
+class HealthCheck(StreamHandler):
     """Reports the health of a service. As in etcd, only the empty name is known, which stands for all services."""
 
-    takes, gives = "HealthCheckRequest", "HealthCheckResponse"
+    request_type, response_type = "HealthCheckRequest", "HealthCheckResponse"
 
-    def asked(self, request: list[Any]) -> None:
-        """See `CallStream`."""
+    def on_request(self, request: list[Any]) -> None:
+        """See `StreamHandler`."""
         if request == [""]:
-            self.connection.answer(self.stream, self.connection.form.write(self.gives, [_SERVING]))
+            self.connection.answer(self.stream, self.connection.encoding.write(self.response_type, [_SERVING]))
         else:
-            self.connection.finish(self.stream, _NOT_FOUND, "unknown service")
+            self.connection.finish(self.stream, NOT_FOUND, "unknown service")
 
 
-class HealthWatch(CallStream):
+class HealthWatch(StreamHandler):
     """Reports the health once. It never changes until the connection ends."""
 
-    takes, gives = "HealthCheckRequest", "HealthCheckResponse"
-    gives_many = True
+    request_type, response_type = "HealthCheckRequest", "HealthCheckResponse"
+    is_server_streaming = True
 
-    def asked(self, request: list[Any]) -> None:
-        """See `CallStream`."""
+    def on_request(self, request: list[Any]) -> None:
+        """See `StreamHandler`."""
         status = _SERVING if request == [""] else _SERVICE_UNKNOWN
-        self.connection.send(self.stream, self.connection.form.write(self.gives, [status]))
-
-
-LOCAL: Final[Mapping[str, Callable[[Any, int], None]]] = {
-    # There is nothing to defragment, because free pages are reused.
-    "/etcdserverpb.Maintenance/Defragment": _done,
-}
-"""By the path of the method. The request itself does not matter."""
+        self.connection.send(self.stream, self.connection.encoding.write(self.response_type, [status]))

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Generator, Mapping
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
+from typing import Any, ClassVar, TypeVar
 
 import trio
 from attrs import frozen
@@ -16,18 +16,15 @@ from attrs import frozen
 from coord.codec import decode_trusted
 from coord.errors import ApiError, Unavailable
 from coord.etcd.requester import Requester
-from coord.etcd.services.handler import CallStream
-from coord.etcd.status import UNAVAILABLE, UNKNOWN, status_of
+from coord.etcd.services.handler import Connection, StreamHandler
+from coord.etcd.status import status_of
 from coord.protocol.ops import Method, Notification
-
-if TYPE_CHECKING:
-    from coord.etcd.connection import EtcdConnection
 
 T = TypeVar("T")
 
 
 @frozen
-class Ask:
+class Request:
     """A request. The generator gets the revision and the result, or the error is raised in it."""
 
     code: int
@@ -38,7 +35,7 @@ class Ask:
 class AwaitChange:
     """Waits for a change of these keys from a revision on. The generator gets its revision and its events.
 
-    Of many it gets the first, and none if they are compacted. `Gone` is raised in it if the caller has gone.
+    Of many it gets the first, and none if they are compacted. `CallerGone` is raised in it if the caller has gone.
     """
 
     key: bytes
@@ -54,29 +51,29 @@ class Pause:
     seconds: float
 
 
-Steps = Generator[Ask | AwaitChange | Pause, tuple[int, Any], T]
+Steps = Generator[Request | AwaitChange | Pause, tuple[int, Any], T]
 
 
-class Gone(Exception):
+class CallerGone(Exception):
     """Nobody waits for the answer any more."""
 
 
-class Program(CallStream):
-    """Runs `steps`. When the caller has gone, the node drops all that they have begun, unless it `undoes`."""
+class MultiStepCall(StreamHandler):
+    """Runs `steps`. When the caller has gone, the node drops all that they have begun, unless it `cleans_up`."""
 
-    gives: ClassVar[str]
+    error_status = staticmethod(status_of)
     needs_login: ClassVar[bool] = True
-    undoes: ClassVar[bool] = False
+    cleans_up: ClassVar[bool] = False
     """True if the steps run to their end even without a caller, so that they can undo what they did."""
 
-    def __init__(self, connection: EtcdConnection, stream: int, metadata: Mapping[str, str]) -> None:
+    def __init__(self, connection: Connection, stream: int, metadata: Mapping[str, str]) -> None:
         super().__init__(connection, stream, metadata)
-        self._login = connection.asker_of(metadata).login if self.needs_login else connection.login
-        self._asker = Requester(connection.node, connection.metrics, self, login=self._login)
-        self._watching: Requester | None = None
+        self._login = connection.requester_for(metadata).login if self.needs_login else connection.login
+        self._requester = Requester(connection.node, connection.metrics, self, login=self._login)
+        self._watcher: Requester | None = None
         """For the watch of an `AwaitChange`. It ends with the watch."""
         self._steps: Steps[None] | None = None
-        self._come: tuple[Any, Exception | None] | None = None
+        self._outcome: tuple[Any, Exception | None] | None = None
         """The result that the generator waits for."""
         self.is_gone = False
 
@@ -87,100 +84,97 @@ class Program(CallStream):
     # ---- for `steps`
 
     def answer(self, revision: int, *values: Any) -> None:
-        """Send the whole answer. Raises `Gone` if the caller has gone."""
+        """Send the whole answer. Raises `CallerGone` if the caller has gone."""
         if self.is_gone:
-            raise Gone
-        form = self.connection.form
-        self.connection.answer(self.stream, form.write(self.gives, [form.header(revision), *values]))
+            raise CallerGone
+        encoding = self.connection.encoding
+        self.connection.answer(self.stream, encoding.write(self.response_type, [encoding.header(revision), *values]))
 
-    def refuse(self, error: Exception) -> None:
+    def send_error(self, error: Exception) -> None:
         """Send an error to the caller, if it is still there."""
         if not self.is_gone and isinstance(error, ApiError):
-            status, text = status_of(error)
-            # As in etcd, errors within these calls have no code of their own. But clients repeat a call elsewhere only
-            # if the code is UNAVAILABLE.
-            self.connection.finish(self.stream, UNAVAILABLE if status == UNAVAILABLE else UNKNOWN, text)
+            self.connection.finish(self.stream, *self.error_status(error))
 
     # ---- the caller
 
-    def asked(self, request: list[Any]) -> None:
-        """See `CallStream`."""
+    def on_request(self, request: list[Any]) -> None:
+        """See `StreamHandler`."""
         if self._steps is None:
             self._steps = self.steps(*request)
-            self._come = None, None
-            self._go_on()
+            self._outcome = None, None
+            self._resume()
 
     def end(self) -> None:
-        """See `CallStream`."""
+        """See `StreamHandler`."""
         self.is_gone = True
-        if self._asker.open and not self.undoes:
-            self._asker.end()
-        if self._watching is not None:
-            self._come = None, Gone()
-            self._go_on()
+        if self._requester.open and not self.cleans_up:
+            self._requester.end()
+        if self._watcher is not None:
+            self._outcome = None, CallerGone()
+            self._resume()
 
     # ---- the node
 
     def flush(self) -> None:
-        """See `Outlet`."""
-        self._go_on()
+        """See `Output`."""
+        self._resume()
         self.connection.flush()
 
     def is_slow(self) -> bool:
-        """See `Outlet`."""
+        """See `Output`."""
         return self.connection.is_slow(self.stream)
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         assert self._steps is not None
-        # If a request is refused at once, its answer arrives during `_take`.
-        while self._come is not None:
-            (answer, error), self._come = self._come, None
-            if self._watching is not None:
-                self._watching.end()
-                self._watching = None
+        # If a request is refused at once, its answer arrives during `_perform`.
+        while self._outcome is not None:
+            (answer, error), self._outcome = self._outcome, None
+            if self._watcher is not None:
+                self._watcher.end()
+                self._watcher = None
             try:
                 step = self._steps.send(answer) if error is None else self._steps.throw(error)
-            except (StopIteration, Gone):
+            except (StopIteration, CallerGone):
                 return
             except ApiError as refusal:
-                self.refuse(refusal)
+                self.send_error(refusal)
                 return
-            self._take(step)
+            self._perform(step)
 
-    def _take(self, step: Ask | AwaitChange | Pause) -> None:
-        if isinstance(step, Ask):
-            self._asker.request(step.code, step.arguments, self._answered)
-            self._asker.send_writes()
+    def _perform(self, step: Request | AwaitChange | Pause) -> None:
+        if isinstance(step, Request):
+            self._requester.request(step.code, step.arguments, self._on_reply)
+            self._requester.send_writes()
         elif isinstance(step, Pause):
             trio.lowlevel.spawn_system_task(self._sleep, step.seconds, name="coord.etcd.pause")
         elif self.is_gone:
-            self._come = None, Gone()
+            self._outcome = None, CallerGone()
         else:
             connection = self.connection
-            self._watching = Requester(connection.node, connection.metrics, self, self._notified, self._login)
+            self._watcher = Requester(connection.node, connection.metrics, self, self._on_notification, self._login)
             # With `fragment`, a revision of any size is no more than its first piece here.
             arguments = [step.key, step.range_end, step.since, 0, step.only_deletes, False, False, False, True]
-            self._watching.request(Method.WATCH_CREATE, arguments, self._created)
+            self._watcher.request(Method.WATCH_CREATE, arguments, self._on_watch_created)
 
     async def _sleep(self, seconds: float) -> None:
         await trio.sleep(seconds)
-        self._come = (0, None), None
+        self._outcome = (0, None), None
         self.flush()
 
-    def _answered(self, revision: int, result: Any, error: ApiError | None) -> None:
-        self._come = (revision, result), error
+    def _on_reply(self, revision: int, result: Any, error: ApiError | None) -> None:
+        self._outcome = (revision, result), error
 
-    def _created(self, revision: int, result: Any, error: ApiError | None) -> None:
+    def _on_watch_created(self, revision: int, result: Any, error: ApiError | None) -> None:
         if error is not None:
-            self._come = None, error
+            self._outcome = None, error
 
-    def _notified(self, notification: bytes) -> None:
+    def _on_notification(self, notification: bytes) -> None:
         kind, _, revision, *rest = decode_trusted(notification)
-        if self._come is not None or kind == Notification.PROGRESS:
+        if self._outcome is not None or kind == Notification.PROGRESS:
             return
         if kind == Notification.EVENTS:
-            self._come = (revision, rest[0]), None
+            self._outcome = (revision, rest[0]), None
         elif revision > 0:
-            self._come = (revision, []), None
+            self._outcome = (revision, []), None
         else:
-            self._come = None, Unavailable(rest[0])
+            self._outcome = None, Unavailable(rest[0])

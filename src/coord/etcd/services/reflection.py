@@ -2,73 +2,51 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from functools import cache
-from typing import Any, Final
+from collections.abc import Callable, Mapping
+from typing import Any, ClassVar
 
-from coord.etcd.encoding.descriptors import File, Method, files_of
-from coord.etcd.encoding.schema import MESSAGES
-from coord.etcd.services.handler import CallStream
-from coord.etcd.services.health import LOCAL
-from coord.etcd.services.unary import CALLS
-from coord.etcd.status import OK
-
-_NOT_FOUND: Final = 5
+from coord.etcd.encoding.descriptors import File
+from coord.etcd.services.handler import StreamHandler
+from coord.etcd.status import NOT_FOUND, OK
 
 
-def _methods() -> Iterator[Method]:
-    # Imported here, because reflection is one of these services.
-    from coord.etcd.services.streaming import STREAMS
-
-    for path, call in CALLS.items():
-        yield Method(path, call.takes, call.gives)
-    for path in LOCAL:
-        name = path.rpartition("/")[2]
-        if f"{name}Request" not in MESSAGES:
-            name = f"Auth{name}"
-        yield Method(path, f"{name}Request", f"{name}Response")
-    for path, kind in STREAMS.items():
-        yield Method(path, kind.takes, kind.gives, kind.takes_many, kind.gives_many)
-
-
-@cache
-def _files() -> dict[str, File]:
-    return files_of(_methods())
-
-
-def _with_needs(file: File) -> dict[str, bytes]:
+def _with_imports(file: File, files: Mapping[str, File]) -> dict[str, bytes]:
     """Return a file and all that it imports. A program would ask for these next."""
     found = {file.name: file.data}
     for name in file.dependencies:
-        found |= _with_needs(_files()[name])
+        found |= _with_imports(files[name], files)
     return found
 
 
-def _answer(request: list[Any]) -> list[Any]:
+def _answer(request: list[Any], files: Mapping[str, File]) -> list[Any]:
     """Return the four possible parts of the answer: files, extensions, services, error."""
     _, name, symbol, _, extended, services = request
     if services is not None:
-        return [None, None, [[[one] for file in _files().values() for one in file.services]], None]
-    found = [file for file in _files().values() if file.name == name or symbol in file.symbols]
+        return [None, None, [[[one] for file in files.values() for one in file.services]], None]
+    found = [file for file in files.values() if file.name == name or symbol in file.symbols]
     if found:
-        return [[list(_with_needs(found[0]).values())], None, None, None]
-    if extended is not None and any(extended in file.symbols for file in _files().values()):
+        return [[list(_with_imports(found[0], files).values())], None, None, None]
+    if extended is not None and any(extended in file.symbols for file in files.values()):
         return [None, [extended, []], None, None]
     sought = next((one for one in (name, symbol, extended) if one is not None), "this extension")
-    return [None, None, None, [_NOT_FOUND, f"{sought} is not served here"]]
+    return [None, None, None, [NOT_FOUND, f"{sought} is not served here"]]
 
 
-class Reflection(CallStream):
-    """Answers requests of server reflection."""
+class Reflection(StreamHandler):
+    """Answers requests of server reflection. A subclass supplies `files`, which describe this service too."""
 
-    takes, gives = "ServerReflectionRequest", "ServerReflectionResponse"
-    takes_many = gives_many = True
+    files: ClassVar[Callable[[], Mapping[str, File]]]
 
-    def asked(self, request: list[Any]) -> None:
-        """See `CallStream`."""
-        answer = self.connection.form.write(self.gives, [request[0], request, *_answer(request)])
+    request_type, response_type = "ServerReflectionRequest", "ServerReflectionResponse"
+    is_client_streaming = is_server_streaming = True
+
+    def on_request(self, request: list[Any]) -> None:
+        """See `StreamHandler`."""
+        answer = self.connection.encoding.write(
+            self.response_type, [request[0], request, *_answer(request, type(self).files())]
+        )
         self.connection.send(self.stream, answer)
 
-    def half_closed(self) -> None:
-        """See `CallStream`."""
+    def on_half_close(self) -> None:
+        """See `StreamHandler`."""
         self.connection.finish(self.stream, OK, "")

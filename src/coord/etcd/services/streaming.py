@@ -1,35 +1,53 @@
-"""The calls that have their own class."""
+"""The table of etcd's streaming calls, and of the unary ones that need more than one request to the node.
+
+To add one, put its messages into `encoding/schema.py`, write a `StreamHandler` in the file of its service, and list it.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import cache
 from typing import Final
 
-from coord.etcd.services import auth as users
-from coord.etcd.services import concurrency as contending
-from coord.etcd.services.handler import CallStream, KeepAlive
-from coord.etcd.services.health import HealthCheck, HealthWatch
-from coord.etcd.services.maintenance import Snapshot
-from coord.etcd.services.reflection import Reflection
-from coord.etcd.services.watch import WatchStream
+from coord.etcd.encoding.descriptors import File, Method, files_of
+from coord.etcd.services import auth, concurrency, health, lease, maintenance, reflection, watch
+from coord.etcd.services.handler import StreamHandler
+from coord.etcd.services.unary import UNARY_CALLS
 
-STREAMS: Final[Mapping[str, type[CallStream]]] = {
-    "/etcdserverpb.Watch/Watch": WatchStream,
-    "/etcdserverpb.Lease/LeaseKeepAlive": KeepAlive,
-    "/etcdserverpb.Maintenance/Snapshot": Snapshot,
-    "/v3lockpb.Lock/Lock": contending.Lock,
-    "/v3lockpb.Lock/Unlock": contending.Unlock,
-    "/v3electionpb.Election/Campaign": contending.Campaign,
-    "/v3electionpb.Election/Proclaim": contending.Proclaim,
-    "/v3electionpb.Election/Leader": contending.Leader,
-    "/v3electionpb.Election/Observe": contending.Observe,
-    "/v3electionpb.Election/Resign": contending.Resign,
-    "/etcdserverpb.Auth/Authenticate": users.Authenticate,
-    "/etcdserverpb.Auth/UserAdd": users.UserAdd,
-    "/etcdserverpb.Auth/UserChangePassword": users.UserChangePassword,
-    "/grpc.health.v1.Health/Check": HealthCheck,
-    "/grpc.health.v1.Health/Watch": HealthWatch,
-    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo": Reflection,
-    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo": Reflection,
+
+@cache
+def proto_files() -> dict[str, File]:
+    """Return the descriptors of all services, by file name."""
+    methods = [Method(path, call.request_type, call.response_type) for path, call in UNARY_CALLS.items()]
+    methods += [
+        Method(path, one.request_type, one.response_type, one.is_client_streaming, one.is_server_streaming)
+        for path, one in HANDLERS.items()
+    ]
+    return files_of(methods)
+
+
+class _Reflection(reflection.Reflection):
+    files = proto_files
+
+
+HANDLERS: Final[Mapping[str, type[StreamHandler]]] = {
+    "/etcdserverpb.Watch/Watch": watch.WatchStream,
+    "/etcdserverpb.Lease/LeaseKeepAlive": lease.KeepAlive,
+    "/etcdserverpb.Maintenance/Defragment": maintenance.Defragment,
+    "/etcdserverpb.Maintenance/Snapshot": maintenance.Snapshot,
+    "/v3lockpb.Lock/Lock": concurrency.Lock,
+    "/v3lockpb.Lock/Unlock": concurrency.Unlock,
+    "/v3electionpb.Election/Campaign": concurrency.Campaign,
+    "/v3electionpb.Election/Proclaim": concurrency.Proclaim,
+    "/v3electionpb.Election/Leader": concurrency.Leader,
+    "/v3electionpb.Election/Observe": concurrency.Observe,
+    "/v3electionpb.Election/Resign": concurrency.Resign,
+    "/etcdserverpb.Auth/Authenticate": auth.Authenticate,
+    "/etcdserverpb.Auth/UserAdd": auth.UserAdd,
+    "/etcdserverpb.Auth/UserChangePassword": auth.UserChangePassword,
+    "/grpc.health.v1.Health/Check": health.HealthCheck,
+    "/grpc.health.v1.Health/Watch": health.HealthWatch,
+    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo": _Reflection,
+    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo": _Reflection,
 }
 """By the path of the method."""

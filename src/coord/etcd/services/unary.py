@@ -26,23 +26,23 @@ _GET_ALARMS: Final = 0
 
 
 @frozen
-class Call:
+class UnaryCall:
     """One method: its messages, and the translation of requests and results.
 
     `request` returns the `Op` of a write or the `Method` of another request, and its arguments. `answer` returns the
-    values of the reply after its header, or is None if there are none. The header has no revision if `is_of_store` is
+    values of the reply after its header, or is None if there are none. The header has no revision if `has_revision` is
     False.
     """
 
-    takes: str
-    gives: str
+    request_type: str
+    response_type: str
     request: Callable[[Message], tuple[int, list[Any]]]
     answer: Callable[[Any], Message] | None
-    is_of_store: bool = True
+    has_revision: bool = True
     answer_to: Callable[[Message, Any], Message] | None = None
     """Replaces `answer` if that depends on the request."""
 
-    def made_with(self, request: Message) -> Call:
+    def bound_to(self, request: Message) -> UnaryCall:
         """Return what translates the result of this request."""
         return self if self.answer_to is None else evolve(self, answer=partial(self.answer_to, request))
 
@@ -193,7 +193,7 @@ def _status(result: Any) -> Message:
     ]
 
 
-def _as(code: int) -> Callable[[Message], tuple[int, Message]]:
+def _trimmed_request(code: int) -> Callable[[Message], tuple[int, Message]]:
     """Return a function that makes a request with this code. Its arguments are the fields of the message."""
     least = SHAPES[code].required
     return lambda request: (int(code), _trimmed(request, least))
@@ -206,12 +206,12 @@ def _nothing(result: Any) -> Message:
 # ---- users and roles
 
 
-def _make(code: int) -> Callable[[Message], tuple[int, Message]]:
+def _plain_request(code: int) -> Callable[[Message], tuple[int, Message]]:
     """Return a function that makes a request with this code. Its arguments are the fields of the message."""
     return lambda request: (int(code), request)
 
 
-def _permit(request: Message) -> tuple[int, Message]:
+def _grant_permission(request: Message) -> tuple[int, Message]:
     name, permission = request
     if permission is None:
         raise InvalidArgument("etcdserver: permission not given")
@@ -226,8 +226,8 @@ def _permissions(result: Any) -> Message:
     return [[[kind, key, range_end] for key, range_end, kind in result]]
 
 
-_NAMES: Final = {"UserList": Method.USER_LIST, "UserGet": Method.USER_GET, "RoleList": Method.ROLE_LIST}
-_CHANGES: Final = {
+_AUTH_LISTS: Final = {"UserList": Method.USER_LIST, "UserGet": Method.USER_GET, "RoleList": Method.ROLE_LIST}
+_AUTH_CHANGES: Final = {
     "AuthEnable": Op.AUTH_ENABLE,
     "AuthDisable": Op.AUTH_DISABLE,
     "UserDelete": Op.USER_DELETE,
@@ -239,76 +239,99 @@ _CHANGES: Final = {
 }
 
 
-def _call(name: str, request: Callable[[Message], tuple[int, Message]], answer: Callable[[Any], Message]) -> Call:
+def _auth_call(
+    name: str, request: Callable[[Message], tuple[int, Message]], answer: Callable[[Any], Message]
+) -> UnaryCall:
     kind = name if name.startswith("Auth") else f"Auth{name}"
-    return Call(f"{kind}Request", f"{kind}Response", request, answer)
+    return UnaryCall(f"{kind}Request", f"{kind}Response", request, answer)
 
 
-_USER_CALLS: Final[Mapping[str, Call]] = {
+_AUTH_CALLS: Final[Mapping[str, UnaryCall]] = {
     f"/etcdserverpb.Auth/{name}": call
     for name, call in {
-        **{name: _call(name, _make(op), _nothing) for name, op in _CHANGES.items()},
-        **{name: _call(name, _make(method), lambda names: [names]) for name, method in _NAMES.items()},
-        "AuthStatus": _call("AuthStatus", _make(Method.AUTH_STATUS), list),
-        "RoleGet": _call("RoleGet", _make(Method.ROLE_GET), _permissions),
-        "RoleGrantPermission": _call("RoleGrantPermission", _permit, _nothing),
+        **{name: _auth_call(name, _plain_request(op), _nothing) for name, op in _AUTH_CHANGES.items()},
+        **{
+            name: _auth_call(name, _plain_request(method), lambda names: [names])
+            for name, method in _AUTH_LISTS.items()
+        },
+        "AuthStatus": _auth_call("AuthStatus", _plain_request(Method.AUTH_STATUS), list),
+        "RoleGet": _auth_call("RoleGet", _plain_request(Method.ROLE_GET), _permissions),
+        "RoleGrantPermission": _auth_call("RoleGrantPermission", _grant_permission, _nothing),
     }.items()
 }
 
 
-CALLS: Final[Mapping[str, Call]] = {
-    "/etcdserverpb.KV/Range": Call("RangeRequest", "RangeResponse", _as(Method.RANGE), _range_result),
-    "/etcdserverpb.KV/Put": Call("PutRequest", "PutResponse", _as(Op.PUT), lambda result: [_optional(result)]),
-    "/etcdserverpb.KV/DeleteRange": Call(
-        "DeleteRangeRequest", "DeleteRangeResponse", _as(Op.DELETE_RANGE), _delete_result
+UNARY_CALLS: Final[Mapping[str, UnaryCall]] = {
+    "/etcdserverpb.KV/Range": UnaryCall("RangeRequest", "RangeResponse", _trimmed_request(Method.RANGE), _range_result),
+    "/etcdserverpb.KV/Put": UnaryCall(
+        "PutRequest", "PutResponse", _trimmed_request(Op.PUT), lambda result: [_optional(result)]
     ),
-    "/etcdserverpb.KV/Txn": Call("TxnRequest", "TxnResponse", _txn, _txn_result),
-    "/etcdserverpb.KV/Compact": Call("CompactionRequest", "CompactionResponse", _as(Op.COMPACT), _nothing),
-    "/etcdserverpb.Lease/LeaseGrant": Call("LeaseGrantRequest", "LeaseGrantResponse", _as(Op.LEASE_GRANT), list),
-    "/etcdserverpb.Lease/LeaseRevoke": Call(
-        "LeaseRevokeRequest", "LeaseRevokeResponse", _as(Op.LEASE_REVOKE), _nothing
+    "/etcdserverpb.KV/DeleteRange": UnaryCall(
+        "DeleteRangeRequest", "DeleteRangeResponse", _trimmed_request(Op.DELETE_RANGE), _delete_result
     ),
-    "/etcdserverpb.Lease/LeaseTimeToLive": Call(
-        "LeaseTimeToLiveRequest", "LeaseTimeToLiveResponse", _as(Method.LEASE_TIME_TO_LIVE), list
+    "/etcdserverpb.KV/Txn": UnaryCall("TxnRequest", "TxnResponse", _txn, _txn_result),
+    "/etcdserverpb.KV/Compact": UnaryCall(
+        "CompactionRequest", "CompactionResponse", _trimmed_request(Op.COMPACT), _nothing
     ),
-    "/etcdserverpb.Lease/LeaseLeases": Call(
+    "/etcdserverpb.Lease/LeaseGrant": UnaryCall(
+        "LeaseGrantRequest", "LeaseGrantResponse", _trimmed_request(Op.LEASE_GRANT), list
+    ),
+    "/etcdserverpb.Lease/LeaseRevoke": UnaryCall(
+        "LeaseRevokeRequest", "LeaseRevokeResponse", _trimmed_request(Op.LEASE_REVOKE), _nothing
+    ),
+    "/etcdserverpb.Lease/LeaseTimeToLive": UnaryCall(
+        "LeaseTimeToLiveRequest", "LeaseTimeToLiveResponse", _trimmed_request(Method.LEASE_TIME_TO_LIVE), list
+    ),
+    "/etcdserverpb.Lease/LeaseLeases": UnaryCall(
         "LeaseLeasesRequest",
         "LeaseLeasesResponse",
-        _as(Method.LEASE_LEASES),
+        _trimmed_request(Method.LEASE_LEASES),
         lambda result: [[[lease] for lease in result]],
     ),
-    "/etcdserverpb.Cluster/MemberList": Call(
-        "MemberListRequest", "MemberListResponse", _as(Method.MEMBER_LIST), _members, is_of_store=False
+    "/etcdserverpb.Cluster/MemberList": UnaryCall(
+        "MemberListRequest", "MemberListResponse", _trimmed_request(Method.MEMBER_LIST), _members, has_revision=False
     ),
-    "/etcdserverpb.Cluster/MemberAdd": Call(
+    "/etcdserverpb.Cluster/MemberAdd": UnaryCall(
         "MemberAddRequest",
         "MemberAddResponse",
-        _as(Method.MEMBER_ADD),
+        _trimmed_request(Method.MEMBER_ADD),
         lambda result: [_member(result[0]), *_members(result[1])],
-        is_of_store=False,
+        has_revision=False,
     ),
-    "/etcdserverpb.Cluster/MemberRemove": Call(
+    "/etcdserverpb.Cluster/MemberRemove": UnaryCall(
         "MemberRemoveRequest",
         "MemberRemoveResponse",
         lambda request: (int(Method.MEMBER_REMOVE), [request]),
         _members,
-        is_of_store=False,
+        has_revision=False,
     ),
-    "/etcdserverpb.Cluster/MemberUpdate": Call(
-        "MemberUpdateRequest", "MemberUpdateResponse", _as(Method.MEMBER_UPDATE), _members, is_of_store=False
+    "/etcdserverpb.Cluster/MemberUpdate": UnaryCall(
+        "MemberUpdateRequest",
+        "MemberUpdateResponse",
+        _trimmed_request(Method.MEMBER_UPDATE),
+        _members,
+        has_revision=False,
     ),
-    "/etcdserverpb.Cluster/MemberPromote": Call(
-        "MemberPromoteRequest", "MemberPromoteResponse", _as(Method.MEMBER_PROMOTE), _members, is_of_store=False
+    "/etcdserverpb.Cluster/MemberPromote": UnaryCall(
+        "MemberPromoteRequest",
+        "MemberPromoteResponse",
+        _trimmed_request(Method.MEMBER_PROMOTE),
+        _members,
+        has_revision=False,
     ),
-    "/etcdserverpb.Maintenance/Alarm": Call("AlarmRequest", "AlarmResponse", _alarm, None, answer_to=_alarms),
-    "/etcdserverpb.Maintenance/Status": Call("StatusRequest", "StatusResponse", _as(Method.STATUS), _status),
-    "/etcdserverpb.Maintenance/Hash": Call(
-        "HashRequest", "HashResponse", _as(Method.HASH_KV), lambda result: [result[0]]
+    "/etcdserverpb.Maintenance/Alarm": UnaryCall("AlarmRequest", "AlarmResponse", _alarm, None, answer_to=_alarms),
+    "/etcdserverpb.Maintenance/Status": UnaryCall(
+        "StatusRequest", "StatusResponse", _trimmed_request(Method.STATUS), _status
     ),
-    "/etcdserverpb.Maintenance/HashKV": Call("HashKVRequest", "HashKVResponse", _as(Method.HASH_KV), list),
-    "/etcdserverpb.Maintenance/MoveLeader": Call(
-        "MoveLeaderRequest", "MoveLeaderResponse", _as(Method.MOVE_LEADER), None
+    "/etcdserverpb.Maintenance/Hash": UnaryCall(
+        "HashRequest", "HashResponse", _trimmed_request(Method.HASH_KV), lambda result: [result[0]]
     ),
-    **_USER_CALLS,
+    "/etcdserverpb.Maintenance/HashKV": UnaryCall(
+        "HashKVRequest", "HashKVResponse", _trimmed_request(Method.HASH_KV), list
+    ),
+    "/etcdserverpb.Maintenance/MoveLeader": UnaryCall(
+        "MoveLeaderRequest", "MoveLeaderResponse", _trimmed_request(Method.MOVE_LEADER), None
+    ),
+    **_AUTH_CALLS,
 }
 """By the path of the method."""

@@ -5,25 +5,22 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from coord.codec import array_head, decode_trusted
 from coord.errors import ApiError, Code, InvalidArgument, PermissionDenied, Unauthenticated, too_many_requests
 from coord.etcd.encoding.protobuf import Message
 from coord.etcd.encoding.schema import MESSAGES
 from coord.etcd.requester import Requester
-from coord.etcd.services.handler import CallStream
+from coord.etcd.services.handler import Connection, StreamHandler
 from coord.etcd.services.unary import key_value
 from coord.etcd.status import UNAVAILABLE, status_of
 from coord.limits import KIB, MIB, REQUESTS_OPEN_PER_CONNECTION, WATCHES_PER_CONNECTION
 from coord.mvcc.auth.store import user_empty
-from coord.node.watches.fragments import Piece
+from coord.node.watches.fragments import Fragment
 from coord.node.watches.large_revisions import Steps, WriteRevision, with_last
 from coord.node.watches.watcher import Watch
 from coord.protocol.ops import Method, Notification
-
-if TYPE_CHECKING:
-    from coord.etcd.connection import EtcdConnection
 
 EVENTS_JOINED_BYTES: Final = MIB
 """A message gets no further revision above this size. Many clients refuse messages above 4 MiB."""
@@ -33,12 +30,12 @@ _BACKLOG_MAX: Final = 2 * WATCHES_PER_CONNECTION
 _NO_ID: Final = -1
 _EVENTS: Final = 7
 """Their place in a `WatchResponse`."""
-_ENDED: Final = ("etcdserver: permission denied", "etcdserver: invalid auth token")
+_AUTH_REASONS: Final = ("etcdserver: permission denied", "etcdserver: invalid auth token")
 """The starts of the reasons for which a watch alone ends. Others of the stream go on."""
 _CUT: Final = "coord: a watch ended in the middle of a large revision: watch again"
 
 
-class _Watcher(Requester):
+class _WatchRequester(Requester):
     """A `Sink` that writes large revisions itself."""
 
     __slots__ = ("write_revision",)
@@ -46,22 +43,22 @@ class _Watcher(Requester):
     write_revision: WriteRevision
 
 
-class WatchStream(CallStream):
+class WatchStream(StreamHandler):
     """The watches of one stream. Each stream has its own watch ids, so it needs its own `Requester`.
 
     Each watch has messages of its own. They are made only when the stream has room, because one event for 100 000
     watches could take all memory.
     """
 
-    takes, gives = "WatchRequest", "WatchResponse"
-    takes_many = gives_many = True
+    request_type, response_type = "WatchRequest", "WatchResponse"
+    is_client_streaming = is_server_streaming = True
 
-    def __init__(self, connection: EtcdConnection, stream: int, metadata: Mapping[str, str]) -> None:
+    def __init__(self, connection: Connection, stream: int, metadata: Mapping[str, str]) -> None:
         super().__init__(connection, stream, metadata)
         self._needs_leader = "hasleader" in metadata
-        login = connection.asker_of(metadata).login
-        self._asker = _Watcher(connection.node, connection.metrics, self, self._notified, login)
-        self._asker.write_revision = self._write_revision
+        login = connection.requester_for(metadata).login
+        self._requester = _WatchRequester(connection.node, connection.metrics, self, self._on_notification, login)
+        self._requester.write_revision = self._write_revision
         self._ids: list[int] = []
         self._revision = 0
         self._events: list[Message] = []
@@ -73,44 +70,46 @@ class WatchStream(CallStream):
         """By watch: the lowest revision that its progress may name."""
         self._is_writing = False
         """True during a large revision. Nothing may come between its parts, or Go's client drops some of them."""
-        self._is_cut = False
+        self._is_in_message = False
         """True while a message has only some of its parts."""
-        self._ending = ""
+        self._end_reason = ""
         """Why the stream ends at the next flush. Not at once: the node may be going through its watches."""
         self._requests: deque[list[Any]] = deque()
         """They wait for the end of a large revision. A cancel could not end its message."""
 
-    def asked(self, request: list[Any]) -> None:
-        """See `CallStream`."""
+    def on_request(self, request: list[Any]) -> None:
+        """See `StreamHandler`."""
         if len(self._requests) >= REQUESTS_OPEN_PER_CONNECTION or len(self._backlog) >= _BACKLOG_MAX:
             self.connection.finish(self.stream, *status_of(too_many_requests()))
         elif self._is_writing or self._requests:
             self._requests.append(request)
         else:
-            self._ask(request)
+            self._handle(request)
 
-    def _ask(self, request: list[Any]) -> None:
+    def _handle(self, request: list[Any]) -> None:
         create, cancel, progress = request
         if create is not None:
             key, range_end, start, progress_notify, filters, prev_kv, watch_id, fragment = create
             if unknown := set(filters) - {0, 1}:
                 # S42: etcd skips it, and sends the events that the client did not want.
-                self._created(start, 0, None, InvalidArgument(f"coord: unknown watch filter {min(unknown)}"))
+                self._on_created(start, 0, None, InvalidArgument(f"coord: unknown watch filter {min(unknown)}"))
                 return
             no_put, no_delete = 0 in filters, 1 in filters
             arguments = [key, range_end, start, watch_id, no_put, no_delete, prev_kv, progress_notify, fragment]
-            self._asker.request(Method.WATCH_CREATE, arguments, partial(self._created, start))
+            self._requester.request(Method.WATCH_CREATE, arguments, partial(self._on_created, start))
         elif cancel is not None:
-            self._asker.request(Method.WATCH_CANCEL, cancel, partial(self._left, cancel[0]))
+            self._requester.request(Method.WATCH_CANCEL, cancel, partial(self._on_cancel_reply, cancel[0]))
         elif progress is not None:
-            self._asker.request(Method.WATCH_PROGRESS, [], self._told)
+            self._requester.request(Method.WATCH_PROGRESS, [], self._on_progress_reply)
 
     def _respond(self, revision: int, ids: Iterable[int], *rest: Any) -> None:
-        self._tell_events()
-        form = self.connection.form
-        self._tell(form.write(self.gives, [form.header(revision), watch_id, *rest]) for watch_id in ids)
+        self._queue_events()
+        encoding = self.connection.encoding
+        self._queue(
+            encoding.write(self.response_type, [encoding.header(revision), watch_id, *rest]) for watch_id in ids
+        )
 
-    def _created(self, start: int, revision: int, result: Any, error: ApiError | None) -> None:
+    def _on_created(self, start: int, revision: int, result: Any, error: ApiError | None) -> None:
         if error is None:
             watch_id, first = result
             # As in etcd, not even the revision before a given start: older clients resume at the one they are told.
@@ -122,16 +121,16 @@ class WatchStream(CallStream):
         else:
             self._respond(revision, [_NO_ID], True, True, 0, _reason(error))
 
-    def _left(self, watch_id: int, revision: int, existed: bool, error: ApiError | None) -> None:
+    def _on_cancel_reply(self, watch_id: int, revision: int, existed: bool, error: ApiError | None) -> None:
         if existed:
-            self._canceled(revision, [watch_id])
+            self._send_canceled(revision, [watch_id])
 
-    def _canceled(self, revision: int, ids: list[int], *why: Any) -> None:
+    def _send_canceled(self, revision: int, ids: list[int], *why: Any) -> None:
         for watch_id in ids:
             self._starts.pop(watch_id, None)
         self._respond(revision, ids, False, True, *why)
 
-    def _told(self, revision: int, result: Any, error: ApiError | None) -> None:
+    def _on_progress_reply(self, revision: int, result: Any, error: ApiError | None) -> None:
         if error is None:
             # S40: a client takes this answer for all watches of the stream. Like etcd, give none if one starts later.
             self._starts = {watch_id: start for watch_id, start in self._starts.items() if start > result}
@@ -139,46 +138,48 @@ class WatchStream(CallStream):
                 self._respond(result, [_NO_ID])
 
     def end(self) -> None:
-        """See `CallStream`."""
-        self._asker.end()
+        """See `StreamHandler`."""
+        self._requester.end()
         self._backlog.clear()
         self._requests.clear()
 
-    def _notified(self, notification: bytes) -> None:
+    def _on_notification(self, notification: bytes) -> None:
         kind, ids, revision, *rest = decode_trusted(notification)
         if kind == Notification.EVENTS:
             if ids != self._ids or self._event_bytes > EVENTS_JOINED_BYTES:
-                self._tell_events()
+                self._queue_events()
             self._ids, self._revision = ids, revision
             self._events += _events(rest[0])
             self._event_bytes += len(notification)
         elif kind == Notification.PROGRESS:
             self._respond(revision, [one for one in ids if self._starts.get(one, 0) <= revision])
         elif revision > 0:
-            self._canceled(0, ids, revision)
-        elif rest[0].startswith(_ENDED):
-            error = PermissionDenied if rest[0].startswith(_ENDED[0]) else Unauthenticated
-            self._canceled(0, ids, 0, _reason(error(rest[0])))
+            self._send_canceled(0, ids, revision)
+        elif rest[0].startswith(_AUTH_REASONS):
+            error = PermissionDenied if rest[0].startswith(_AUTH_REASONS[0]) else Unauthenticated
+            self._send_canceled(0, ids, 0, _reason(error(rest[0])))
         else:
-            self._tell_events()
+            self._queue_events()
             # If the stream ends, the client resumes elsewhere. If only the watch were cancelled with a reason, the
             # client would end it.
-            self._ending = "etcdserver: no leader" if self._needs_leader else f"{rest[0]}: watch through another member"
+            self._end_reason = (
+                "etcdserver: no leader" if self._needs_leader else f"{rest[0]}: watch through another member"
+            )
 
-    def _tell_events(self) -> None:
+    def _queue_events(self) -> None:
         """Send the events of several revisions in one message. etcd does so too, and clients read them faster."""
         if self._events:
             events, self._events, self._event_bytes = self._events, [], 0
-            self._tell(self.connection.form.events(self._revision, self._ids, events))
+            self._queue(self.connection.encoding.events(self._revision, self._ids, events))
 
-    def _tell(self, messages: Iterator[bytes]) -> None:
-        if not self._ending:
+    def _queue(self, messages: Iterator[bytes]) -> None:
+        if not self._end_reason:
             self._backlog.append(messages)
             self._send_backlog()
 
     def _send_backlog(self) -> None:
         connection, backlog = self.connection, self._backlog
-        while backlog and not self._is_writing and not self._is_cut:
+        while backlog and not self._is_writing and not self._is_in_message:
             if connection.is_slow(self.stream):
                 connection.when_ready(self.stream, self._send_backlog)
                 return
@@ -195,87 +196,92 @@ class WatchStream(CallStream):
 
     # ---- large revisions
 
-    def _write_revision(self, watch: Watch, revision: int, pieces: Callable[[], Iterator[Piece]]) -> Steps:
+    def _write_revision(self, watch: Watch, revision: int, fragments: Callable[[], Iterator[Fragment]]) -> Steps:
         """See `WriteRevision`."""
-        self._tell_events()
+        self._queue_events()
         while self.is_slow():
             yield False
         self._is_writing = True
         try:
             write = self._write_fragments if watch.fragment else self._write_whole
-            yield from write(watch.id, revision, pieces)
+            yield from write(watch.id, revision, fragments)
         finally:
             self._is_writing = False
         return None
 
-    def _write_fragments(self, watch_id: int, revision: int, pieces: Callable[[], Iterator[Piece]]) -> Steps:
-        for piece, is_last in with_last(pieces()):
-            if piece is not None:
+    def _write_fragments(self, watch_id: int, revision: int, fragments: Callable[[], Iterator[Fragment]]) -> Steps:
+        for fragment, is_last in with_last(fragments()):
+            if fragment is not None:
                 yield from self._wait_for_room()
                 head, tail = self._around_events(revision, watch_id, is_fragment=not is_last)
-                self.connection.send(self.stream, b"".join((head, self._translated(piece), tail)))
+                self.connection.send(self.stream, b"".join((head, self._translated(fragment), tail)))
             yield True
         return None
 
-    def _write_whole(self, watch_id: int, revision: int, pieces: Callable[[], Iterator[Piece]]) -> Steps:
+    def _write_whole(self, watch_id: int, revision: int, fragments: Callable[[], Iterator[Fragment]]) -> Steps:
         """Write one message in parts. gRPC needs its size first, so the pieces are read twice."""
         connection = self.connection
         head, tail = self._around_events(revision, watch_id, is_fragment=False)
         size = len(head) + len(tail)
         if connection.needs_size:
-            for piece in pieces():
-                size += len(self._translated(piece))
+            for fragment in fragments():
+                size += len(self._translated(fragment))
                 yield True
-        for piece in pieces():
-            if piece.count:
+        for fragment in fragments():
+            if fragment.count:
                 yield from self._wait_for_room()
-                if not self._is_cut:
+                if not self._is_in_message:
                     connection.begin_message(self.stream, size, is_answer=False)
-                before = connection.form.separator if self._is_cut else head
-                connection.send_part(self.stream, before + self._translated(piece))
+                before = connection.encoding.separator if self._is_in_message else head
+                connection.send_part(self.stream, before + self._translated(fragment))
                 # It stays so if these steps are closed.
-                self._is_cut = True
+                self._is_in_message = True
             yield True
-        if self._is_cut:
+        if self._is_in_message:
             connection.send_part(self.stream, tail)
             connection.end_message(self.stream, is_answer=False)
-            self._is_cut = False
+            self._is_in_message = False
         return None
 
     def _around_events(self, revision: int, watch_id: int, *, is_fragment: bool) -> tuple[bytes, bytes]:
         """Return what a message has before and after its events."""
-        form = self.connection.form
-        head = form.write(self.gives, [form.header(revision), watch_id, False, False, 0, "", is_fragment])
-        (before, after), (_, end) = form.around_items(MESSAGES[self.gives][_EVENTS]), form.around_message(None, 0)
-        return head.removesuffix(end) + form.separator + before, after + end
+        encoding = self.connection.encoding
+        head = encoding.write(
+            self.response_type, [encoding.header(revision), watch_id, False, False, 0, "", is_fragment]
+        )
+        (before, after), (_, end) = (
+            encoding.around_items(MESSAGES[self.response_type][_EVENTS]),
+            encoding.around_message(None, 0),
+        )
+        return head.removesuffix(end) + encoding.separator + before, after + end
 
     def _wait_for_room(self) -> Iterator[bool]:
         while self.connection.is_slow(self.stream):
             yield False
 
-    def _translated(self, piece: Piece) -> bytes:
-        return piece.translated(type(self.connection.form), self._translate)
+    def _translated(self, fragment: Fragment) -> bytes:
+        return fragment.translated(type(self.connection.encoding), self._translate)
 
-    def _translate(self, piece: Piece) -> bytes:
-        events = _events(decode_trusted(array_head(piece.count) + piece.events()))
-        return self.connection.form.items(self.gives, _EVENTS, events)
+    def _translate(self, fragment: Fragment) -> bytes:
+        events = _events(decode_trusted(array_head(fragment.count) + fragment.events()))
+        return self.connection.encoding.items(self.response_type, _EVENTS, events)
 
     # ---- where the answers go
 
     def flush(self) -> None:
-        """See `Outlet`."""
-        self._tell_events()
-        if self._ending or (self._is_cut and not self._is_writing):
-            self.connection.finish(self.stream, UNAVAILABLE, self._ending or _CUT)
+        """See `Output`."""
+        self._queue_events()
+        if self._end_reason or (self._is_in_message and not self._is_writing):
+            self.connection.finish(self.stream, UNAVAILABLE, self._end_reason or _CUT)
         elif not self._is_writing:
             self._send_backlog()
             while self._requests:
-                self._ask(self._requests.popleft())
+                self._handle(self._requests.popleft())
         self.connection.flush()
 
     def is_slow(self) -> bool:
-        """See `Outlet`."""
-        if self._is_writing or self._is_cut or self._ending or self._backlog or self._requests:
+        """See `Output`."""
+        if self._is_writing or self._is_in_message or self._end_reason or self._backlog or self._requests:
             return True
         return self._event_bytes > EVENTS_JOINED_BYTES or self.connection.is_slow(self.stream)
 
@@ -283,8 +289,8 @@ class WatchStream(CallStream):
 def _reason(error: ApiError) -> str:
     """Return why a watch is refused. For logins and rights, Go's clients compare it with the text of a call's error."""
     _, text = status_of(error)
-    is_of_users = text in (*_ENDED, user_empty().text)
-    return f"rpc error: code = {error.code} desc = {text}" if is_of_users else error.text
+    is_auth_error = text in (*_AUTH_REASONS, user_empty().text)
+    return f"rpc error: code = {error.code} desc = {text}" if is_auth_error else error.text
 
 
 def _events(events: list[Any]) -> list[list[Any]]:

@@ -27,7 +27,8 @@ from coord.node.clients.login_throttle import LoginThrottle
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_ok, reply_value
 from coord.node.ports import Log, Sink, Worker
-from coord.node.reads.reader import Read, Reader, Serve
+from coord.node.reads.read import Read, Serve
+from coord.node.reads.reader import Reader
 from coord.node.watches.watcher import Watch
 from coord.protocol.id_run import Ids
 from coord.protocol.ops import Method, Op, Resolved

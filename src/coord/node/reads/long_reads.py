@@ -7,9 +7,9 @@ others begin again later, as do those whose client has not taken its earlier rep
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from attrs import define, field
 
@@ -17,22 +17,17 @@ from coord.errors import ApiError
 from coord.limits import RANGES_COLLECTED_MAX, REPLY_BYTES_MAX, REQUESTS_OPEN_PER_CONNECTION
 from coord.mvcc.machine import StateMachine
 from coord.node.ports import Sink
+from coord.node.reads.read import Read, Steps
 from coord.node.reads.views import SlicedSink
-
-if TYPE_CHECKING:
-    from coord.node.reads.reader import Read
-
-Steps = Generator[None, None, bytes | None]
-"""Returns the encoded result, or None if the request is answered in another way."""
 
 SMALL_RESULT_BYTES: Final = REPLY_BYTES_MAX // REQUESTS_OPEN_PER_CONNECTION
 """Such a result is sent even to a slow client: those of all its open requests are no larger than one reply."""
-_LOOKED_AT_MAX: Final = 256
+_SCANNED_PER_TURN: Final = 256
 """How many postponed reads a turn looks at."""
 
 
 @define
-class Slices:
+class LongReads:
     """Owns the reads that are under way, and those that were postponed."""
 
     machine: StateMachine
@@ -57,19 +52,19 @@ class Slices:
 
     def wait_for_client(self, read: Read) -> None:
         """Postpone a read until its client has taken its earlier replies."""
-        _begin(read)
+        _lift_deadline(read)
         self.postponed.append(read)
 
     def take_postponed(self) -> Read | None:
         """Return a read that can begin again, or None."""
-        for _ in range(min(len(self.postponed), _LOOKED_AT_MAX)):
+        for _ in range(min(len(self.postponed), _SCANNED_PER_TURN)):
             read = self.postponed.popleft()
-            if self._has_place(read) and not read.sink.is_slow():
+            if self._has_slot(read) and not read.sink.is_slow():
                 return read
             self.postponed.append(read)
         return None
 
-    def run(self, clock: Callable[[], float], ends: float) -> None:
+    def run(self, clock: Callable[[], float], deadline: float) -> None:
         """Run steps until the turn's time is up. A read that is not done then waits behind the others."""
         while self._running:
             read, steps = self._running.popleft()
@@ -84,7 +79,7 @@ class Slices:
             try:
                 while True:
                     next(steps)
-                    if clock() >= ends:
+                    if clock() >= deadline:
                         self._interrupt(read, steps)
                         return
             except StopIteration as stop:
@@ -92,7 +87,7 @@ class Slices:
                     self.succeed(read, stop.value)
             except ApiError as error:
                 self.fail(read, error)
-            if clock() >= ends:
+            if clock() >= deadline:
                 return
 
     def keep(self, stays: Callable[[Read], bool]) -> None:
@@ -113,15 +108,15 @@ class Slices:
         while self._running:
             self._postpone(*self._running.popleft())
 
-    def _has_place(self, read: Read) -> bool:
+    def _has_slot(self, read: Read) -> bool:
         # A read with a revision has begun, and was too long for one turn. etcd's clients get theirs in slices.
         if read.revision and not isinstance(read.sink, SlicedSink) and self.are_buffers_tight():
             return False
         return len(self._long) < RANGES_COLLECTED_MAX and read.sink not in self._long
 
     def _interrupt(self, read: Read, steps: Steps) -> None:
-        _begin(read)
-        if self._has_place(read):
+        _lift_deadline(read)
+        if self._has_slot(read):
             self._long[read.sink] = read
             self._running.append((read, steps))
         else:
@@ -132,7 +127,7 @@ class Slices:
         self.postponed.append(read)
 
 
-def _begin(read: Read) -> None:
+def _lift_deadline(read: Read) -> None:
     if isinstance(read.sink, SlicedSink):
         read.deadline = inf  # etcd does not limit the time of a read that has begun. Its client may cancel it.
 

@@ -29,11 +29,11 @@ def sorted_list(
     merged = merge(*runs, key=key)
     left = len(items)
     while left:
-        ends = len(encoded) + RANGE_SLICE_BYTES
+        deadline = len(encoded) + RANGE_SLICE_BYTES
         for item in islice(merged, RANGE_SLICE_KEYS):
             encoded += encode(item)
             left -= 1
-            if len(encoded) > ends:
+            if len(encoded) > deadline:
                 break
         if len(encoded) > bytes_max:
             raise errors.answer_too_large()

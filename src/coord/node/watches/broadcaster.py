@@ -34,14 +34,14 @@ from coord.mvcc.machine import StateMachine
 from coord.node.clients.outbox import Outbox
 from coord.node.ports import Log, Sink
 from coord.node.watches.delivery import Delivery
-from coord.node.watches.progress import Asked, Progress
+from coord.node.watches.progress import Progress, ProgressRequest
 from coord.node.watches.spans import WHOLE, Span, find_spans
-from coord.node.watches.synced import CurrentWatches
-from coord.node.watches.unsynced import LateWatches
-from coord.node.watches.watcher import Audience, Life, Watch
+from coord.node.watches.synced import SyncedWatchers
+from coord.node.watches.unsynced import UnsyncedWatchers
+from coord.node.watches.watcher import Watch, WatcherGroup, WatchSet
 
-_DETACHED_PER_LOOK = 256
-_LATE_PER_LOOK = 4096
+_DETACHED_PER_CLOCK_CHECK = 256
+_UNSYNCED_PER_STEP = 4096
 
 
 @define
@@ -56,36 +56,38 @@ class Broadcaster:
     progress_interval_s: float
     watch_count: int = 0
     slow_watches: int = 0
-    is_held: bool = False
+    is_paused: bool = False
     """True while a snapshot replaces the state. Nothing may look at it then."""
     delivery: Delivery = field(init=False)
-    late: LateWatches = field(init=False)
+    unsynced: UnsyncedWatchers = field(init=False)
     progress: Progress = field(init=False)
-    current: CurrentWatches = field(factory=CurrentWatches)
-    _lives: dict[Sink, Life] = field(factory=dict)
+    synced: SyncedWatchers = field(factory=SyncedWatchers)
+    _watch_sets: dict[Sink, WatchSet] = field(factory=dict)
     _next_ids: dict[Sink, int] = field(factory=dict)
     _leaving: list[dict[int, Watch]] = field(factory=list)
     """Watches of connections that have gone. They are still in the index."""
     _inbox: deque[tuple[int, Sequence[RawEvent]]] = field(factory=deque)
-    _unsent: list[tuple[Sink, dict[Watch | Audience, list[RawEvent]]]] = field(factory=list)
+    _unsent: list[tuple[Sink, dict[Watch | WatcherGroup, list[RawEvent]]]] = field(factory=list)
     """The connections that have not been given `_unsent_revision` yet. It has left the inbox."""
     _unsent_revision: int = 0
     _search: Generator[None, None, None] | None = None
     """Finds the watches for a large revision, which stays first in the inbox meanwhile."""
     _is_behind: bool = False
     """True if the last turn has left something in the inbox."""
-    _stillborn: list[Watch] = field(factory=list)
+    _compacted_at_start: list[Watch] = field(factory=list)
     """Watches that start below the compacted revision. They end in the next turn, after the reply that creates them."""
 
     def __attrs_post_init__(self) -> None:
         self.delivery = Delivery(self.machine, self.outbox, self.clock)
-        self.late = LateWatches(self.machine, self.delivery, self.clock, self.wake, self._make_current, self._end)
-        self.progress = Progress(self._lives, self.late, self.delivery, self.clock, self.progress_interval_s)
+        self.unsynced = UnsyncedWatchers(
+            self.machine, self.delivery, self.clock, self.wake, self._make_synced, self._end
+        )
+        self.progress = Progress(self._watch_sets, self.unsynced, self.delivery, self.clock, self.progress_interval_s)
 
     @property
     def unsynced_count(self) -> int:
         """How many watches are fed from history."""
-        return self.late.count
+        return self.unsynced.count
 
     @property
     def events_sent(self) -> int:
@@ -95,24 +97,24 @@ class Broadcaster:
     @property
     def is_full(self) -> bool:
         """True if the applier should wait, because the watches do not keep up. No client can bring that about."""
-        return self._is_behind and len(self._inbox) > WATCH_INBOX_REVISIONS_MAX and not self.is_held
+        return self._is_behind and len(self._inbox) > WATCH_INBOX_REVISIONS_MAX and not self.is_paused
 
     @property
-    def _given(self) -> int:
+    def _sent_revision(self) -> int:
         """All current watches have been given everything up to this revision."""
         if self._unsent:
             return self._unsent_revision - 1
         return self._inbox[0][0] - 1 if self._inbox else self.machine.revision
 
     @property
-    def _is_level(self) -> bool:
+    def _is_between_revisions(self) -> bool:
         """False while some current watches have been given a revision, and others not."""
         return not self._unsent and self._search is None
 
     @property
-    def _begun(self) -> int:
+    def _begun_revision(self) -> int:
         """A watch that becomes current now gets the revisions after this one."""
-        return self._given if self._is_level else self._given + 1
+        return self._sent_revision if self._is_between_revisions else self._sent_revision + 1
 
     def on_events(self, events: Sequence[tuple[int, Sequence[RawEvent]]]) -> None:
         """Queue the changes of an entry. This may be left out while nobody watches: a later watch starts after them."""
@@ -125,9 +127,9 @@ class Broadcaster:
         says why. `watch.next_revision` is the requested start, or 0 for the next revision. If `watch.id` is 0, the node
         chooses one.
         """
-        # Only the first watch of a connection keeps its own `Life`.
-        watch.life = self._lives.setdefault(watch.sink, watch.life)
-        watches = watch.life.watches
+        # Only the first watch of a connection keeps its own `WatchSet`.
+        watch.watch_set = self._watch_sets.setdefault(watch.sink, watch.watch_set)
+        watches = watch.watch_set.watches
         if watch.range_end and watch.range_end != b"\0" and watch.range_end <= watch.key:
             raise errors.InvalidArgument("mvcc: watcher range is empty")
         if watch.id and watch.id in watches:
@@ -145,21 +147,21 @@ class Broadcaster:
             self._clear_inbox()
         # What is queued here has not been sent, so a watch from now on starts after it.
         watch.next_revision = start or self.machine.revision + 1
-        watch.spoke_at = self.clock()
+        watch.last_sent_at = self.clock()
         watches[watch.id] = watch
         self.watch_count += 1
-        if watch.next_revision <= max(self._begun, self.machine.compact_revision - 1):
-            self.late.add(watch)
+        if watch.next_revision <= max(self._begun_revision, self.machine.compact_revision - 1):
+            self.unsynced.add(watch)
             if watch.next_revision < self.machine.compact_revision:
-                self._stillborn.append(watch)
+                self._compacted_at_start.append(watch)
         else:
-            self._make_current(watch)
+            self._make_synced(watch)
         return watch.next_revision
 
     def cancel(self, sink: Sink, watch_id: int) -> bool:
         """Remove a watch; False if there is none."""
-        life = self._lives.get(sink)
-        watch = life.watches.get(watch_id) if life is not None else None
+        watch_set = self._watch_sets.get(sink)
+        watch = watch_set.watches.get(watch_id) if watch_set is not None else None
         if watch is not None:
             self._remove(watch)
         return watch is not None
@@ -175,7 +177,7 @@ class Broadcaster:
 
         If a watch still lags at the deadline, or the member is still behind the start of all, call `answer(None)`.
         """
-        self.progress.asked.append(Asked(sink, self.machine.revision, deadline, answer))
+        self.progress.requests.append(ProgressRequest(sink, self.machine.revision, deadline, answer))
         self.wake()
 
     def notify_progress(self) -> None:
@@ -184,34 +186,34 @@ class Broadcaster:
         S30: otherwise a watch on something that seldom changes would resume from its last event, below the compacted
         revision. It would end though it has missed nothing.
         """
-        self.progress.tell_all(self.machine.revision)
+        self.progress.schedule_all(self.machine.revision)
         self.wake()
 
     def turn(self) -> bool:
         """Send what was applied, then feed late watches. Return True if more can go on at once."""
-        if self.is_held:
+        if self.is_paused:
             return False
         if self._leaving:
             self._detach_leaving()
         was_full = self.is_full
         if self._inbox or self._unsent:
             self._send_inbox()
-        for watch in self._stillborn:
+        for watch in self._compacted_at_start:
             if watch.is_open:
                 self._end(watch, "")
-        self._stillborn.clear()
+        self._compacted_at_start.clear()
         # A late watch must not pass the current ones, or the progress of its connection would go back.
-        goes_on = not self.late.is_empty and self.late.feed(self._begun)
-        if self._is_level:
-            self.current.admit(self._given + 1)
-            self.progress.turn(self._given)
+        goes_on = not self.unsynced.is_empty and self.unsynced.feed(self._begun_revision)
+        if self._is_between_revisions:
+            self.synced.admit(self._sent_revision + 1)
+            self.progress.turn(self._sent_revision)
         self._is_behind = bool(self._inbox or self._unsent)
-        return goes_on or was_full or self._is_behind or bool(self._leaving or self.progress.untold)
+        return goes_on or was_full or self._is_behind or bool(self._leaving or self.progress.due)
 
     def notify_idle(self) -> None:
         """Tell idle watches that asked for it how far they have come. Call it about once a second."""
-        if not self.is_held and self._is_level:
-            self.progress.sweep(self._given)
+        if not self.is_paused and self._is_between_revisions:
+            self.progress.notify_idle(self._sent_revision)
             self.wake()
 
     def cancel_all(self, reason: str) -> None:
@@ -219,31 +221,31 @@ class Broadcaster:
         if not self.watch_count:
             return
         self.log("watch.stream.ended", watches=self.watch_count, reason=reason)
-        self._give_up_unsent()
-        given = self._given
-        for sink, life in list(self._lives.items()):
-            if life.watches:
-                if not self.is_held:
-                    self.progress.tell_how_far(sink, given)
-                self.delivery.tell_canceled(sink, list(life.watches.values()), 0, reason)
+        self._unsync_unsent()
+        sent_revision = self._sent_revision
+        for sink, watch_set in list(self._watch_sets.items()):
+            if watch_set.watches:
+                if not self.is_paused:
+                    self.progress.notify(sink, sent_revision)
+                self.delivery.send_canceled(sink, list(watch_set.watches.values()), 0, reason)
             self._leave(sink)
         self.wake()
 
-    def cancel_denied(self, why_not: Callable[[Watch], str]) -> None:
-        """End the watches that are no longer allowed. `why_not` returns the reason, or an empty string."""
-        for sink, life in list(self._lives.items()):
-            for watch in list(life.watches.values()):
-                if not life.is_over and (reason := why_not(watch)):
+    def cancel_denied(self, denial_of: Callable[[Watch], str]) -> None:
+        """End the watches that are no longer allowed. `denial_of` returns the reason, or an empty string."""
+        for sink, watch_set in list(self._watch_sets.items()):
+            for watch in list(watch_set.watches.values()):
+                if not watch_set.is_closed and (reason := denial_of(watch)):
                     self.log("watch.stream.denied", watch=watch.id, reason=reason)
                     # S30: a sink may end with all its watches when it is told. If this one were still among them, it
                     # would be subtracted twice, and at a count of 0 the node makes no events for the others.
                     self._remove(watch)
-                    self.delivery.tell_canceled(sink, [watch], 0, reason)
+                    self.delivery.send_canceled(sink, [watch], 0, reason)
         self.wake()
 
     def tick(self) -> None:
         """Look again whether slow clients have read. Nothing else says so."""
-        if not self.late.is_empty:
+        if not self.unsynced.is_empty:
             self.wake()
 
     def may_remove(self, revision: int) -> bool:
@@ -251,46 +253,46 @@ class Broadcaster:
 
         Otherwise end the watches that are in the middle of one. S7: they would miss events without a word.
         """
-        if (self._inbox and self._inbox[0][0] <= revision) or self.late.is_reading_below(revision):
+        if (self._inbox and self._inbox[0][0] <= revision) or self.unsynced.is_reading_below(revision):
             return False
-        self.late.transfers.end_below(revision)
+        self.unsynced.transfers.end_below(revision)
         return True
 
     def pause(self) -> None:
         """Stop looking at the state until `after_install`, because it is being replaced."""
-        self.is_held = True
+        self.is_paused = True
 
     def after_install(self, revision_before: int) -> None:
         """Go on after a snapshot, which moved the state on from `revision_before` without events.
 
         S30: each watch goes on from its own last revision through history, or ends with the compacted revision.
         """
-        self.is_held = False
+        self.is_paused = False
         # What is queued has not been sent. These events are in history, like those that the snapshot skipped.
-        self._give_up_unsent()
-        given = self._inbox[0][0] - 1 if self._inbox else revision_before
+        self._unsync_unsent()
+        sent_revision = self._inbox[0][0] - 1 if self._inbox else revision_before
         self._clear_inbox()
-        self.late.scan_again()
-        self.late.transfers.end_below(self.machine.compact_revision)
+        self.unsynced.scan_again()
+        self.unsynced.transfers.end_below(self.machine.compact_revision)
         revision = self.machine.revision
-        for life in self._lives.values():
-            for watch in life.watches.values():
-                if watch.is_late:
+        for watch_set in self._watch_sets.values():
+            for watch in watch_set.watches.values():
+                if watch.is_unsynced:
                     continue
-                watch.next_revision = max(watch.next_revision, given + 1)
+                watch.next_revision = max(watch.next_revision, sent_revision + 1)
                 if watch.next_revision <= revision:
-                    self.current.remove(watch)
-                    self.late.add(watch)
+                    self.synced.remove(watch)
+                    self.unsynced.add(watch)
         self.wake()
 
     def _send_inbox(self) -> None:
-        ends, work_max = self.clock() + WATCH_TURN_S, self.delivery.work + WATCH_TURN_WORK
+        deadline, work_max = self.clock() + WATCH_TURN_S, self.delivery.work + WATCH_TURN_WORK
         if self._unsent:
             # Watches may have ended since the last turn.
-            if not self._send_unsent(ends, work_max, is_stale=True):
+            if not self._send_unsent(deadline, work_max, is_stale=True):
                 return
             # Under a steady load, every turn may end within a revision.
-            self.progress.turn(self._given)
+            self.progress.turn(self._sent_revision)
         while self._inbox:
             if self._search is None:
                 self._broadcast(*self._inbox[0])
@@ -298,20 +300,20 @@ class Broadcaster:
                 return
             self._search = None
             self._inbox.popleft()
-            if not self._send_unsent(ends, work_max, is_stale=False):
+            if not self._send_unsent(deadline, work_max, is_stale=False):
                 return
 
     def _broadcast(self, revision: int, changes: Sequence[RawEvent]) -> None:
         """Find out who gets a revision: at once, or by a search if it is large."""
-        self.current.admit(revision)
-        wanted = self.current.wanted(changes)
+        self.synced.admit(revision)
+        wanted = self.synced.wanted(changes)
         if wanted is None:
-            self._search = self._hand_over(revision)
+            self._search = self._start_transfers(revision)
         else:
             self.delivery.work += len(changes)
             self._unsent, self._unsent_revision = list(wanted.items()), revision
 
-    def _send_unsent(self, ends: float, work_max: int, *, is_stale: bool) -> bool:
+    def _send_unsent(self, deadline: float, work_max: int, *, is_stale: bool) -> bool:
         """Send a revision to connections while the turn lasts. Return True if all have it, and time is left."""
         unsent, revision, delivery = self._unsent, self._unsent_revision, self.delivery
         while unsent:
@@ -320,97 +322,103 @@ class Broadcaster:
                 wanted = {one: changes for one, changes in wanted.items() if one.is_open}
             slow, large = delivery.deliver(sink, revision, wanted)
             if (slow or large) and (left := self._fall_behind(slow, large)):
-                unsent.append((sink, {one: wanted[one] for one in [watch.audience or watch for watch in left]}))
-            if delivery.work >= work_max or self.outbox.touched_count >= WATCH_TURN_CONNECTIONS or self.clock() >= ends:
+                unsent.append((sink, {one: wanted[one] for one in [watch.group or watch for watch in left]}))
+            if (
+                delivery.work >= work_max
+                or self.outbox.touched_count >= WATCH_TURN_CONNECTIONS
+                or self.clock() >= deadline
+            ):
                 return not unsent and is_stale
         return delivery.work < work_max
 
     def _fall_behind(self, slow: Sequence[Watch], large: Sequence[Watch]) -> list[Watch]:
         """Make watches late that did not get their revision. Return those that are too many for one step."""
-        revision, count = self._unsent_revision, _LATE_PER_LOOK
+        revision, count = self._unsent_revision, _UNSYNCED_PER_STEP
         if lagging := slow[:count]:
             self.log("watch.client.lagging", watches=len(lagging), revision=revision)
             self.slow_watches += len(lagging)
-            self._make_late(lagging, revision)
-        self._make_late(large[:count], revision, WHOLE, has_previous=revision > self.machine.compact_revision)
+            self._make_unsynced(lagging, revision)
+        self._make_unsynced(large[:count], revision, WHOLE, has_previous=revision > self.machine.compact_revision)
         self.delivery.work += len(slow) + len(large)
         return [*slow[count:], *large[count:]]
 
-    def _give_up_unsent(self) -> None:
+    def _unsync_unsent(self) -> None:
         """Let the connections that are left get their revision from history. Then all current watches are level."""
         unsent, self._unsent = self._unsent, []
         receivers = [receiver for _, wanted in unsent for receiver in wanted if receiver.is_open]
-        self._make_late([watch for receiver in receivers for watch in receiver.watches], self._unsent_revision)
+        self._make_unsynced([watch for receiver in receivers for watch in receiver.watches], self._unsent_revision)
 
     def _clear_inbox(self) -> None:
         self._inbox.clear()
         self._unsent, self._search = [], None
 
-    def _hand_over(self, revision: int) -> Generator[None, None, None]:
+    def _start_transfers(self, revision: int) -> Generator[None, None, None]:
         """Give a transfer to each current watch that a large revision concerns."""
         has_previous = revision > self.machine.compact_revision
         watches: list[Watch] = []
-        for life in self._lives.values():
-            watches += [one for one in life.watches.values() if not one.is_late and one.next_revision <= revision]
+        for watch_set in self._watch_sets.values():
+            watches += [
+                one for one in watch_set.watches.values() if not one.is_unsynced and one.next_revision <= revision
+            ]
         spans = yield from find_spans(self.machine.backend, revision, watches)
         while watches:
             watch = watches.pop()
             if watch.is_open and (span := spans.get((watch.key, watch.range_end))) is not None:
-                self._make_late([watch], revision, span, has_previous=has_previous)
+                self._make_unsynced([watch], revision, span, has_previous=has_previous)
             if len(watches) % WATCH_SLICE_RECORDS == WATCH_SLICE_RECORDS - 1:
                 yield
 
-    def _make_late(
+    def _make_unsynced(
         self, watches: Iterable[Watch], revision: int, span: Span | None = None, *, has_previous: bool = False
     ) -> None:
         """Let watches go on from history. With a `span`, they begin with a transfer."""
         for watch in watches:
             watch.next_revision = revision
-            self.current.remove(watch)
-            self.late.add(watch, is_scanned=span is None)
+            self.synced.remove(watch)
+            self.unsynced.add(watch, is_scanned=span is None)
             if span is not None:
-                self.late.transfers.add(watch, revision, span, has_previous=has_previous)
+                self.unsynced.transfers.add(watch, revision, span, has_previous=has_previous)
 
-    def _make_current(self, watch: Watch) -> None:
-        self.current.add(watch)
+    def _make_synced(self, watch: Watch) -> None:
+        self.synced.add(watch)
         self.wake()
 
     def _end(self, watch: Watch, reason: str) -> None:
         """End a watch. Without a reason, its next revision is compacted."""
-        floor = 0 if reason else self.machine.compact_revision
-        self.log("watch.stream.canceled", watch=watch.id, compact_revision=floor)
+        compact_revision = 0 if reason else self.machine.compact_revision
+        self.log("watch.stream.canceled", watch=watch.id, compact_revision=compact_revision)
         self._remove(watch)
-        self.delivery.tell_canceled(watch.sink, [watch], floor, reason)
+        self.delivery.send_canceled(watch.sink, [watch], compact_revision, reason)
 
     def _remove(self, watch: Watch) -> None:
-        del watch.life.watches[watch.id]
+        del watch.watch_set.watches[watch.id]
         self.watch_count -= 1
-        if watch.is_late:
-            self.late.drop(watch)
+        if watch.is_unsynced:
+            self.unsynced.drop(watch)
         else:
-            self.current.remove(watch)
+            self.synced.remove(watch)
 
     def _leave(self, sink: Sink) -> None:
         """Remove a connection's watches. They leave the index in slices, so that nothing waits for many of them."""
-        self.late.forget(sink)
-        life = self._lives.pop(sink, None)
-        if life is not None:
-            life.is_over = True
-            self.watch_count -= len(life.watches)
-            self._leaving.append(life.watches)
+        self.unsynced.forget(sink)
+        watch_set = self._watch_sets.pop(sink, None)
+        if watch_set is not None:
+            watch_set.is_closed = True
+            self.watch_count -= len(watch_set.watches)
+            self._leaving.append(watch_set.watches)
             self.wake()
 
     def _detach_leaving(self) -> None:
-        ends = self.clock() + TURN_BUDGET_S
+        deadline = self.clock() + TURN_BUDGET_S
         while self._leaving:
             watches = self._leaving[-1]
-            for _ in range(min(len(watches), _DETACHED_PER_LOOK)):
+            for _ in range(min(len(watches), _DETACHED_PER_CLOCK_CHECK)):
                 _, watch = watches.popitem()
-                if not watch.is_late:
-                    self.current.remove(watch)
+                if not watch.is_unsynced:
+                    self.synced.remove(watch)
             if not watches:
                 self._leaving.pop()
-            if self.clock() >= ends:
+            if self.clock() >= deadline:
                 return
 
     def _choose_id(self, sink: Sink, watches: dict[int, Watch]) -> int:

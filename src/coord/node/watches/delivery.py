@@ -13,7 +13,7 @@ from coord.mvcc.apply_result import RawEvent
 from coord.mvcc.machine import StateMachine
 from coord.node.clients.outbox import Outbox
 from coord.node.ports import Sink
-from coord.node.watches.watcher import Audience, Watch
+from coord.node.watches.watcher import Watch, WatcherGroup
 from coord.protocol.ops import Notification
 from coord.types import EventType
 
@@ -23,7 +23,7 @@ _TRUE = b"\xf5"
 _FALSE = b"\xf4"
 
 
-R = TypeVar("R", Watch, Audience, Watch | Audience)
+R = TypeVar("R", Watch, WatcherGroup, Watch | WatcherGroup)
 
 
 def receivers_of(
@@ -41,13 +41,13 @@ def receivers_of(
         size += len(change[2])
         for receiver in match(change[0]):
             matches += 1
-            life = receiver.life
-            if not life.is_over:
-                by_sink.setdefault(life.sink, {}).setdefault(receiver, []).append(change)
+            watch_set = receiver.watch_set
+            if not watch_set.is_closed:
+                by_sink.setdefault(watch_set.sink, {}).setdefault(receiver, []).append(change)
     return by_sink
 
 
-_NOBODY: tuple[Sequence[Watch], Sequence[Watch]] = (), ()
+_NONE_LEFT: tuple[Sequence[Watch], Sequence[Watch]] = (), ()
 
 
 @define
@@ -80,16 +80,16 @@ class Delivery:
                 if not changes:
                     continue
             groups.setdefault((receiver.prev_kv, tuple(map(id, changes))), ([], changes))[0].append(receiver)
-        slow, large = _NOBODY
+        slow, large = _NONE_LEFT
         for (prev_kv, _), (receivers, changes) in groups.items():
             if sink.is_slow():
-                slow = _with(slow, receivers)
+                slow = _extended(slow, receivers)
                 continue
             # The previous record can be read, however old it is, unless the revision before this one is compacted.
             events = self.encode(changes, prev_kv and revision > self.machine.compact_revision)
             if len(events) < len(changes):
                 self.work += WATCH_FRAGMENT_BYTES >> 10
-                large = _with(large, receivers)
+                large = _extended(large, receivers)
             else:
                 self.send(receivers, revision, len(events), events)
         return slow, large
@@ -112,7 +112,7 @@ class Delivery:
         """Send `count` events to receivers of one connection. For a fragment, `more` says if another follows."""
         now, watches = self.clock(), 0
         for receiver in receivers:
-            receiver.spoke_at = now
+            receiver.last_sent_at = now
             watches += len(receiver.watches)
         head, tail = (_EVENTS_HEAD, b"") if more is None else (_EVENTS_HEAD_FRAGMENT, _TRUE if more else _FALSE)
         notification = b"".join((head, _ids(receivers), uint(revision), array_head(count), *events, tail))
@@ -126,21 +126,21 @@ class Delivery:
         sink.notify(notification)
         self.outbox.touch(sink)
 
-    def tell_progress(self, sink: Sink, watches: Sequence[Watch], revision: int) -> None:
+    def send_progress(self, sink: Sink, watches: Sequence[Watch], revision: int) -> None:
         """Say that every later event of `watches` has a higher revision. No `watches` means all of the connection."""
         self.notify(sink, b"\x83\x01" + _ids(watches) + uint(revision))
 
-    def tell_canceled(self, sink: Sink, watches: Sequence[Watch], compact_revision: int, reason: str) -> None:
+    def send_canceled(self, sink: Sink, watches: Sequence[Watch], compact_revision: int, reason: str) -> None:
         """Say that `watches` have ended, and why. If `compact_revision` is not 0, their next events are gone."""
         self.notify(sink, b"\x84\x02" + _ids(watches) + encode(compact_revision) + encode(reason))
 
 
-def _ids(receivers: Sequence[Watch | Audience]) -> bytes:
+def _ids(receivers: Sequence[Watch | WatcherGroup]) -> bytes:
     count = sum([len(receiver.watches) for receiver in receivers])
     return b"".join((array_head(count), *[receiver.encoded_ids for receiver in receivers]))
 
 
-def _with(watches: Sequence[Watch], receivers: Sequence[Watch | Audience]) -> list[Watch]:
+def _extended(watches: Sequence[Watch], receivers: Sequence[Watch | WatcherGroup]) -> list[Watch]:
     found = watches if isinstance(watches, list) else []
     found += [watch for receiver in receivers for watch in receiver.watches]
     return found

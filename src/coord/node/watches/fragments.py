@@ -35,67 +35,67 @@ class Query(NamedTuple):
 
 
 @define(eq=False)
-class Piece:
-    """Some events of a revision. A piece without events is only a pause.
+class Fragment:
+    """Some events of a revision. A fragment without events is only a pause.
 
-    It has its bytes only while `Pieces` keeps it, and otherwise reads them again. So a transfer that waits for its
-    client takes no memory.
+    It has its bytes only while it is in the `FragmentCache`, and otherwise reads them again. So a transfer that waits
+    for its client takes no memory.
     """
 
     count: int
     rest: int | None
     """The `sub` at which the next piece begins."""
-    read_again: Callable[[], Piece]
-    kept: dict[type | None, bytes] | None
+    read_again: Callable[[], Fragment]
+    encoded: dict[type | None, bytes] | None
     """The events in CBOR under None, and in other encodings under their classes."""
 
     def events(self) -> bytes:
         """Return the events in CBOR, one after the other."""
-        return self.read_again().events() if self.kept is None else self.kept[None]
+        return self.read_again().events() if self.encoded is None else self.encoded[None]
 
-    def translated(self, encoding: type, translate: Callable[[Piece], bytes]) -> bytes:
+    def translated(self, encoding: type, translate: Callable[[Fragment], bytes]) -> bytes:
         """Return the events in another encoding, which is made once for all who need it."""
-        if self.kept is None:
+        if self.encoded is None:
             return translate(self)
-        if encoding not in self.kept:
-            self.kept[encoding] = translate(self)
-        return self.kept[encoding]
+        if encoding not in self.encoded:
+            self.encoded[encoding] = translate(self)
+        return self.encoded[encoding]
 
 
 @define
-class Pieces:
+class FragmentCache:
     """Keeps the latest pieces, because the watches of one revision mostly go at the same pace."""
 
     delivery: Delivery
-    _kept: dict[tuple[Query, int], Piece] = field(factory=dict)
-    _kept_bytes: int = 0
+    _cached: dict[tuple[Query, int], Fragment] = field(factory=dict)
+    _cached_bytes: int = 0
 
-    def of(self, query: Query) -> Iterator[Piece]:
+    def of(self, query: Query) -> Iterator[Fragment]:
         """Yield all pieces. The store may change between two of them."""
         sub: int | None = query.span[0]
         while sub is not None:
-            piece = self._kept.get((query, sub))
-            if piece is None:
-                piece = self._read(query, sub)
-                self._keep(query, sub, piece)
-            self.delivery.work += 1 + piece.count + (len(piece.events()) >> 10)
-            yield piece
-            sub = piece.rest
+            fragment = self._cached.get((query, sub))
+            if fragment is None:
+                fragment = self._read(query, sub)
+                self._cache(query, sub, fragment)
+            self.delivery.work += 1 + fragment.count + (len(fragment.events()) >> 10)
+            yield fragment
+            sub = fragment.rest
 
     def clear(self) -> None:
         """Forget the kept pieces."""
-        self._kept.clear()
-        self._kept_bytes = 0
+        self._cached.clear()
+        self._cached_bytes = 0
 
-    def _keep(self, query: Query, sub: int, piece: Piece) -> None:
-        self._kept[query, sub] = piece
-        self._kept_bytes += len(piece.events()) + _OVERHEAD_BYTES
-        while self._kept_bytes > WATCH_FRAGMENT_CACHE_BYTES and len(self._kept) > 1:
-            oldest = self._kept.pop(next(iter(self._kept)))
-            self._kept_bytes -= len(oldest.events()) + _OVERHEAD_BYTES
-            oldest.kept = None
+    def _cache(self, query: Query, sub: int, fragment: Fragment) -> None:
+        self._cached[query, sub] = fragment
+        self._cached_bytes += len(fragment.events()) + _OVERHEAD_BYTES
+        while self._cached_bytes > WATCH_FRAGMENT_CACHE_BYTES and len(self._cached) > 1:
+            oldest = self._cached.pop(next(iter(self._cached)))
+            self._cached_bytes -= len(oldest.events()) + _OVERHEAD_BYTES
+            oldest.encoded = None
 
-    def _read(self, query: Query, sub: int) -> Piece:
+    def _read(self, query: Query, sub: int) -> Fragment:
         delivery, revision, last = self.delivery, query.revision, query.span[1]
         count = min(WATCH_SLICE_RECORDS, last - sub + 1)
         records, after = read_slice(delivery.machine.backend, (revision, sub), revision, count)
@@ -113,4 +113,4 @@ class Pieces:
         rest = after[1] if after is not None and after[1] <= last else None
         if len(events) < len(wanted):
             rest = wanted[len(events)][0]
-        return Piece(len(events), rest, partial(self._read, query, sub), {None: b"".join(events)})
+        return Fragment(len(events), rest, partial(self._read, query, sub), {None: b"".join(events)})

@@ -14,13 +14,13 @@ from attrs import define, field
 from coord.limits import MIB, REPLY_BYTES_MAX, WATCH_HOLD_IDLE_S, WATCH_HOLD_S_MAX, WATCH_SLICE_RECORDS
 from coord.node.ports import Sink
 from coord.node.watches.delivery import Delivery
-from coord.node.watches.fragments import Piece, Pieces, Query
+from coord.node.watches.fragments import Fragment, FragmentCache, Query
 from coord.node.watches.spans import Span
 from coord.node.watches.watcher import Watch
 
 Steps = Generator[bool, None, str | None]
 """Yields True after each step, and False while the client has to read first. Returns a reason if it gives up."""
-WriteRevision = Callable[[Watch, int, Callable[[], Iterator[Piece]]], Steps]
+WriteRevision = Callable[[Watch, int, Callable[[], Iterator[Fragment]]], Steps]
 """The method `write_revision` of a `Sink` for another protocol. It sends a revision to one watch, and can read the
 pieces several times. Its steps are closed if the watch ends before them."""
 
@@ -61,13 +61,13 @@ class Transfers:
     clock: Callable[[], float]
     on_sent: Callable[[Watch], None]
     on_ended: Callable[[Watch, str], None]
-    _pieces: Pieces = field(init=False)
+    _fragments: FragmentCache = field(init=False)
     _queues: dict[Sink, _Queue] = field(factory=dict)
     _holds_since: float | None = None
     """Since when a compaction has been waiting."""
 
     def __attrs_post_init__(self) -> None:
-        self._pieces = Pieces(self.delivery)
+        self._fragments = FragmentCache(self.delivery)
 
     def add(self, watch: Watch, revision: int, span: Span, *, has_previous: bool) -> None:
         """Send a revision to a watch. `has_previous` says if the revision before it can be read."""
@@ -94,7 +94,7 @@ class Transfers:
         if queue is not None:
             self._stop(sink, queue)
             if not self._queues:
-                self._pieces.clear()
+                self._fragments.clear()
                 self._holds_since = None
 
     def feed(self, work_max: int) -> bool:
@@ -174,25 +174,27 @@ class Transfers:
     def _send_by(self, write: WriteRevision, watch: Watch, query: Query) -> Steps:
         count = 0
 
-        def pieces() -> Iterator[Piece]:
+        def fragments() -> Iterator[Fragment]:
             nonlocal count
             count = 0
-            for piece in self._pieces.of(query):
-                count += piece.count
-                yield piece
+            for fragment in self._fragments.of(query):
+                count += fragment.count
+                yield fragment
 
-        reason = yield from write(watch, query.revision, pieces)
+        reason = yield from write(watch, query.revision, fragments)
         self.delivery.events_sent += count
         return reason
 
     def _send_fragments(self, transfer: _Transfer, sink: Sink) -> Steps:
         is_first = True
-        for piece, is_last in with_last(self._pieces.of(transfer.query)):
-            if piece is not None:
+        for fragment, is_last in with_last(self._fragments.of(transfer.query)):
+            if fragment is not None:
                 while sink.is_slow():
                     yield False
                 more = None if is_first and is_last else not is_last
-                self.delivery.send(list(transfer.watches), transfer.query.revision, piece.count, [piece.events()], more)
+                self.delivery.send(
+                    list(transfer.watches), transfer.query.revision, fragment.count, [fragment.events()], more
+                )
                 is_first = False
             yield True
         return None
@@ -202,9 +204,9 @@ class Transfers:
         while sink.is_slow():
             yield False
         parts, count, size = [], 0, 0
-        for piece in self._pieces.of(transfer.query):
-            parts.append(piece.events())
-            count, size = count + piece.count, size + len(parts[-1])
+        for fragment in self._fragments.of(transfer.query):
+            parts.append(fragment.events())
+            count, size = count + fragment.count, size + len(parts[-1])
             if size > REPLY_BYTES_MAX:
                 return _TOO_LARGE
             yield True
@@ -213,13 +215,13 @@ class Transfers:
         return None
 
 
-def with_last(pieces: Iterator[Piece]) -> Iterator[tuple[Piece | None, bool]]:
+def with_last(fragments: Iterator[Fragment]) -> Iterator[tuple[Fragment | None, bool]]:
     """Yield each piece that has events, and whether it is the last of them. None is a pause."""
     held = None
-    for piece in pieces:
-        if piece.count:
+    for fragment in fragments:
+        if fragment.count:
             yield held, False
-            held = piece
+            held = fragment
         else:
             yield None, False
     yield held, True

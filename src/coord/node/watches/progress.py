@@ -1,6 +1,6 @@
 """Tells clients how far their watches have come: when they ask, when a watch is idle, and at compactions.
 
-Each method takes `given`: all current watches have been given every event up to it, and none after it.
+Each method takes `sent_revision`: all current watches have been given every event up to it, and none after it.
 """
 
 from __future__ import annotations
@@ -12,16 +12,16 @@ from attrs import define, field, frozen
 
 from coord.node.ports import Sink
 from coord.node.watches.delivery import Delivery
-from coord.node.watches.unsynced import LateWatches
-from coord.node.watches.watcher import Life
+from coord.node.watches.unsynced import UnsyncedWatchers
+from coord.node.watches.watcher import WatchSet
 
-_TOLD_PER_TURN = 256
-_TELL_INTERVAL_S = 30.0
+_NOTIFIED_PER_TURN = 256
+_NOTIFY_INTERVAL_S = 30.0
 """How often clients are told how far their watches have come, if anything was written since."""
 
 
 @frozen
-class Asked:
+class ProgressRequest:
     """A request to be told when all watches of `sink` have been given everything up to `revision`."""
 
     sink: Sink
@@ -32,89 +32,91 @@ class Asked:
 
 @define
 class Progress:
-    """`lives` are the broadcaster's connections. `interval_s` is etcd's `--watch-progress-notify-interval`."""
+    """`watch_sets` are the broadcaster's connections. `interval_s` is etcd's `--watch-progress-notify-interval`."""
 
-    lives: Mapping[Sink, Life]
-    late: LateWatches
+    watch_sets: Mapping[Sink, WatchSet]
+    unsynced: UnsyncedWatchers
     delivery: Delivery
     clock: Callable[[], float]
     interval_s: float
-    asked: list[Asked] = field(factory=list)
-    untold: dict[Sink, None] = field(factory=dict)
+    requests: list[ProgressRequest] = field(factory=list)
+    due: dict[Sink, None] = field(factory=dict)
     """Connections that must be told how far their watches have come."""
-    _told_revision: int = 0
-    _told_at: float = 0.0
+    _notified_revision: int = 0
+    _notified_at: float = 0.0
 
     def forget(self, sink: Sink) -> None:
         """Tell nothing more to a connection."""
-        self.untold.pop(sink, None)
-        self.asked = [asked for asked in self.asked if asked.sink is not sink]
+        self.due.pop(sink, None)
+        self.requests = [request for request in self.requests if request.sink is not sink]
 
-    def tell_all(self, revision: int) -> None:
+    def schedule_all(self, revision: int) -> None:
         """Tell every client how far its watches have come, once the current ones have reached `revision`."""
-        self._told_revision, self._told_at = revision, self.clock()
-        self.untold.update(dict.fromkeys(self.lives))
+        self._notified_revision, self._notified_at = revision, self.clock()
+        self.due.update(dict.fromkeys(self.watch_sets))
 
-    def turn(self, given: int) -> None:
+    def turn(self, sent_revision: int) -> None:
         """Answer those who have asked, and tell some of the others."""
-        if self.asked:
-            self._answer_asked(given)
-        if self.untold and given >= self._told_revision:
-            for sink in list(islice(self.untold, _TOLD_PER_TURN)):
-                del self.untold[sink]
-                self.tell_how_far(sink, given)
+        if self.requests:
+            self._answer_requests(sent_revision)
+        if self.due and sent_revision >= self._notified_revision:
+            for sink in list(islice(self.due, _NOTIFIED_PER_TURN)):
+                del self.due[sink]
+                self.notify(sink, sent_revision)
 
-    def sweep(self, given: int) -> None:
+    def notify_idle(self, sent_revision: int) -> None:
         """Tell idle watches that asked for it how far they have come."""
         now = self.clock()
-        if now - self._told_at >= _TELL_INTERVAL_S and given > self._told_revision:
-            self.tell_all(given)
-        for sink, life in list(self.lives.items()):
+        if now - self._notified_at >= _NOTIFY_INTERVAL_S and sent_revision > self._notified_revision:
+            self.schedule_all(sent_revision)
+        for sink, watch_set in list(self.watch_sets.items()):
             idle = [
                 watch
-                for watch in life.watches.values()
+                for watch in watch_set.watches.values()
                 if watch.progress_notify
-                and not watch.is_late
-                and now - (watch.audience or watch).spoke_at >= self.interval_s
+                and not watch.is_unsynced
+                and now - (watch.group or watch).last_sent_at >= self.interval_s
                 # S40: a watch from a future revision must not be promised anything below its start.
-                and watch.next_revision <= given + 1
+                and watch.next_revision <= sent_revision + 1
             ]
             for watch in idle:
-                (watch.audience or watch).spoke_at = now
+                (watch.group or watch).last_sent_at = now
             if idle:
-                self.delivery.tell_progress(sink, idle, given)
+                self.delivery.send_progress(sink, idle, sent_revision)
 
-    def tell_how_far(self, sink: Sink, given: int) -> None:
+    def notify(self, sink: Sink, sent_revision: int) -> None:
         """Tell a client how far all of its watches have come.
 
         The notification names no watch, so clients that do not know it ignore it.
         """
-        life = self.lives.get(sink)
-        if life is not None and life.watches and not self._is_ahead(sink, given):
-            self.delivery.tell_progress(sink, (), self.late.lowest(sink, given + 1) - 1)
+        watch_set = self.watch_sets.get(sink)
+        if watch_set is not None and watch_set.watches and not self._is_ahead(sink, sent_revision):
+            self.delivery.send_progress(sink, (), self.unsynced.lowest(sink, sent_revision + 1) - 1)
 
-    def _answer_asked(self, given: int) -> None:
+    def _answer_requests(self, sent_revision: int) -> None:
         now = self.clock()
         reached: dict[Sink, int] = {}
-        waiting, self.asked = self.asked, []
-        for asked in waiting:
-            sink = asked.sink
+        waiting, self.requests = self.requests, []
+        for request in waiting:
+            sink = request.sink
             if sink not in reached:
-                reached[sink] = -1 if self._is_ahead(sink, given) else self.late.lowest(sink, given + 1) - 1
-            if reached[sink] >= asked.revision:
+                reached[sink] = (
+                    -1 if self._is_ahead(sink, sent_revision) else self.unsynced.lowest(sink, sent_revision + 1) - 1
+                )
+            if reached[sink] >= request.revision:
                 # Events that came after the question are sent before the answer, so the answer must cover them too.
-                asked.answer(reached[sink])
-            elif asked.deadline <= now:
-                asked.answer(None)
+                request.answer(reached[sink])
+            elif request.deadline <= now:
+                request.answer(None)
             else:
-                self.asked.append(asked)
+                self.requests.append(request)
 
-    def _is_ahead(self, sink: Sink, given: int) -> bool:
+    def _is_ahead(self, sink: Sink, sent_revision: int) -> bool:
         """Return True if a connection has watches, and all of them start after the next revision.
 
         S40: a client that has moved here from a member further on would resume before its start. One such watch must
         not keep the answer from the others. So clients and the gateway check it again for each watch.
         """
-        life = self.lives.get(sink)
-        watches = life.watches.values() if life is not None else ()
-        return bool(watches) and all(watch.next_revision > given + 1 for watch in watches)
+        watch_set = self.watch_sets.get(sink)
+        watches = watch_set.watches.values() if watch_set is not None else ()
+        return bool(watches) and all(watch.next_revision > sent_revision + 1 for watch in watches)

@@ -16,14 +16,14 @@ from coord.mvcc.apply_result import RawEvent
 from coord.mvcc.watch_index import WatchIndex
 from coord.node.ports import Sink
 from coord.node.watches.delivery import receivers_of
-from coord.node.watches.watcher import Audience, Watch
+from coord.node.watches.watcher import Watch, WatcherGroup
 
 
 @define
-class CurrentWatches:
+class SyncedWatchers:
     """Finds who receives an event."""
 
-    _index: WatchIndex[Watch | Audience] = field(factory=lambda: WatchIndex(attrgetter("wish")))
+    _index: WatchIndex[Watch | WatcherGroup] = field(factory=lambda: WatchIndex(attrgetter("wish")))
     _joining: dict[Watch, None] = field(factory=dict)
     """Watches that start after the next event. In an audience they would get events that they do not want."""
     _next_joins: int = 0
@@ -41,28 +41,28 @@ class CurrentWatches:
         ready = [watch for watch in self._joining if watch.next_revision <= revision]
         for watch in ready:
             del self._joining[watch]
-            found = self._index.find(watch.key, watch.range_end, watch.wish)
+            found = self._index.find(watch.key, watch.range_end, watch.options)
             if found is None:
                 self._index.add(watch.key, watch.range_end, watch)
-            elif isinstance(found, Audience):
+            elif isinstance(found, WatcherGroup):
                 found.join(watch)
             else:
                 self._index.remove(watch.key, watch.range_end, found)
-                self._index.add(watch.key, watch.range_end, Audience.of(found, watch))
+                self._index.add(watch.key, watch.range_end, WatcherGroup.of(found, watch))
         self._next_joins = min([watch.next_revision for watch in self._joining], default=0)
 
     def remove(self, watch: Watch) -> None:
         """Remove a watch."""
-        audience = watch.audience
+        group = watch.group
         if watch in self._joining:
             del self._joining[watch]
-        elif audience is None:
+        elif group is None:
             self._index.remove(watch.key, watch.range_end, watch)
         else:
-            audience.leave(watch)
-            if not audience.watches:
-                self._index.remove(watch.key, watch.range_end, audience)
+            group.leave(watch)
+            if not group.watches:
+                self._index.remove(watch.key, watch.range_end, group)
 
-    def wanted(self, changes: Sequence[RawEvent]) -> dict[Sink, dict[Watch | Audience, list[RawEvent]]] | None:
+    def wanted(self, changes: Sequence[RawEvent]) -> dict[Sink, dict[Watch | WatcherGroup, list[RawEvent]]] | None:
         """See `receivers_of`."""
         return receivers_of(changes, self._index.match)

@@ -27,8 +27,8 @@ from coord.node.watches.watcher import Watch
 
 
 @define
-class LateWatches:
-    """Feeds late watches. `on_current` takes one that has caught up.
+class UnsyncedWatchers:
+    """Feeds late watches. `on_synced` takes one that has caught up.
 
     `on_ended` takes one that cannot go on, and has to `drop` it. The reason is empty if its history is gone.
     """
@@ -37,12 +37,12 @@ class LateWatches:
     delivery: Delivery
     clock: Callable[[], float]
     wake: Callable[[], None]
-    on_current: Callable[[Watch], None]
+    on_synced: Callable[[Watch], None]
     on_ended: Callable[[Watch, str], None]
     transfers: Transfers = field(init=False)
-    _late: dict[Sink, dict[Watch, None]] = field(factory=dict)
+    _watches: dict[Sink, dict[Watch, None]] = field(factory=dict)
     _scanned: dict[Sink, dict[Watch, None]] = field(factory=dict)
-    """Those of `_late` that wait for a scan. The others wait for a large revision."""
+    """Those of `_watches` that wait for a scan. The others wait for a large revision."""
     _large: dict[int, list[Watch]] = field(factory=dict)
     """By large revision: the watches for which it has not been searched yet."""
     _search: tuple[int, list[Watch], Generator[None, None, None]] | None = None
@@ -53,39 +53,39 @@ class LateWatches:
     @property
     def is_empty(self) -> bool:
         """True if there are no late watches."""
-        return not self._late
+        return not self._watches
 
     @property
     def count(self) -> int:
         """The number of late watches."""
-        return sum(map(len, self._late.values()))
+        return sum(map(len, self._watches.values()))
 
     def lowest(self, sink: Sink, default: int) -> int:
         """Return the lowest revision that a late watch of `sink` still wants, `default` if it has none."""
-        return min((watch.next_revision for watch in self._late.get(sink, ())), default=default)
+        return min((watch.next_revision for watch in self._watches.get(sink, ())), default=default)
 
     def add(self, watch: Watch, *, is_scanned: bool = True) -> None:
         """Feed a watch from its `next_revision` on. Without `is_scanned`, the caller gives it a transfer."""
-        watch.is_late = True
-        self._late.setdefault(watch.sink, {})[watch] = None
+        watch.is_unsynced = True
+        self._watches.setdefault(watch.sink, {})[watch] = None
         if is_scanned:
             self._scanned.setdefault(watch.sink, {})[watch] = None
         self.wake()
 
     def drop(self, watch: Watch) -> None:
         """Stop feeding a watch."""
-        _discard(self._late, watch)
+        _discard(self._watches, watch)
         _discard(self._scanned, watch)
         self.transfers.drop(watch)
-        if not self._late:
+        if not self._watches:
             self._large, self._search = {}, None
 
     def forget(self, sink: Sink) -> None:
         """Stop feeding the watches of a connection."""
-        self._late.pop(sink, None)
+        self._watches.pop(sink, None)
         self._scanned.pop(sink, None)
         self.transfers.forget(sink)
-        if not self._late:
+        if not self._watches:
             self._large, self._search = {}, None
 
     def is_reading_below(self, revision: int) -> bool:
@@ -99,24 +99,24 @@ class LateWatches:
             self._scan(self._search[1])
             self._search = None
 
-    def feed(self, given: int) -> bool:
-        """Feed watches up to revision `given`. Return True if more can be fed at once."""
+    def feed(self, sent_revision: int) -> bool:
+        """Feed watches up to revision `sent_revision`. Return True if more can be fed at once."""
         delivery = self.delivery
         # Scans come first. After a transfer's piece the connection is slow, and its other watches would never be fed.
-        goes_on = self._feed_by_scans(given, delivery.work + 4 * WATCH_REVISION_RECORDS_MAX)
+        goes_on = self._feed_by_scans(sent_revision, delivery.work + 4 * WATCH_REVISION_RECORDS_MAX)
         if self._search is None and self._large:
             revision = next(iter(self._large))
             watches = self._large.pop(revision)
-            self._search = revision, watches, self._hand_over(revision, watches)
+            self._search = revision, watches, self._start_transfers(revision, watches)
         if self._search is not None and next(self._search[2], self) is self:
             self._search, goes_on = None, True
         goes_on |= self.transfers.feed(delivery.work + 4 * WATCH_SLICE_RECORDS)
         return goes_on or self._search is not None or bool(self._large)
 
-    def _feed_by_scans(self, given: int, work_max: int) -> bool:
+    def _feed_by_scans(self, sent_revision: int, work_max: int) -> bool:
         while ready := self._pick():
             first = min(watch.next_revision for watch in ready)
-            last = min(given, first + WATCH_CATCH_UP_REVISIONS - 1)
+            last = min(sent_revision, first + WATCH_CATCH_UP_REVISIONS - 1)
             share = [watch for watch in ready if watch.next_revision <= last + 1]
             self.delivery.work += len(ready)
             last, held = self._feed(share, first, last, work_max) if first <= last else (last, set())
@@ -124,10 +124,10 @@ class LateWatches:
                 if watch in held:
                     continue
                 watch.next_revision = max(watch.next_revision, last + 1)
-                if watch.next_revision > given:
+                if watch.next_revision > sent_revision:
                     self.drop(watch)
-                    watch.is_late = False
-                    self.on_current(watch)
+                    watch.is_unsynced = False
+                    self.on_synced(watch)
             if self.delivery.work >= work_max:
                 return bool(self._scanned)
         return False
@@ -137,13 +137,13 @@ class LateWatches:
 
         Watches whose history is gone end here. The connections that were picked go to the end of the queue.
         """
-        floor = self.machine.compact_revision
+        compact_revision = self.machine.compact_revision
         picked: list[Watch] = []
         for sink in list(self._scanned):
             if sink.is_slow():
                 continue
             for watch in list(islice(self._scanned[sink], WATCH_CATCH_UP_WATCHES - len(picked))):
-                if watch.next_revision >= floor:
+                if watch.next_revision >= compact_revision:
                     picked.append(watch)
                     continue
                 self.on_ended(watch, "")
@@ -194,20 +194,20 @@ class LateWatches:
             _discard(self._scanned, watch)
             held.add(watch)
 
-    def _hand_over(self, revision: int, watches: list[Watch]) -> Generator[None, None, None]:
+    def _start_transfers(self, revision: int, watches: list[Watch]) -> Generator[None, None, None]:
         """Give a transfer to each watch that a large revision concerns. The others pass it."""
-        floor = self.machine.compact_revision
-        if revision < floor:
+        compact_revision = self.machine.compact_revision
+        if revision < compact_revision:
             self._scan(watches)
             return
         spans = yield from find_spans(self.machine.backend, revision, watches)
         while watches:
             watch = watches.pop()
-            if watch in self._late.get(watch.sink, ()):
+            if watch in self._watches.get(watch.sink, ()):
                 if (span := spans.get((watch.key, watch.range_end))) is None:
                     self._pass_revision(watch)
                 else:
-                    self.transfers.add(watch, revision, span, has_previous=revision > floor)
+                    self.transfers.add(watch, revision, span, has_previous=revision > compact_revision)
             if not len(watches) % WATCH_SLICE_RECORDS:
                 yield
 
@@ -217,7 +217,7 @@ class LateWatches:
 
     def _scan(self, watches: Iterable[Watch]) -> None:
         for watch in watches:
-            if watch in self._late.get(watch.sink, ()):
+            if watch in self._watches.get(watch.sink, ()):
                 self.add(watch)
 
 

@@ -10,12 +10,12 @@ from coord.node.ports import Sink
 
 
 @define(eq=False)
-class Life:
+class WatchSet:
     """The watches of a connection, from the first one until all of them end."""
 
     sink: Sink
     watches: dict[int, Watch] = field(factory=dict)
-    is_over: bool = False
+    is_closed: bool = False
     """True when they get nothing more, though some may still be in the index."""
 
 
@@ -23,7 +23,7 @@ class Life:
 class Receiver:
     """Gets events: a watch, or several watches of one connection that ask for the same."""
 
-    life: Life
+    watch_set: WatchSet
     key: bytes
     range_end: bytes
     no_put: bool = False
@@ -31,17 +31,17 @@ class Receiver:
     prev_kv: bool = False
     progress_notify: bool = False
     fragment: bool = False
-    spoke_at: float = 0.0
+    last_sent_at: float = 0.0
 
     @property
     def sink(self) -> Sink:
         """Where notifications go."""
-        return self.life.sink
+        return self.watch_set.sink
 
     @property
-    def wish(self) -> tuple[Life, bool, bool, bool, bool, bool]:
+    def options(self) -> tuple[WatchSet, bool, bool, bool, bool, bool]:
         """Equal for watches of one connection and one interval that are given the same."""
-        return self.life, self.no_put, self.no_delete, self.prev_kv, self.progress_notify, self.fragment
+        return self.watch_set, self.no_put, self.no_delete, self.prev_kv, self.progress_notify, self.fragment
 
 
 @define(eq=False)
@@ -50,9 +50,9 @@ class Watch(Receiver):
 
     id: int = 0
     next_revision: int = 0
-    is_late: bool = False
+    is_unsynced: bool = False
     encoded_ids: bytes = b""
-    audience: Audience | None = None
+    group: WatcherGroup | None = None
 
     @property
     def watches(self) -> Collection[Watch]:
@@ -62,42 +62,42 @@ class Watch(Receiver):
     @property
     def is_open(self) -> bool:
         """False when it has ended."""
-        return not self.life.is_over and self.life.watches.get(self.id) is self
+        return not self.watch_set.is_closed and self.watch_set.watches.get(self.id) is self
 
 
 @define(eq=False)
-class Audience(Receiver):
+class WatcherGroup(Receiver):
     """Several watches that ask for the same. An event costs the same for them as for one."""
 
     watches: dict[Watch, None] = field(factory=dict)
     _encoded_ids: bytes = b""
 
     @classmethod
-    def of(cls, watch: Watch, other: Watch) -> Audience:
+    def of(cls, watch: Watch, other: Watch) -> WatcherGroup:
         """Return the audience of two watches that ask for the same."""
-        audience = cls(watch.life, watch.key, watch.range_end, *watch.wish[1:], spoke_at=watch.spoke_at)
-        audience.join(watch)
-        audience.join(other)
-        return audience
+        group = cls(watch.watch_set, watch.key, watch.range_end, *watch.options[1:], last_sent_at=watch.last_sent_at)
+        group.join(watch)
+        group.join(other)
+        return group
 
     @property
     def is_open(self) -> bool:
         """False when all of its watches have ended."""
-        return not self.life.is_over and bool(self.watches)
+        return not self.watch_set.is_closed and bool(self.watches)
 
     def join(self, watch: Watch) -> None:
         """Add a watch."""
         self.watches[watch] = None
         self._encoded_ids = b""
-        watch.audience = self
+        watch.group = self
         # Equal values are kept once, which saves a quarter of a watch's memory.
-        watch.key, watch.range_end, watch.spoke_at = self.key, self.range_end, self.spoke_at
+        watch.key, watch.range_end, watch.last_sent_at = self.key, self.range_end, self.last_sent_at
 
     def leave(self, watch: Watch) -> None:
         """Remove a watch."""
         del self.watches[watch]
         self._encoded_ids = b""
-        watch.audience = None
+        watch.group = None
 
     @property
     def encoded_ids(self) -> bytes:
