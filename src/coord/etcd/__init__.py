@@ -1,1 +1,1 @@
-"""etcd's gRPC services and JSON gateway. They translate calls into the requests of coord's own clients."""
+"""The gateway for etcd's clients. It translates their gRPC and JSON calls into the requests of coord's own clients."""

@@ -73,7 +73,7 @@ class JsonServer:
         self._body = bytearray()
         self._has_message = False
 
-    # ---- what comes in
+    # ---- from the client
 
     def receive(self, data: bytes) -> list[Event]:
         """Return the events in `data`. If it is empty, return those of earlier data."""
@@ -176,7 +176,7 @@ class JsonServer:
         self._has_message = True
         self._events.append(Message(self._stream, message))
 
-    # ---- what goes out
+    # ---- to the client
 
     def answer(self, stream: int, message: bytes) -> None:
         """See `Http2Server`."""

@@ -1,4 +1,4 @@
-"""Sends requests to the node, and passes each answer to a function."""
+"""Sends requests to the node on behalf of an etcd client, and passes each reply to a callback."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from coord.protocol.ops import Method, Op
 from coord.protocol.server_protocol import reply_id
 
 OnReply = Callable[[int, Any, ApiError | None], None]
-"""Takes the revision, the result and the error of an answer."""
+"""Takes the revision, the result and the error of a reply."""
 
 LARGE_REPLY_BYTES: Final = 64 * KIB
 _REPLY_OK: Final = 0x83
@@ -28,7 +28,7 @@ _WRITES: Final = frozenset(map(int, Op)) - {int(Op.RANGE)}
 
 
 class Output(Protocol):
-    """Where the answers are finally sent."""
+    """Where the responses are finally sent."""
 
     def flush(self) -> None:
         """Send what is buffered."""
@@ -38,7 +38,7 @@ class Output(Protocol):
 
 
 class OnLargeReply(ABC):
-    """A `OnReply` that can also take an answer that is too large to decode at once."""
+    """An `OnReply` that can also take a reply that is too large to decode at once."""
 
     __slots__ = ()
 
@@ -75,7 +75,7 @@ class Requester(ClientSink, SlicedSink):
         self._last_id = 0
 
     def request(self, code: int, arguments: list[Any], on_reply: OnReply) -> int:
-        """Send the request for an `Op` or a `Method`, and return its id. `on_reply` is called with the answer."""
+        """Send the request for an `Op` or a `Method`, and return its id. `on_reply` is called with the reply."""
         self._last_id = request_id = self._last_id + 1
         self._waiting[request_id] = on_reply
         if code in _WRITES:
@@ -85,7 +85,7 @@ class Requester(ClientSink, SlicedSink):
         return request_id
 
     def cancel(self, request_id: int) -> None:
-        """Tell the node that nobody waits for an answer any more. It still gives one, perhaps an error."""
+        """Tell the node that nobody waits for a reply any more. It still sends one, perhaps an error."""
         self.submit_requests([(0, int(Method.CANCEL), 0, [request_id])])
 
     def send_writes(self) -> None:

@@ -1,4 +1,4 @@
-"""The gRPC status of errors, as in etcd."""
+"""gRPC's status codes, and the status that etcd gives each error."""
 
 from __future__ import annotations
 

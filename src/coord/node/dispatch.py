@@ -1,8 +1,8 @@
-"""Handles all requests that are not writes, by the methods of coord.cddl.
+"""Dispatches all requests that are not writes, by the methods of coord.cddl.
 
-A read's `serve` runs once a round confirms that the state here is current. Renewals of leases (S22) wait for a round
-too, and so do watches without a start revision. A watch with one is created at once, as long as there is a leader
-(S30). Requests that depend on the leader's clock, or that change the members, go to the leader (`LeaderProxy`).
+A read's `serve` runs once a ReadIndex round confirms that the state here is current. Lease renewals (S22) wait for a
+round too, and so do watches without a start revision. A watch with one is created at once, as long as there is a leader
+(S30). Requests that depend on the leader's clock, or that change the membership, go through `LeaderProxy`.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from coord.node.reads.sorted_lists import sorted_list
 from coord.node.reads.views import SlicedSink
 from coord.node.snapshots.backups import Backups
 from coord.node.watches.broadcaster import Broadcaster
-from coord.node.watches.watcher import Watch, WatchSet
+from coord.node.watches.watcher import Watch, WatchFilter, WatchSet
 from coord.node.writes.audit import Audit
 from coord.protocol.ops import CLUSTER_CHANGES, Method
 from coord.protocol.ranges import RangeRequest, parse_range
@@ -55,7 +55,7 @@ _CHECKED_BY_THEMSELVES: Final = frozenset((Method.RANGE, Method.TXN, Method.CANC
 class Dispatcher:
     """Gives each request to the actor that serves it. `status` returns the result of `Method.STATUS`.
 
-    `alarms` returns those that are on, as `(member, alarm)`.
+    `alarms` returns the active alarms, as `(member, alarm)`.
     """
 
     machine: StateMachine
@@ -148,8 +148,8 @@ class Dispatcher:
             return self._from_view(sink, request_id, steps, request)
         return steps
 
-    def _from_view(self, sink: SlicedSink, request_id: int, steps: Steps, asked: RangeRequest | list[Any]) -> Steps:
-        """Answer a range or a transaction at once if one step is enough and there is room, or else by a view."""
+    def _from_view(self, sink: SlicedSink, request_id: int, steps: Steps, request: RangeRequest | list[Any]) -> Steps:
+        """Answer a range or a transaction at once if that takes one step and little memory, or else from a view."""
         try:
             next(steps)
         except StopIteration as stop:
@@ -158,10 +158,10 @@ class Dispatcher:
                 return reply
         steps.close()
         revision = self.machine.revision
-        if isinstance(asked, RangeRequest):
-            view = self.reader.views.open(revision, [asked])
+        if isinstance(request, RangeRequest):
+            view = self.reader.views.open(revision, [request])
         else:
-            succeeded, ranges = yield from self.machine.read_branch(asked)
+            succeeded, ranges = yield from self.machine.read_branch(request)
             view = self.reader.views.open(revision, ranges, succeeded)
         sink.reply_from(request_id, view)
         return None
@@ -197,7 +197,7 @@ class Dispatcher:
             bytes_max = PEER_SEND_BUFFER_HIGH_BYTES if isinstance(sink, PeerCaller) else REPLY_BYTES_MAX
             return head + (yield from sorted_list(keys, bytes_max))
 
-        # The keys are left out of the reader's check, because `serve` judges them in slices.
+        # The keys are left out of the reader's check, because `serve` checks them in slices.
         read = Read(sink, request_id, deadline, serve, method=Method.LEASE_TIME_TO_LIVE, arguments=[lease])
         self._on_leader(read, arguments)
 
@@ -366,8 +366,7 @@ def _parse_watch(sink: Sink, arguments: list[Any]) -> Watch:
         range_end,
         id=watch_id,
         next_revision=start,
-        no_put=no_put,
-        no_delete=no_delete,
+        filter=WatchFilter(no_put, no_delete) if no_put or no_delete else None,
         prev_kv=prev_kv,
         progress_notify=progress_notify,
         fragment=fragment,

@@ -1,8 +1,7 @@
-"""Sends clients' requests to the leader if only the leader can answer them.
+"""Forwards the requests that only the leader can answer: those about the TTLs of leases, and membership changes.
 
-Those are about the time of leases, and changes of the members. A call waits for a leader until its deadline. A lease
-request is sent again when the link breaks or another member leads. A change of members is sent again only after an
-answer that nothing was done (S14).
+A call waits for a leader until its deadline. A lease request is sent again when the link breaks or the leader changes.
+A membership change is sent again only after an answer that nothing was done (S14).
 """
 
 from __future__ import annotations
@@ -106,7 +105,7 @@ class LeaderProxy:
 
     @property
     def is_idle(self) -> bool:
-        """True if no change has been sent whose outcome only the leader's answer tells."""
+        """True if no change has been sent whose outcome only the leader knows."""
         return all(pending.method in IDEMPOTENT for pending in self._open.values())
 
     def forward(self, sink: Sink, request_id: int, deadline: float, method: int, arguments: list[Any]) -> None:

@@ -1,4 +1,4 @@
-"""The encoding of messages: the interface, and protobuf for gRPC. `json_form` has the JSON encoding."""
+"""The interface of an encoding. `protobuf` and `json` implement it."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Encoding(Protocol):
         """Encode a message. A message in it may be the result of `header`."""
 
     def write_header_only(self, revision: int) -> bytes:
-        """Return an answer with nothing but a header."""
+        """Return a response with nothing but a header."""
 
     def read_plain_get(self, data: bytes) -> bytes:
         """Return the key if `data` is a `RangeRequest` with only a key, as most are.
@@ -41,10 +41,10 @@ class Encoding(Protocol):
         """
 
     def write_plain_get(self, revision: int, record: Message) -> bytes:
-        """Return the answer to such a request, from a record of coord."""
+        """Return the response to such a request, from a record of coord."""
 
     def field(self, name: str, place: int, value: Any) -> bytes:
-        """Encode one field of a message that is written in pieces."""
+        """Encode one field of a message that is written in chunks."""
 
     def items(self, name: str, place: int, items: Sequence[Any]) -> bytes:
         """Encode some items of a repeated field."""

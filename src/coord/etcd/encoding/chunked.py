@@ -1,4 +1,4 @@
-"""Encodes a large answer piece by piece, from a read view or from the node's encoded reply.
+"""Encodes a large response chunk by chunk, from a read view or from the node's encoded reply.
 
 A message is the values of its fields in order, as everywhere in the gateway. Here they are made only when they are
 written, so neither the pairs nor their encoding are ever in memory as a whole.
@@ -43,7 +43,7 @@ class _Repeated:
 
 @define
 class ChunkedEncoder:
-    """Encodes one answer, as often as it is asked to.
+    """Encodes one response, as often as it is asked to.
 
     In protobuf, the size of a nested message comes before it. The first run yields an empty `bytearray` there, and
     fills it at the end of that message. Later runs know the sizes.
@@ -55,7 +55,7 @@ class ChunkedEncoder:
     values: Callable[[], Values]
     """Returns the values behind the header."""
     size_bytes: int = 0
-    """The size of the pieces of this run so far."""
+    """The size of the chunks of this run so far."""
     _sizes: list[int] = field(factory=list)
     _begun: int = 0
 
@@ -249,7 +249,7 @@ RESULTS: Final[Mapping[str, Callable[[_ReplyReader], Values]]] = {
     "LeaseTimeToLiveResponse": _ReplyReader.time_to_live,
     "LeaseLeasesResponse": _ReplyReader.leases,
 }
-"""The answers that can have many items. A range is not among them, because a large one is read from a view."""
+"""The responses that can have many items. A range is not among them, because a large one is read from a view."""
 
 
 def values_of_reply(name: str, reply: bytes) -> tuple[int, Callable[[], Values]]:

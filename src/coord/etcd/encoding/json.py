@@ -196,7 +196,7 @@ def _steps(name: str, data: bytes) -> tuple[Message, Generator[None, None, None]
 
 
 def _fill(todo: Todo, name: str, values: Message, value: Any, depth: int) -> tuple[int, int]:
-    """See `decoding.Fill`."""
+    """See `request_limits.Fill`."""
     if type(value) is not dict:
         raise DecodeError(f"a {name} is an object, not {_shown(value)}")
     if depth > DEPTH_MAX:

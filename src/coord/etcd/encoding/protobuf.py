@@ -141,7 +141,7 @@ def _plan(name: str) -> _Plan:
 
 
 def _fill(todo: Todo, plan: _Plan, values: Message, data: bytes, place: int, end: int, depth: int) -> tuple[int, int]:
-    """See `decoding.Fill`. The message is `data[place:end]`: a copy for each level would multiply a large value."""
+    """See `request_limits.Fill`. The message is `data[place:end]`: a copy per level would multiply its size."""
     fields, queued = plan.fields, 0
     try:
         for count in _STEP:
@@ -252,7 +252,7 @@ def _writer(name: str) -> Callable[[Sequence[Any]], bytes]:
     return write_message
 
 
-# These functions take a third of the time of the general ones. Most answers consist of these messages.
+# These functions take a third of the time of the general ones. Most responses consist of these messages.
 
 
 def _write_key_value(values: Sequence[Any]) -> bytes:
@@ -335,7 +335,7 @@ class ProtobufEncoding:
     _after: bytes = b""
     _revision: int = -1
     _header: bytes = b""
-    """The last header. Answers that are sent together share it."""
+    """The last header. Responses that are sent together share it."""
 
     separator: ClassVar[bytes] = b""
     read = staticmethod(read)

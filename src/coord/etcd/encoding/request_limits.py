@@ -1,4 +1,4 @@
-"""What the decoders of protobuf and JSON share: the limits of a request, and decoding it in steps.
+"""Decodes a request in steps and enforces its limits, for both protobuf and JSON.
 
 A decoder fills in one message at a time, and queues the messages in it. So it needs no recursion, and can pause.
 """
@@ -20,9 +20,9 @@ Fill = Callable[..., tuple[int, int]]
 
 FIELDS_AT_ONCE: Final = 1_024
 TXN_LEVELS_MAX: Final = 32
-"""Real clients send three at most. Translating a transaction and its answer is recursive."""
+"""Real clients send three at most. Translating a transaction and its response is recursive."""
 DEPTH_MAX: Final = 2 * TXN_LEVELS_MAX + 1
-"""A level has two messages: the transaction and the operation. An answer has a header below the last."""
+"""A level has two messages: the transaction and the operation. A response has a header below the last."""
 
 
 def in_steps(name: str, fill: Fill, *first: Any) -> Generator[None, None, None]:

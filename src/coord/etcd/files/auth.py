@@ -1,4 +1,4 @@
-"""Users and roles, from etcd's rows and to them. Each user may do the same on both sides, or a note says otherwise."""
+"""Converts users and roles from and to etcd's rows. Each user keeps its permissions, or a note says otherwise."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """The pages of bbolt, the format of etcd's data and snapshots.
 
-A file consists of pages of one size. A page can continue on the pages behind it. The first two are meta pages, and the
+A file consists of pages of one size. A page can continue on overflow pages. The first two are meta pages, and the
 newer valid one counts. It names the root bucket, a tree of pages. Its leaves name the other buckets. A small bucket has
 its only page within its row. All numbers are little-endian.
 """
@@ -27,12 +27,12 @@ IS_BUCKET: Final = 0x01
 """The flag of a row that is a bucket."""
 
 HEAD: Final = Struct("<QHHI")
-"""`(page, kind, count, how many more pages)`."""
+"""`(page, kind, count, overflow pages)`."""
 HEAD_BYTES: Final = HEAD.size
 ROW: Final = Struct("<IIII")
-"""`(flags, place, key length, value length)` of a leaf's row. The place counts from this head on."""
+"""`(flags, offset, key length, value length)` of a leaf's row. The offset counts from this head on."""
 CHILD: Final = Struct("<IIQ")
-"""`(place, key length, page)` of a branch's child."""
+"""`(offset, key length, page)` of a branch's child."""
 ENTRY_BYTES: Final = ROW.size
 BUCKET: Final = Struct("<QQ")
 """`(root page, sequence)`, the value of a bucket's row. Root page 0 means that the page follows."""
@@ -65,7 +65,7 @@ def is_like_meta(data: bytes) -> bool:
 
 
 def read_meta(data: bytes) -> Meta | None:
-    """Return the facts of a meta page, or None if it is none, or damaged.
+    """Decode a meta page. Return None if it is none, or damaged.
 
     Raises `DataDirError` if it is of a later version.
     """

@@ -1,4 +1,4 @@
-"""Reads the buckets of a bbolt file, page by page. `pages` describes the format."""
+"""Reads the buckets of a bbolt file, page by page. `bolt_pages` describes the format."""
 
 from __future__ import annotations
 
@@ -38,11 +38,11 @@ _UNIT_BYTES: Final = 512
 _CHUNK_BYTES: Final = 1 << 20
 _DEPTH_MAX: Final = 32
 _PAGE_BYTES_MAX: Final = 128 << 20
-"""With those on which it continues. bbolt splits a page that has more than four rows, and etcd's have some MiB."""
+"""With its overflow pages. bbolt splits a page that has more than four rows, and etcd's have some MiB."""
 
 
 def open_bolt(file: BinaryIO, name: str) -> Bolt | None:
-    """Return how to read a file, or None if it is not of bbolt. `name` is for errors.
+    """Return a reader for a file, or None if it is no bbolt file. `name` is for errors.
 
     Raises `DamageError` if it begins like one, but cannot be read, and `DataDirError` if only a later release can.
     """
@@ -77,7 +77,7 @@ def _metas(read: ReadAt) -> Iterator[Meta]:
 
 @define
 class Bolt:
-    """A file of bbolt, see `open_bolt`. The methods raise `DamageError`, which names the place."""
+    """A bbolt file, see `open_bolt`. The methods raise `DamageError`, which names the place."""
 
     read: ReadAt
     size_bytes: int
@@ -140,7 +140,7 @@ class Bolt:
         last = b""
         for rows in self._walk(root, flags, 0):
             for key, _ in rows:
-                # This also ends a walk in circles.
+                # This also ends a walk through a cycle.
                 if key <= last:
                     self._fail(root, f"the keys of its tree are out of order at {key!r}")
                 last = key

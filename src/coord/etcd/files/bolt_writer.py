@@ -1,4 +1,4 @@
-"""Writes a bbolt file, from the leaves of each bucket up. `pages` describes the format.
+"""Writes a bbolt file, from the leaves of each bucket up. `bolt_pages` describes the format.
 
 Only the pages that are not full yet are in memory.
 """
@@ -43,7 +43,7 @@ class _Pages:
     _waiting_bytes: int = 0
 
     def append(self, kind: int, heads: list[bytes], items: list[bytes]) -> int:
-        """Write a page, with as many more as it needs. Return its number."""
+        """Write a page, with the overflow pages that it needs. Return its number."""
         body = b"".join((*heads, *items))
         more, rest = divmod(HEAD_BYTES + len(body) - 1, PAGE_BYTES)
         page = self.end

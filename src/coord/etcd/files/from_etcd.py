@@ -1,4 +1,4 @@
-"""Reads etcd's data as a snapshot of coord. So whatever takes a snapshot also takes a file of etcd."""
+"""Reads a snapshot file of etcd: as a snapshot of coord, for a restore, or as its live keys, for an import."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _GRANTED: Final = 1
 
 @define
 class Counts:
-    """How many rows of each kind there are. `changes` are those of keys, with all that history has."""
+    """The rows of each kind, to compare both sides of a migration. `changes` counts all versions of all keys."""
 
     changes: int = 0
     leases: int = 0
@@ -165,14 +165,14 @@ class EtcdSnapshot:
         return self._read(length)
 
     def with_own_size(self, contents: Contents) -> Contents:
-        """Return the facts with the size and the hash that etcd's own tools print for this file."""
+        """Return `contents` with the size and the hash that etcd's own tools print for this file."""
         bolt = self.view.bolt
         head = evolve(contents.head, size_bytes=bolt.size_bytes, sha256=bolt.short_hash().to_bytes(4, "big"))
         return evolve(contents, head=head)
 
 
 def joined(chunks: Iterable[bytes]) -> Read:
-    """Return what reads pieces like a file."""
+    """Return a function that reads chunks like a file."""
     following = iter(chunks)
     left = b""
 
@@ -194,7 +194,7 @@ def live_keys(bolt: Bolt) -> Iterator[tuple[bytes, bytes, int]]:
     """Yield `(key, value, lease)` of each key that exists.
 
     Keys with a lease come last, because nobody renews their leases before a long import has ended. The file is read up
-    to three times. In between, only the place of each key's last change is in memory.
+    to three times. In between, only the position of each key's last change is in memory.
     """
     bucket = bolt.buckets().get(b"key", b"")
     newest: dict[int, int] = {}

@@ -1,4 +1,4 @@
-"""etcd's rows of keys, and coord's records. Both keep each change of a key under its revision."""
+"""Converts between etcd's rows of keys and coord's records. Both keep each change of a key under its revision."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The calls of etcd's Auth service that need a password. `calls` has the others."""
+"""The calls of etcd's Auth service that need a password. `unary` has the others."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from coord.protocol.passwords import DUMMY_HASH, is_hash
 
 
 class Authenticate(MultiStepCall):
-    """Gives a token for a password."""
+    """Exchanges a password for a token."""
 
     request_type, response_type = "AuthenticateRequest", "AuthenticateResponse"
     needs_login = False

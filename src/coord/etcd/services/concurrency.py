@@ -25,7 +25,7 @@ _CREATE, _MOD, _EQUAL, _GREATER = 1, 2, 0, 1
 
 @frozen
 class Contender:
-    """The key of a contender."""
+    """The key with which a caller waits for a lock or an election."""
 
     prefix: bytes
     key: bytes
@@ -94,7 +94,7 @@ def _await_turn(contender: Contender, lost: str) -> Steps[int]:
 
 
 def _withdraw(contender: Contender) -> Steps[None]:
-    """Remove the key of a call that was given up, if it still waits and no other call has written it since."""
+    """Remove the key of a call that was cancelled, if it still waits and no other call has written it since."""
     # S37: the last write may be that of an old call, which a slow member has held back. So only an older contender
     # proves that nobody takes this key for the owner's. None can appear later, and the delete is atomic with the proof.
     is_first = [_CREATE, _GREATER, contender.prefix, contender.create_revision - 1, _end(contender.prefix)]
@@ -116,7 +116,7 @@ class _Contending(_ConcurrencyCall):
     cleans_up = True
 
     def contend(self, name: bytes, lease: int, value: bytes | None, lost: str) -> Steps[tuple[Contender, int]]:
-        """Queue and wait. Return the key's place, and the revision at which it was seen to own the name."""
+        """Queue and wait. Return the contender, and the revision at which it was seen to own the name."""
         contender = yield from _enqueue(name, lease, value)
         if self.is_gone and contender.revision != contender.create_revision:
             # S37: this call came late, and its caller may wait with that key through another member.

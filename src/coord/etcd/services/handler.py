@@ -22,25 +22,26 @@ class Connection(Protocol):
     metrics: Metrics
     login: Login
     early_login: Login | None
+    """See `EtcdConnection`."""
 
     def requester_for(self, metadata: Mapping[str, str]) -> Requester:
-        """Return who asks the node for the user of a call's token. Raises `ApiError` if the token is not valid."""
+        """Return the requester for the user of a call's token. Raises `ApiError` if the token is not valid."""
 
     def answer(self, stream: int, message: bytes) -> None:
-        """Send the whole answer to a successful call."""
+        """Send the only response of a successful call."""
 
     def send(self, stream: int, *messages: bytes) -> None:
-        """Send messages of an answer that will continue."""
+        """Send responses of a call that stays open."""
 
     @property
     def needs_size(self) -> bool:
         """True if `begin_message` must be told the size."""
 
     def begin_message(self, stream: int, size_bytes: int, *, is_answer: bool = True) -> None:
-        """Begin a message that follows in parts. With `is_answer`, it is the whole answer to a unary call."""
+        """Begin a message that follows in parts. With `is_answer`, it is the response to a unary call."""
 
     def send_part(self, stream: int, part: bytes) -> None:
-        """Send the next bytes of a message. Wait for room between parts."""
+        """Send the next bytes of a message. Call `wait_for_room` between parts."""
 
     def end_message(self, stream: int, *, is_answer: bool = True) -> None:
         """End a message, and with `is_answer` its call."""
@@ -49,7 +50,7 @@ class Connection(Protocol):
         """End a stream. A message that was begun stays cut, so no client takes it for whole."""
 
     def flush(self) -> None:
-        """Send what is buffered, and go on with those who have waited for that."""
+        """Send what is buffered, and resume the handlers that waited for that."""
 
     def is_slow(self, stream: int = 0) -> bool:
         """Return True if so much waits to be sent that a stream should get no more. 0 stands for a new stream."""
@@ -62,7 +63,7 @@ class Connection(Protocol):
 
 
 class StreamHandler(ABC):
-    """A call on one HTTP/2 stream. The class names its messages, and says whether there can be several."""
+    """Serves one call on one stream. The class attributes describe its method, also for reflection."""
 
     request_type: ClassVar[str]
     response_type: ClassVar[str]
@@ -75,7 +76,7 @@ class StreamHandler(ABC):
         self.metadata = metadata
 
     def on_message(self, data: bytes) -> None:
-        """Handle a message of the client."""
+        """Decode and handle a message of the client."""
         try:
             self.on_request(self.connection.encoding.read(self.request_type, data))
         except DecodeError as error:
@@ -88,7 +89,7 @@ class StreamHandler(ABC):
 
     @abstractmethod
     def on_request(self, request: list[Any]) -> None:
-        """Handle a decoded message."""
+        """Handle a decoded request."""
 
     def on_half_close(self) -> None:
         """Note that the client sends no more messages."""

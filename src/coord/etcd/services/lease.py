@@ -12,7 +12,7 @@ from coord.protocol.ops import Method
 
 
 class KeepAlive(StreamHandler):
-    """Renews leases: one answer for each request, in order."""
+    """Renews leases: one response for each request, in order."""
 
     request_type, response_type = "LeaseKeepAliveRequest", "LeaseKeepAliveResponse"
     is_client_streaming = is_server_streaming = True

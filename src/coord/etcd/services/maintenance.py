@@ -18,7 +18,7 @@ _SHA_BYTES: Final = 32
 _POLL_S: Final = 0.1
 _BACKOFF_S: Final = 0.005
 _BACKOFF_S_MAX: Final = 1.0
-"""Nothing wakes this program when the client has read more. So it looks again, the later the longer that takes."""
+"""Nothing wakes this call when the client has read more. So it polls, with exponential backoff."""
 
 
 class Defragment(StreamHandler):
@@ -47,7 +47,7 @@ class Snapshot(MultiStepCall):
             _, (_, size, _) = yield Request(Method.SNAPSHOT, [backup])
         yield from self._send(backup, size)
         self.connection.finish(self.stream, OK, "")
-        # What is behind the end makes the node forget the backup.
+        # A request for the end makes the node drop the backup.
         yield Request(Method.SNAPSHOT, [backup, size])
 
     def end(self) -> None:
@@ -92,7 +92,7 @@ def _begin() -> Steps[int]:
 
 
 def _blobs(chunk: bytes, until_sha: int) -> Iterator[bytes]:
-    """Cut a piece of the file, also where its SHA-256 begins."""
+    """Split a chunk of the file, also where its SHA-256 begins."""
     start = 0
     while start < len(chunk):
         stop = min(start + _BLOB_BYTES, until_sha) if start < until_sha else len(chunk)

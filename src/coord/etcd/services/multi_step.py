@@ -1,7 +1,7 @@
-"""Calls that need several requests to the node. They are generators that yield one request after the other.
+"""The base class of calls that need several requests to the node. Each is a generator that yields these requests.
 
-An answer of the node is only stored at first. The generator continues when the node's turn has ended, because only then
-can it ask again.
+A reply of the node is only stored at first. The generator continues when the node's turn has ended, because only then
+can it send the next request.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class AwaitChange:
 
 @frozen
 class Pause:
-    """Goes on after this time."""
+    """Resumes the generator after this time."""
 
     seconds: float
 
@@ -59,7 +59,7 @@ class CallerGone(Exception):
 
 
 class MultiStepCall(StreamHandler):
-    """Runs `steps`. When the caller has gone, the node drops all that they have begun, unless it `cleans_up`."""
+    """Runs `steps`. When the caller has gone, the node drops all that they have begun, unless the call `cleans_up`."""
 
     error_status = staticmethod(status_of)
     needs_login: ClassVar[bool] = True
@@ -79,12 +79,12 @@ class MultiStepCall(StreamHandler):
 
     @abstractmethod
     def steps(self, *request: Any) -> Steps[None]:
-        """Handle a request with these fields. If it raises an `ApiError`, that is the answer."""
+        """Handle a request with these fields. If it raises an `ApiError`, that ends the call."""
 
     # ---- for `steps`
 
     def answer(self, revision: int, *values: Any) -> None:
-        """Send the whole answer. Raises `CallerGone` if the caller has gone."""
+        """Send the only response. Raises `CallerGone` if the caller has gone."""
         if self.is_gone:
             raise CallerGone
         encoding = self.connection.encoding
@@ -126,7 +126,7 @@ class MultiStepCall(StreamHandler):
 
     def _resume(self) -> None:
         assert self._steps is not None
-        # If a request is refused at once, its answer arrives during `_perform`.
+        # If a request is refused at once, its reply arrives during `_perform`.
         while self._outcome is not None:
             (answer, error), self._outcome = self._outcome, None
             if self._watcher is not None:
@@ -152,7 +152,7 @@ class MultiStepCall(StreamHandler):
         else:
             connection = self.connection
             self._watcher = Requester(connection.node, connection.metrics, self, self._on_notification, self._login)
-            # With `fragment`, a revision of any size is no more than its first piece here.
+            # With `fragment`, a revision of any size is no more than its first fragment here.
             arguments = [step.key, step.range_end, step.since, 0, step.only_deletes, False, False, False, True]
             self._watcher.request(Method.WATCH_CREATE, arguments, self._on_watch_created)
 

@@ -1,4 +1,4 @@
-"""Translates etcd's unary calls into requests of coord's own clients, and the results back.
+"""The table of etcd's unary calls that map to one request of coord, with the translation both ways.
 
 The requests and results are those of coord.cddl.
 """
@@ -30,8 +30,7 @@ class UnaryCall:
     """One method: its messages, and the translation of requests and results.
 
     `request` returns the `Op` of a write or the `Method` of another request, and its arguments. `answer` returns the
-    values of the reply after its header, or is None if there are none. The header has no revision if `has_revision` is
-    False.
+    values of the response after its header, or is None if there are none.
     """
 
     request_type: str

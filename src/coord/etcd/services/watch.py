@@ -1,4 +1,4 @@
-"""etcd's watches."""
+"""etcd's Watch service."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ _BACKLOG_MAX: Final = 2 * WATCHES_PER_CONNECTION
 """Each watch can be created and cancelled before the client reads."""
 _NO_ID: Final = -1
 _EVENTS: Final = 7
-"""Their place in a `WatchResponse`."""
+"""The index of the events in a `WatchResponse`."""
 _AUTH_REASONS: Final = ("etcdserver: permission denied", "etcdserver: invalid auth token")
-"""The starts of the reasons for which a watch alone ends. Others of the stream go on."""
+"""The prefixes of the reasons that cancel only one watch. The others of its stream go on."""
 _CUT: Final = "coord: a watch ended in the middle of a large revision: watch again"
 
 
@@ -46,7 +46,7 @@ class _WatchRequester(Requester):
 class WatchStream(StreamHandler):
     """The watches of one stream. Each stream has its own watch ids, so it needs its own `Requester`.
 
-    Each watch has messages of its own. They are made only when the stream has room, because one event for 100 000
+    Each watch has messages of its own. They are made only while the stream is not slow, because one event for 100 000
     watches could take all memory.
     """
 
@@ -65,7 +65,7 @@ class WatchStream(StreamHandler):
         """The events for these watches at the next flush."""
         self._event_bytes = 0
         self._backlog: deque[Iterator[bytes]] = deque()
-        """Messages that wait for room."""
+        """Messages that wait while the stream is slow."""
         self._starts: dict[int, int] = {}
         """By watch: the lowest revision that its progress may name."""
         self._is_writing = False
@@ -219,7 +219,7 @@ class WatchStream(StreamHandler):
         return None
 
     def _write_whole(self, watch_id: int, revision: int, fragments: Callable[[], Iterator[Fragment]]) -> Steps:
-        """Write one message in parts. gRPC needs its size first, so the pieces are read twice."""
+        """Write one message in parts. gRPC needs its size first, so the fragments are read twice."""
         connection = self.connection
         head, tail = self._around_events(revision, watch_id, is_fragment=False)
         size = len(head) + len(tail)
@@ -266,7 +266,7 @@ class WatchStream(StreamHandler):
         events = _events(decode_trusted(array_head(fragment.count) + fragment.events()))
         return self.connection.encoding.items(self.response_type, _EVENTS, events)
 
-    # ---- where the answers go
+    # ---- the requester's output
 
     def flush(self) -> None:
         """See `Output`."""
@@ -287,7 +287,7 @@ class WatchStream(StreamHandler):
 
 
 def _reason(error: ApiError) -> str:
-    """Return why a watch is refused. For logins and rights, Go's clients compare it with the text of a call's error."""
+    """Return why a watch is refused. For errors of authentication, Go's clients compare it with a call's error."""
     _, text = status_of(error)
     is_auth_error = text in (*_AUTH_REASONS, user_empty().text)
     return f"rpc error: code = {error.code} desc = {text}" if is_auth_error else error.text

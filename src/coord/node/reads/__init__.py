@@ -1,1 +1,1 @@
-"""Requests that change no key: reads, and calls that only the leader can answer."""
+"""Linearizable and serializable reads. `node/dispatch.py` makes them from requests."""

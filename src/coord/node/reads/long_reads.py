@@ -1,7 +1,7 @@
 """Runs the reads that may take several steps, in turns.
 
 Each collects its reply in memory. So only a few may go on for longer than a turn, and one for each connection. The
-others begin again later, as do those whose client has not taken its earlier replies.
+others begin again later, as do those whose client has not read its earlier replies.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from coord.node.reads.views import SlicedSink
 SMALL_RESULT_BYTES: Final = REPLY_BYTES_MAX // REQUESTS_OPEN_PER_CONNECTION
 """Such a result is sent even to a slow client: those of all its open requests are no larger than one reply."""
 _SCANNED_PER_TURN: Final = 256
-"""How many postponed reads a turn looks at."""
+"""How many postponed reads a turn checks."""
 
 
 @define
@@ -51,7 +51,7 @@ class LongReads:
         self._running.append((read, steps))
 
     def wait_for_client(self, read: Read) -> None:
-        """Postpone a read until its client has taken its earlier replies."""
+        """Postpone a read until its client has read its earlier replies."""
         _lift_deadline(read)
         self.postponed.append(read)
 

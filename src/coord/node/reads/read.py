@@ -1,4 +1,4 @@
-"""A read that waits."""
+"""A read, from its request until its reply."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ Serve = Callable[[], bytes | Steps | None]
 
 @define(eq=False)
 class Read:
-    """One request that waits. `serve` is called once a round confirms that the state here is current."""
+    """One request that waits. `serve` is called once a ReadIndex round confirms that the state is current."""
 
     sink: Sink
     request_id: int
@@ -28,8 +28,8 @@ class Read:
     """The revision that is shown by a read in slices."""
     method: int = 0
     arguments: Sequence[Any] = ()
-    """What the client has asked for. Whether it may is judged when it is served, by the state that it would see."""
+    """What the client has asked for. Its permissions are checked when it is served, by the state that it sees."""
     key: bytes = b""
-    """The key, if this is a plain get. Most reads are, and so two comparisons judge them."""
+    """The key, if this is a plain get. Most reads are, and so two comparisons check their permission."""
     is_due: Callable[[int], bool] | None = None
     """Makes a read urgent: it is served when this is true for the index of its round, whatever is applied."""

@@ -53,7 +53,7 @@ class View:
             raise self.error
 
     def close(self) -> None:
-        """Let the compactor go on."""
+        """Stop holding up compaction."""
         self.views.open_views.discard(self)
 
 
@@ -95,7 +95,7 @@ class Views:
         return view
 
     def resume(self) -> None:
-        """Let the views go on that waited for an entry to be applied."""
+        """Resume the views that waited for an entry to be applied."""
         waiting, self.waiting = self.waiting, []
         for resume in waiting:
             resume()

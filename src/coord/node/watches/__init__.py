@@ -1,1 +1,1 @@
-"""Watches: current ones get events as entries are applied, and late ones from history."""
+"""Watches. As in etcd, synced watchers get events as entries are applied, and unsynced watchers from history."""

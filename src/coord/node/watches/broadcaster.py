@@ -1,14 +1,14 @@
-"""The watch broadcaster sends events as they are applied, and feeds late watches from history.
+"""Owns all watches: sends events as they are applied, and feeds unsynced watchers from history.
 
-A *current* watch gets its events from the applier. Each event is encoded once, and each connection gets one
-notification for all of its watches. A *late* watch starts in the past, or its connection is slow. It gets its events
-from the store. Either way, each watch gets the same events in the same order (P6–P8).
+A *synced* watcher gets its events from the applier. Each event is encoded once, and each connection gets one
+notification for all of its watches. An *unsynced* watcher starts in the past, or its connection is slow. It gets its
+events from the store. Either way, each watch gets the same events in the same order (P6–P8).
 
-A turn is bounded, so current watches can be behind the applier for some turns. A revision that is too large for a turn
-makes the watches that it concerns late, and `transfers` sends it in pieces.
+A turn is bounded, so synced watchers can be behind the applier for some turns. A revision that is too large for a turn
+makes its watchers unsynced, and `large_revisions` sends it in fragments.
 
-No watch is dropped silently (S30). Compaction ends a watch and says so. A member without a leader ends all watches, so
-that their clients go on elsewhere. A snapshot that replaces the state makes them late.
+No watch is dropped silently (S30). Compaction cancels a watch and says so. A member without a leader cancels all
+watches, so that their clients resume elsewhere. A snapshot that replaces the state makes them unsynced.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Broadcaster:
     watch_count: int = 0
     slow_watches: int = 0
     is_paused: bool = False
-    """True while a snapshot replaces the state. Nothing may look at it then."""
+    """True while a snapshot replaces the state. Nothing may read it then."""
     delivery: Delivery = field(init=False)
     unsynced: UnsyncedWatchers = field(init=False)
     progress: Progress = field(init=False)
@@ -68,7 +68,7 @@ class Broadcaster:
     """Watches of connections that have gone. They are still in the index."""
     _inbox: deque[tuple[int, Sequence[RawEvent]]] = field(factory=deque)
     _unsent: list[tuple[Sink, dict[Watch | WatcherGroup, list[RawEvent]]]] = field(factory=list)
-    """The connections that have not been given `_unsent_revision` yet. It has left the inbox."""
+    """The connections that have not been sent `_unsent_revision` yet. It has left the inbox."""
     _unsent_revision: int = 0
     _search: Generator[None, None, None] | None = None
     """Finds the watches for a large revision, which stays first in the inbox meanwhile."""
@@ -101,19 +101,19 @@ class Broadcaster:
 
     @property
     def _sent_revision(self) -> int:
-        """All current watches have been given everything up to this revision."""
+        """All synced watchers have been sent everything up to this revision."""
         if self._unsent:
             return self._unsent_revision - 1
         return self._inbox[0][0] - 1 if self._inbox else self.machine.revision
 
     @property
     def _is_between_revisions(self) -> bool:
-        """False while some current watches have been given a revision, and others not."""
+        """False while some synced watchers have been sent a revision, and others not."""
         return not self._unsent and self._search is None
 
     @property
     def _begun_revision(self) -> int:
-        """A watch that becomes current now gets the revisions after this one."""
+        """A watcher that becomes synced now gets the revisions after this one."""
         return self._sent_revision if self._is_between_revisions else self._sent_revision + 1
 
     def on_events(self, events: Sequence[tuple[int, Sequence[RawEvent]]]) -> None:
@@ -181,7 +181,7 @@ class Broadcaster:
         self.wake()
 
     def notify_progress(self) -> None:
-        """Tell every client how far its watches have come, even if they get no events. Call it at a compaction.
+        """Send every client the progress of its watches, even if they get no events. Call it at a compaction.
 
         S30: otherwise a watch on something that seldom changes would resume from its last event, below the compacted
         revision. It would end though it has missed nothing.
@@ -190,7 +190,7 @@ class Broadcaster:
         self.wake()
 
     def turn(self) -> bool:
-        """Send what was applied, then feed late watches. Return True if more can go on at once."""
+        """Send what was applied, then feed unsynced watchers. Return True if more can go on at once."""
         if self.is_paused:
             return False
         if self._leaving:
@@ -202,7 +202,7 @@ class Broadcaster:
             if watch.is_open:
                 self._end(watch, "")
         self._compacted_at_start.clear()
-        # A late watch must not pass the current ones, or the progress of its connection would go back.
+        # An unsynced watcher must not pass the synced ones, or the progress of its connection would go back.
         goes_on = not self.unsynced.is_empty and self.unsynced.feed(self._begun_revision)
         if self._is_between_revisions:
             self.synced.admit(self._sent_revision + 1)
@@ -211,7 +211,7 @@ class Broadcaster:
         return goes_on or was_full or self._is_behind or bool(self._leaving or self.progress.due)
 
     def notify_idle(self) -> None:
-        """Tell idle watches that asked for it how far they have come. Call it about once a second."""
+        """Send the progress to idle watches with `progress_notify`. Call it about once a second."""
         if not self.is_paused and self._is_between_revisions:
             self.progress.notify_idle(self._sent_revision)
             self.wake()
@@ -232,26 +232,26 @@ class Broadcaster:
         self.wake()
 
     def cancel_denied(self, denial_of: Callable[[Watch], str]) -> None:
-        """End the watches that are no longer allowed. `denial_of` returns the reason, or an empty string."""
+        """Cancel the watches that have lost their permission. `denial_of` returns the reason, or an empty string."""
         for sink, watch_set in list(self._watch_sets.items()):
             for watch in list(watch_set.watches.values()):
                 if not watch_set.is_closed and (reason := denial_of(watch)):
                     self.log("watch.stream.denied", watch=watch.id, reason=reason)
-                    # S30: a sink may end with all its watches when it is told. If this one were still among them, it
+                    # S30: a sink may end with all its watches when it is notified. If this one were among them, it
                     # would be subtracted twice, and at a count of 0 the node makes no events for the others.
                     self._remove(watch)
                     self.delivery.send_canceled(sink, [watch], 0, reason)
         self.wake()
 
     def tick(self) -> None:
-        """Look again whether slow clients have read. Nothing else says so."""
+        """Check whether slow clients have read. Nothing else reports that."""
         if not self.unsynced.is_empty:
             self.wake()
 
     def may_remove(self, revision: int) -> bool:
         """Return False if the removal of history below `revision` has to wait for a large revision.
 
-        Otherwise end the watches that are in the middle of one. S7: they would miss events without a word.
+        Otherwise end the watches that are in the middle of one. S7: they would miss events silently.
         """
         if (self._inbox and self._inbox[0][0] <= revision) or self.unsynced.is_reading_below(revision):
             return False
@@ -259,13 +259,13 @@ class Broadcaster:
         return True
 
     def pause(self) -> None:
-        """Stop looking at the state until `after_install`, because it is being replaced."""
+        """Stop reading the state until `after_install`, because it is being replaced."""
         self.is_paused = True
 
     def after_install(self, revision_before: int) -> None:
-        """Go on after a snapshot, which moved the state on from `revision_before` without events.
+        """Resume after a snapshot, which moved the state on from `revision_before` without events.
 
-        S30: each watch goes on from its own last revision through history, or ends with the compacted revision.
+        S30: each watch resumes from its own last revision through history, or ends with the compacted revision.
         """
         self.is_paused = False
         # What is queued has not been sent. These events are in history, like those that the snapshot skipped.
@@ -332,7 +332,7 @@ class Broadcaster:
         return delivery.work < work_max
 
     def _fall_behind(self, slow: Sequence[Watch], large: Sequence[Watch]) -> list[Watch]:
-        """Make watches late that did not get their revision. Return those that are too many for one step."""
+        """Make the watchers unsynced that did not get their revision. Return those that do not fit into one step."""
         revision, count = self._unsent_revision, _UNSYNCED_PER_STEP
         if lagging := slow[:count]:
             self.log("watch.client.lagging", watches=len(lagging), revision=revision)
@@ -343,7 +343,7 @@ class Broadcaster:
         return [*slow[count:], *large[count:]]
 
     def _unsync_unsent(self) -> None:
-        """Let the connections that are left get their revision from history. Then all current watches are level."""
+        """Let the remaining connections get their revision from history. Then all synced watchers are equally far."""
         unsent, self._unsent = self._unsent, []
         receivers = [receiver for _, wanted in unsent for receiver in wanted if receiver.is_open]
         self._make_unsynced([watch for receiver in receivers for watch in receiver.watches], self._unsent_revision)
@@ -353,7 +353,7 @@ class Broadcaster:
         self._unsent, self._search = [], None
 
     def _start_transfers(self, revision: int) -> Generator[None, None, None]:
-        """Give a transfer to each current watch that a large revision concerns."""
+        """Give a transfer to each synced watcher that a large revision concerns."""
         has_previous = revision > self.machine.compact_revision
         watches: list[Watch] = []
         for watch_set in self._watch_sets.values():
@@ -371,7 +371,7 @@ class Broadcaster:
     def _make_unsynced(
         self, watches: Iterable[Watch], revision: int, span: Span | None = None, *, has_previous: bool = False
     ) -> None:
-        """Let watches go on from history. With a `span`, they begin with a transfer."""
+        """Feed watches from history. With a `span`, they begin with a transfer."""
         for watch in watches:
             watch.next_revision = revision
             self.synced.remove(watch)

@@ -52,7 +52,7 @@ _NONE_LEFT: tuple[Sequence[Watch], Sequence[Watch]] = (), ()
 
 @define
 class Delivery:
-    """Encodes each event once and gives it to the connections."""
+    """Encodes each event once and sends it to the connections."""
 
     machine: StateMachine
     outbox: Outbox
@@ -71,12 +71,8 @@ class Delivery:
         """
         groups: dict[tuple[bool, tuple[int, ...]], tuple[list[R], list[RawEvent]]] = {}
         for receiver, changes in wanted.items():
-            if receiver.no_put or receiver.no_delete:
-                changes = [
-                    change
-                    for change in changes
-                    if not (receiver.no_put if change[1] == EventType.PUT else receiver.no_delete)
-                ]
+            if receiver.filter is not None:
+                changes = list(filter(receiver.filter.passes, changes))
                 if not changes:
                     continue
             groups.setdefault((receiver.prev_kv, tuple(map(id, changes))), ([], changes))[0].append(receiver)
@@ -127,7 +123,7 @@ class Delivery:
         self.outbox.touch(sink)
 
     def send_progress(self, sink: Sink, watches: Sequence[Watch], revision: int) -> None:
-        """Say that every later event of `watches` has a higher revision. No `watches` means all of the connection."""
+        """Promise that later events of `watches` have a higher revision. No `watches` means all of the connection."""
         self.notify(sink, b"\x83\x01" + _ids(watches) + uint(revision))
 
     def send_canceled(self, sink: Sink, watches: Sequence[Watch], compact_revision: int, reason: str) -> None:

@@ -1,4 +1,4 @@
-"""Reads a watch's events of a large revision from the store, piece by piece."""
+"""Reads a watch's events of a large revision from the store, fragment by fragment."""
 
 from __future__ import annotations
 
@@ -12,25 +12,24 @@ from coord.limits import WATCH_FRAGMENT_CACHE_BYTES, WATCH_SLICE_RECORDS
 from coord.mvcc.history import events_of, read_slice
 from coord.node.watches.delivery import Delivery
 from coord.node.watches.spans import Keys, Span, key_of
+from coord.node.watches.watcher import WatchFilter
 from coord.protocol.intervals import interval
-from coord.types import EventType
 
 _OVERHEAD_BYTES: Final = 500
 
 
 class Query(NamedTuple):
-    """All that the content of pieces depends on."""
+    """All that the content of fragments depends on."""
 
     revision: int
     keys: Keys
     span: Span
-    no_put: bool
-    no_delete: bool
+    filter: WatchFilter | None
     with_previous: bool
 
     @property
     def oldest(self) -> int:
-        """A compaction above this revision removes what the pieces need."""
+        """A compaction above this revision removes what the fragments need."""
         return self.revision - self.with_previous
 
 
@@ -44,7 +43,7 @@ class Fragment:
 
     count: int
     rest: int | None
-    """The `sub` at which the next piece begins."""
+    """The `sub` at which the next fragment begins."""
     read_again: Callable[[], Fragment]
     encoded: dict[type | None, bytes] | None
     """The events in CBOR under None, and in other encodings under their classes."""
@@ -64,14 +63,14 @@ class Fragment:
 
 @define
 class FragmentCache:
-    """Keeps the latest pieces, because the watches of one revision mostly go at the same pace."""
+    """Keeps the latest fragments, because the watches of one revision mostly go at the same pace."""
 
     delivery: Delivery
     _cached: dict[tuple[Query, int], Fragment] = field(factory=dict)
     _cached_bytes: int = 0
 
     def of(self, query: Query) -> Iterator[Fragment]:
-        """Yield all pieces. The store may change between two of them."""
+        """Yield all fragments. The store may change between two of them."""
         sub: int | None = query.span[0]
         while sub is not None:
             fragment = self._cached.get((query, sub))
@@ -83,7 +82,7 @@ class FragmentCache:
             sub = fragment.rest
 
     def clear(self) -> None:
-        """Forget the kept pieces."""
+        """Empty the cache."""
         self._cached.clear()
         self._cached_bytes = 0
 
@@ -106,7 +105,7 @@ class FragmentCache:
         wanted = [
             (place, change)
             for (_, place, _), change in zip(records, changes, strict=True)
-            if not (query.no_put if change[1] == EventType.PUT else query.no_delete)
+            if query.filter is None or query.filter.passes(change)
         ]
         events = delivery.encode([change for _, change in wanted], query.with_previous)
         delivery.work += sum(map(len, events)) >> 10

@@ -1,6 +1,6 @@
-"""Sends a revision of any size, in pieces and as fast as each client reads.
+"""Sends a revision of any size, in fragments and as fast as each client reads.
 
-A transfer keeps nothing but its place in the revision. So a compaction has to wait for it, or to end it.
+A transfer keeps nothing but its position in the revision. So a compaction has to wait for it, or to end it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ Steps = Generator[bool, None, str | None]
 """Yields True after each step, and False while the client has to read first. Returns a reason if it gives up."""
 WriteRevision = Callable[[Watch, int, Callable[[], Iterator[Fragment]]], Steps]
 """The method `write_revision` of a `Sink` for another protocol. It sends a revision to one watch, and can read the
-pieces several times. Its steps are closed if the watch ends before them."""
+fragments several times. Its steps are closed if the watch ends before them."""
 
 _TOO_LARGE: Final = (
     f"coord: a revision has more than {REPLY_BYTES_MAX // MIB} MiB of events for this watch: create it with `fragment`"
@@ -31,7 +31,7 @@ _TOO_LARGE: Final = (
 
 @define(eq=False)
 class _Transfer:
-    """One revision on its way to watches of a connection that ask for the same."""
+    """One revision on its way to watches of a connection with the same query."""
 
     query: Query
     watches: dict[Watch, None] = field(factory=dict)
@@ -72,7 +72,7 @@ class Transfers:
     def add(self, watch: Watch, revision: int, span: Span, *, has_previous: bool) -> None:
         """Send a revision to a watch. `has_previous` says if the revision before it can be read."""
         keys = watch.key, watch.range_end
-        query = Query(revision, keys, span, watch.no_put, watch.no_delete, watch.prev_kv and has_previous)
+        query = Query(revision, keys, span, watch.filter, watch.prev_kv and has_previous)
         queue = self._queues.setdefault(watch.sink, _Queue(self.clock()))
         name = query, watch if _writer_of(watch) is not None else watch.fragment
         transfer = queue.watches[watch] = queue.waiting.setdefault(name, _Transfer(query))
@@ -216,7 +216,7 @@ class Transfers:
 
 
 def with_last(fragments: Iterator[Fragment]) -> Iterator[tuple[Fragment | None, bool]]:
-    """Yield each piece that has events, and whether it is the last of them. None is a pause."""
+    """Yield each fragment that has events, and whether it is the last of them. None is a pause."""
     held = None
     for fragment in fragments:
         if fragment.count:

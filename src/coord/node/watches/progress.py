@@ -1,6 +1,6 @@
-"""Tells clients how far their watches have come: when they ask, when a watch is idle, and at compactions.
+"""Progress notifications: when a client requests one, when a watch is idle, and at compactions.
 
-Each method takes `sent_revision`: all current watches have been given every event up to it, and none after it.
+Methods take `sent_revision`: all synced watchers have been sent every event up to it, and none after it.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from coord.node.watches.watcher import WatchSet
 
 _NOTIFIED_PER_TURN = 256
 _NOTIFY_INTERVAL_S = 30.0
-"""How often clients are told how far their watches have come, if anything was written since."""
+"""How often all clients get the progress of their watches, if anything was written since."""
 
 
 @frozen
 class ProgressRequest:
-    """A request to be told when all watches of `sink` have been given everything up to `revision`."""
+    """It is answered when all watches of `sink` have been sent everything up to `revision`."""
 
     sink: Sink
     revision: int
@@ -41,22 +41,22 @@ class Progress:
     interval_s: float
     requests: list[ProgressRequest] = field(factory=list)
     due: dict[Sink, None] = field(factory=dict)
-    """Connections that must be told how far their watches have come."""
+    """Connections that must get a progress notification."""
     _notified_revision: int = 0
     _notified_at: float = 0.0
 
     def forget(self, sink: Sink) -> None:
-        """Tell nothing more to a connection."""
+        """Send nothing more to a connection."""
         self.due.pop(sink, None)
         self.requests = [request for request in self.requests if request.sink is not sink]
 
     def schedule_all(self, revision: int) -> None:
-        """Tell every client how far its watches have come, once the current ones have reached `revision`."""
+        """Notify every client, once the synced watchers have reached `revision`."""
         self._notified_revision, self._notified_at = revision, self.clock()
         self.due.update(dict.fromkeys(self.watch_sets))
 
     def turn(self, sent_revision: int) -> None:
-        """Answer those who have asked, and tell some of the others."""
+        """Answer progress requests, and send some of the notifications that are due."""
         if self.requests:
             self._answer_requests(sent_revision)
         if self.due and sent_revision >= self._notified_revision:
@@ -65,7 +65,7 @@ class Progress:
                 self.notify(sink, sent_revision)
 
     def notify_idle(self, sent_revision: int) -> None:
-        """Tell idle watches that asked for it how far they have come."""
+        """Send the progress to idle watches with `progress_notify`."""
         now = self.clock()
         if now - self._notified_at >= _NOTIFY_INTERVAL_S and sent_revision > self._notified_revision:
             self.schedule_all(sent_revision)
@@ -85,7 +85,7 @@ class Progress:
                 self.delivery.send_progress(sink, idle, sent_revision)
 
     def notify(self, sink: Sink, sent_revision: int) -> None:
-        """Tell a client how far all of its watches have come.
+        """Send a client the progress of all of its watches.
 
         The notification names no watch, so clients that do not know it ignore it.
         """
@@ -104,7 +104,7 @@ class Progress:
                     -1 if self._is_ahead(sink, sent_revision) else self.unsynced.lowest(sink, sent_revision + 1) - 1
                 )
             if reached[sink] >= request.revision:
-                # Events that came after the question are sent before the answer, so the answer must cover them too.
+                # Events that came after the request are sent before the answer, so the answer must cover them too.
                 request.answer(reached[sink])
             elif request.deadline <= now:
                 request.answer(None)

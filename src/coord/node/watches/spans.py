@@ -19,7 +19,7 @@ Span = tuple[int, int]
 
 WHOLE: Final[Span] = (0, 2**32 - 1)
 _HITS_MAX: Final = 64
-"""An interval with this many events is no longer looked for, and its span reaches to the end of the revision. So the
+"""An interval with this many events is no longer searched for, and its span reaches to the end of the revision. So the
 search does not take events times intervals, and it ends early if all watches are concerned."""
 _STEP: Final = 4 * WATCH_SLICE_RECORDS
 

@@ -1,8 +1,8 @@
-"""Current watches have been given every event so far, and get new ones as entries are applied.
+"""Synced watchers have been sent every event so far, and get new ones as entries are applied.
 
-Watches of one connection that ask for the same form one audience once they have come equally far. So the cost of an
-event depends on connections, not on watches. Otherwise 100 000 watches on one prefix would hold up the loop for 0.1 s
-at each event.
+Watches of one connection with the same interval and options form a `WatcherGroup` once they are equally far. So the
+cost of an event depends on connections, not on watches. Otherwise 100 000 watches on one prefix would hold up the loop
+for 0.1 s at each event.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from coord.node.watches.watcher import Watch, WatcherGroup
 
 @define
 class SyncedWatchers:
-    """Finds who receives an event."""
+    """The index of synced watchers, which finds the receivers of an event."""
 
     _index: WatchIndex[Watch | WatcherGroup] = field(factory=lambda: WatchIndex(attrgetter("wish")))
     _joining: dict[Watch, None] = field(factory=dict)
-    """Watches that start after the next event. In an audience they would get events that they do not want."""
+    """Watches that start after the next event. In a group they would get events that they do not want."""
     _next_joins: int = 0
     """No watch joins below this revision, so `_joining` need not be searched before."""
 
@@ -35,7 +35,7 @@ class SyncedWatchers:
         self._joining[watch] = None
 
     def admit(self, revision: int) -> None:
-        """Let watches join that want `revision`, which is given out next."""
+        """Let watches join that want `revision`, which is sent next."""
         if not self._joining or revision < self._next_joins:
             return
         ready = [watch for watch in self._joining if watch.next_revision <= revision]

@@ -1,7 +1,7 @@
-"""Late watches start in the past, or have a slow connection. They get their events from history.
+"""Unsynced watchers start in the past, or have a slow connection. They get their events from history.
 
 They share scans, which are bounded in watches, revisions and records. A watch gets no more than its client reads. A
-revision that is too large for a scan goes to `transfers`, and its watches come back when they have got it.
+revision that is too large for a scan goes to `large_revisions`, and its watches come back when they have got it.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from coord.node.watches.watcher import Watch
 
 @define
 class UnsyncedWatchers:
-    """Feeds late watches. `on_synced` takes one that has caught up.
+    """Feeds unsynced watchers. `on_synced` takes one that has caught up.
 
     `on_ended` takes one that cannot go on, and has to `drop` it. The reason is empty if its history is gone.
     """
@@ -52,16 +52,16 @@ class UnsyncedWatchers:
 
     @property
     def is_empty(self) -> bool:
-        """True if there are no late watches."""
+        """True if there are no unsynced watchers."""
         return not self._watches
 
     @property
     def count(self) -> int:
-        """The number of late watches."""
+        """The number of unsynced watchers."""
         return sum(map(len, self._watches.values()))
 
     def lowest(self, sink: Sink, default: int) -> int:
-        """Return the lowest revision that a late watch of `sink` still wants, `default` if it has none."""
+        """Return the lowest revision that an unsynced watcher of `sink` still wants, `default` if it has none."""
         return min((watch.next_revision for watch in self._watches.get(sink, ())), default=default)
 
     def add(self, watch: Watch, *, is_scanned: bool = True) -> None:
@@ -94,7 +94,7 @@ class UnsyncedWatchers:
         return is_searching or self.transfers.is_reading_below(revision)
 
     def scan_again(self) -> None:
-        """Give up the search that is under way, because the state was replaced."""
+        """Abandon the search that is under way, because the state was replaced."""
         if self._search is not None:
             self._scan(self._search[1])
             self._search = None
@@ -102,7 +102,7 @@ class UnsyncedWatchers:
     def feed(self, sent_revision: int) -> bool:
         """Feed watches up to revision `sent_revision`. Return True if more can be fed at once."""
         delivery = self.delivery
-        # Scans come first. After a transfer's piece the connection is slow, and its other watches would never be fed.
+        # Scans come first. After a fragment the connection is slow, and its other watches would never be fed.
         goes_on = self._feed_by_scans(sent_revision, delivery.work + 4 * WATCH_REVISION_RECORDS_MAX)
         if self._search is None and self._large:
             revision = next(iter(self._large))
@@ -133,7 +133,7 @@ class UnsyncedWatchers:
         return False
 
     def _pick(self) -> list[Watch]:
-        """Return the late watches for the next scan: as many as it may have, and only of clients that read.
+        """Return the watchers for the next scan: as many as it may have, and only of clients that read.
 
         Watches whose history is gone end here. The connections that were picked go to the end of the queue.
         """
@@ -154,7 +154,7 @@ class UnsyncedWatchers:
         return picked
 
     def _feed(self, share: Sequence[Watch], first: int, last: int, work_max: int) -> tuple[int, set[Watch]]:
-        """Give late watches the events from `first` on. Return the last revision given, and those that stopped before.
+        """Send watchers the events from `first` on. Return the last revision sent, and those that stopped before.
 
         A watch stops for a slow client. Otherwise it would pass the hard bound of its link, and again after each
         reconnect.

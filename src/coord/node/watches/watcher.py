@@ -3,10 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import NamedTuple
 
 from attrs import define, field
 
+from coord.mvcc.applied import RawEvent
 from coord.node.ports import Sink
+from coord.types import EventType
+
+
+class WatchFilter(NamedTuple):
+    """Which events of its interval a watch leaves out, like etcd's `FilterFunc`. All delivery goes through `passes`.
+
+    Watches with equal filters share their work. `node/dispatch.py` makes a filter from the request.
+    """
+
+    no_put: bool = False
+    no_delete: bool = False
+
+    def passes(self, event: RawEvent) -> bool:
+        """Return True if the watch gets this event."""
+        return not (self.no_put if event[1] == EventType.PUT else self.no_delete)
 
 
 @define(eq=False)
@@ -21,13 +38,13 @@ class WatchSet:
 
 @define(eq=False)
 class Receiver:
-    """Gets events: a watch, or several watches of one connection that ask for the same."""
+    """Gets events: a watch, or a group of watches."""
 
     watch_set: WatchSet
     key: bytes
     range_end: bytes
-    no_put: bool = False
-    no_delete: bool = False
+    filter: WatchFilter | None = None
+    """None lets all events pass, at no cost."""
     prev_kv: bool = False
     progress_notify: bool = False
     fragment: bool = False
@@ -39,14 +56,14 @@ class Receiver:
         return self.watch_set.sink
 
     @property
-    def options(self) -> tuple[WatchSet, bool, bool, bool, bool, bool]:
-        """Equal for watches of one connection and one interval that are given the same."""
-        return self.watch_set, self.no_put, self.no_delete, self.prev_kv, self.progress_notify, self.fragment
+    def options(self) -> tuple[WatchSet, WatchFilter | None, bool, bool, bool]:
+        """Watches of one interval can form a group if this is equal."""
+        return self.watch_set, self.filter, self.prev_kv, self.progress_notify, self.fragment
 
 
 @define(eq=False)
 class Watch(Receiver):
-    """One watch. It has been given every event below `next_revision`."""
+    """One watch. It has been sent every event below `next_revision`."""
 
     id: int = 0
     next_revision: int = 0
@@ -67,14 +84,14 @@ class Watch(Receiver):
 
 @define(eq=False)
 class WatcherGroup(Receiver):
-    """Several watches that ask for the same. An event costs the same for them as for one."""
+    """Watches of one connection with the same interval and options. An event costs the same for them as for one."""
 
     watches: dict[Watch, None] = field(factory=dict)
     _encoded_ids: bytes = b""
 
     @classmethod
     def of(cls, watch: Watch, other: Watch) -> WatcherGroup:
-        """Return the audience of two watches that ask for the same."""
+        """Return the group of two watches with the same interval and options."""
         group = cls(watch.watch_set, watch.key, watch.range_end, *watch.options[1:], last_sent_at=watch.last_sent_at)
         group.join(watch)
         group.join(other)
