@@ -33,7 +33,7 @@ def test_a_stranger_s_long_request_is_refused_unread(path: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("form", "data", "text"),
+    ("encoding", "data", "text"),
     [
         (PROTOBUF, b"\x0a\x00" * 100_000, "too many operations"),
         (PROTOBUF, b"\x12\x04\x22\x02\x0a\x00" * 100_000, "too many operations"),

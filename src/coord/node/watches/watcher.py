@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from attrs import define, field
 
-from coord.mvcc.applied import RawEvent
+from coord.mvcc.apply_result import RawEvent
 from coord.node.ports import Sink
 from coord.types import EventType
 
