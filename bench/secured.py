@@ -21,7 +21,7 @@ def with_tls(directory: Path) -> Iterator[None]:
     from coord.tools.certs.files import local_files  # it needs a package that other benches do without
 
     files = local_files(directory)
-    os.environ |= {CA: str(files.authority), CERTIFICATE: str(files.certificate), KEY: str(files.key)}
+    os.environ |= {CA: str(files.ca), CERTIFICATE: str(files.certificate), KEY: str(files.key)}
     try:
         yield
     finally:

@@ -14,10 +14,10 @@ from coord.client.endpoints import parse_endpoints
 from coord.errors import Compacted
 from coord.limits import MIB
 from coord.tools.mirror import engine
-from coord.tools.mirror.changes import Room
-from coord.tools.mirror.checkpoint import MARKS, Mark
-from coord.tools.mirror.cluster import Cluster, Json, Stream, Trouble, text
-from coord.tools.mirror.key_filter import Route
+from coord.tools.mirror.changes import TxnLimits
+from coord.tools.mirror.checkpoint import CHECKPOINTS, Checkpoint
+from coord.tools.mirror.cluster import Cluster, Json, MirrorError, Stream, text
+from coord.tools.mirror.key_filter import KeyMapping
 
 
 class Stopped(Exception):
@@ -55,9 +55,9 @@ class InMemory(Cluster):
 
     def values(self) -> dict[bytes, bytes]:
         """Return what a mirror copies."""
-        return {key: value for key, (value, _) in self.at().items() if not key.startswith(MARKS)}
+        return {key: value for key, (value, _) in self.at().items() if not key.startswith(CHECKPOINTS)}
 
-    def ask(self, path: str, body: Json, bytes_max: int = 0) -> Json:
+    def call(self, path: str, body: Json, bytes_max: int = 0) -> Json:
         """See `Cluster`."""
         self.before()
         answer: Json = {"version": "3.4.23", "succeeded": True}
@@ -77,7 +77,7 @@ class InMemory(Cluster):
         size_bytes = sum(len(value) for _, (value, _) in page)
         self.largest_bytes = max(self.largest_bytes, size_bytes)
         if size_bytes > self.late_bytes:
-            raise Trouble("no answer in time", is_passing=True)
+            raise MirrorError("no answer in time", is_transient=True)
         kvs = [{"key": text(key), "value": text(value), "mod_revision": number} for key, (value, number) in page]
         return {"kvs": kvs, "more": len(page) < len(found)}
 
@@ -128,9 +128,11 @@ def try_compactions(chance: random.Random) -> None:
     try:
         for calls, writes in (*((chance.randrange(30), 0.3) for _ in range(3)), (100, 0.0)):
             calls_left, source.before = calls, lambda writes=writes: go_on(writes)  # type: ignore[misc]
-            mirror = engine.Mirror(source, target, Route(b"", b""), Room(3, MIB), lambda _: None, "m", lambda _: None)
-            found = target.get(MARKS)
-            mirror.begin(*((Mark.from_value(found[0]), found[1]) if found else (Mark(0, b"", "m"), 0)))
+            mirror = engine.Mirror(
+                source, target, KeyMapping(b"", b""), TxnLimits(3, MIB), lambda _: None, "m", lambda _: None
+            )
+            found = target.get(CHECKPOINTS)
+            mirror.begin(*((Checkpoint.from_value(found[0]), found[1]) if found else (Checkpoint(0, b"", "m"), 0)))
             with suppress(Stopped):
                 mirror.run()
     finally:
@@ -146,7 +148,7 @@ def try_pages(chance: random.Random) -> None:
     source.late_bytes = chance.choice((len(large), 1 << 62))
     try:
         keys = [key for key, _, _ in source.pairs(b"")]
-    except Trouble:
+    except MirrorError:
         raise AssertionError("a page that took too long has ended the reading") from None
     assert keys == list(source.values()), "the pages have other keys"
     assert source.largest_bytes <= 20 * len(large), f"a page had {source.largest_bytes // len(large)} large values"

@@ -27,7 +27,7 @@ MUTANTS: Final = (
     _mutant("let a page jump to its full size", "etcd", "mirrors:try_pages",
             "tools.mirror.cluster", "self.keys + max(self.keys // 8, 1), ", ""),
     _mutant("give up a page that is late", "etcd", "mirrors:try_pages",
-            "tools.mirror.cluster", "            except Trouble:\n", "            except ():\n"),
+            "tools.mirror.cluster", "            except MirrorError:\n", "            except ():\n"),
 )  # fmt: skip
 
 

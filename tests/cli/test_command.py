@@ -31,7 +31,7 @@ from coord.errors import (
     no_space,
 )
 from coord.node.members.conf_change import transfer_failed, unhealthy
-from coord.tools.errors import CommandError, explain
+from coord.tools.errors import CommandError, describe_error
 from tests.cli import runners
 from tests.cli.runners import clean_environ, run_here
 
@@ -210,7 +210,7 @@ def test_a_wrong_endpoint_is_named() -> None:
     ],
 )
 def test_errors_name_the_next_step(error: ConnectionFailed, text: str, hint: str) -> None:
-    told, next_step = explain(error)
+    told, next_step = describe_error(error)
     assert told == text
     assert hint in next_step
 

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.cli.commands.get import GET_FLAGS, get_line
-from coord.cli.commands.put import PUT_FLAGS, put_line
+from coord.cli.commands.get import GET_FLAGS, parse_get
+from coord.cli.commands.put import PUT_FLAGS, parse_put
 from coord.cli.flags import (
     Flag,
     Parsed,
@@ -208,9 +208,9 @@ def test_a_duration_without_a_unit_is_told_which_to_write() -> None:
 @pytest.mark.parametrize(
     ("words", "flags", "take"),
     [
-        ("greeting hello world", PUT_FLAGS, partial(put_line, may_read_stdin=False)),
-        ("a b world", GET_FLAGS, get_line),
-        ("a b world --prefix", GET_FLAGS, get_line),
+        ("greeting hello world", PUT_FLAGS, partial(parse_put, may_read_stdin=False)),
+        ("a b world", GET_FLAGS, parse_get),
+        ("a b world --prefix", GET_FLAGS, parse_get),
     ],
 )
 def test_surplus_words_are_not_passed_over(words: str, flags: Sequence[Flag], take: Callable[[Parsed], object]) -> None:

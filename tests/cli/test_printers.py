@@ -8,7 +8,7 @@ import pytest
 
 from coord.cli.output.fields import FieldsPrinter
 from coord.cli.output.json import JsonPrinter, document
-from coord.cli.output.jsonl import LinesPrinter
+from coord.cli.output.jsonl import JsonLinesPrinter
 from coord.cli.output.printer import EndpointHash, EndpointStatus, Printer, WatchEvents
 from coord.cli.output.rows import go_duration, human_bytes
 from coord.cli.output.simple import SimplePrinter
@@ -67,7 +67,7 @@ def test_a_table_without_rows() -> None:
 
 
 def test_jsonl_is_an_object_a_key() -> None:
-    printed = LinesPrinter().get(r.RangeResponse(HEADER, [PAIR, LEASED], False, 2))
+    printed = JsonLinesPrinter().get(r.RangeResponse(HEADER, [PAIR, LEASED], False, 2))
     assert objects(printed) == [
         {"key": "cfg/a", "value": "blue", "create_revision": 2, "mod_revision": 5, "version": 3},
         {
@@ -82,26 +82,26 @@ def test_jsonl_is_an_object_a_key() -> None:
 
 
 def test_jsonl_of_a_count() -> None:
-    assert objects(LinesPrinter().get(r.RangeResponse(HEADER, [], False, 12))) == [{"count": 12}]
-    assert LinesPrinter().get(r.RangeResponse(HEADER, [], False, 0)) == b""
+    assert objects(JsonLinesPrinter().get(r.RangeResponse(HEADER, [], False, 12))) == [{"count": 12}]
+    assert JsonLinesPrinter().get(r.RangeResponse(HEADER, [], False, 0)) == b""
 
 
 def test_jsonl_is_an_object_an_event() -> None:
     events = [Event(EventType.PUT, PAIR), Event(EventType.DELETE, GONE, PAIR)]
-    printed = objects(LinesPrinter().watch(WatchEvents(HEADER, r.Batch(Revision(7), events))))
+    printed = objects(JsonLinesPrinter().watch(WatchEvents(HEADER, r.Batch(Revision(7), events))))
     pair = {"key": "cfg/a", "value": "blue", "create_revision": 2, "mod_revision": 5, "version": 3}
     assert printed == [
         {"type": "PUT", "revision": 5, **pair},
         {"type": "DELETE", "revision": 7, "key": "cfg/a", "prev_kv": pair},
     ]
     nothing = r.Batch(Revision(9), [])
-    assert objects(LinesPrinter().watch(WatchEvents(HEADER, nothing))) == [{"type": "PROGRESS", "revision": 9}]
+    assert objects(JsonLinesPrinter().watch(WatchEvents(HEADER, nothing))) == [{"type": "PROGRESS", "revision": 9}]
     canceled = WatchEvents(HEADER, nothing, canceled=True, compact_revision=4)
-    assert objects(LinesPrinter().watch(canceled)) == [{"type": "CANCELED", "compact_revision": 4}]
+    assert objects(JsonLinesPrinter().watch(canceled)) == [{"type": "CANCELED", "compact_revision": 4}]
 
 
 def test_jsonl_of_everything_else() -> None:
-    printer = LinesPrinter()
+    printer = JsonLinesPrinter()
     inner = r.TxnResponse(HEADER, False, [])
     answers = [
         r.PutResponse(HEADER, PAIR),
@@ -175,13 +175,13 @@ def test_a_new_member_is_told_how_to_start() -> None:
     assert JsonPrinter().member_add("n4", ADDED).decode() == (
         f'{{"header":{header},"member":{joining},"members":[{joining},{stranger},{own}]}}\n'
     )
-    (line,) = objects(LinesPrinter().member_add("n4", ADDED))
+    (line,) = objects(JsonLinesPrinter().member_add("n4", ADDED))
     assert (line["id"], line["name"], line["becomes_voter"], line["added"]) == ("1", "n4", True, True)  # type: ignore[index]
 
 
 def test_changes_of_members_in_every_format() -> None:
     rest = MEMBERS.members
-    simple, json_, lines = SimplePrinter(), JsonPrinter(), LinesPrinter()
+    simple, json_, lines = SimplePrinter(), JsonPrinter(), JsonLinesPrinter()
     removed = r.MemberRemoveResponse(HEADER, rest)
     assert simple.member_remove([1, 2], removed).splitlines()[1] == (
         b"Member                2 removed from cluster  48276a8f75b6a87"
@@ -211,7 +211,7 @@ def test_a_member_that_never_started_has_no_name() -> None:
     ]
 
 
-@pytest.mark.parametrize("printer", [SimplePrinter(), FieldsPrinter(), JsonPrinter(), LinesPrinter()])
+@pytest.mark.parametrize("printer", [SimplePrinter(), FieldsPrinter(), JsonPrinter(), JsonLinesPrinter()])
 def test_a_transaction_inside_a_transaction(printer: Printer) -> None:
     inner = r.TxnResponse(HEADER, False, [r.PutResponse(HEADER, None)])
     shown = printer.txn(r.TxnResponse(HEADER, True, [inner]))

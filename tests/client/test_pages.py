@@ -12,7 +12,7 @@ from attrs import evolve
 
 from coord.cli.output.fields import FieldsPrinter
 from coord.cli.output.json import JsonPrinter
-from coord.cli.output.jsonl import LinesPrinter
+from coord.cli.output.jsonl import JsonLinesPrinter
 from coord.cli.output.simple import SimplePrinter
 from coord.client.pages import PAGE_BYTES, Cursor, pages, read, read_all
 from coord.client.requests import RangeOptions, range_arguments
@@ -178,7 +178,7 @@ def test_a_list_in_pages_is_what_a_node_answers_at_once(seed: int) -> None:
         assert read(read_all(b"k", dict(options)), fetch) == fetch(b"k", options), options  # type: ignore[arg-type]
 
 
-@pytest.mark.parametrize("printer", [SimplePrinter(), LinesPrinter(), FieldsPrinter(), JsonPrinter()])
+@pytest.mark.parametrize("printer", [SimplePrinter(), JsonLinesPrinter(), FieldsPrinter(), JsonPrinter()])
 @pytest.mark.parametrize("count", [0, 1, 250, 251, 700])
 @pytest.mark.parametrize("limit", [0, 251])
 def test_what_is_printed_in_pages_is_what_is_printed_at_once(printer: Any, count: int, limit: int) -> None:

@@ -17,32 +17,32 @@ from typing import TypeVar
 import trio
 from attrs import define, field
 
-from coord.tools.dev.fault_proxy import LinkFault, Relay, _Passage, _SpoiledError
+from coord.tools.dev.fault_proxy import LinkFault, Relay, _Connection, _InjectedReset
 
 from .cluster import NodeProcess, free_port
 
 CUT = LinkFault(is_cut=True)
 SILENT = LinkFault(is_silent=True)
 """A lost host, or a middlebox that forgot the connection: it is half-open, and neither end is told."""
-SOUND = LinkFault()
+HEALTHY = LinkFault()
 START_TIMEOUT_S = 60.0
 Answer = TypeVar("Answer")
 
 
 @define(eq=False)
 class TlsRelay(Relay):
-    """A relay for links whose hello it cannot read. It asks Linux which node has the dialling socket."""
+    """A relay for links whose hello it cannot read. It asks Linux which node has the dialing socket."""
 
     nodes: list[NodeProcess] = field(factory=list)
 
-    async def _forth(self, passage: _Passage, scope: trio.CancelScope) -> None:
-        passage.dialler = self._owner_of(passage.front.socket.getpeername()[1])
-        fault = self._fault_of(passage)
-        if fault.is_cut or not passage.dialler:
-            raise _SpoiledError
-        passage.bytes_left = fault.bytes_left
-        async for data in passage.front:
-            await self._deliver(passage, bytes(data))
+    async def _forward_requests(self, connection: _Connection, scope: trio.CancelScope) -> None:
+        connection.dialer = self._owner_of(connection.front.socket.getpeername()[1])
+        fault = self._fault_of(connection)
+        if fault.is_cut or not connection.dialer:
+            raise _InjectedReset
+        connection.bytes_left = fault.bytes_left
+        async for data in connection.front:
+            await self._deliver(connection, bytes(data))
         scope.cancel()
 
     def _owner_of(self, port: int) -> str:
@@ -90,7 +90,7 @@ class FaultProxies:
     def spoil(self, source: str, target: str, fault: LinkFault) -> None:
         """Set the fault of the link that `source` dials to `target`. This link carries the messages of `source`."""
         relay = self.relays[target]
-        self.spoiled += fault != SOUND and self._do(lambda: any(one.dialler == source for one in relay._passages))
+        self.spoiled += fault != HEALTHY and self._do(lambda: any(one.dialer == source for one in relay._connections))
         self._do(lambda: relay.set_fault(source, fault))
 
     def isolate(self, name: str, fault: LinkFault) -> None:
@@ -103,7 +103,7 @@ class FaultProxies:
     def heal(self) -> None:
         for source in self.relays:
             for target in self.relays:
-                self.spoil(source, target, SOUND)
+                self.spoil(source, target, HEALTHY)
 
     def apply(self, faults: Mapping[tuple[str, str], LinkFault]) -> None:
         """Set the faults of several directed links."""

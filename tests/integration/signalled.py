@@ -20,7 +20,7 @@ from coord.tools.mirror.cluster import Cluster
 
 
 def run(name: str, moment: str, *words: str) -> int:
-    numbers, ask, store = count(1), Cluster.ask, batch._ask
+    numbers, ask, store = count(1), Cluster.call, batch._call
 
     def writing(kind: str = "write") -> None:
         nonlocal moment
@@ -37,7 +37,7 @@ def run(name: str, moment: str, *words: str) -> int:
         writing("part" if op is Op.IMPORT_PART else "commit" if arguments[1] else "wait")
         return store(client, op, arguments)
 
-    Cluster.ask, batch._ask = asking, storing  # type: ignore[assignment,method-assign]
+    Cluster.call, batch._call = asking, storing  # type: ignore[assignment,method-assign]
     return main(list(words))
 
 

@@ -166,7 +166,7 @@ def test_without_a_terminal_it_prints_plain_lines(tmp_path: Path) -> None:
     text = "".join(printed)
     assert "\x1b" not in text
     assert "export COORD_ENDPOINTS=" in text
-    assert all(f"{name}  has stopped in order" in text for name in ("n1", "n2", "n3"))
+    assert all(f"{name}  has shut down gracefully" in text for name in ("n1", "n2", "n3"))
 
 
 def test_the_printed_commands_work_with_tls(tmp_path: Path) -> None:

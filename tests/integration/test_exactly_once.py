@@ -49,7 +49,7 @@ class AnswerThief:
     port: int = field(factory=free_port)
     is_stealing: bool = False
     stolen: int = 0
-    passages: set[trio.CancelScope] = field(factory=set)
+    connections: set[trio.CancelScope] = field(factory=set)
     token: trio.lowlevel.TrioToken | None = None
 
     async def run(self) -> None:
@@ -60,7 +60,7 @@ class AnswerThief:
         try:
             node = await trio.open_tcp_stream("127.0.0.1", self.target_port)
             async with node, trio.open_nursery() as nursery:
-                self.passages.add(nursery.cancel_scope)
+                self.connections.add(nursery.cancel_scope)
                 nursery.start_soon(self._carry, client, node, False)
                 await self._carry(node, client, True)
                 nursery.cancel_scope.cancel()
@@ -82,9 +82,9 @@ class AnswerThief:
 
     def _break_links(self) -> None:
         self.is_stealing = False
-        for scope in self.passages:
+        for scope in self.connections:
             scope.cancel()
-        self.passages.clear()
+        self.connections.clear()
 
 
 @define(eq=False)

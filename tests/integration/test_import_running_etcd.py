@@ -18,7 +18,7 @@ import pytest
 import coord
 from coord.errors import NotFound, PermissionDenied
 from coord.tools.importer import batch
-from coord.tools.mirror.checkpoint import Mark
+from coord.tools.mirror.checkpoint import Checkpoint
 from tests.cli.runners import clean_environ, run_here
 
 from .mirrors import TIMEOUT_S, Side, interval, mirror, sides, text, wait_equal
@@ -116,8 +116,8 @@ def put_many(side: Side, value: str = "x") -> None:
 
 def batch_of(side: Side) -> int:
     """Return the lease of the batch that the mark names, or 0."""
-    marks = side.call("kv/range", key=text("coord/mirror/")).get("kvs", ())
-    return sum(Mark.from_value(b64decode(mark["value"])).batch for mark in marks)
+    checkpoints = side.call("kv/range", key=text("coord/mirror/")).get("kvs", ())
+    return sum(Checkpoint.from_value(b64decode(checkpoint["value"])).batch for checkpoint in checkpoints)
 
 
 def wait_for_batch(side: Side) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from coord.tools.dev.fault_proxy import LinkFault
 
-from .faults import CUT, SILENT, SOUND
+from .faults import CUT, HEALTHY, SILENT
 from .processes import ProcessCluster
 from .test_three_nodes import loaded
 
@@ -74,5 +74,5 @@ def test_slow_links_and_resets_in_the_middle_of_frames(cluster: ProcessCluster) 
             link = chance.choice(links)
             cluster.proxies.spoil(*link, LinkFault(bytes_left=chance.randrange(20_000)))
             time.sleep(0.1)
-            cluster.proxies.spoil(*link, SOUND)
+            cluster.proxies.spoil(*link, HEALTHY)
         cluster.proxies.heal()

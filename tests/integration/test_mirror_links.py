@@ -16,11 +16,11 @@ import coord
 from coord.client.endpoints import parse_endpoints
 from coord.tools.errors import CommandError
 from coord.tools.mirror import engine
-from coord.tools.mirror.changes import Change, Room
-from coord.tools.mirror.cluster import Cluster, Json, Trouble
-from coord.tools.mirror.engine import Mirror, Overtaken
-from coord.tools.mirror.key_filter import Route
-from coord.tools.mirror.preflight import beginning
+from coord.tools.mirror.changes import Change, TxnLimits
+from coord.tools.mirror.cluster import Cluster, Json, MirrorError
+from coord.tools.mirror.engine import CheckpointConflict, Mirror
+from coord.tools.mirror.key_filter import KeyMapping
+from coord.tools.mirror.preflight import starting_checkpoint
 
 from .cluster import free_port
 from .mirrors import TIMEOUT_S, Two, emptied, mirror, sides, text, wait_equal
@@ -104,7 +104,7 @@ def test_it_leaves_a_node_that_hangs(tmp_path: Path) -> None:
 def test_keys_that_seldom_change_are_not_overtaken_by_a_compaction(two: Two) -> None:
     source, target = two
 
-    def mark() -> int:
+    def checkpoint() -> int:
         (pair,) = target.call("kv/range", key=text("coord/mirror/a/")).get("kvs", [{"value": ""}])
         return int(json.loads(b64decode(pair["value"]) or b'{"revision":0}')["revision"])
 
@@ -112,7 +112,7 @@ def test_keys_that_seldom_change_are_not_overtaken_by_a_compaction(two: Two) -> 
     with mirror(source, target, "--prefix=a/"):
         wait_equal(source, target, "a/")
         last = source.put("other")
-        until(lambda: mark() >= last, TIMEOUT_S, "the mark of the last revision")
+        until(lambda: checkpoint() >= last, TIMEOUT_S, "the checkpoint of the last revision")
 
 
 class Losing(Cluster):
@@ -120,11 +120,11 @@ class Losing(Cluster):
 
     count = 0
 
-    def ask(self, path: str, body: Json, bytes_max: int = 1 << 30) -> Json:
-        answer = super().ask(path, body, bytes_max)
+    def call(self, path: str, body: Json, bytes_max: int = 1 << 30) -> Json:
+        answer = super().call(path, body, bytes_max)
         self.count += path == "kv/txn"
         if path == "kv/txn" and not self.count % 4:
-            raise Trouble("lost", is_passing=True)
+            raise MirrorError("lost", is_transient=True)
         return answer
 
 
@@ -143,8 +143,8 @@ def make(two: Two) -> Iterator[Make]:
                 open_ones.callback(cluster.close)
             return Mirror(
                 *clusters,
-                Route(b"", b""),
-                Room(4, 10_000),
+                KeyMapping(b"", b""),
+                TxnLimits(4, 10_000),
                 lambda lease: pytest.fail(f"no import has left batch {lease}"),
                 owner,
                 lambda told: None,
@@ -154,11 +154,11 @@ def make(two: Two) -> Iterator[Make]:
 
 
 def begin(mirror: Mirror) -> None:
-    mirror.begin(*beginning(mirror.source, mirror.target, mirror.route, mirror.owner, is_replacing=False))
+    mirror.begin(*starting_checkpoint(mirror.source, mirror.target, mirror.mapping, mirror.owner, is_replacing=False))
 
 
 def test_a_lost_answer_doubles_nothing(two: Two, make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(engine, "PAUSE_S", 0.01)
+    monkeypatch.setattr(engine, "RETRY_PAUSE_S", 0.01)
     mirror = make("losing", Losing)
     begin(mirror)
     ended: list[str] = []
@@ -188,6 +188,6 @@ def test_a_mirror_that_was_overtaken_writes_nothing(two: Two, make: Make) -> Non
     old, new = make("old"), make("new")
     begin(old)
     begin(new)
-    with pytest.raises(Overtaken):
-        old._write([Change(b"late", b"")], old.mark)
+    with pytest.raises(CheckpointConflict):
+        old._write([Change(b"late", b"")], old.checkpoint)
     assert two[1].values() == {}

@@ -31,7 +31,7 @@ from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome, decode_answer, encode_hello
 from coord.protocol.release import OWN
 from coord.server.tls.monitor import WITHDRAWN
-from coord.tools.certs.issue import make_authority
+from coord.tools.certs.issue import make_ca
 from coord.transport.link import LinkFailed
 from coord.transport.tls.certificate import read_certificate
 from coord.transport.websocket.trio_handshake import open_link
@@ -406,7 +406,7 @@ def test_the_end_of_a_certificate_is_announced(node: NodeProcess, files: Files) 
 
 def test_the_end_of_an_authority_is_announced(node: NodeProcess, files: Files) -> None:
     """All certificates that it has signed end with it."""
-    authority = make_authority(datetime.now(UTC) - timedelta(hours=12), 7)
+    authority = make_ca(datetime.now(UTC) - timedelta(hours=12), 7)
     short = files.directory / "short.crt"
     short.write_bytes(authority.certificate.public_bytes(Encoding.PEM))
     node.start(*files.flags(node.name), f"--trusted-ca-file={short}")

@@ -13,7 +13,7 @@ from pathlib import Path
 from coord.tools.dev.fault_proxy import LinkFault
 
 from .cluster import NodeProcess
-from .faults import CUT, SILENT, SOUND
+from .faults import CUT, HEALTHY, SILENT
 from .processes import ProcessCluster
 
 Harm = Callable[[], str]
@@ -119,7 +119,7 @@ class Torturer:
             link = self.chance.choice(self._links())
             self.cluster.proxies.spoil(*link, LinkFault(bytes_left=self.chance.randrange(50_000)))
             time.sleep(0.1)
-            self.cluster.proxies.spoil(*link, SOUND)
+            self.cluster.proxies.spoil(*link, HEALTHY)
         return "reset in mid-frame"
 
     def old_disk(self) -> str:

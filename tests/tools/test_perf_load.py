@@ -10,7 +10,7 @@ import trio.testing
 
 from coord.cli.commands.check import verdict
 from coord.errors import no_leader
-from coord.tools.perf_load import KEY_BYTES, VALUE_BYTES, Model, Report, push
+from coord.tools.perf_load import KEY_BYTES, VALUE_BYTES, Model, Report, generate_load
 
 
 class Store:
@@ -34,7 +34,7 @@ def run(stores: list[Store], model: Model, duration_s: float = 2.0) -> tuple[Rep
     ticks: list[float] = []
 
     async def main() -> Report:
-        return await push(stores, model, b"p/", duration_s, Random(0), ticks.append)
+        return await generate_load(stores, model, b"p/", duration_s, Random(0), ticks.append)
 
     return trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0)), ticks
 

@@ -1,1 +1,1 @@
-"""The command line: one command, `coord`, that says, prints and exits as etcdctl does."""
+"""The `coord` command. Its flags, output and exit statuses are those of etcdctl."""

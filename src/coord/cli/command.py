@@ -1,4 +1,4 @@
-"""Commands and groups of commands: click's, with etcdctl's flags and a help that needs no web."""
+"""Commands and command groups, built on click, with etcdctl's flag syntax and a self-contained help."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ _HELP_COLUMN: Final = 30
 
 
 class Command(click.Command):
-    """One command. `run` gets its line, read, and the settings.
+    """One command. `run` gets the parsed command line and the settings.
 
-    `usage` is what follows the name in the help, `text` says what the command does, `examples` are lines to paste.
-    One that is not `is_of_clients` does without the global flags. One that `has_log` reports there what it ignores.
+    `usage` follows the name in the help, `text` says what the command does, and `examples` are lines to paste. A
+    command that `has_log` reports ignored flags there, and not on stderr.
     """
 
     def __init__(
@@ -37,7 +37,7 @@ class Command(click.Command):
         text: str,
         examples: str,
         flags: Sequence[Flag] = (),
-        is_of_clients: bool = True,
+        has_global_flags: bool = True,
         has_log: bool = False,
     ) -> None:
         about = dedent(text).strip()
@@ -47,7 +47,7 @@ class Command(click.Command):
         self.usage = usage
         self.examples = dedent(examples).strip()
         self.flags = tuple(flags)
-        self.global_flags = GLOBAL_FLAGS if is_of_clients else ()
+        self.global_flags = GLOBAL_FLAGS if has_global_flags else ()
 
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
         """Return the flags as click knows them, for completion in a shell."""
@@ -57,7 +57,7 @@ class Command(click.Command):
         """Read the line; `--help` shows the help and ends the command."""
         if ctx.resilient_parsing:
             return []
-        ctx.obj = _read(ctx, args, (*self.flags, *_inherited(ctx), *self.global_flags))
+        ctx.obj = _parse_line(ctx, args, (*self.flags, *_inherited(ctx), *self.global_flags))
         return []
 
     def invoke(self, ctx: click.Context) -> Any:
@@ -77,10 +77,9 @@ class Command(click.Command):
 
 
 class Group(click.Group):
-    """Commands under one name, given at once or loaded when they are used.
+    """Commands under one name. `commands` are given at once, and `lazy` ones are imported when they are used.
 
-    `lazy` maps a name to `module:attribute` and the line that the list of commands shows. A command may be
-    shortened as far as it stays the only one that begins so.
+    `lazy` maps a name to `module:attribute` and its line in the list of commands. A unique prefix also names a command.
     """
 
     def __init__(
@@ -108,7 +107,7 @@ class Group(click.Group):
         return sorted({*self.commands, *self.lazy})
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Return the command of this name or of the only one that begins so, loading it if need be."""
+        """Return the command with this name or unique prefix, and import it if needed."""
         names = self.list_commands(ctx)
         found = [cmd_name] if cmd_name in names else [name for name in names if name.startswith(cmd_name)]
         if len(found) != 1 or not cmd_name:
@@ -124,7 +123,7 @@ class Group(click.Group):
         if ctx.resilient_parsing:
             rest = [word for word in args if not word.startswith("-")]
         else:
-            ctx.obj = _read(ctx, args, (*self.flags, *_inherited(ctx), *GLOBAL_FLAGS), stop_at_word=True)
+            ctx.obj = _parse_line(ctx, args, (*self.flags, *_inherited(ctx), *GLOBAL_FLAGS), stop_at_word=True)
             rest = [*ctx.obj.words, *ctx.obj.rest]
         ctx.args = rest
         return rest
@@ -169,7 +168,7 @@ def _inherited(ctx: click.Context) -> tuple[Flag, ...]:
     return parent.flags if isinstance(parent, Group) else ()
 
 
-def _read(ctx: click.Context, args: list[str], flags: Sequence[Flag], *, stop_at_word: bool = False) -> Parsed:
+def _parse_line(ctx: click.Context, args: list[str], flags: Sequence[Flag], *, stop_at_word: bool = False) -> Parsed:
     """Read `args`, on top of what stood before the names of the groups."""
     try:
         line = parse(args, flags, stop_at_word=stop_at_word)

@@ -1,4 +1,4 @@
-"""Asks all members who is connected to them."""
+"""Lists the clients that are connected to any member."""
 
 from __future__ import annotations
 
@@ -26,17 +26,17 @@ class Caller:
     """Users that come from the same address."""
 
     @property
-    def told(self) -> str:
+    def description(self) -> str:
         """Who it is and when it was there, in words."""
         client = self.client
         who = f"{client.program or 'a program'} from {client.address} at {self.member}"
         return who if client.connections else f"{who}, {client.left_s} s ago"
 
 
-def callers(settings: Settings, user: str = "") -> tuple[bool, list[Caller]]:
+def connected_clients(settings: Settings, user: str = "") -> tuple[bool, list[Caller]]:
     """Return whether `user` has an old password, and who is connected to any member, or was lately."""
     began = time.monotonic()
-    answers = list(_ask_all(settings, user))
+    answers = list(_list_at_all_members(settings, user))
     has_old = any(answer.has_old_password for _, answer in answers)
     users = defaultdict(set)
     for _, answer in answers:
@@ -54,14 +54,14 @@ def callers(settings: Settings, user: str = "") -> tuple[bool, list[Caller]]:
     return has_old, found
 
 
-def _ask_all(settings: Settings, user: str) -> Iterator[tuple[str, ClientListResponse]]:
+def _list_at_all_members(settings: Settings, user: str) -> Iterator[tuple[str, ClientListResponse]]:
     with settings.client() as client:
         members = client.member_list().members
     for member in members:
-        yield member.name, _ask(settings, member.name, member.client_urls, user)
+        yield member.name, _list_at_member(settings, member.name, member.client_urls, user)
 
 
-def _ask(settings: Settings, name: str, urls: Iterable[str], user: str) -> ClientListResponse:
+def _list_at_member(settings: Settings, name: str, urls: Iterable[str], user: str) -> ClientListResponse:
     failure = "it has no client URL"
     for url in urls:
         try:

@@ -1,7 +1,6 @@
-"""Flags as etcdctl takes them: anywhere on the line, `--flag value`, `--flag=value`, `--flag=false`, `-wjson`.
+"""Parses flags as etcdctl does: anywhere on the line, `--flag value`, `--flag=value`, `--flag=false`, `-wjson`.
 
-Pure: a table of flags and a list of words go in, values come out. The texts of what is wrong are those of etcdctl's
-parser, so that scripts that look for them find them.
+Pure. The error texts are those of etcdctl's parser, because scripts match them.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ def bool_value(text: str) -> bool:
 
 
 def bool_text(text: str) -> str:
-    """Check as `bool_value` does, and return the text, for who reads it elsewhere."""
+    """Check as `bool_value` does, and return the text, for another parser."""
     return "true" if bool_value(text) else "false"
 
 
@@ -142,10 +141,9 @@ HELP: Final = Flag("help", "Show this help and exit.", short="h")
 
 @frozen
 class Parsed:
-    """A command line, read: the values of flags by name, and the other words in order.
+    """A parsed command line: the values of flags by name, and the other words in order.
 
-    `after_dashes` is how many of `words` stood behind a `--`, or None if there was none. `ignored` says what
-    has no effect.
+    `after_dashes` is how many of `words` followed a `--`, or None if there was none. `ignored` says what has no effect.
     """
 
     words: tuple[str, ...]
@@ -193,8 +191,8 @@ def repeated(flag: Flag) -> str:
     return f"--{flag.name} has several values: all but the last are ignored"
 
 
-def refuse_surplus(line: Parsed, taken: int = 0, hint: str = "") -> None:
-    """S42: raise `CommandError` if there are more words than a command takes. etcdctl passes over them."""
+def refuse_extra_arguments(line: Parsed, taken: int = 0, hint: str = "") -> None:
+    """S42: raise `CommandError` if there are more words than a command takes. etcdctl ignores them."""
     if len(line.words) > taken:
         surplus = " ".join(quote(word[:SHOWN_MAX]) for word in line.words[taken:])
         raise bad_arguments(f"too many arguments: nothing is done with {surplus}", hint)
@@ -219,9 +217,9 @@ class _Parser:
                 words += reversed(self._left)
                 self._left.clear()
             elif word.startswith("--"):
-                self._take_long(word)
+                self._parse_long(word)
             elif word.startswith("-") and word != "-":
-                self._take_short(word)
+                self._parse_short(word)
             elif stop_at_word:
                 self._left.append(word)
                 break
@@ -232,7 +230,7 @@ class _Parser:
             tuple(words), self._given, defaults, after_dashes, tuple(reversed(self._left)), tuple(self._ignored)
         )
 
-    def _take_long(self, word: str) -> None:
+    def _parse_long(self, word: str) -> None:
         name, equals, value = word[2:].partition("=")
         if not name or name.startswith("-"):
             raise CommandError(f"bad flag syntax: {word}")
@@ -248,7 +246,7 @@ class _Parser:
         else:
             raise CommandError(f"flag needs an argument: --{name}")
 
-    def _take_short(self, word: str) -> None:
+    def _parse_short(self, word: str) -> None:
         letters = word[1:]
         while letters:
             letter, letters = letters[0], letters[1:]
@@ -271,8 +269,8 @@ class _Parser:
         try:
             value = flag.read(text)
         except ValueError as error:
-            told = f"invalid argument {quote(text)} for {quote(flag.label)} flag: {error}"
-            raise CommandError(told, hint=flag.hint(text)) from None
+            message = f"invalid argument {quote(text)} for {quote(flag.label)} flag: {error}"
+            raise CommandError(message, hint=flag.hint(text)) from None
         if flag.read is list_value:
             value = self._given.get(flag.name, ()) + value
         elif self._given.get(flag.name, value) != value:
@@ -280,7 +278,7 @@ class _Parser:
         self._given[flag.name] = value
 
 
-_TLS_BY_URL: Final = "endpoints that begin with https:// are called by TLS, others not: drop this flag"
+_TLS_BY_URL: Final = "endpoints that begin with https:// use TLS, others not: drop this flag"
 _NO_DISCOVERY: Final = "name the nodes with --endpoints"
 _ABSENT: Final[Mapping[str, str]] = {
     "insecure-transport": _TLS_BY_URL,

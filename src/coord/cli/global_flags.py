@@ -1,4 +1,4 @@
-"""The flags that every command takes, and what comes of them: a client, a printer."""
+"""The flags that every command takes, and the client and the printer that they configure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from attrs import field, frozen
 
 from coord.cli.flags import Flag, Parsed, duration_value, list_value, text_value
 from coord.errors import ApiError, ClientError
-from coord.tools.errors import EXIT_ARGUMENTS, EXIT_CONNECTION, EXIT_ERROR, EXIT_FEATURE, CommandError, explain
+from coord.tools.errors import EXIT_ARGUMENTS, EXIT_CONNECTION, EXIT_ERROR, EXIT_FEATURE, CommandError, describe_error
 
 if TYPE_CHECKING:
     from coord.cli.output.printer import Printer
@@ -48,20 +48,20 @@ GLOBAL_FLAGS: Final = (
     ),
     Flag(
         "cacert",
-        "File with the authorities that may sign the nodes' certificates. With it, every endpoint is called by "
+        "File with the CAs that may sign the nodes' certificates. With it, every endpoint uses "
         "TLS. Without it, https:// endpoints need a certificate that this system trusts.",
         "",
         text_value,
         "FILE",
     ),
-    Flag("cert", "File with a certificate for nodes that want one from their clients.", "", text_value, "FILE"),
+    Flag("cert", "File with a client certificate, for nodes that require one.", "", text_value, "FILE"),
     Flag("key", "File with the key of that certificate.", "", text_value, "FILE"),
     Flag(
-        "insecure-skip-tls-verify", "Accept any certificate. Somebody in between can then read and change everything."
+        "insecure-skip-tls-verify", "Accept any certificate. A man in the middle can then read and change everything."
     ),
     Flag(
         "user",
-        "Who you are, if the cluster has users. Without a password, the command asks for it.",
+        "The user name, if authentication is enabled. Without a password, the command asks for it.",
         "",
         text_value,
         "NAME[:PASSWORD]",
@@ -77,7 +77,7 @@ _PRINTERS: Final[Mapping[str, tuple[str, str]]] = {
     "simple": ("coord.cli.output.simple", "SimplePrinter"),
     "fields": ("coord.cli.output.fields", "FieldsPrinter"),
     "json": ("coord.cli.output.json", "JsonPrinter"),
-    "jsonl": ("coord.cli.output.jsonl", "LinesPrinter"),
+    "jsonl": ("coord.cli.output.jsonl", "JsonLinesPrinter"),
     "table": ("coord.cli.output.table", "TablePrinter"),
 }
 
@@ -96,20 +96,20 @@ class Settings:
     password: str | None = field(default=None, repr=False)
     """None if it was not given."""
 
-    def printer(self, shown: str, *, value_only: bool = False) -> Printer:
-        """Return the printer of the chosen format; `shown` names its method that is going to be used.
+    def printer(self, method: str, *, value_only: bool = False) -> Printer:
+        """Return the printer of the chosen format. `method` names its method that the command will use.
 
-        It is asked for before the request is sent, so that nothing happens that could not be shown. Raises
-        `CommandError` for a format that does not exist or cannot show this.
+        Get it before the request is sent, so that nothing happens that cannot be shown. Raises `CommandError` for a
+        format that does not exist or lacks the method.
         """
         self._check_format()
         module, name = _PRINTERS[self.format]
         made = getattr(import_module(module), name)
-        if not hasattr(made, shown):
+        if not hasattr(made, method):
             raise CommandError(
                 f"{self.format} not supported as output format",
                 status=EXIT_FEATURE,
-                hint=f"--write-out takes one of {', '.join(_showing(shown))} here",
+                hint=f"--write-out takes one of {', '.join(_formats_with(method))} here",
             )
         printer: Printer = made(self.hex, value_only) if self.format == "simple" else made()
         return printer
@@ -131,19 +131,17 @@ class Settings:
 
     @contextmanager
     def client(self, *, exactly_once: bool = False) -> Iterator[BlockingClient]:
-        """Open a client and close it afterwards; it connects with its first request.
+        """Open a client and close it afterwards. It connects with its first request.
 
-        Most commands are one write: a record of each would push those of programs out, and so none is kept unless
-        `exactly_once`.
-
-        Errors of the cluster and of the connection end the command, with status 1, as does a format that does not
-        exist, with status 4.
+        Most commands make one write. A client record for each would evict those of programs, so none is kept unless
+        `exactly_once`. Errors of the cluster and of the connection end the command with status 1, and an unknown format
+        with status 4.
         """
         import coord
 
         self._check_format()
         user, password = self.credentials
-        with failing():
+        with cluster_errors():
             client = coord.connect_sync(
                 self.endpoints,
                 timeout=self.command_timeout_s,
@@ -159,32 +157,26 @@ class Settings:
 
 
 @contextmanager
-def failing(status: int = EXIT_ERROR, told: str = "{}") -> Iterator[None]:
-    """Turn errors of the cluster and of the connection into the end of the command.
-
-    `told` is what etcdctl makes of the error's text, with `{}` in its place.
-    """
+def cluster_errors(status: int = EXIT_ERROR, template: str = "{}") -> Iterator[None]:
+    """Turn errors of the cluster and the connection into `CommandError`. `template` is etcdctl's text around them."""
     try:
         yield
     except (ApiError, ClientError) as error:
-        text, hint = explain(error)
+        text, hint = describe_error(error)
         if "authentication failed" in text:
             status = EXIT_CONNECTION
-        raise CommandError(told.format(text), status=status, hint=hint) from error
+        raise CommandError(template.format(text), status=status, hint=hint) from error
     except ValueError as error:
         raise CommandError(str(error), status=EXIT_ARGUMENTS) from error
 
 
-def _showing(shown: str) -> list[str]:
-    """Return the formats whose printers have the method `shown`."""
-    return [form for form, (module, name) in _PRINTERS.items() if hasattr(getattr(import_module(module), name), shown)]
+def _formats_with(method: str) -> list[str]:
+    """Return the formats whose printers have the method `method`."""
+    return [form for form, (module, name) in _PRINTERS.items() if hasattr(getattr(import_module(module), name), method)]
 
 
 def settings_of(line: Parsed, environ: Mapping[str, str] | None = None) -> Settings:
-    """Return the settings of a command line; what it does not say the environment does.
-
-    Raises `CommandError` for a variable that cannot be read.
-    """
+    """Return the settings from the command line and then the environment. Raises `CommandError` for a bad variable."""
     values: dict[str, Any] = {}
     for flag in GLOBAL_FLAGS:
         variable = _variable(flag)
@@ -217,7 +209,7 @@ def settings_of(line: Parsed, environ: Mapping[str, str] | None = None) -> Setti
 def _tls_of(ca_file: str, cert_file: str, key_file: str, is_unchecked: bool) -> Tls | None:
     if not (ca_file or cert_file or key_file or is_unchecked):
         return None
-    from coord.transport.tls.context import Tls  # only for who uses it: it loads OpenSSL
+    from coord.transport.tls.context import Tls  # only here: it loads OpenSSL
 
     return Tls(ca_file=ca_file, cert_file=cert_file, key_file=key_file, verify=not is_unchecked)
 

@@ -1,4 +1,4 @@
-"""The entry point of `coord`: finds the command, runs it, and tells what went wrong."""
+"""The entry point of `coord`: finds the command, runs it, and reports its failure."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from typing import Final
 import click
 
 from coord.cli.command import COMPLETE_VARIABLE, Group
-from coord.cli.stdio import discard, mend_standard_files
+from coord.cli.stdio import discard, prepare_stdio
 from coord.tools.errors import SHOWN_MAX, CommandError
 
 _OUT_OF_MEMORY: Final = -1
 COMMANDS: Final = {
     "alarm": ("coord.cli.commands.alarm:alarm", "List or disarm alarms."),
-    "auth": ("coord.cli.commands.auth:auth", "Let only users in, or everybody."),
+    "auth": ("coord.cli.commands.auth:auth", "Enable or disable authentication."),
     "cert": ("coord.cli.commands.cert:cert", "Make certificates for TLS, and check them."),
     "check": ("coord.cli.commands.check:check", "Test whether a cluster can take a load."),
     "compaction": ("coord.cli.commands.compaction:compaction", "Remove the history before a revision."),
@@ -39,7 +39,7 @@ COMMANDS: Final = {
     "put": ("coord.cli.commands.put:put", "Put a key."),
     "recover": ("coord.cli.commands.recover:recover", "Make a cluster of one when most members are lost."),
     "register": ("coord.cli.commands.register:register", "Register an instance of a service while this runs."),
-    "role": ("coord.cli.commands.role:role", "Say what users with a role may do."),
+    "role": ("coord.cli.commands.role:role", "Manage roles and their permissions."),
     "serve": ("coord.cli.commands.serve:serve", "Run a node."),
     "snapshot": ("coord.cli.commands.snapshot.command:snapshot", "Save, verify and restore backups."),
     "txn": ("coord.cli.commands.txn:txn", "Run a transaction: compare, then put, get and delete."),
@@ -75,18 +75,18 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command line, that of the process by default, and return the exit status."""
     if arguments is None:
         arguments = sys.argv[1:]
-        mend_standard_files()
-        _end_as_others_do()
+        prepare_stdio()
+        _exit_on_signals_as_init()
     try:
         status = _run(arguments)
         sys.stdout.flush()
     except CommandError as failure:
-        return _tell(failure)
+        return _report(failure)
     except MemoryError:
-        # Told below: until this block ends, the error holds on to what has filled the memory.
+        # Reported below: until this block ends, the error holds on to what has filled the memory.
         status = _OUT_OF_MEMORY
     except BrokenPipeError:
-        # Who read the output has gone.
+        # The reader of the output has gone.
         discard(sys.stdout.fileno())
         return 128 + signal.SIGPIPE
     except KeyboardInterrupt:
@@ -96,12 +96,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
         # Unless this is a container's first process, which no signal ends by itself.
         return 128 + signal.SIGINT
     if status == _OUT_OF_MEMORY:
-        return _tell(CommandError("the command has run out of memory", hint="give it more memory, or less input"))
+        return _report(CommandError("the command has run out of memory", hint="give it more memory, or less input"))
     return status
 
 
-def _end_as_others_do() -> None:
-    """Have a container's first process end by the signals that end others: the kernel spares it unless it asks."""
+def _exit_on_signals_as_init() -> None:
+    """As a container's first process, exit on SIGTERM and SIGHUP. The kernel gives PID 1 no default handlers."""
     if os.getpid() != 1:
         return
     for number in (signal.SIGTERM, signal.SIGHUP):
@@ -121,7 +121,7 @@ def _run(arguments: Sequence[str]) -> int:
     return 0
 
 
-def _tell(failure: CommandError) -> int:
+def _report(failure: CommandError) -> int:
     try:
         sys.stdout.flush()
     except (BrokenPipeError, CommandError):

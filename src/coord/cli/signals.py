@@ -1,4 +1,4 @@
-"""What `coord lock`, `elect` and `register` share: they hold something until they are told to let go of it."""
+"""Signal handling and `--ttl`, for commands that hold something until they are stopped: `lock`, `elect`, `register`."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ _ENDING: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 class Interrupted(BaseException):
-    """Ctrl-C, or another signal that ends a process. Not an `Exception`: nobody goes on after it."""
+    """Ctrl-C, or another signal that ends a process. It is no `Exception`, so that nothing catches it and goes on."""
 
 
 @contextmanager
 def interruptible() -> Iterator[None]:
-    """Raise `Interrupted` at the first signal that asks this process to end; ignore those that follow.
+    """Raise `Interrupted` at the first signal that asks this process to end, and ignore later ones.
 
-    What comes then is the clean-up, which is quick, and which half done would leave others waiting for a TTL.
+    The clean-up that follows is quick. Half done, it would leave others waiting for a TTL.
     """
     is_ending = False
 
@@ -34,21 +34,21 @@ def interruptible() -> Iterator[None]:
             raise Interrupted
 
     before = {number: signal.getsignal(number) for number in _ENDING}
-    heeded = [number for number, handler in before.items() if handler is not signal.SIG_IGN]
-    for number in heeded:
+    handled = [number for number, handler in before.items() if handler is not signal.SIG_IGN]
+    for number in handled:
         signal.signal(number, interrupt)
-    # A container's first process is the parent of all orphans there, and would gather them as zombies for as long as it
-    # holds something. Ignored, they go by themselves; nobody here asks how a process of its own has ended.
+    # A container's first process is the parent of all orphans there, and would collect them as zombies. With SIGCHLD
+    # ignored, the kernel reaps them. Nothing here needs the exit status of a child.
     before[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     try:
         yield
     finally:
-        for number in (*heeded, signal.SIGCHLD):
+        for number in (*handled, signal.SIGCHLD):
             signal.signal(number, before[number])
 
 
 def interrupted_waiting() -> CommandError:
-    """Return the failure of a command that was told to end before it held anything; etcdctl's text."""
+    """Return etcdctl's error for a command that was interrupted before it held anything."""
     return CommandError("context canceled", hint="interrupted while waiting")
 
 

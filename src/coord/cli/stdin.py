@@ -1,4 +1,4 @@
-"""Reads what people give a command on standard input. It may have no end, so each reader has a limit."""
+"""Reads standard input. It may have no end, so each reader has a limit."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ TEXT_BYTES_MAX: Final = 2 * VALUE_BYTES_MAX
 LINE_BYTES_MAX: Final = 64 * KIB
 """Of a password, or of an answer to a question."""
 END_WAIT_S: Final = 2.0
-_PIECE_BYTES: Final = 64 * KIB
+_CHUNK_BYTES: Final = 64 * KIB
 
 
 def read_value() -> bytes:
@@ -61,7 +61,7 @@ class Lines:
         return line
 
     def has_more(self) -> bool | None:
-        """Tell whether more than blank lines follow. Return None if the input stays open and silent.
+        """Return whether more than blank lines follow. Return None if the input stays open and silent.
 
         A program may keep its pipe open until it has the result. On a terminal, only what was typed already counts.
         """
@@ -75,12 +75,12 @@ class Lines:
         return True
 
     def _fill(self) -> bool:
-        piece = cast(io.BufferedIOBase, sys.stdin.buffer).read1(_PIECE_BYTES)
-        self._left += piece
-        self._size_bytes += len(piece)
+        chunk = cast(io.BufferedIOBase, sys.stdin.buffer).read1(_CHUNK_BYTES)
+        self._left += chunk
+        self._size_bytes += len(chunk)
         if self._size_bytes > TEXT_BYTES_MAX:
             raise _too_long("standard input", TEXT_BYTES_MAX)
-        return bool(piece)
+        return bool(chunk)
 
 
 def _is_ready(timeout_s: float) -> bool:

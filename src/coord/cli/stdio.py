@@ -1,7 +1,7 @@
-"""Standard input, output and error, as whoever started this process left them: closed, full, or with nobody behind.
+"""Writes to stdout and stderr, and copes with standard streams that are closed, full or unread.
 
-A closed one is dangerous: the next file that is opened, a log or a data file, gets its number, and what is printed goes
-into that. So all three are open before anything else is.
+A closed one is dangerous: the next file that is opened, a log or a data file, gets its descriptor and then the output.
+So all three are opened before anything else.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ if TYPE_CHECKING:
 
 MESSAGE_WAIT_S: Final = 2.0
 """How long somebody who does not read standard error holds a command up."""
-_PIECE_BYTES: Final = 4096
+_CHUNK_BYTES: Final = 4096
 """A pipe that polls as writable takes this much at once (PIPE_BUF)."""
 
 
-def mend_standard_files() -> None:
-    """Open what is closed, and have the three say what goes wrong as a command does; to be called first of all."""
+def prepare_stdio() -> None:
+    """Open closed standard streams, and turn their errors into `CommandError`. Call this first."""
     for number in range(3):
         try:
             os.fstat(number)
@@ -42,7 +42,7 @@ def mend_standard_files() -> None:
 
 
 def show(data: bytes) -> None:
-    """Print what a printer returned, at once."""
+    """Write to stdout at once."""
     out = sys.stdout.buffer
     left = memoryview(data)
     while left:
@@ -51,28 +51,28 @@ def show(data: bytes) -> None:
     out.flush()
 
 
-def tell(text: str) -> None:
-    """Say something that is no output."""
+def show_message(text: str) -> None:
+    """Write a line to stderr."""
     print(text, file=sys.stderr, flush=True)
 
 
 def report_ignored(texts: Iterable[str]) -> None:
     """S42: say on standard error what was written and has no effect."""
     for text in texts:
-        print(f"Warning: {text}", file=sys.stderr, flush=True)
+        show_message(f"Warning: {text}")
 
 
 def discard(number: int) -> None:
-    """Have what is still written to a standard file go nowhere: the interpreter flushes once more at its end."""
+    """Redirect a standard stream to /dev/null: the interpreter flushes it once more at exit."""
     nowhere = os.open(os.devnull, os.O_WRONLY)
     os.dup2(nowhere, number)
     os.close(nowhere)
 
 
-def end_with_reader() -> None:
-    """End this process once nobody reads its output any more, as in `coord watch a | head -1`.
+def exit_when_reader_closes() -> None:
+    """Exit once nobody reads stdout any more, as in `coord watch a | head -1`.
 
-    For commands that may write nothing for long, and which have nothing to clean up.
+    For commands that may write nothing for a long time, and have nothing to clean up.
     """
     try:
         mode = os.fstat(1).st_mode
@@ -84,13 +84,13 @@ def end_with_reader() -> None:
 
 def _wait_for_end_of_reader() -> None:
     poll = select.poll()
-    poll.register(1, 0)  # what is polled for without being asked for: that the other end has gone
+    poll.register(1, 0)  # POLLHUP and POLLERR are always reported
     poll.poll()
     os._exit(128 + signal.SIGPIPE)
 
 
 class _StandardFile(io.RawIOBase):
-    """One of the three, by its number; whoever shares it may have set it to not block."""
+    """A standard stream. Another process that shares it may have made it non-blocking."""
 
     def __init__(self, number: int) -> None:
         self._number = number
@@ -142,7 +142,7 @@ class _Output(_StandardFile):
 
 
 class _Messages(_StandardFile):
-    """Standard error: what nobody can be told changes nothing."""
+    """Standard error. A message that cannot be written is dropped."""
 
     def writable(self) -> bool:
         return True
@@ -152,7 +152,7 @@ class _Messages(_StandardFile):
         size = len(left)
         try:
             while left and self._wait(select.POLLOUT, MESSAGE_WAIT_S):
-                left = left[os.write(self._number, left[:_PIECE_BYTES]) :]
+                left = left[os.write(self._number, left[:_CHUNK_BYTES]) :]
         except OSError:
             return size
         return size

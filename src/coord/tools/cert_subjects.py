@@ -1,6 +1,7 @@
-"""Reads whom a certificate is for, and for how many days, from the command line of `coord cert`. Pure.
+"""Parses the subject of a certificate (name and hosts) and its validity in days. Pure.
 
-All functions raise `CommandError` for what cannot be meant.
+It stands outside `certs/`, because the help of `coord cert` needs it without `cryptography`. All functions raise
+`CommandError` for invalid input.
 """
 
 from __future__ import annotations
@@ -16,16 +17,16 @@ from coord.tools.quoting import quote
 
 Host = str | IPv4Address | IPv6Address
 
-OWN_HOSTS: Final[tuple[Host, ...]] = ("localhost", IPv4Address("127.0.0.1"), IPv6Address("::1"))
-"""By these, commands on a node's own machine call it."""
+LOOPBACK_HOSTS: Final[tuple[Host, ...]] = ("localhost", IPv4Address("127.0.0.1"), IPv6Address("::1"))
+"""Commands on a node's own machine reach it by these."""
 
-AUTHORITY_DAYS: Final = 3650
+CA_DAYS: Final = 3650
 CERTIFICATE_DAYS: Final = 730
 """Programs on macOS accept at most 825."""
 
 _DAYS_MAX: Final = 36500
 _NAME_MAX: Final = 64
-"""Characters of a common name, by the standard for certificates."""
+"""X.509's limit for a common name, in characters."""
 _HOST_MAX: Final = 253
 _LABEL: Final = r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)"
 _HOST_NAME: Final = re.compile(rf"(\*\.)?({_LABEL}\.)*(?![0-9]+\Z){_LABEL}")
@@ -38,7 +39,7 @@ def read_hosts(words: Sequence[str]) -> list[Host]:
     if words[0].startswith("*"):
         raise bad_arguments(f"{quote(words[0])} cannot name a file", hint="put a name before it, such as n1")
     _check_name(words[0])
-    return [*hosts, *OWN_HOSTS]
+    return [*hosts, *LOOPBACK_HOSTS]
 
 
 def read_cluster(words: Sequence[str]) -> dict[str, list[Host]]:
@@ -47,8 +48,8 @@ def read_cluster(words: Sequence[str]) -> dict[str, list[Host]]:
     for item in ",".join(words).split(","):
         name, _, place = item.strip().partition("=")
         if not name or not place:
-            told = f"{quote(item)} is not NAME=HOST" if item else "coord cert cluster needs NAME=HOST for each node"
-            raise bad_arguments(told, hint="for example: coord cert cluster n1=10.0.0.5,n2=10.0.0.6,n3=10.0.0.7")
+            text = f"{quote(item)} is not NAME=HOST" if item else "coord cert cluster needs NAME=HOST for each node"
+            raise bad_arguments(text, hint="for example: coord cert cluster n1=10.0.0.5,n2=10.0.0.6,n3=10.0.0.7")
         nodes.setdefault(name, [name]).append(_host_of_url(place) if "://" in place else place)
     return {name: read_hosts(hosts) for name, hosts in nodes.items()}
 
@@ -56,8 +57,8 @@ def read_cluster(words: Sequence[str]) -> dict[str, list[Host]]:
 def read_client(words: Sequence[str]) -> str:
     """Return the name of a client, which also names its files."""
     if len(words) != 1:
-        told = f"one name, but got {' '.join(words)}" if words else "a name"
-        raise bad_arguments(f"coord cert client needs {told}", hint="for example: coord cert client alice")
+        text = f"one name, but got {' '.join(words)}" if words else "a name"
+        raise bad_arguments(f"coord cert client needs {text}", hint="for example: coord cert client alice")
     name = words[0]
     if not name.strip() or not name.isprintable() or "/" in name or name.startswith("."):
         raise bad_arguments(f"{quote(name)} cannot name a file", hint="leave out any '/', and any '.' before it")
@@ -74,10 +75,10 @@ def read_days(days: int) -> int:
 
 def _check_name(name: str) -> None:
     if len(name) > _NAME_MAX:
-        told = f"{quote(name)} has {len(name)} characters, and a certificate's name at most {_NAME_MAX}"
-        raise bad_arguments(told, hint="put a shorter name first")
+        text = f"{quote(name)} has {len(name)} characters, and a certificate's name at most {_NAME_MAX}"
+        raise bad_arguments(text, hint="put a shorter name first")
     if name.lower() == "ca":
-        raise bad_arguments(f"{name} is the name of the authority's files", hint="choose another name")
+        raise bad_arguments(f"{name} is the name of the CA's files", hint="choose another name")
 
 
 def read_host(word: str) -> Host:
@@ -91,7 +92,9 @@ def read_host(word: str) -> Host:
     except ValueError:
         return _read_host_name(word)
     if address.is_unspecified:
-        raise bad_arguments(f"nobody can call {word}", hint="a node listens there; give the address that others call")
+        raise bad_arguments(
+            f"nobody can connect to {word}", hint="a node listens there; give the address that others dial"
+        )
     if isinstance(address, IPv6Address) and address.scope_id:
         raise _no_host(word)
     return address
@@ -106,8 +109,8 @@ def _read_host_name(word: str) -> str:
     if not _HOST_NAME.fullmatch(name) or len(name) > _HOST_MAX:
         raise _no_host(word)
     if name.startswith("*.") and name.count(".") == 1:
-        told = f"clients do not accept {word}: what follows '*.' needs a dot"
-        raise bad_arguments(told, hint=f"for example: {word}.example")
+        text = f"clients do not accept {word}: what follows '*.' needs a dot"
+        raise bad_arguments(text, hint=f"for example: {word}.example")
     return name
 
 

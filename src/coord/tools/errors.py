@@ -1,4 +1,4 @@
-"""How a command fails: what it prints, and with which status it exits."""
+"""`CommandError`, which ends a command with a message and an exit status, and the hints for errors of a cluster."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ SHOWN_MAX: Final = 4_000
 class CommandError(Exception):
     """Ends the command: `Error: text` and `hint` go to stderr, `status` is the exit status.
 
-    An empty `text` prints nothing, for what has been told already.
+    An empty `text` prints nothing, for failures that were reported already.
     """
 
     def __init__(self, text: str, *, status: int = EXIT_ERROR, hint: str = "") -> None:
@@ -38,16 +38,16 @@ class CommandError(Exception):
 
 
 def bad_arguments(text: str, hint: str = "") -> CommandError:
-    """Return the failure of a command line whose arguments are wrong."""
+    """Return the error for a command line with wrong arguments."""
     return CommandError(text, status=EXIT_ARGUMENTS, hint=hint)
 
 
 _HINTS: Final[Mapping[str, str]] = {
     "etcdserver: mvcc: required revision is a future revision": (
-        "the store has not come that far; leave the revision out for the newest"
+        "the store has not reached it; leave the revision out to read the newest"
     ),
     "etcdserver: requested lease not found": (
-        "it never was, was revoked, or has expired; 'coord lease list' shows the leases there are"
+        "it has expired, was revoked, or never existed; 'coord lease list' shows all leases"
     ),
     "etcdserver: lease already exists": "leave the id out, and the node chooses one",
     "etcdserver: too large lease TTL": "a TTL is at most 9000000000 seconds",
@@ -58,46 +58,46 @@ _HINTS: Final[Mapping[str, str]] = {
     "etcdserver: too many operations in txn request": "split it, or raise the nodes' --max-txn-ops",
     "etcdserver: request is too large": "split it, or raise the nodes' --max-request-bytes",
     "etcdserver: mvcc: database space exceeded": (
-        "'coord alarm list' names the members without space. Is a disk full, make room on it; is it the quota, "
-        "'coord del' what is not needed and 'coord compaction' the history. The alarm then clears by itself"
+        "'coord alarm list' names the members without space. If a disk is full, free space on it. At the quota, "
+        "run 'coord del' and 'coord compaction'. The alarm then clears by itself"
     ),
-    "etcdserver: too many requests": "the node has more work than it can hold; try again later",
+    "etcdserver: too many requests": "the node is overloaded; try again later",
     "etcdserver: no leader": (
         "too few members live or reach each other; see 'coord endpoint status', or 'coord recover' if most are lost"
     ),
     "etcdserver: server stopped": "the node is stopping; name others with --endpoints",
     "etcdserver: request timed out": "nothing was changed; try again, and see 'coord endpoint status'",
     "etcdserver: request timed out, leader transfer took too long": (
-        "the lead goes to a member that is up and has caught up; see 'coord endpoint status --cluster'"
+        "the new leader must be up and have caught up; see 'coord endpoint status --cluster'"
     ),
     "etcdserver: bad leader transferee": (
-        "the lead goes to a member that votes and is up; see 'coord endpoint status --cluster'"
+        "the new leader must be a voter that is up; see 'coord endpoint status --cluster'"
     ),
     "etcdserver: member not found": "'coord member list' prints the ids",
     "etcdserver: given member URLs are invalid": "peer URLs look like http://10.0.0.4:7380; give each once",
     "etcdserver: Peer URLs already exists": "another member is reached there: remove it first, or choose another URL",
     "etcdserver: too many learner members in cluster": "promote or remove one of them first",
-    "etcdserver: unhealthy cluster": "bring back the members that are missing, or remove them; see 'coord member list'",
+    "etcdserver: unhealthy cluster": "start the members that are down, or remove them; see 'coord member list'",
     "etcdserver: re-configuration failed due to not enough started members": (
-        "too few of those that would vote have ever started; see 'coord member list'"
+        "too few of the future voters have ever started; see 'coord member list'"
     ),
     "etcdserver: can only promote a learner member": "it votes already",
     "etcdserver: can only promote a learner member which is in sync with leader": (
         "start it, and give it time to catch up; see 'coord endpoint status --cluster'"
     ),
-    "etcdserver: user name is empty": "this cluster has users: say who you are with --user, or COORD_USER",
+    "etcdserver: user name is empty": "authentication is enabled: log in with --user, or COORD_USER",
     "etcdserver: authentication failed, invalid user ID or password": "'coord user passwd' sets another password",
     "etcdserver: permission denied": "'coord role grant-permission' allows more",
     "etcdserver: root user does not exist": "add it first: 'coord user add root'",
-    "etcdserver: invalid auth management": "root stays while only users are let in: run 'coord auth disable' first",
+    "etcdserver: invalid auth management": "root stays while authentication is enabled: run 'coord auth disable' first",
     "etcdserver: corrupt cluster": (
-        "members differ: 'coord alarm list' names those to replace; 'coord alarm disarm' lets writes in again"
+        "members differ: 'coord alarm list' names those to replace; 'coord alarm disarm' allows writes again"
     ),
 }
 
 
-def explain(error: ApiError | ClientError) -> tuple[str, str]:
-    """Return the text of `error` as etcdctl tells it, and what to do next, which may be empty."""
+def describe_error(error: ApiError | ClientError) -> tuple[str, str]:
+    """Return the text of `error` as etcdctl prints it, and a hint what to do, which may be empty."""
     if isinstance(error, Compacted):
         oldest = error.compact_revision
         return error.text, f"the oldest revision that can still be read is {oldest}" if oldest else ""
@@ -110,7 +110,7 @@ def explain(error: ApiError | ClientError) -> tuple[str, str]:
         if "certificate" in text or "TLS" in text:
             return (
                 text,
-                "'coord cert show FILE' tells what a certificate is good for; --cacert, --cert and --key name files",
+                "'coord cert show FILE' checks a certificate; --cacert, --cert and --key name files",
             )
         return text, "is a node running there? 'coord serve' starts one, --endpoints names others"
     if isinstance(error, ApiError):
@@ -120,8 +120,8 @@ def explain(error: ApiError | ClientError) -> tuple[str, str]:
 
 
 @contextmanager
-def telling() -> Iterator[None]:
-    """Turn errors of files and disks into the end of the command."""
+def file_errors() -> Iterator[None]:
+    """Turn errors of files and disks into `CommandError`."""
     try:
         yield
     except NodeError as error:

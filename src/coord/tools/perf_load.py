@@ -1,4 +1,4 @@
-"""The load of `coord check perf`: puts at a steady rate from many callers, and what became of them."""
+"""The load generator of `coord check perf`: puts at a steady rate from many callers, and their latencies."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ VALUE_BYTES = 1024
 
 
 class Putter(Protocol):
-    """The one verb of a client that the load needs."""
+    """The one method of a client that the load needs."""
 
     async def put(self, key: bytes, value: bytes) -> object:
         """Put a key."""
@@ -26,7 +26,7 @@ class Putter(Protocol):
 
 @frozen
 class Model:
-    """How hard to push: `rate` puts a second from `callers` at once."""
+    """A load: `rate` puts a second from `callers` concurrent callers."""
 
     rate: int
     callers: int
@@ -34,7 +34,7 @@ class Model:
 
 @define
 class Report:
-    """What became of the puts; times in seconds."""
+    """The latencies and errors of the puts."""
 
     took_s: list[float] = field(factory=list)
     errors: Counter[str] = field(factory=Counter)
@@ -60,18 +60,17 @@ class Report:
         return math.sqrt(sum((each - mean) ** 2 for each in self.took_s) / count)
 
 
-async def push(
+async def generate_load(
     clients: Sequence[Putter],
     model: Model,
     prefix: bytes,
     duration_s: float,
     random: Random,
-    tick: Callable[[float], None],
+    on_progress: Callable[[float], None],
 ) -> Report:
-    """Put random keys below `prefix` for `duration_s` at the model's rate; `tick` is told the seconds gone by.
+    """Put random keys below `prefix` for `duration_s` at the model's rate. `on_progress` gets the elapsed seconds.
 
-    The callers share the clients. A put that finds all callers busy waits, so that the rate falls rather than that
-    puts pile up.
+    The callers share the clients. If all callers are busy, the next put waits: the rate falls, and no puts pile up.
     """
     report = Report()
     started = trio.current_time()
@@ -80,7 +79,7 @@ async def push(
         for number in range(model.callers):
             nursery.start_soon(_call, clients[number % len(clients)], receive, report)
         async with send:
-            await _feed(send, model.rate, prefix, duration_s, random, tick)
+            await _feed(send, model.rate, prefix, duration_s, random, on_progress)
     report.lasted_s = trio.current_time() - started
     return report
 
@@ -91,13 +90,13 @@ async def _feed(
     prefix: bytes,
     duration_s: float,
     random: Random,
-    tick: Callable[[float], None],
+    on_progress: Callable[[float], None],
 ) -> None:
     started = trio.current_time()
     for number in range(int(rate * duration_s)):
         due = started + number / rate
         if number % rate == 0:
-            tick(number / rate)
+            on_progress(number / rate)
         if due > trio.current_time():
             await trio.sleep_until(due)
         elif trio.current_time() - started >= duration_s:

@@ -1,8 +1,7 @@
-r"""Text in and out as Go has it, whose rules etcdctl's output and `txn` input follow.
+"""Go's quoting rules, which etcdctl's output and the input of `txn` follow.
 
-Keys and values are bytes; `quote` shows them between double quotes with escapes (Go's `%q`), `unquote` reads that
-form back. Words of a command line are text that may hold stray bytes as surrogates; they are bytes again by
-`os.fsencode`.
+Keys and values are bytes. `quote` puts them between double quotes with escapes (Go's `%q`), and `unquote` reads that
+back. Arguments of a command line are text with invalid bytes as surrogates; `os.fsencode` makes them bytes again.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ _ESCAPE: Final = re.compile(
 
 
 def quote(data: bytes | str, around: str = '"') -> str:
-    """Return `data` between double quotes, with what cannot be printed escaped."""
+    """Return `data` between double quotes, with unprintable characters escaped."""
     text = (data if isinstance(data, bytes) else os.fsencode(data)).decode("utf-8", "surrogateescape")
     return around + "".join(_quoted(char, around) for char in text) + around
 

@@ -14,8 +14,8 @@ import pytest
 import trustme
 
 from coord.tools.certs import files as certificate_files
-from coord.tools.certs.files import local_files, read_authority, write_all
-from coord.tools.certs.issue import make_authority, make_client
+from coord.tools.certs.files import local_files, read_ca, write_all
+from coord.tools.certs.issue import make_ca, make_client
 from tests.cli.runners import SOURCE, clean_environ, run_here
 
 SERVER, CLIENT = ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT
@@ -82,14 +82,14 @@ def test_nobody_can_serve_with_the_certificate_of_a_client() -> None:
         shake_hands("n1", "localhost", "localhost")
 
 
-def test_a_certificate_of_another_authority_is_refused() -> None:
+def test_a_certificate_of_another_ca_is_refused() -> None:
     make("ca", "node n1", "client alice", "ca --force", "node n1 --force")
     with pytest.raises(ssl.SSLError, match="certificate verify failed"):
         shake_hands("alice", "n1", "n1")
 
 
 def test_one_command_secures_a_cluster() -> None:
-    """It takes the value of `--initial-cluster`, or plain hosts, and keeps an authority that exists."""
+    """It takes the value of `--initial-cluster`, or plain hosts, and keeps a CA that exists."""
     make("cluster n1=https://10.0.0.5:7380,n1=n1.example,n2=http://[fd00::2]:7380 n3=10.0.0.7")
     assert shake_hands("n2", "n1", "n1.example") == "n2"
     assert shake_hands("n3", "n2", "fd00::2") == "n3"
@@ -169,14 +169,14 @@ def test_a_name_that_another_command_takes_meanwhile_is_not_replaced(
         ("node n1 0.0.0.0", "nobody can call 0.0.0.0"),
         ("node n1 *.coord", "clients do not accept *.coord: what follows '*.' needs a dot"),
         ("node *.coord.example", '"*.coord.example" cannot name a file'),
-        ("node ca", "ca is the name of the authority's files"),
+        ("node ca", "ca is the name of the CA's files"),
         (f"node {'n' * 33}.{'n' * 33}", "67 characters, and a certificate's name at most 64"),
         ("cluster", "coord cert cluster needs NAME=HOST for each node"),
         ("cluster n1=10.0.0.5,n2", '"n2" is not NAME=HOST'),
         ("client", "coord cert client needs a name"),
         ("client alice bob", "coord cert client needs one name, but got alice bob"),
         ("client ../alice", '"../alice" cannot name a file'),
-        ("client CA", "CA is the name of the authority's files"),
+        ("client CA", "CA is the name of the CA's files"),
     ],
 )
 def test_wrong_arguments_are_told_and_write_nothing(directory: Path, line: str, told: str) -> None:
@@ -186,16 +186,16 @@ def test_wrong_arguments_are_told_and_write_nothing(directory: Path, line: str, 
     assert not directory.exists()
 
 
-def test_an_authority_that_cannot_sign_is_told(directory: Path) -> None:
+def test_a_ca_that_cannot_sign_is_told(directory: Path) -> None:
     def told() -> str:
         status, _, stderr = coord("node n1")
         assert status == 1
         return stderr
 
-    assert told() == "Error: certs has no authority\n'coord cert ca --dir certs' makes one\n"
+    assert told() == "Error: certs has no CA\n'coord cert ca --dir certs' makes one\n"
     now = datetime.now(UTC)
-    write_all(directory, {"ca": make_authority(now - timedelta(days=9), 8)}, replace=False)
-    assert "the authority in certs/ca.crt expired on " in told()
+    write_all(directory, {"ca": make_ca(now - timedelta(days=9), 8)}, replace=False)
+    assert "the CA in certs/ca.crt expired on " in told()
     make("ca --force", "client alice", "ca --dir other")
     key = (directory / "ca.key").read_bytes()
     (directory / "ca.key").unlink()
@@ -206,12 +206,12 @@ def test_an_authority_that_cannot_sign_is_told(directory: Path) -> None:
     assert "certs/ca.key holds no private key that can be read" in told()
     for kind in KINDS:
         (directory / f"ca.{kind}").write_bytes((directory / f"alice.{kind}").read_bytes())
-    assert "certs/ca.crt is no authority's certificate" in told()
+    assert "certs/ca.crt is not a CA certificate" in told()
 
 
-def test_a_certificate_ends_with_its_authority() -> None:
+def test_a_certificate_ends_with_its_ca() -> None:
     make("ca --days 5", "node n1 --days 90")
-    assert "last day  " in coord("show")[1]
+    assert "expires   " in coord("show")[1]
     assert coord("show certs/n1.crt")[1].count(", in 5 days: renew it") == 1
 
 
@@ -222,13 +222,13 @@ def test_show_tells_what_a_certificate_is() -> None:
     lines = stdout.splitlines()
     assert lines[:4] == [
         "certs/n1.crt",
-        "  who       n1",
+        "  subject   n1",
         "  names     n1, 10.0.0.5, localhost, 127.0.0.1, ::1",
         "  uses      server, client",
     ]
-    assert lines[4].startswith("  issuer    coord authority ")
+    assert lines[4].startswith("  issuer    coord CA ")
     assert lines[5].endswith(", in 730 days")
-    assert lines[6:10] == ["certs/alice.crt", "  who       alice", "  names     none", "  uses      client"]
+    assert lines[6:10] == ["certs/alice.crt", "  subject   alice", "  names     none", "  uses      client"]
     assert len(coord("show")[1].splitlines()) == 18
 
 
@@ -242,9 +242,9 @@ def wrongs(line: str) -> list[str]:
 def test_show_tells_what_is_wrong(directory: Path) -> None:
     make("ca", "node n1", "node n2")
     now = datetime.now(UTC)
-    authority = read_authority(directory, now)
-    expired = make_client(authority, "old", now - timedelta(days=9), 8)
-    early = make_client(authority, "early", now + timedelta(days=9), 8)
+    ca = read_ca(directory, now)
+    expired = make_client(ca, "old", now - timedelta(days=9), 8)
+    early = make_client(ca, "early", now + timedelta(days=9), 8)
     write_all(directory, {"old": expired, "early": early}, replace=False)
     (directory / "n2.key").write_bytes((directory / "n1.key").read_bytes())
     assert wrongs("show certs/n1.crt") == []
@@ -258,18 +258,18 @@ def test_show_tells_what_is_wrong(directory: Path) -> None:
     assert len(wrongs("show")) == 3
 
 
-def test_show_follows_the_signatures_of_other_authorities(directory: Path) -> None:
-    """A company's own: its file holds the certificates between the node's and the authority's."""
+def test_show_follows_the_signatures_of_other_cas(directory: Path) -> None:
+    """A company's own: its file holds the certificates between the node's and the CA's."""
     make("ca")
     company = trustme.CA()
     company.cert_pem.write_to_path("company.pem")
     issued = company.create_child_ca().issue_cert("n1.example")
     issued.private_key_and_cert_chain_pem.write_to_path("certs/n1.crt")
-    assert wrongs("show certs/n1.crt") == ["the authority in certs/ca.crt did not sign it"]
+    assert wrongs("show certs/n1.crt") == ["the CA in certs/ca.crt did not sign it"]
     assert wrongs("show certs/n1.crt --ca company.pem") == []
 
 
-def test_an_authority_of_trustme_can_sign(directory: Path) -> None:
+def test_a_ca_of_trustme_can_sign(directory: Path) -> None:
     """One that `coord cert` did not make works as well."""
     directory.mkdir()
     company = trustme.CA()
@@ -295,9 +295,9 @@ def test_without_cryptography_its_installation_is_told(monkeypatch: pytest.Monke
 
 
 def test_nodes_on_this_machine_get_files_that_last(directory: Path) -> None:
-    """`local_files` makes them once, and anew when one is lost, with the same authority."""
+    """`local_files` makes them once, and anew when one is lost, with the same CA."""
     files = local_files(directory)
-    assert [files.authority.name, files.certificate.name, files.key.name] == [
+    assert [files.ca.name, files.certificate.name, files.key.name] == [
         "ca.crt",
         "localhost.crt",
         "localhost.key",

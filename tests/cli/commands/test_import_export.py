@@ -58,8 +58,8 @@ LINES = "".join(json.dumps(item, ensure_ascii=False) + "\n" for item in OBJECTS)
     ],
 )
 def test_text_is_read_as_other_programs_save_it(data: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    for piece_bytes in (*range(2, 30), 1000):
-        monkeypatch.setattr(json_lines, "_PIECE_BYTES", piece_bytes)
+    for chunk_bytes in (*range(2, 30), 1000):
+        monkeypatch.setattr(json_lines, "_CHUNK_BYTES", chunk_bytes)
         assert read_pairs(data, "cfg.jsonl") == ({b"a": "ß\u2028".encode(), b"b": b""}, 0)
 
 
@@ -82,9 +82,9 @@ def test_text_is_read_as_other_programs_save_it(data: bytes, monkeypatch: pytest
         (b'{"key":"k","value":""}', "has a key for the second time"),
     ],
 )
-@pytest.mark.parametrize("piece_bytes", [17, 30, 1000])
-def test_a_wrong_line_is_named(wrong: bytes, told: str, piece_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(json_lines, "_PIECE_BYTES", piece_bytes)
+@pytest.mark.parametrize("chunk_bytes", [17, 30, 1000])
+def test_a_wrong_line_is_named(wrong: bytes, told: str, chunk_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(json_lines, "_CHUNK_BYTES", chunk_bytes)
     with pytest.raises(CommandError, match=f"cfg.jsonl, line 2 {told}: nothing was written"):
         read_pairs(b'{"key":"k","value":"v"}\r\n' + wrong, "cfg.jsonl")
 
@@ -138,7 +138,7 @@ class Cluster:
         for due in list(self.rig.machine.imports.due()):
             self.rig.apply(encode_import_step(*due, 0))
 
-    def settle(self) -> tuple[int, int, int]:
+    def run_to_end(self) -> tuple[int, int, int]:
         """Go on without the client. Return how many keys, leases and roles there are then."""
         self.rig.expire(self.lease)
         while not self.rig.machine.imports.is_empty:
@@ -187,7 +187,7 @@ def test_a_killed_import_leaves_nothing_or_all(
         cluster = Cluster(left)
         is_done = run_import(cluster, count, value, has_more=has_more)
         assert not is_done or cluster.rig.machine.imports.is_empty, "it ends when all is written"
-        found.append(cluster.settle())
+        found.append(cluster.run_to_end())
         if is_done:
             break
     assert found == sorted(found), "one step decides"

@@ -8,7 +8,7 @@ from typing import cast
 import pytest
 
 from coord.cli.commands import lease
-from coord.cli.output.jsonl import LinesPrinter
+from coord.cli.output.jsonl import JsonLinesPrinter
 from coord.client import responses as r
 from coord.client.sync.client import BlockingClient
 from coord.errors import ConnectionFailed, lease_not_found, no_leader
@@ -53,7 +53,7 @@ class Client:
 def renew(monkeypatch: pytest.MonkeyPatch, *answers: r.LeaseKeepAliveResponse | Exception) -> Clock:
     clock = Clock()
     monkeypatch.setattr(lease, "time", clock)
-    lease._renew_until_gone(cast(BlockingClient, Client(*answers)), LEASE, LinesPrinter())
+    lease._renew_until_gone(cast(BlockingClient, Client(*answers)), LEASE, JsonLinesPrinter())
     return clock
 
 

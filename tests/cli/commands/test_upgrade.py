@@ -13,7 +13,7 @@ from attrs import define, field
 from coord import __version__
 from coord.cli.commands.upgrade import command as upgrade
 from coord.cli.commands.upgrade import members as survey
-from coord.cli.commands.upgrade.command import unfit_options
+from coord.cli.commands.upgrade.command import check_config_file
 from coord.errors import ApiError, FailedPrecondition, OutcomeUnknown, Unimplemented, no_leader
 from coord.protocol.ops import Method
 from tests.cli.runners import clean_environ, run_here
@@ -303,7 +303,7 @@ def test_members_of_the_first_release_cannot_finish_and_need_no_lowering(trial: 
 
 
 def test_a_change_waits_for_every_member_and_names_who_is_late(trial: Trial, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(upgrade, "SETTLE_S", 0.0)
+    monkeypatch.setattr(upgrade, "PROPAGATION_TIMEOUT_S", 0.0)
     monkeypatch.setattr(Member, "change_version", lambda self, version: 2)
     trial.nodes["n1"].versions[0] = trial.nodes["n1"].versions[2] = 2
     status, said, stderr = trial.coord("finish")
@@ -356,11 +356,11 @@ def test_words_are_refused(trial: Trial) -> None:
 def test_check_reads_a_configuration_file_as_the_new_release_will(tmp_path: Path) -> None:
     file = tmp_path / "coord.toml"
     file.write_text('name = "n1"\n')
-    assert not unfit_options(str(file))
+    assert not check_config_file(str(file))
     file.write_text('name = "n1"\nan-option-that-is-gone = 1\n')
-    (found,) = unfit_options(str(file))
+    (found,) = check_config_file(str(file))
     assert found.member == str(file)
     assert "an-option-that-is-gone" in found.problem
     assert "correct it before coord" in found.remedy
-    (missing,) = unfit_options(str(tmp_path / "none.toml"))
+    (missing,) = check_config_file(str(tmp_path / "none.toml"))
     assert "none.toml" in missing.problem

@@ -21,8 +21,8 @@ from coord.limits import PERMISSIONS_MAX
 from coord.mvcc.auth.rows import StoredAuth, User
 from coord.protocol.ops import Op
 from coord.tools.errors import CommandError
-from coord.tools.importer.keys import Done
-from coord.tools.importer.users import bring_users
+from coord.tools.importer.keys import ImportResult
+from coord.tools.importer.users import import_users
 from coord.types import PermissionType
 from simulators.etcd_files import try_permissions
 from tests.clients.etcd import EtcdNode
@@ -86,7 +86,9 @@ def brought(permissions: dict[tuple[bytes, bytes], int]) -> list[tuple[Any, ...]
     )
     writes: list[tuple[Any, ...]] = []
     changes = SimpleNamespace(write=lambda *one: writes.append(one))
-    bring_users(cast(Any, client), cast(Any, changes), StoredAuth(roles={"app": permissions}), Done(False), False)
+    import_users(
+        cast(Any, client), cast(Any, changes), StoredAuth(roles={"app": permissions}), ImportResult(False), False
+    )
     return writes
 
 

@@ -15,7 +15,7 @@ from coord.cli.commands.serve import make_certificate
 from coord.config import load
 from coord.errors import ConfigError
 from coord.server.tls.self_signed import OwnCertificate
-from coord.tools.certs.files import make_own
+from coord.tools.certs.files import make_self_signed
 from coord.transport.tls.certificate import read_certificate
 
 
@@ -24,7 +24,7 @@ def own(directory: Path, made: list[list[str]], **flags: Any) -> OwnCertificate:
 
     def make(where: Path, hosts: Iterable[str], days: int) -> None:
         made.append(list(hosts))
-        make_own(where, hosts, days)
+        make_self_signed(where, hosts, days)
 
     settings = {"data-dir": str(directory), "auto-tls": True, **flags}
     return OwnCertificate(load(settings, {}, lambda _: ""), make)

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from coord.observe.events import CATALOGUE
-from coord.tools.dev.board import HELP, Board, Condition, NodeState, Order, Verb
+from coord.tools.dev.board import HELP, Action, Board, Condition, KeyCommand, NodeState
 from coord.tools.dev.cluster import board_of, nodes_of
-from coord.tools.dev.log_format import WORDS, is_shown, told
+from coord.tools.dev.log_format import TEMPLATES, format_event, is_shown
 
 ESCAPE = re.compile(r"\x1b\[[0-9;]*m")
 
@@ -26,14 +26,14 @@ def record(event: str, **fields: Any) -> dict[str, Any]:
     return {**common, **fields, "cluster": "1f", "term": 4, "role": "follower", "seq": 9}
 
 
-@pytest.mark.parametrize("event", WORDS)
+@pytest.mark.parametrize("event", TEMPLATES)
 def test_words_are_of_events_that_exist_and_of_their_fields(event: str) -> None:
-    named = {name for _, name, _, _ in Formatter().parse(WORDS[event]) if name}
+    named = {name for _, name, _, _ in Formatter().parse(TEMPLATES[event]) if name}
     assert named <= CATALOGUE[event].fields.keys()
 
 
 def test_an_event_is_told_in_words_with_names_for_ids_and_its_other_fields() -> None:
-    line = told(
+    line = format_event(
         record("raft.election.started", pre=False, reason="the leader is silent", voters=["a", "b"], last_index=7),
         "36",
         {"a": "n1", "b": "n2"},
@@ -42,20 +42,20 @@ def test_an_event_is_told_in_words_with_names_for_ids_and_its_other_fields() -> 
     assert line == (
         "03:04:05.678 n2  asks for votes: the leader is silent  raft.election.started term=4 voters=n1,n2 last_index=7"
     )
-    granted = told(record("raft.vote.granted", pre=True, candidate="a"), "36", {"a": "n1"}, is_colored=False)
+    granted = format_event(record("raft.vote.granted", pre=True, candidate="a"), "36", {"a": "n1"}, is_colored=False)
     assert granted == "03:04:05.678 n2  gives n1 its pre-vote  raft.vote.granted term=4"
 
 
 def test_an_event_without_words_is_told_by_its_name() -> None:
-    line = told(record("wal.segment.rolled", segment=3, index=5), "36", {}, is_colored=False)
+    line = format_event(record("wal.segment.rolled", segment=3, index=5), "36", {}, is_colored=False)
     assert line == "03:04:05.678 n2  wal.segment.rolled  term=4 segment=3 index=5"
 
 
 def test_colours_change_nothing_else() -> None:
     given = record("raft.role.changed", from_role="follower", to_role="leader", reason="elected")
-    colored = told(given, "36", {}, is_colored=True)
+    colored = format_event(given, "36", {}, is_colored=True)
     assert "\x1b[36mn2\x1b[0m" in colored
-    assert ESCAPE.sub("", colored) == told(given, "36", {}, is_colored=False)
+    assert ESCAPE.sub("", colored) == format_event(given, "36", {}, is_colored=False)
 
 
 def test_decisions_and_warnings_are_shown_and_the_rest_on_demand() -> None:
@@ -67,24 +67,24 @@ def test_decisions_and_warnings_are_shown_and_the_rest_on_demand() -> None:
 
 
 def test_keys_act_on_the_chosen_node(board: Board) -> None:
-    assert board.press("k") == [Order(Verb.KILL, "n1")]
+    assert board.press("k") == [KeyCommand(Action.KILL, "n1")]
     assert board.press("3") == []
-    assert board.press("p") == [Order(Verb.PAUSE, "n3")]
+    assert board.press("p") == [KeyCommand(Action.PAUSE, "n3")]
     board.node.condition = Condition.PAUSED
-    assert board.press("p") == [Order(Verb.RESUME, "n3")]
-    assert board.press("c") == [Order(Verb.CUT, "n3")]
+    assert board.press("p") == [KeyCommand(Action.RESUME, "n3")]
+    assert board.press("c") == [KeyCommand(Action.CUT, "n3")]
     board.node.is_cut = True
-    assert board.press("c") == [Order(Verb.HEAL, "n3")]
-    assert board.press("q") == [Order(Verb.QUIT)]
+    assert board.press("c") == [KeyCommand(Action.HEAL, "n3")]
+    assert board.press("q") == [KeyCommand(Action.QUIT)]
 
 
 def test_bring_back_mends_whatever_is_wrong(board: Board) -> None:
     assert board.press("r") == []
     assert board.notice == "nothing is wrong with n1"
     board.node.condition, board.node.is_cut = Condition.DEAD, True
-    assert board.press("r") == [Order(Verb.HEAL, "n1"), Order(Verb.START, "n1")]
+    assert board.press("r") == [KeyCommand(Action.HEAL, "n1"), KeyCommand(Action.START, "n1")]
     board.node.condition, board.node.is_cut = Condition.PAUSED, False
-    assert board.press("r") == [Order(Verb.RESUME, "n1")]
+    assert board.press("r") == [KeyCommand(Action.RESUME, "n1")]
 
 
 def test_a_dead_node_can_neither_die_nor_pause(board: Board) -> None:
@@ -105,8 +105,8 @@ def test_keys_without_meaning_do_nothing_and_help_helps(board: Board) -> None:
 
 def test_the_status_line_tells_who_leads_and_who_is_down(board: Board) -> None:
     assert " no leader term 0 │ ▸n1 silent │ n2 silent" in board.status_line(200, False)
-    board.saw("n1", term=3, leader_id=0xB, revision=12)
-    board.saw("n2", term=3, leader_id=0xB, revision=13)
+    board.update("n1", term=3, leader_id=0xB, revision=12)
+    board.update("n2", term=3, leader_id=0xB, revision=13)
     board.nodes[2].condition = Condition.DEAD
     line = board.status_line(200, False)
     assert line.startswith(" leader n2 term 3 │ ▸n1 follower rev 12 │ n2 leader rev 13 │ n3 dead │ k kill")
@@ -117,24 +117,24 @@ def test_the_status_line_tells_who_leads_and_who_is_down(board: Board) -> None:
 
 def test_of_two_leaders_the_one_of_the_higher_term_leads(board: Board) -> None:
     """A leader that was cut off may not know yet that another one was elected."""
-    board.saw("n1", term=3, leader_id=0xA, revision=12)
-    board.saw("n2", term=4, leader_id=0xB, revision=12)
+    board.update("n1", term=3, leader_id=0xA, revision=12)
+    board.update("n2", term=4, leader_id=0xB, revision=12)
     assert board.leader is board.nodes[1]
-    board.saw("n2")
+    board.update("n2")
     assert board.leader is board.nodes[0]
 
 
 def test_a_cluster_is_whole_once_all_follow_one_leader(board: Board) -> None:
     """Before that, killing a node may not show an election: the others may still wait for the third node."""
-    board.saw("n1", term=1, leader_id=0xA, revision=1)
-    board.saw("n2", term=1, leader_id=0xA, revision=1)
-    assert not board.is_whole
-    board.saw("n3", term=0, leader_id=0, revision=1)
-    assert not board.is_whole
-    board.saw("n3", term=1, leader_id=0xA, revision=1, errors=["its vote does not count"])
-    assert not board.is_whole
-    board.saw("n3", term=1, leader_id=0xA, revision=1, errors=[])
-    assert board.is_whole
+    board.update("n1", term=1, leader_id=0xA, revision=1)
+    board.update("n2", term=1, leader_id=0xA, revision=1)
+    assert not board.is_stable
+    board.update("n3", term=0, leader_id=0, revision=1)
+    assert not board.is_stable
+    board.update("n3", term=1, leader_id=0xA, revision=1, errors=["its vote does not count"])
+    assert not board.is_stable
+    board.update("n3", term=1, leader_id=0xA, revision=1, errors=[])
+    assert board.is_stable
 
 
 def test_nodes_have_ports_apart_and_ids_that_follow_from_their_flags(tmp_path: Any) -> None:

@@ -1,4 +1,4 @@
-"""Relays between local nodes: the hello identifies the dialling node, and a fault affects only one direction."""
+"""Relays between local nodes: the hello identifies the dialing node, and a fault affects only one direction."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ class Node:
         self.port = port
         self.streams: list[trio.SocketStream] = []
         self.received: list[bytearray] = []
-        self.changed = trio.Event()
+        self.on_change = trio.Event()
 
     async def serve(self, stream: trio.SocketStream) -> None:
         received = bytearray()
@@ -83,13 +83,13 @@ class Node:
             self.tick()
 
     def tick(self) -> None:
-        self.changed.set()
-        self.changed = trio.Event()
+        self.on_change.set()
+        self.on_change = trio.Event()
 
     async def wait(self, is_so: Callable[[], bool]) -> None:
         with trio.fail_after(STEP_TIMEOUT_S):
             while not is_so():
-                await self.changed.wait()
+                await self.on_change.wait()
 
 
 @asynccontextmanager
@@ -154,7 +154,7 @@ async def test_bytes_pass_both_ways() -> None:
 
 
 @played
-async def test_a_cut_resets_the_links_of_one_dialler_only() -> None:
+async def test_a_cut_resets_the_links_of_one_dialer_only() -> None:
     async with relayed() as (relay, node):
         first, second = await dial(relay, N1), await dial(relay, N2)
         await node.wait(lambda: len(node.received) == 2)

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.tools.mirror.changes import Backlog, Change, Gathering, Room, Step, differences
-from coord.tools.mirror.checkpoint import Lag, Mark
-from coord.tools.mirror.key_filter import Route
+from coord.tools.mirror.changes import Backlog, Change, Reassembler, RevisionChanges, TxnLimits, differences
+from coord.tools.mirror.checkpoint import Checkpoint, Lag
+from coord.tools.mirror.key_filter import KeyMapping
 
 KEYS = [b"%d" % number for number in range(5)]
 PAIRS = st.dictionaries(st.sampled_from(KEYS), st.sampled_from([b"x", b"y"]))
@@ -21,8 +21,11 @@ def put(key: bytes, value: bytes = b"") -> Change:
     return Change(key, value)
 
 
-def steps(history: list[list[bytes]]) -> list[Step]:
-    return [Step(number, [put(key, b"%d" % number) for key in keys]) for number, keys in enumerate(history, start=2)]
+def steps(history: list[list[bytes]]) -> list[RevisionChanges]:
+    return [
+        RevisionChanges(number, [put(key, b"%d" % number) for key in keys])
+        for number, keys in enumerate(history, start=2)
+    ]
 
 
 @given(PAIRS, PAIRS)
@@ -43,7 +46,7 @@ def test_the_differences_make_two_ranges_equal_and_touch_nothing_else(
 
 @given(HISTORY, st.integers(1, 6))
 def test_batches_keep_revisions_whole_where_they_fit(history: list[list[bytes]], ops: int) -> None:
-    backlog = Backlog(Room(ops, 10_000))
+    backlog = Backlog(TxnLimits(ops, 10_000))
     for step in steps(history):
         backlog.add(step)
     batches = list(backlog.batches())
@@ -62,27 +65,27 @@ def test_batches_keep_revisions_whole_where_they_fit(history: list[list[bytes]],
 def test_a_new_process_goes_on_behind_the_mark(history: list[list[bytes]], ops: int, data: st.DataObject) -> None:
     """The watch begins anew with the revision that is missing in part."""
     whole = steps(history)
-    backlog = Backlog(Room(ops, 10_000))
+    backlog = Backlog(TxnLimits(ops, 10_000))
     for step in whole:
         backlog.add(step)
     batches = list(backlog.batches())
     written = batches[: data.draw(st.integers(0, len(batches)))]
-    mark = Mark(1, b"", "a", 1)
+    checkpoint = Checkpoint(1, b"", "a", 1)
     for batch in written:
-        mark = mark.at(batch.revision, batch.part)
-    mark = Mark.from_value(mark.to_value())
-    rest = Backlog(Room(ops, 10_000))
+        checkpoint = checkpoint.at(batch.revision, batch.part)
+    checkpoint = Checkpoint.from_value(checkpoint.to_value())
+    rest = Backlog(TxnLimits(ops, 10_000))
     for step in whole:
-        if step.revision >= mark.since:
-            rest.add(step.after(mark.part) if step.revision == mark.revision else step)
+        if step.revision >= checkpoint.since:
+            rest.add(step.after(checkpoint.part) if step.revision == checkpoint.revision else step)
     done = [change for batch in (*written, *rest.batches()) for change in batch.changes]
     assert done == [change for step in whole for change in step.changes]
 
 
 def test_a_large_value_goes_alone_and_small_ones_share_a_transaction() -> None:
-    backlog = Backlog(Room(100, 1000))
+    backlog = Backlog(TxnLimits(100, 1000))
     for revision, size in enumerate([10, 10, 2000, 10], start=2):
-        backlog.add(Step(revision, [put(b"%d" % revision, bytes(size))]))
+        backlog.add(RevisionChanges(revision, [put(b"%d" % revision, bytes(size))]))
     assert [len(batch.changes) for batch in backlog.batches()] == [2, 1, 1]
 
 
@@ -90,31 +93,31 @@ def test_a_large_value_goes_alone_and_small_ones_share_a_transaction() -> None:
 def test_revisions_are_whole_however_the_messages_are_cut(history: list[list[bytes]], cuts: list[int]) -> None:
     events = [(step.revision, change) for step in steps(history) for change in step.changes]
     places = sorted({0, len(events), *(cut for cut in cuts if cut < len(events))})
-    gathering, found = Gathering(), []
+    reassembler, found = Reassembler(), []
     for start, end in pairwise(places):
-        found += gathering.take(events[start:end], is_part=end < len(events))
+        found += reassembler.feed(events[start:end], is_fragment=end < len(events))
     assert found == steps(history)
 
 
 @pytest.mark.parametrize(("target", "key"), [(b"", b"cfg"), (b"coord/", b"cfgmirror/x")])
 def test_a_name_that_a_copy_cannot_have_is_refused(target: bytes, key: bytes) -> None:
-    assert Route(b"cfg", target).key(b"cfg/a") == target + b"/a"
+    assert KeyMapping(b"cfg", target).target_key(b"cfg/a") == target + b"/a"
     with pytest.raises(ValueError, match=f"'{key.decode()}' cannot become .* choose another --dest-prefix"):
-        Route(b"cfg", target).key(key)
+        KeyMapping(b"cfg", target).target_key(key)
 
 
 def test_a_foreign_value_is_no_mark() -> None:
     for value in (b"", b"[]", b"{}", b'{"source":"x"}'):
         with pytest.raises(ValueError, match="a key below 'coord/mirror/' is not from a mirror"):
-            Mark.from_value(value)
+            Checkpoint.from_value(value)
 
 
 def test_the_lag_grows_while_something_is_missing_or_nobody_answers() -> None:
     lag = Lag(0.0, revision=10)
-    lag.saw(10, 1.0)
+    lag.observe(10, 1.0)
     assert (lag.revisions, lag.seconds(1.0), lag.seconds(60.0)) == (0, 0.0, 59.0)
     for revision, now_s in ((15, 3.0), (18, 4.0), (20, 5.0)):
-        lag.saw(revision, now_s)
+        lag.observe(revision, now_s)
     assert (lag.revisions, lag.seconds(6.0)) == (10, 5.0)
     lag.reached(16)
     assert (lag.revisions, lag.seconds(6.0)) == (4, 3.0), "at 3 s, the source had no more than this"

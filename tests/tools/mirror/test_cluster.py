@@ -14,7 +14,7 @@ from coord.client.responses import RangeResponse
 from coord.errors import DeadlineExceeded, ResourceExhausted, answer_too_large
 from coord.limits import MIB
 from coord.tools.importer.keys import _current
-from coord.tools.mirror.cluster import PAGE_KEYS_MAX, PageSize, Trouble, _body
+from coord.tools.mirror.cluster import PAGE_KEYS_MAX, MirrorError, PageSize, _body
 from simulators.mirrors import InMemory, try_compactions, try_pages
 
 
@@ -31,7 +31,7 @@ def test_pages_stay_small_and_shrink_when_they_are_late() -> None:
 def test_pages_of_small_values_reach_their_full_size_soon() -> None:
     size = PageSize()
     for _ in range(50):
-        size.saw(100 * size.keys)
+        size.adapt(100 * size.keys)
     assert size.keys == PAGE_KEYS_MAX
 
 
@@ -40,10 +40,10 @@ def test_a_cluster_that_is_down_is_not_asked_for_each_smaller_page() -> None:
 
     def fail() -> None:
         calls.append(None)
-        raise Trouble("down", is_passing=True)
+        raise MirrorError("down", is_transient=True)
 
     source.before = fail
-    with pytest.raises(Trouble, match="down"):
+    with pytest.raises(MirrorError, match="down"):
         list(source.pairs(b""))
     assert len(calls) == 2
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from coord.cli.command import Command, Group
 from coord.cli.commands.user import INTERACTIVE, new_password
-from coord.cli.connected_clients import callers
+from coord.cli.connected_clients import connected_clients
 from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
@@ -18,8 +18,8 @@ from coord.errors import FailedPrecondition
 from coord.protocol.passwords import RESET_FILE, SALT_BYTES, hash_password
 from coord.tools.errors import CommandError, bad_arguments
 
-_TAKEN_WITHIN_S: Final = 30.0
-_LOOK_S: Final = 0.1
+_RESET_TIMEOUT_S: Final = 30.0
+_POLL_S: Final = 0.1
 _NO_ROOT_ROLE = "root user does not have root role"
 
 
@@ -57,7 +57,7 @@ def _status(line: Parsed, settings: Settings) -> None:
 def _check(line: Parsed, settings: Settings) -> None:
     _refuse_words(line, "check")
     printer = settings.printer("report")
-    found = [one for one in callers(settings)[1] if not one.client.is_known]
+    found = [one for one in connected_clients(settings)[1] if not one.client.is_known]
     rows = [
         (
             one.member,
@@ -78,7 +78,7 @@ def _check(line: Parsed, settings: Settings) -> None:
     elif found:
         words = ["nobody is connected without a user, but these were lately:"]
     if settings.format == "simple":
-        report = Report("clients", (), (), {}, [*words, *(one.told for one in found)])
+        report = Report("clients", (), (), {}, [*words, *(one.description for one in found)])
     else:
         report = Report("clients", columns, rows, {"safe": is_safe}, words)
     show(printer.report(report))
@@ -92,25 +92,25 @@ def _reset_root(line: Parsed, settings: Settings) -> None:
     if not (directory / "identity").exists():
         raise CommandError(f"{directory} is no data directory", hint="name that of the node: --data-dir=DIR")
     hashed = hash_password(new_password(line, "root"), os.urandom(SALT_BYTES))
-    told, draft = directory / RESET_FILE, directory / f"{RESET_FILE}.part"
+    reset_file, draft = directory / RESET_FILE, directory / f"{RESET_FILE}.part"
     try:
         draft.unlink(missing_ok=True)
         with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
             # After sudo, the node could not read a file of root's.
             os.fchown(file.fileno(), (directory / "identity").stat().st_uid, -1)
             file.write(hashed)
-        draft.replace(told)
+        draft.replace(reset_file)
     except OSError as error:
         raise CommandError(f"{directory}: {error.strerror}", hint="run this as the node's user") from None
-    give_up = time.monotonic() + _TAKEN_WITHIN_S
-    while told.exists():
-        if time.monotonic() > give_up:
-            told.unlink(missing_ok=True)
+    deadline = time.monotonic() + _RESET_TIMEOUT_S
+    while reset_file.exists():
+        if time.monotonic() > deadline:
+            reset_file.unlink(missing_ok=True)
             raise CommandError(
                 "the node has not taken the new password",
                 hint="it must run, and its cluster needs a leader",
             )
-        time.sleep(_LOOK_S)
+        time.sleep(_POLL_S)
     show(b"Password updated\n")
 
 
@@ -121,16 +121,16 @@ def _refuse_words(line: Parsed, name: str) -> None:
 
 auth = Group(
     "auth",
-    text="Let only users in, each with the rights of its roles, or let everybody in.",
+    text="Enable or disable authentication. While it is enabled, each user has the permissions of its roles.",
     commands=(
         Command(
             "enable",
             _enable,
             usage="[flags]",
             text="""
-            Let only users in.
+            Enable authentication.
 
-            First add the user root with a password. Clients that already say who they are notice nothing.
+            First add the user root with a password. Clients that already log in notice nothing.
             """,
             examples="""
             coord user add root
@@ -160,7 +160,7 @@ auth = Group(
             "disable",
             _disable,
             usage="",
-            text="Let everybody in again. Users and roles stay.",
+            text="Disable authentication. Users and roles stay.",
             examples="coord --user root auth disable",
         ),
         Command(
@@ -170,12 +170,14 @@ auth = Group(
             text="""
             Give root a new password, on the host of any member that runs.
 
-            You need no login, but the right to write to the node's data directory. Logins with the old password end.
+            You need no login, but permission to write to the node's data directory. Logins with the old password end.
             """,
             examples="coord auth reset-root --data-dir=/var/lib/coord",
             flags=(Flag("data-dir", "The data directory of the node.", "./coord.data", text_value, "DIR"), INTERACTIVE),
-            is_of_clients=False,
+            has_global_flags=False,
         ),
-        Command("status", _status, usage="", text="Tell whether only users are let in.", examples="coord auth status"),
+        Command(
+            "status", _status, usage="", text="Show whether authentication is enabled.", examples="coord auth status"
+        ),
     ),
 )

@@ -1,4 +1,4 @@
-"""`coord cert`: an authority and certificates for people who have none, and what is wrong with those they have.
+"""`coord cert`: make a CA and certificates, and check existing ones.
 
 `cryptography` is loaded when a command runs, and not for its help.
 """
@@ -13,90 +13,90 @@ from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed, int_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show
-from coord.tools.cert_subjects import AUTHORITY_DAYS, CERTIFICATE_DAYS, read_client, read_cluster, read_days, read_hosts
+from coord.tools.cert_subjects import CA_DAYS, CERTIFICATE_DAYS, read_client, read_cluster, read_days, read_hosts
 from coord.tools.errors import CommandError, bad_arguments
 
 if TYPE_CHECKING:
-    from coord.tools.certs.issue import Pair
+    from coord.tools.certs.issue import KeyPair
 
 
 def _ca(line: Parsed, settings: Settings) -> None:
     if line.words:
         raise bad_arguments(f"coord cert ca takes no arguments, but got {line.words[0]}")
     days = read_days(line.number("days"))
-    from coord.tools.certs.files import AUTHORITY
-    from coord.tools.certs.issue import make_authority
+    from coord.tools.certs.files import CA
+    from coord.tools.certs.issue import make_ca
 
-    _write(line, {AUTHORITY: make_authority(datetime.now(UTC), days)})
+    _write(line, {CA: make_ca(datetime.now(UTC), days)})
 
 
 def _node(line: Parsed, settings: Settings) -> None:
     if not line.words:
         raise bad_arguments("coord cert node needs a name", hint="for example: coord cert node n1 10.0.0.5 n1.example")
     hosts, days = read_hosts(line.words), read_days(line.number("days"))
-    from coord.tools.certs.files import read_authority
+    from coord.tools.certs.files import read_ca
     from coord.tools.certs.issue import make_node
 
     now = datetime.now(UTC)
-    authority = read_authority(Path(line.text("dir")), now)
-    _write(line, {line.words[0]: make_node(authority, line.words[0], hosts, now, days)})
+    ca = read_ca(Path(line.text("dir")), now)
+    _write(line, {line.words[0]: make_node(ca, line.words[0], hosts, now, days)})
 
 
 def _cluster(line: Parsed, settings: Settings) -> None:
     nodes, days = read_cluster(line.words), read_days(line.number("days"))
-    from coord.tools.certs.files import read_or_make_authority
+    from coord.tools.certs.files import read_or_make_ca
     from coord.tools.certs.issue import make_node
 
     now = datetime.now(UTC)
-    authority, made = read_or_make_authority(Path(line.text("dir")), now)
-    _write(line, made | {name: make_node(authority, name, hosts, now, days) for name, hosts in nodes.items()})
+    ca, made = read_or_make_ca(Path(line.text("dir")), now)
+    _write(line, made | {name: make_node(ca, name, hosts, now, days) for name, hosts in nodes.items()})
 
 
 def _client(line: Parsed, settings: Settings) -> None:
     name, days = read_client(line.words), read_days(line.number("days"))
-    from coord.tools.certs.files import read_authority
+    from coord.tools.certs.files import read_ca
     from coord.tools.certs.issue import make_client
 
     now = datetime.now(UTC)
-    _write(line, {name: make_client(read_authority(Path(line.text("dir")), now), name, now, days)})
+    _write(line, {name: make_client(read_ca(Path(line.text("dir")), now), name, now, days)})
 
 
-def _write(line: Parsed, pairs: dict[str, Pair]) -> None:
-    """Write the files of all `pairs`, by their names, and tell what they are."""
+def _write(line: Parsed, pairs: dict[str, KeyPair]) -> None:
+    """Write the files of all `pairs`, by their names, and list them."""
     from coord.tools.certs.describe import names
-    from coord.tools.certs.files import AUTHORITY, pair_paths, write_all
+    from coord.tools.certs.files import CA, pair_paths, write_all
 
     directory = Path(line.text("dir"))
     write_all(directory, pairs, replace=line.on("force"))
-    told = []
+    lines = []
     for name, pair in pairs.items():
         path, key_path = pair_paths(directory, name)
         hosts = ", ".join(names(pair.certificate))
         for_hosts = f", for {hosts}" if hosts else ""
-        told.append(f"{path}, {key_path}: valid until {pair.certificate.not_valid_after_utc:%Y-%m-%d}{for_hosts}")
-    authority_path, authority_key_path = pair_paths(directory, AUTHORITY)
-    if AUTHORITY in pairs:
-        told.append(f"Keep {authority_key_path} secret, and off the nodes: it makes certificates.")
-    if pairs.keys() - {AUTHORITY}:
-        told.append(f"Copy each pair to its machine, with {authority_path}.")
-    show("".join(f"{text}\n" for text in told).encode())
+        lines.append(f"{path}, {key_path}: valid until {pair.certificate.not_valid_after_utc:%Y-%m-%d}{for_hosts}")
+    ca_path, ca_key_path = pair_paths(directory, CA)
+    if CA in pairs:
+        lines.append(f"Keep {ca_key_path} secret, and off the nodes: it makes certificates.")
+    if pairs.keys() - {CA}:
+        lines.append(f"Copy each pair to its machine, with {ca_path}.")
+    show("".join(f"{text}\n" for text in lines).encode())
 
 
 def _show(line: Parsed, settings: Settings) -> None:
     from coord.tools.certs.describe import describe
-    from coord.tools.certs.files import look_at
+    from coord.tools.certs.files import load_with_key_and_ca
 
     directory = Path(line.text("dir"))
     paths = [Path(word) for word in line.words] or sorted(directory.glob("*.crt"))
     if not paths:
         raise CommandError(f"{directory} has no certificates", hint="name files, or another directory with --dir")
-    authority = Path(line.text("ca")) if line.text("ca") else None
+    ca = Path(line.text("ca")) if line.text("ca") else None
     are_good = True
     for path in paths:
         try:
-            text, is_good = describe(look_at(path, authority), datetime.now(UTC))
+            text, is_good = describe(load_with_key_and_ca(path, ca), datetime.now(UTC))
         except CommandError as failure:
-            # Tell of the other files too.
+            # The other files are still checked.
             text, is_good = f"{path}\n  wrong     {failure.text}\n", False
         show(text.encode())
         are_good = are_good and is_good
@@ -106,16 +106,14 @@ def _show(line: Parsed, settings: Settings) -> None:
 
 _DIR: Final = Flag("dir", "Directory of the certificates and keys.", "certs", text_value, "DIR")
 _FORCE: Final = Flag("force", "Replace files that exist.")
-_DAYS: Final = Flag(
-    "days", "How long it is valid, at most as long as the authority.", CERTIFICATE_DAYS, int_value, "DAYS"
-)
+_DAYS: Final = Flag("days", "How long it is valid, at most as long as the CA.", CERTIFICATE_DAYS, int_value, "DAYS")
 
 cert = Group(
     "cert",
     text="""
     Make certificates for TLS, and check them.
 
-    An authority signs the certificates of nodes and clients. Whoever has its file ca.crt can verify them.
+    A CA signs the certificates of nodes and clients. Whoever has its file ca.crt can verify them.
 
     These commands need the Python package 'cryptography', which comes with coord's extra 'tls'.
     """,
@@ -125,17 +123,17 @@ cert = Group(
             _ca,
             usage="[flags]",
             text="""
-            Make an authority, which signs certificates.
+            Make a CA (certificate authority), which signs certificates.
 
             Every node and client needs its certificate, ca.crt. Only 'coord cert' needs its key, ca.key. If --force
-            replaces an authority, make all certificates anew, because the new one did not sign them.
+            replaces a CA, renew all certificates, because the new one did not sign them.
             """,
             examples="""
             coord cert ca
             coord cert ca --dir /secure/certs --days 1825
             """,
-            flags=(_DIR, Flag("days", "How long it is valid.", AUTHORITY_DAYS, int_value, "DAYS"), _FORCE),
-            is_of_clients=False,
+            flags=(_DIR, Flag("days", "How long it is valid.", CA_DAYS, int_value, "DAYS"), _FORCE),
+            has_global_flags=False,
         ),
         Command(
             "node",
@@ -144,8 +142,8 @@ cert = Group(
             text="""
             Make the certificate of a node.
 
-            It is valid for NAME and each HOST: the names and addresses by which clients and other nodes call this
-            node. localhost, 127.0.0.1 and ::1 are always among them. A node also shows it to other nodes, as their
+            It is valid for NAME and each HOST: the names and addresses by which clients and other nodes reach this
+            node. localhost, 127.0.0.1 and ::1 are always among them. A node also presents it to other nodes, as their
             client. The files are NAME.crt and NAME.key. To renew them, repeat the command with --force.
             """,
             examples="""
@@ -154,14 +152,14 @@ cert = Group(
             coord cert node coord '*.coord.default.svc'
             """,
             flags=(_DIR, _DAYS, _FORCE),
-            is_of_clients=False,
+            has_global_flags=False,
         ),
         Command(
             "cluster",
             _cluster,
             usage="NAME=HOST,… [flags]",
             text="""
-            Make the certificates of all nodes at once, and an authority if there is none.
+            Make the certificates of all nodes at once, and a CA if there is none.
 
             Give the value of --initial-cluster, or hosts in place of its URLs. To give a node several hosts, repeat its
             name. The certificates are those of 'coord cert node'.
@@ -171,7 +169,7 @@ cert = Group(
             coord cert cluster n1=https://10.0.0.5:7380,n1=n1.example
             """,
             flags=(_DIR, _DAYS, _FORCE),
-            is_of_clients=False,
+            has_global_flags=False,
         ),
         Command(
             "client",
@@ -180,14 +178,14 @@ cert = Group(
             text="""
             Make the certificate of a client.
 
-            NAME is its common name, which tells nodes who calls. The files are NAME.crt and NAME.key.
+            NAME is its common name, which identifies it to nodes. The files are NAME.crt and NAME.key.
             """,
             examples="""
             coord cert client alice
             coord cert client alice --days 90
             """,
             flags=(_DIR, _DAYS, _FORCE),
-            is_of_clients=False,
+            has_global_flags=False,
         ),
         Command(
             "show",
@@ -196,15 +194,15 @@ cert = Group(
             text="""
             Show what certificates say, and what is wrong with them.
 
-            Without FILE it shows all in --dir. It compares NAME.crt with the key in NAME.key, and with the authority in
+            Without FILE it shows all in --dir. It compares NAME.crt with the key in NAME.key, and with the CA in
             ca.crt, if they are in the same directory. The exit status is 1 if anything is wrong.
             """,
             examples="""
             coord cert show
             coord cert show /etc/coord/n1.crt --ca /etc/ssl/company.pem
             """,
-            flags=(_DIR, Flag("ca", "File with the authorities that may have signed them.", "", text_value, "FILE")),
-            is_of_clients=False,
+            flags=(_DIR, Flag("ca", "File with the CAs that may have signed them.", "", text_value, "FILE")),
+            has_global_flags=False,
         ),
     ),
 )

@@ -8,8 +8,8 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from coord.cli.command import Command, Group
-from coord.cli.flags import Flag, Parsed, duration_value, refuse_surplus, text_value
-from coord.cli.global_flags import Settings, failing
+from coord.cli.flags import Flag, Parsed, duration_value, refuse_extra_arguments, text_value
+from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.stdio import show
 from coord.tools.errors import EXIT_ERROR, EXIT_FEATURE, EXIT_INPUT, CommandError
 from coord.tools.quoting import quote
@@ -28,7 +28,7 @@ _CLEANING_TIMEOUT_S: Final = 30.0
 
 
 def _perf(line: Parsed, settings: Settings) -> None:
-    refuse_surplus(line)
+    refuse_extra_arguments(line)
     name = line.text("load")
     if _ALIASES.get(name, name) not in _LOADS:
         raise CommandError(f"unknown load option {name}", status=EXIT_FEATURE, hint="use s, m, l or xl")
@@ -41,7 +41,7 @@ def _perf(line: Parsed, settings: Settings) -> None:
                 status=EXIT_INPUT,
                 hint="the check deletes all keys below its prefix when it is done",
             )
-        report = _pushed(settings, rate, callers, prefix, line.seconds("duration"))
+        report = _run_load(settings, rate, callers, prefix, line.seconds("duration"))
         deleted = client.delete_response(prefix, prefix=True, timeout=_CLEANING_TIMEOUT_S)
         if line.on("auto-compact"):
             revision = deleted.header.revision
@@ -54,17 +54,17 @@ def _perf(line: Parsed, settings: Settings) -> None:
         raise CommandError("", status=EXIT_ERROR)
 
 
-def _pushed(settings: Settings, rate: int, callers: int, prefix: str, duration_s: float) -> Report:
+def _run_load(settings: Settings, rate: int, callers: int, prefix: str, duration_s: float) -> Report:
     """Run the load, with ten callers to a connection."""
     # Only here: no other client command waits for Trio to be loaded.
     import trio
 
     import coord
-    from coord.tools.perf_load import Model, push
+    from coord.tools.perf_load import Model, generate_load
 
-    def tick(gone_s: float) -> None:
+    def show_progress(elapsed_s: float) -> None:
         if sys.stderr.isatty():
-            print(f"\r{gone_s:3.0f} / {duration_s:g} s", end="", file=sys.stderr, flush=True)
+            print(f"\r{elapsed_s:3.0f} / {duration_s:g} s", end="", file=sys.stderr, flush=True)
 
     user, password = settings.credentials
 
@@ -81,9 +81,11 @@ def _pushed(settings: Settings, rate: int, callers: int, prefix: str, duration_s
                     password=password,
                 )
                 clients.append(await stack.enter_async_context(opened))
-            return await push(clients, Model(rate, callers), prefix.encode(), duration_s, Random(), tick)
+            return await generate_load(
+                clients, Model(rate, callers), prefix.encode(), duration_s, Random(), show_progress
+            )
 
-    with failing():
+    with cluster_errors():
         report = trio.run(run)
     if sys.stderr.isatty():
         print(file=sys.stderr)
@@ -91,7 +93,7 @@ def _pushed(settings: Settings, rate: int, callers: int, prefix: str, duration_s
 
 
 def verdict(report: Report, rate: int) -> tuple[str, bool]:
-    """Return what to print about a load, and whether it was carried."""
+    """Return what to print about a load, and whether the cluster kept up."""
     lines = []
     if report.errors:
         lines.append("FAIL: too many errors")

@@ -21,7 +21,7 @@ DELETE_FLAGS: Final = (
 
 
 @frozen
-class DeleteLine:
+class DeleteArguments:
     """What a `del` asks for; without `range_end` one key."""
 
     key: bytes
@@ -29,21 +29,21 @@ class DeleteLine:
     prev_kv: bool
 
 
-def delete_line(line: Parsed) -> DeleteLine:
+def parse_delete(line: Parsed) -> DeleteArguments:
     """Read a `del`. Raises `CommandError` if the arguments are wrong."""
     if not 1 <= len(line.words) <= 2:
         raise bad_arguments("del command needs one argument as key and an optional argument as range_end")
     if line.on("prefix") and line.on("from-key"):
         raise bad_arguments(PREFIX_OR_FROM)
     key, range_end = key_range(line)
-    return DeleteLine(key, range_end, line.on("prev-kv"))
+    return DeleteArguments(key, range_end, line.on("prev-kv"))
 
 
 def _delete(line: Parsed, settings: Settings) -> None:
-    asked = delete_line(line)
+    arguments = parse_delete(line)
     printer = settings.printer("delete")
     with settings.client() as client:
-        response = client.delete_response(asked.key, range_end=asked.range_end, prev_kv=asked.prev_kv)
+        response = client.delete_response(arguments.key, range_end=arguments.range_end, prev_kv=arguments.prev_kv)
     show(printer.delete(response))
 
 

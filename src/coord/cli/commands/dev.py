@@ -16,7 +16,7 @@ from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, int_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.dev_screen import Screen
-from coord.tools.dev.board import HELP, Board, Verb
+from coord.tools.dev.board import HELP, Action, Board
 from coord.tools.dev.cluster import DevCluster, DevNode, board_of, nodes_of
 from coord.tools.dev.fault_proxy import HOST
 from coord.tools.errors import CommandError, bad_arguments
@@ -34,9 +34,9 @@ _GREETING: Final = """
   {coord} watch --prefix '' &
   {coord} endpoint status -w table
 
-Health and figures: {first}/readyz and /metrics
+Health and metrics: {first}/readyz and /metrics
 {keys}"""
-_NO_KEYS: Final = "SIGTERM or Ctrl-C ends all of them in order."
+_NO_KEYS: Final = "SIGTERM or Ctrl-C shuts all of them down."
 
 
 def _dev(line: Parsed, settings: Settings) -> None:
@@ -54,12 +54,12 @@ def _dev(line: Parsed, settings: Settings) -> None:
     nodes = nodes_of(count, port, directory, _certificates(directory) if line.on("tls") else None)
     board = board_of(nodes)
     screen = Screen(board.status_line)
-    with screen.keys_come_singly():
+    with screen.cbreak_mode():
         trio.run(_run, nodes, board, screen, line.words)
 
 
 def _certificates(directory: Path) -> LocalFiles:
-    from coord.tools.certs.files import local_files  # only for who uses it: it needs a package more
+    from coord.tools.certs.files import local_files  # only here: it needs `cryptography`
 
     return local_files(directory / "certificates")
 
@@ -80,18 +80,18 @@ def _check_ports(nodes: Sequence[DevNode]) -> None:
                     ) from None
 
 
-async def _run(nodes: Sequence[DevNode], board: Board, screen: Screen, further: Sequence[str]) -> None:
-    cluster = DevCluster(nodes, board, screen.tell, screen.refresh, screen.is_colored, further)
+async def _run(nodes: Sequence[DevNode], board: Board, screen: Screen, extra_flags: Sequence[str]) -> None:
+    cluster = DevCluster(nodes, board, screen.write_line, screen.refresh, screen.is_colored, extra_flags)
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, signal.SIGHUP) as signals:
         try:
             async with trio.open_nursery() as nursery:
                 quitting, hurry = trio.Event(), trio.CancelScope()
                 nursery.start_soon(_greet, nodes, cluster, screen)
-                nursery.start_soon(_obey_keys, cluster, screen, nursery, quitting)
-                nursery.start_soon(_heed_signals, signals, quitting, hurry)
+                nursery.start_soon(_handle_keys, cluster, screen, nursery, quitting)
+                nursery.start_soon(_handle_signals, signals, quitting, hurry)
                 await cluster.run(nursery)
                 await quitting.wait()
-                screen.tell("── ending all nodes in order; Ctrl-C ends them at once")
+                screen.write_line("── shutting all nodes down; Ctrl-C kills them")
                 with hurry:
                     await cluster.stop()
                 nursery.cancel_scope.cancel()
@@ -100,16 +100,16 @@ async def _run(nodes: Sequence[DevNode], board: Board, screen: Screen, further: 
 
 
 async def _greet(nodes: Sequence[DevNode], cluster: DevCluster, screen: Screen) -> None:
-    """Tell what to try, once all nodes follow one leader and any one of them can be done without."""
-    await cluster.has_met.wait()
-    screen.tell(
+    """Show what to try, once the cluster is stable."""
+    await cluster.is_ready.wait()
+    screen.write_line(
         _GREETING.format(
             count=len(nodes),
             directory=nodes[0].directory.parent,
             endpoints=",".join(node.endpoint for node in nodes),
             coord=_own_command(),
             first=nodes[0].url,
-            trust=f" COORD_CACERT={shlex.quote(str(files.authority))}" if (files := nodes[0].files) else "",
+            trust=f" COORD_CACERT={shlex.quote(str(files.ca))}" if (files := nodes[0].files) else "",
             keys=HELP if screen.is_terminal else _NO_KEYS,
         )
     )
@@ -123,22 +123,22 @@ def _own_command() -> str:
     return shlex.quote(str(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path))
 
 
-async def _obey_keys(cluster: DevCluster, screen: Screen, nursery: trio.Nursery, quitting: trio.Event) -> None:
+async def _handle_keys(cluster: DevCluster, screen: Screen, nursery: trio.Nursery, quitting: trio.Event) -> None:
     async for key in screen.keys():
-        for order in cluster.board.press(key):
-            if order.verb is Verb.QUIT:
+        for command in cluster.board.press(key):
+            if command.action is Action.QUIT:
                 quitting.set()
             else:
-                await cluster.do(order, nursery)
+                await cluster.do(command, nursery)
         if cluster.board.notice:
-            screen.tell(cluster.board.notice)
+            screen.write_line(cluster.board.notice)
         screen.refresh()
     # The terminal is gone.
     quitting.set()
 
 
-async def _heed_signals(signals: AsyncIterator[int], quitting: trio.Event, hurry: trio.CancelScope) -> None:
-    """End in order at the first signal, at once at one that comes meanwhile."""
+async def _handle_signals(signals: AsyncIterator[int], quitting: trio.Event, hurry: trio.CancelScope) -> None:
+    """Shut down gracefully at the first signal, and at once at the second."""
     async for _ in signals:
         if quitting.is_set():
             hurry.cancel()
@@ -168,5 +168,5 @@ dev = Command(
         Flag("data-dir", "Directory for the data of all nodes.", "./coord.dev", text_value, "DIR"),
         Flag("tls", "Let clients speak TLS, with certificates made for this machine."),
     ],
-    is_of_clients=False,
+    has_global_flags=False,
 )

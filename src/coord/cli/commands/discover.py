@@ -10,15 +10,15 @@ from typing import Final
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed
 from coord.cli.global_flags import Settings
-from coord.cli.output.printer import ServiceNews
+from coord.cli.output.printer import ServiceUpdate
 from coord.cli.signals import Interrupted, interruptible
-from coord.cli.stdio import end_with_reader, show, tell
+from coord.cli.stdio import exit_when_reader_closes, show, show_message
 from coord.client.recipes.discovery.sync import BlockingDiscovery
 from coord.tools.errors import bad_arguments
 
-_LOOK_S: Final = 0.2
-_AWAY: Final = "the cluster cannot be heard: this is the last that is known"
-_BACK: Final = "the cluster is heard again"
+_POLL_S: Final = 0.2
+_UNREACHABLE: Final = "the cluster cannot be reached: these are the last known instances"
+_REACHABLE: Final = "the cluster can be reached again"
 
 
 def _discover(line: Parsed, settings: Settings) -> None:
@@ -29,28 +29,28 @@ def _discover(line: Parsed, settings: Settings) -> None:
     try:
         with interruptible(), settings.client() as client, client.discover(service) as view:
             if line.on("watch"):
-                end_with_reader()
-                _follow(view, lambda news: show(printer.changes(news)))
-            show(printer.instances(ServiceNews(view.instances, view.instances, ())))
+                exit_when_reader_closes()
+                _follow(view, lambda update: show(printer.changes(update)))
+            show(printer.instances(ServiceUpdate(view.instances, view.instances, ())))
     except Interrupted:
         return
 
 
-def _follow(view: BlockingDiscovery, show_news: Callable[[ServiceNews], None]) -> None:
-    """Show who is there, and then each change; for ever."""
-    show_news(ServiceNews(view.instances, view.instances, ()))
+def _follow(view: BlockingDiscovery, show_update: Callable[[ServiceUpdate], None]) -> None:
+    """Show the instances, and then each change, for ever."""
+    show_update(ServiceUpdate(view.instances, view.instances, ()))
     before, is_stale = view.instances, False
     while True:
         instances = view.instances
         if instances != before:
             addresses = {one.address for one in instances}
             gone = [one for one in before if one.address not in addresses]
-            show_news(ServiceNews(instances, [one for one in instances if one not in before], gone))
+            show_update(ServiceUpdate(instances, [one for one in instances if one not in before], gone))
             before = instances
         if view.is_stale != is_stale:
             is_stale = not is_stale
-            tell(_AWAY if is_stale else _BACK)
-        threading.Event().wait(_LOOK_S)
+            show_message(_UNREACHABLE if is_stale else _REACHABLE)
+        threading.Event().wait(_POLL_S)
 
 
 discover = Command(

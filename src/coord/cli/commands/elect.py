@@ -1,4 +1,4 @@
-"""`coord elect`: be elected and lead until Ctrl-C, or listen who leads."""
+"""`coord elect`: campaign and lead until Ctrl-C, or observe the leader."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from coord.cli.flags import Flag, Parsed
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Printer
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
-from coord.cli.stdio import end_with_reader, show
+from coord.cli.stdio import exit_when_reader_closes, show
 from coord.client import responses as r
 from coord.client.recipes.cache.sync import BlockingRangeCache
 from coord.client.recipes.lock.steps import interval_of, is_contender
@@ -29,7 +29,7 @@ def _elect(line: Parsed, settings: Settings) -> None:
     name = os.fsencode(line.words[0])
     if line.on("listen"):
         if len(line.words) == 2:
-            raise bad_arguments("proposal given but -l is set", "who listens proposes nothing")
+            raise bad_arguments("proposal given but -l is set", "-l only observes the election")
         _listen(name, settings)
         return
     if len(line.words) == 1:
@@ -56,7 +56,7 @@ def _campaign(name: bytes, proposal: bytes, ttl_s: int, settings: Settings) -> N
 
 def _listen(name: bytes, settings: Settings) -> None:
     printer = settings.printer("get")
-    end_with_reader()
+    exit_when_reader_closes()
     try:
         with interruptible(), settings.client() as client:
             _show_owners(client, name + b"/", printer)

@@ -1,4 +1,4 @@
-"""`coord endpoint`: status, health, hashkv. Every endpoint is asked for itself."""
+"""`coord endpoint`: status, health, hashkv. Each endpoint is queried directly."""
 
 from __future__ import annotations
 
@@ -7,38 +7,37 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from coord.cli.command import Command, Group
-from coord.cli.flags import Flag, Parsed, int_value, refuse_surplus
-from coord.cli.global_flags import Settings, failing
+from coord.cli.flags import Flag, Parsed, int_value, refuse_extra_arguments
+from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.printer import EndpointHash, EndpointStatus
 from coord.cli.stdio import show
 from coord.client.sync.client import BlockingClient
 from coord.errors import ApiError, ClientError
-from coord.tools.errors import EXIT_ERROR, CommandError, explain
+from coord.tools.errors import EXIT_ERROR, CommandError, describe_error
 
 T = TypeVar("T")
 
 
 def _endpoints(line: Parsed, settings: Settings) -> Sequence[str]:
-    refuse_surplus(line, 0, "name the nodes with --endpoints")
+    refuse_extra_arguments(line, 0, "name the nodes with --endpoints")
     if not line.on("cluster"):
         return settings.endpoints
-    told = "failed to fetch endpoints from etcd cluster member list: {}".replace("etcd ", "")
-    with settings.client() as client, failing(told=told):
+    with settings.client() as client, cluster_errors(template="failed to fetch endpoints from cluster member list: {}"):
         members = client.member_list().members
     return [url for member in members for url in member.client_urls]
 
 
-def _ask_each(
-    endpoints: Sequence[str], settings: Settings, what: str, ask: Callable[[BlockingClient, str], T]
+def _query_each(
+    endpoints: Sequence[str], settings: Settings, what: str, query: Callable[[BlockingClient, str], T]
 ) -> tuple[list[T], str]:
-    """Ask every endpoint; return the answers, and the last failure, each of which is told on stderr."""
+    """Query every endpoint. Return the answers and the last failure. Each failure is printed to stderr."""
     answers, last_failure = [], ""
     with settings.client() as client:
         for endpoint in endpoints:
             try:
-                answers.append(ask(client, endpoint))
+                answers.append(query(client, endpoint))
             except (ApiError, ClientError) as error:
-                last_failure = explain(error)[0]
+                last_failure = describe_error(error)[0]
                 print(f"Failed to get the {what} of endpoint {endpoint} ({last_failure})", file=sys.stderr)
     return answers, last_failure
 
@@ -46,10 +45,10 @@ def _ask_each(
 def _status(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("status")
 
-    def ask(client: BlockingClient, endpoint: str) -> EndpointStatus:
+    def query(client: BlockingClient, endpoint: str) -> EndpointStatus:
         return EndpointStatus(endpoint, client.status(endpoint))
 
-    answers, failure = _ask_each(_endpoints(line, settings), settings, "status", ask)
+    answers, failure = _query_each(_endpoints(line, settings), settings, "status", query)
     show(printer.status(answers))
     if failure:
         raise CommandError("", status=EXIT_ERROR)
@@ -59,10 +58,10 @@ def _hash_kv(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("hash_kv")
     revision = line.number("rev")
 
-    def ask(client: BlockingClient, endpoint: str) -> EndpointHash:
+    def query(client: BlockingClient, endpoint: str) -> EndpointHash:
         return EndpointHash(endpoint, client.hash_kv(endpoint, revision=revision))
 
-    answers, failure = _ask_each(_endpoints(line, settings), settings, "hash", ask)
+    answers, failure = _query_each(_endpoints(line, settings), settings, "hash", query)
     show(printer.hash_kv(answers))
     if failure:
         raise CommandError(failure)

@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Final
 from attrs import frozen
 
 from coord.cli.command import Command
-from coord.cli.flags import Flag, Parsed, int_value, refuse_surplus, text_value
+from coord.cli.flags import Flag, Parsed, int_value, refuse_extra_arguments, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show
 from coord.client.pages import Cursor, is_in_key_order, pages
 from coord.client.requests import RangeOptions
 from coord.client.responses import RangeResponse
 from coord.errors import ApiError, ClientError
-from coord.tools.errors import EXIT_FEATURE, CommandError, bad_arguments, explain
+from coord.tools.errors import EXIT_FEATURE, CommandError, bad_arguments, describe_error
 from coord.types import SortOrder, SortTarget, prefix_end
 
 if TYPE_CHECKING:
@@ -58,21 +58,21 @@ _SORT_ORDERS: Final = {"": SortOrder.NONE, "ASCEND": SortOrder.ASCEND, "DESCEND"
 
 
 @frozen
-class GetLine:
+class GetArguments:
     """What a `get` asks for."""
 
     key: bytes
     options: RangeOptions
 
 
-def get_line(line: Parsed) -> GetLine:
+def parse_get(line: Parsed) -> GetArguments:
     """Read a `get`. Raises `CommandError` if the arguments are wrong."""
     if not line.words:
         raise bad_arguments(
             "get command needs one argument as key and an optional argument as range_end",
             "every key: coord get '' --prefix",
         )
-    refuse_surplus(line, 2, "a key with blanks stands in quotes, and each key is a command of its own")
+    refuse_extra_arguments(line, 2, "a key with blanks stands in quotes, and each key is a command of its own")
     if line.on("prefix") and line.on("from-key"):
         raise bad_arguments(PREFIX_OR_FROM)
     consistency = line.text("consistency")
@@ -99,7 +99,7 @@ def get_line(line: Parsed) -> GetLine:
     }
     if range_end is not None:
         options["range_end"] = range_end
-    return GetLine(key, options)
+    return GetArguments(key, options)
 
 
 def key_range(line: Parsed) -> tuple[bytes, bytes | None]:
@@ -124,24 +124,28 @@ def pages_of(client: BlockingClient, key: bytes, options: RangeOptions) -> Itera
 
 
 def _get(line: Parsed, settings: Settings) -> None:
-    asked = get_line(line)
+    arguments = parse_get(line)
     value_only = line.on("print-value-only")
     if value_only and settings.format != "simple":
         raise bad_arguments("print-value-only is only for `--write-out=simple`")
     printer = settings.printer("get", value_only=value_only)
     with settings.client() as client:
-        if "range_end" not in asked.options or asked.options["count_only"] or not is_in_key_order(asked.options):
-            show(printer.get(client.range_response(asked.key, **asked.options)))
+        if (
+            "range_end" not in arguments.options
+            or arguments.options["count_only"]
+            or not is_in_key_order(arguments.options)
+        ):
+            show(printer.get(client.range_response(arguments.key, **arguments.options)))
             return
         is_begun = False
         try:
-            for part in printer.get_pages(pages_of(client, asked.key, asked.options)):
+            for part in printer.get_pages(pages_of(client, arguments.key, arguments.options)):
                 show(part)
                 is_begun = True
         except (ApiError, ClientError) as error:
             if not is_begun:
                 raise
-            text, hint = explain(error)
+            text, hint = describe_error(error)
             raise CommandError(f"the output is incomplete: {text}", hint=hint or "run the command again") from error
 
 

@@ -6,8 +6,8 @@ import time
 from typing import Final
 
 from coord.cli.command import Command, Group
-from coord.cli.flags import Flag, Parsed, plain_int, refuse_surplus
-from coord.cli.global_flags import Settings, failing
+from coord.cli.flags import Flag, Parsed, plain_int, refuse_extra_arguments
+from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.printer import Printer
 from coord.cli.stdio import show
 from coord.client.sync.client import BlockingClient
@@ -38,7 +38,7 @@ def _grant(line: Parsed, settings: Settings) -> None:
     except ValueError as error:
         raise bad_arguments(f"bad TTL ({error})", "a TTL is a number of seconds") from None
     printer = settings.printer("grant")
-    with settings.client() as client, failing(told="failed to grant lease ({})"):
+    with settings.client() as client, cluster_errors(template="failed to grant lease ({})"):
         response = client.lease_grant(ttl_s)
     show(printer.grant(response))
 
@@ -46,7 +46,7 @@ def _grant(line: Parsed, settings: Settings) -> None:
 def _revoke(line: Parsed, settings: Settings) -> None:
     lease = _lease_of(line, "lease revoke command needs 1 argument")
     printer = settings.printer("revoke")
-    with settings.client() as client, failing(told="failed to revoke lease ({})"):
+    with settings.client() as client, cluster_errors(template="failed to revoke lease ({})"):
         response = client.lease_revoke(lease)
     show(printer.revoke(lease, response))
 
@@ -54,15 +54,15 @@ def _revoke(line: Parsed, settings: Settings) -> None:
 def _time_to_live(line: Parsed, settings: Settings) -> None:
     lease = _lease_of(line, "lease timetolive command needs lease ID as argument")
     printer = settings.printer("time_to_live")
-    with settings.client() as client, failing(EXIT_CONNECTION):
+    with settings.client() as client, cluster_errors(EXIT_CONNECTION):
         response = client.lease_time_to_live(lease, keys=line.on("keys"))
     show(printer.time_to_live(response, line.on("keys")))
 
 
 def _list(line: Parsed, settings: Settings) -> None:
-    refuse_surplus(line)
+    refuse_extra_arguments(line)
     printer = settings.printer("leases")
-    with settings.client() as client, failing(EXIT_CONNECTION):
+    with settings.client() as client, cluster_errors(EXIT_CONNECTION):
         response = client.leases_response()
     show(printer.leases(response))
 
@@ -72,10 +72,10 @@ def _keep_alive(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("keep_alive")
     with settings.client() as client:
         if line.on("once"):
-            with failing(EXIT_CONNECTION):
+            with cluster_errors(EXIT_CONNECTION):
                 show(printer.keep_alive(client.lease_keep_alive_once(lease)))
             return
-        with failing(EXIT_CONNECTION):
+        with cluster_errors(EXIT_CONNECTION):
             _renew_until_gone(client, lease, printer)
     if settings.format == "simple":
         show(b"lease %016x expired or revoked.\n" % lease)

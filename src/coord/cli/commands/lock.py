@@ -8,7 +8,7 @@ from typing import Final
 
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, duration_value
-from coord.cli.global_flags import Settings, failing
+from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.printer import Printer
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import show
@@ -17,7 +17,7 @@ from coord.client.recipes.session.sync import BlockingSession
 from coord.client.sync.client import BlockingClient
 from coord.errors import LockLost
 from coord.tools.errors import CommandError, bad_arguments
-from coord.tools.guardian.launcher import Guarded, check_that_it_is_there
+from coord.tools.guardian.launcher import GuardedCommand, check_executable
 
 _BAD_NUMBER: Final = "lock takes a lock name argument and an optional command to execute"
 
@@ -30,7 +30,7 @@ def _lock(line: Parsed, settings: Settings) -> None:
     wait_s = line.seconds("wait") if "wait" in line.given else None
     printer = settings.printer("get")
     if command:
-        check_that_it_is_there(command)
+        check_executable(command)
     with interruptible(), settings.client(exactly_once=True) as client:
         is_held = False
         try:
@@ -41,7 +41,7 @@ def _lock(line: Parsed, settings: Settings) -> None:
                 else:
                     _hold(client, lock, printer)
         except Interrupted:
-            # Once the command runs nothing interrupts: it is told, and its end is awaited.
+            # Once the command runs nothing interrupts: it gets the signal, and its end is awaited.
             if command or not is_held:
                 raise interrupted_waiting() from None
 
@@ -56,11 +56,11 @@ def _hold(client: BlockingClient, lock: BlockingLock, printer: Printer) -> None:
 
 def _run(command: Sequence[str], session: BlockingSession, lock: BlockingLock) -> None:
     environ = {**os.environ, "COORD_LOCK_KEY": os.fsdecode(lock.key), "COORD_LOCK_REV": str(lock.fence)}
-    guarded = Guarded(command, environ, lock, session.lease_deadline)
-    with guarded.passing_on_signals(), guarded:
+    guarded = GuardedCommand(command, environ, lock, session.lease_deadline)
+    with guarded.forwarding_signals(), guarded:
         ended = guarded.wait()
     if ended.was_terminated:
-        with failing(ended.status or 1):
+        with cluster_errors(ended.status or 1):
             lock.check()
             raise LockLost(f"{lock.name} was lost")
     if ended.status:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from coord.cli.command import Command, Group
-from coord.cli.flags import Flag, Parsed, list_value, plain_uint, refuse_surplus
+from coord.cli.flags import Flag, Parsed, list_value, plain_uint, refuse_extra_arguments
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show
 from coord.tools.errors import bad_arguments
@@ -32,7 +32,7 @@ def _peer_urls(line: Parsed) -> tuple[str, ...]:
 
 
 def _list(line: Parsed, settings: Settings) -> None:
-    refuse_surplus(line)
+    refuse_extra_arguments(line)
     printer = settings.printer("member_list")
     with settings.client() as client:
         response = client.member_list()

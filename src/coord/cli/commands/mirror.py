@@ -15,25 +15,25 @@ from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, duration_value, int_value, text_value
 from coord.cli.global_flags import Settings, settings_of
 from coord.cli.output.printer import Printer, Report
-from coord.cli.stdio import show, tell
+from coord.cli.stdio import show, show_message
 from coord.client.endpoints import parse_endpoints
 from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
 from coord.tools.errors import CommandError, bad_arguments
-from coord.tools.importer.atomic_mirror import troubles
-from coord.tools.importer.batch import settle
-from coord.tools.mirror.changes import Room
-from coord.tools.mirror.checkpoint import Mark
+from coord.tools.importer.atomic_mirror import batch_errors
+from coord.tools.importer.batch import resolve_batch
+from coord.tools.mirror.changes import TxnLimits
+from coord.tools.mirror.checkpoint import Checkpoint
 from coord.tools.mirror.cluster import Cluster
 from coord.tools.mirror.cutover import end_mirror, finish
 from coord.tools.mirror.engine import Mirror
-from coord.tools.mirror.key_filter import Route
+from coord.tools.mirror.key_filter import KeyMapping
 from coord.tools.mirror.metrics import served
-from coord.tools.mirror.preflight import beginning
+from coord.tools.mirror.preflight import starting_checkpoint
 
 Kind = TypeVar("Kind", bound=Mirror)
 
 _JUST_NOW_S: Final = 5.0
-"""The source is asked once a second, so that the target is never seen to be equal right now."""
+"""The source is polled once a second, so the target is never seen to be equal right now."""
 
 
 def _mirror(line: Parsed, settings: Settings) -> None:
@@ -48,11 +48,11 @@ def _mirror(line: Parsed, settings: Settings) -> None:
     there = evolve(there, endpoints=tuple(line.words[1].split(",")), password=target.password)
     prefix = line.text("prefix").encode("utf-8", "surrogateescape")
     other = line.text("dest-prefix").encode("utf-8", "surrogateescape")
-    route = Route(prefix, other if "dest-prefix" in line.given else prefix)
-    # One operation is the mark.
-    room = Room(line.number("max-txn-ops") - 1, MIB)
-    make = partial(Mirror, source, target, route, room, partial(settle_in, there))
-    with closing(source), closing(target), begun(make, line, printer) as mirror:
+    mapping = KeyMapping(prefix, other if "dest-prefix" in line.given else prefix)
+    # One operation is the checkpoint.
+    txn_limits = TxnLimits(line.number("max-txn-ops") - 1, MIB)
+    make = partial(Mirror, source, target, mapping, txn_limits, partial(resolve_batch_in, there))
+    with closing(source), closing(target), started_mirror(make, line, printer) as mirror:
         if line.on("finish"):
             _finish(mirror, printer)
             return
@@ -60,30 +60,36 @@ def _mirror(line: Parsed, settings: Settings) -> None:
             mirror.run()
 
 
-def settle_in(target: Settings, lease: int) -> None:
-    """Decide a batch in the target. Only an import leaves one, so the target is coord."""
-    with target.client(exactly_once=True) as client, troubles():
-        settle(client, lease)
+def resolve_batch_in(target: Settings, lease: int) -> None:
+    """Resolve a batch in the target. Only an import leaves one, so the target is coord."""
+    with target.client(exactly_once=True) as client, batch_errors():
+        resolve_batch(client, lease)
 
 
 @contextmanager
-def begun(make: Callable[[str, Callable[[str], None]], Kind], line: Parsed, printer: Printer) -> Iterator[Kind]:
+def started_mirror(
+    make: Callable[[str, Callable[[str], None]], Kind], line: Parsed, printer: Printer
+) -> Iterator[Kind]:
     """Yield a mirror that has taken over from the one before. `line` has `--replace` and `--interval`."""
     owner = secrets.token_hex(8)
-    telling = _Telling(printer, line.seconds("interval"))
-    mirror = make(owner, telling.take)
-    telling.mirror = mirror
+    progress = _Progress(printer, line.seconds("interval"))
+    mirror = make(owner, progress.update)
+    progress.mirror = mirror
     try:
-        if (found := mirror.target.get(mirror.route.mark)) and (lease := Mark.from_value(found[0]).batch):
-            mirror.settle(lease)
-        mirror.begin(*beginning(mirror.source, mirror.target, mirror.route, owner, is_replacing=line.on("replace")))
+        if (found := mirror.target.get(mirror.mapping.checkpoint_key)) and (
+            lease := Checkpoint.from_value(found[0]).batch
+        ):
+            mirror.resolve_batch(lease)
+        mirror.begin(
+            *starting_checkpoint(mirror.source, mirror.target, mirror.mapping, owner, is_replacing=line.on("replace"))
+        )
         yield mirror
     except ValueError as error:
         raise CommandError(str(error)) from None
 
 
 def settings_with(prefix: str, line: Parsed, settings: Settings) -> Settings:
-    """Return the settings of the other side, whose flags are the global ones with a prefix. Time limits are shared."""
+    """Return the settings of the other side, whose flags are the global ones with a prefix. Timeouts are shared."""
     given = {name.removeprefix(prefix): value for name, value in line.given.items() if name.startswith(prefix)}
     other = settings_of(evolve(line, given=given), {})
     return evolve(other, command_timeout_s=settings.command_timeout_s, dial_timeout_s=settings.dial_timeout_s)
@@ -111,7 +117,7 @@ def _finish(mirror: Mirror, printer: Printer) -> None:
 
 
 @define(eq=False)
-class _Telling:
+class _Progress:
     """Shows how far the mirror is: when that changes, but only once in `interval_s`."""
 
     printer: Printer
@@ -119,13 +125,13 @@ class _Telling:
     mirror: Mirror = field(init=False)
     _shown: tuple[int, int, bool] | None = None
     _next_s: float = 0.0
-    _trouble: str = ""
+    _error: str = ""
 
-    def take(self, trouble: str) -> None:
-        """Show a trouble and its end once, and the state."""
-        if trouble != self._trouble:
-            tell(f"{trouble}; trying again" if trouble else "both sides answer again")
-            self._trouble, self._next_s = trouble, 0.0
+    def update(self, error: str) -> None:
+        """Show a new error or its end once, and the lag."""
+        if error != self._error:
+            show_message(f"{error}; trying again" if error else "both sides answer again")
+            self._error, self._next_s = error, 0.0
         now_s = time.monotonic()
         lag, written = self.mirror.lag, self.mirror.written
         seconds = round(lag.seconds(now_s), 1)
@@ -148,7 +154,7 @@ mirror = Command(
     text="""
     Copy keys to another cluster, and then each change, until you stop it. Either side may be coord or etcd.
 
-    If it is started again, it goes on where it was, deletes included. The target remembers that in a key below
+    If it is started again, it resumes where it was, deletes included. Its checkpoint is a key of the target below
     'coord/mirror/'. Nobody else may write the copied keys there. Leases stay behind, and the copies of their keys
     go when the source deletes them. Global flags such as --user and --cacert are for the source.
 
@@ -166,7 +172,7 @@ mirror = Command(
         Flag("interval", "How often to show the state while it changes.", 10.0, duration_value, "DURATION"),
         Flag("metrics", "Serve metrics for Prometheus at this address, below /metrics.", "", text_value, "HOST:PORT"),
         Flag("max-txn-ops", "The most operations in a transaction of the target.", MAX_TXN_OPS_DEFAULT, int_value, "N"),
-        Flag("dest-user", "Who you are in the target.", "", text_value, "NAME[:PASSWORD]"),
+        Flag("dest-user", "The user name for the target.", "", text_value, "NAME[:PASSWORD]"),
         Flag("dest-password", "The password of that user.", "", text_value, "PASSWORD"),
         Flag("dest-cacert", "As --cacert, for the target.", "", text_value, "FILE"),
         Flag("dest-cert", "As --cert, for the target.", "", text_value, "FILE"),

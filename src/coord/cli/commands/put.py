@@ -8,7 +8,7 @@ from typing import Final
 from attrs import frozen
 
 from coord.cli.command import Command
-from coord.cli.flags import Flag, Parsed, plain_int, refuse_surplus, text_value
+from coord.cli.flags import Flag, Parsed, plain_int, refuse_extra_arguments, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.stdin import read_value
 from coord.cli.stdio import show
@@ -23,7 +23,7 @@ PUT_FLAGS: Final = (
 
 
 @frozen
-class PutLine:
+class PutArguments:
     """What a `put` asks for."""
 
     key: bytes
@@ -34,7 +34,7 @@ class PutLine:
     ignore_lease: bool
 
 
-def put_line(line: Parsed, *, may_read_stdin: bool) -> PutLine:
+def parse_put(line: Parsed, *, may_read_stdin: bool) -> PutArguments:
     """Read a `put`; the value comes from standard input if it may and none is given.
 
     Raises `CommandError` if the arguments are wrong.
@@ -46,7 +46,7 @@ def put_line(line: Parsed, *, may_read_stdin: bool) -> PutLine:
     ignore_value = line.on("ignore-value")
     if ignore_value and len(words) > 1:
         raise bad_arguments("put command needs only 1 argument when 'ignore-value' is set")
-    refuse_surplus(line, 2, "a value of several words stands in quotes")
+    refuse_extra_arguments(line, 2, "a value of several words stands in quotes")
     value = b""
     if not ignore_value:
         value = words[1] if len(words) > 1 else read_value() if may_read_stdin else b""
@@ -56,20 +56,20 @@ def put_line(line: Parsed, *, may_read_stdin: bool) -> PutLine:
         lease = plain_int(line.text("lease"), 16)
     except ValueError as error:
         raise bad_arguments(f"bad lease ID ({error}), expecting ID in Hex") from None
-    return PutLine(words[0], value, lease, line.on("prev-kv"), ignore_value, line.on("ignore-lease"))
+    return PutArguments(words[0], value, lease, line.on("prev-kv"), ignore_value, line.on("ignore-lease"))
 
 
 def _put(line: Parsed, settings: Settings) -> None:
-    asked = put_line(line, may_read_stdin=True)
+    arguments = parse_put(line, may_read_stdin=True)
     printer = settings.printer("put")
     with settings.client() as client:
         response = client.put_response(
-            asked.key,
-            asked.value,
-            lease=asked.lease,
-            prev_kv=asked.prev_kv,
-            ignore_value=asked.ignore_value,
-            ignore_lease=asked.ignore_lease,
+            arguments.key,
+            arguments.value,
+            lease=arguments.lease,
+            prev_kv=arguments.prev_kv,
+            ignore_value=arguments.ignore_value,
+            ignore_lease=arguments.ignore_lease,
         )
     show(printer.put(response))
 

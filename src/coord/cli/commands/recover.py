@@ -1,4 +1,4 @@
-"""`coord recover`: a cluster of one out of what a lost majority has left."""
+"""`coord recover`: make a single-member cluster from a data directory, after the majority is lost."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.stdin import LINE_BYTES_MAX
-from coord.cli.stdio import show, tell
+from coord.cli.stdio import show, show_message
 from coord.config import load, read_file
 from coord.disk import ReadOnlyDisk, RealDisk
 from coord.errors import ConfigError
@@ -24,7 +24,7 @@ from coord.mvcc.restore import JUMP
 from coord.store.offline.reader import Survivor, open_survivor
 from coord.store.offline.recover import check_recoverable, force_new_cluster
 from coord.store.offline.replay import time_text
-from coord.tools.errors import CommandError, bad_arguments, telling
+from coord.tools.errors import CommandError, bad_arguments, file_errors
 
 _COLUMNS = ("directory", "member", "last term", "last entry", "revision", "keys", "last write")
 
@@ -36,11 +36,11 @@ def _recover(line: Parsed, settings: Settings) -> None:
     if line.words:
         raise bad_arguments("recover changes one directory", "name it with --data-dir; --show takes several")
     printer = settings.printer("report")
-    path, chance = _data_dir(line), random.SystemRandom()
-    with telling(), open_survivor(RealDisk(), path) as survivor:
+    path, rng = _data_dir(line), random.SystemRandom()
+    with file_errors(), open_survivor(RealDisk(), path) as survivor:
         check_recoverable(survivor)
-        _ask(survivor, is_sure=line.on("yes"))
-        notes = force_new_cluster(RealDisk(), survivor, lambda: chance.randrange(1, 2**64))
+        _confirm(survivor, is_sure=line.on("yes"))
+        notes = force_new_cluster(RealDisk(), survivor, lambda: rng.randrange(1, 2**64))
         names, revision, keys = _others(survivor), survivor.machine.revision + JUMP, survivor.keys
     words = [f"Recovered {keys} keys in {path}. The revision is now {revision}.", *notes]
     if names:
@@ -57,12 +57,12 @@ def _data_dir(line: Parsed) -> Path:
         raise CommandError(str(error)) from None
 
 
-def _ask(survivor: Survivor, *, is_sure: bool) -> None:
+def _confirm(survivor: Survivor, *, is_sure: bool) -> None:
     """Say what may be missing, and end the command unless the user is sure."""
     assert survivor.member is not None
-    tell(f"{survivor.member.name} will be a cluster of its own, with what {survivor.path} holds:")
-    for text in (_told(survivor), *_doubts(survivor)):
-        tell(f"- {text}")
+    show_message(f"{survivor.member.name} will be a cluster of its own, with what {survivor.path} holds:")
+    for text in (_describe(survivor), *_possible_losses(survivor)):
+        show_message(f"- {text}")
     if is_sure:
         return
     if not sys.stdin.isatty():
@@ -72,17 +72,17 @@ def _ask(survivor: Survivor, *, is_sure: bool) -> None:
         raise CommandError("nothing was changed")
 
 
-def _told(survivor: Survivor) -> str:
+def _describe(survivor: Survivor) -> str:
     (term, index), written = survivor.place, _time(survivor)
     when = f", last written at {written}" if written else ""
     return f"term {term}, entry {index}, revision {survivor.machine.revision}, {survivor.keys} keys{when}"
 
 
-def _doubts(survivor: Survivor) -> Iterator[str]:
+def _possible_losses(survivor: Survivor) -> Iterator[str]:
     names = _others(survivor)
     yield (
         f"Writes that only {names} had are lost. If enough of them can start again for a majority, start them instead. "
-        "'coord recover --show' tells for each data directory how new it is"
+        "'coord recover --show' shows for each data directory how new it is"
     )
     term, index = survivor.history.committed
     if (term, index) > survivor.place:
@@ -105,8 +105,8 @@ def _time(survivor: Survivor) -> str:
 
 
 @frozen
-class _Found:
-    """What `--show` tells of a directory."""
+class _Directory:
+    """What `--show` prints about a directory."""
 
     path: str
     place: tuple[int, int]
@@ -119,34 +119,34 @@ def _show(line: Parsed, settings: Settings) -> None:
     if line.words and line.given.keys() & {"data-dir", "config-file"}:
         raise bad_arguments("--show takes its directories as arguments or from flags", "name all as arguments")
     printer = settings.printer("report")
-    found: list[_Found] = []
+    found: list[_Directory] = []
     failures: list[str] = []
     for path in [Path(word) for word in line.words] or [_data_dir(line)]:
         try:
-            with telling(), open_survivor(ReadOnlyDisk(), path) as survivor:
-                found.append(_look(path, survivor))
+            with file_errors(), open_survivor(ReadOnlyDisk(), path) as survivor:
+                found.append(_inspect(path, survivor))
         except CommandError as failure:
             failures.append(failure.text)
     if found:
         rows = [each.row for each in found] if settings.format != "simple" else []
         words = [text for each in found if not rows for text in each.words]
-        show(printer.report(Report("directories", _COLUMNS, rows, {}, [*words, *_judge(found)])))
+        show(printer.report(Report("directories", _COLUMNS, rows, {}, [*words, *_recommend(found)])))
     if failures:
         raise CommandError("\n".join(failures))
 
 
-def _look(path: Path, survivor: Survivor) -> _Found:
+def _inspect(path: Path, survivor: Survivor) -> _Directory:
     name = survivor.member.name if survivor.member else "a removed member"
     others = _others(survivor)
     (term, index), machine = survivor.place, survivor.machine
     row = (str(path), name, str(term), str(index), str(machine.revision), str(survivor.keys), _time(survivor))
-    words = [f"{path}, {name}{f' beside {others}' if others else ''}: {_told(survivor)}"]
+    words = [f"{path}, {name}{f' beside {others}' if others else ''}: {_describe(survivor)}"]
     if survivor.is_alone:
         words.append("  It needs no other member: start its node")
-    return _Found(str(path), survivor.place, machine.cluster_id, row, tuple(words))
+    return _Directory(str(path), survivor.place, machine.cluster_id, row, tuple(words))
 
 
-def _judge(found: Sequence[_Found]) -> list[str]:
+def _recommend(found: Sequence[_Directory]) -> list[str]:
     """Say which directory is the best one."""
     if len({each.cluster_id for each in found}) > 1:
         return ["These are of several clusters, and cannot be compared."]
@@ -179,7 +179,7 @@ recover = Command(
     flags=(
         Flag("data-dir", "The data directory of a member that does not run.", "", text_value, "DIR"),
         Flag("config-file", "The file with the settings of the node.", "", text_value, "FILE"),
-        Flag("show", "Only tell how new directories are."),
+        Flag("show", "Only show how new directories are."),
         Flag("yes", "Do not ask."),
     ),
 )

@@ -10,14 +10,14 @@ from typing import Final
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, duration_value, list_value, text_value
 from coord.cli.global_flags import Settings
-from coord.cli.output.printer import RegistrationNews
+from coord.cli.output.printer import RegistrationUpdate
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import show
 from coord.client.recipes.registration.sync import BlockingRegistration
 from coord.tools.errors import bad_arguments
 from coord.tools.quoting import quote
 
-_LOOK_S: Final = 0.2
+_POLL_S: Final = 0.2
 
 
 def _register(line: Parsed, settings: Settings) -> None:
@@ -38,7 +38,7 @@ def _register(line: Parsed, settings: Settings) -> None:
                 )
                 with registering as registration:
                     has_begun = True
-                    _show_registration(service, registration, lambda news: show(printer.registration(news)))
+                    _show_registration(service, registration, lambda update: show(printer.registration(update)))
         except Interrupted:
             if not has_begun:
                 raise interrupted_waiting() from None
@@ -62,16 +62,16 @@ def _metadata_of(items: tuple[str, ...]) -> Mapping[str, str]:
 
 
 def _show_registration(
-    service: str, registration: BlockingRegistration, show_news: Callable[[RegistrationNews], None]
+    service: str, registration: BlockingRegistration, show_update: Callable[[RegistrationUpdate], None]
 ) -> None:
-    """Show whenever it is registered, or withdrawn, or for another reason; for ever."""
+    """Show each change of the registration or of its reason, for ever."""
     known = False, registration.why_not
     while True:
         now = registration.is_registered, "" if registration.is_registered else registration.why_not
         if now != known:
             known = now
-            show_news(RegistrationNews(service, registration.instance, *now))
-        threading.Event().wait(_LOOK_S)
+            show_update(RegistrationUpdate(service, registration.instance, *now))
+        threading.Event().wait(_POLL_S)
 
 
 register = Command(

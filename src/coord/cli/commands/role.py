@@ -107,7 +107,7 @@ _KEYS = (
 
 role = Group(
     "role",
-    text="Say what users with a role may do.",
+    text="Manage roles and their permissions.",
     commands=(
         Command(
             "add", _add, usage="<role>", text="Add a role. It allows nothing at first.", examples="coord role add app"
@@ -141,7 +141,7 @@ role = Group(
             _revoke,
             usage="<role> <key> [<end>] [flags]",
             text="""
-            Take back what was granted for the same key or keys. Watches that depend on it end.
+            Revoke the permission that was granted for the same key or keys. Watches that depend on it end.
             """,
             examples="""
             coord role revoke-permission app app/ --prefix

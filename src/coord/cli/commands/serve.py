@@ -26,16 +26,16 @@ def _serve(line: Parsed, settings: Settings) -> None:
 
     status = run(config, make_certificate, line.ignored)
     if status:
-        # The log has told why.
+        # The log has the reason.
         raise CommandError("", status=status)
 
 
 def make_certificate(directory: Path, hosts: Iterable[str], days: int) -> None:
     """Make the node's own certificate. Raises `ConfigError`, for example if `cryptography` is not installed."""
     try:
-        from coord.tools.certs.files import make_own
+        from coord.tools.certs.files import make_self_signed
 
-        make_own(directory, hosts, days)
+        make_self_signed(directory, hosts, days)
     except CommandError as failure:
         why = f"{failure.text}; {failure.hint}" if failure.hint else failure.text
         raise ConfigError(f"the node cannot make its certificate: {why}") from None
@@ -48,9 +48,9 @@ serve = Command(
     text="""
     Run a node in the foreground.
 
-    Without flags it is a cluster of its own on 127.0.0.1:7379, with its data in ./coord.data. SIGTERM or Ctrl-C stops
-    it in order. Each flag can also be a variable, such as COORD_DATA_DIR for --data-dir, or a line in the TOML file
-    of --config-file. A flag overrides a variable, and a variable overrides the file.
+    Without flags it is a cluster of its own on 127.0.0.1:7379, with its data in ./coord.data. SIGTERM or Ctrl-C shuts
+    it down gracefully. Each flag can also be a variable, such as COORD_DATA_DIR for --data-dir, or a line in the TOML
+    file of --config-file. A flag overrides a variable, and a variable overrides the file.
     """,
     examples="""
     coord serve
@@ -67,6 +67,6 @@ serve = Command(
         )
         for option in OPTIONS
     ],
-    is_of_clients=False,
+    has_global_flags=False,
     has_log=True,
 )

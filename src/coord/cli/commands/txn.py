@@ -9,9 +9,9 @@ from contextlib import suppress
 from typing import Final, TypeVar
 
 from coord.cli.command import Command
-from coord.cli.commands.delete import DELETE_FLAGS, delete_line
-from coord.cli.commands.get import GET_FLAGS, get_line
-from coord.cli.commands.put import PUT_FLAGS, put_line
+from coord.cli.commands.delete import DELETE_FLAGS, parse_delete
+from coord.cli.commands.get import GET_FLAGS, parse_get
+from coord.cli.commands.put import PUT_FLAGS, parse_put
 from coord.cli.flags import Flag, Parsed, parse, plain_int
 from coord.cli.global_flags import Settings
 from coord.cli.stdin import Lines
@@ -139,7 +139,7 @@ def parse_operation(line: str) -> Operation:
     except CommandError as failure:
         raise _bad_input(f"invalid txn request: {line}", f"{failure.text}; {_OPERATION_HINT}") from None
     if kinds[0] == "put":
-        put = put_line(parsed, may_read_stdin=False)
+        put = parse_put(parsed, may_read_stdin=False)
         return op.put(
             put.key,
             put.value,
@@ -149,11 +149,11 @@ def parse_operation(line: str) -> Operation:
             ignore_lease=put.ignore_lease,
         )
     if kinds[0] == "get":
-        get = get_line(parsed)
+        get = parse_get(parsed)
         if parsed.on("print-value-only"):
             report_ignored(["--print-value-only is ignored in a transaction"])
         return op.get(get.key, **get.options)
-    delete = delete_line(parsed)
+    delete = parse_delete(parsed)
     return op.delete(delete.key, range_end=delete.range_end, prev_kv=delete.prev_kv)
 
 

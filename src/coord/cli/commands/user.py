@@ -5,7 +5,7 @@ from __future__ import annotations
 from getpass import getpass
 
 from coord.cli.command import Command, Group
-from coord.cli.connected_clients import callers
+from coord.cli.connected_clients import connected_clients
 from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.stdin import read_line
@@ -70,10 +70,10 @@ def _password(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("auth_change")
     with settings.client() as client:
         if ends_old:
-            response, told = client.user_end_old_password(name), "Old password ended"
+            response, text = client.user_end_old_password(name), "Old password ended"
         else:
-            response, told = client.user_password(name, password, keep_old=keeps_old), "Password updated"
-    show(printer.auth_change(told, response))
+            response, text = client.user_password(name, password, keep_old=keeps_old), "Password updated"
+    show(printer.auth_change(text, response))
 
 
 def _delete(line: Parsed, settings: Settings) -> None:
@@ -97,7 +97,7 @@ def _get(line: Parsed, settings: Settings) -> None:
                 show(b"\n" + settings.printer("role").role(role, client.role_get(role)))
         has_old = settings.format == "simple" and _has_old_password(client, name)
     if has_old:
-        used = [one.told for one in callers(settings, name)[1] if one.client.is_password_old]
+        used = [one.description for one in connected_clients(settings, name)[1] if one.client.is_password_old]
         show(f"Old password: {'; '.join(used) or 'not used lately'}\n".encode())
 
 
@@ -136,7 +136,7 @@ INTERACTIVE = Flag("interactive", "Ask for the password. With =false, it is a li
 
 user = Group(
     "user",
-    text="Add, change and delete users. They count after 'coord auth enable'.",
+    text="Add, change and delete users. They take effect after 'coord auth enable'.",
     commands=(
         Command(
             "add",
@@ -145,7 +145,7 @@ user = Group(
             text="""
             Add a user. It may do nothing until it has a role.
 
-            Without a password, the user can only come with a certificate of this name.
+            Without a password, the user can only log in with a certificate of this name.
             """,
             examples="""
             coord user add alice
@@ -190,7 +190,7 @@ user = Group(
             """,
             flags=(
                 INTERACTIVE,
-                Flag("keep-old", "Both passwords count, until you end the old one."),
+                Flag("keep-old", "Both passwords are valid, until you end the old one."),
                 Flag("end-old", "End the old password, and set no new one."),
             ),
         ),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from coord.cli.command import Command
-from coord.cli.flags import Parsed, refuse_surplus
+from coord.cli.flags import Parsed, refuse_extra_arguments
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show
 
@@ -14,7 +14,7 @@ API_VERSION: Final = "1.0"
 
 
 def _version(line: Parsed, settings: Settings) -> None:
-    refuse_surplus(line)
+    refuse_extra_arguments(line)
     import coord
 
     show(f"coord version: {coord.__version__}\nAPI version: {API_VERSION}\n".encode())

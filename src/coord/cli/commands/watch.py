@@ -14,12 +14,12 @@ from attrs import evolve, frozen
 
 from coord.cli.command import Command
 from coord.cli.commands.txn import parse_words, split_words
-from coord.cli.flags import Flag, Parsed, int_value, refuse_surplus
-from coord.cli.global_flags import Settings, failing
-from coord.cli.output.jsonl import LinesPrinter
+from coord.cli.flags import Flag, Parsed, int_value, refuse_extra_arguments
+from coord.cli.global_flags import Settings, cluster_errors
+from coord.cli.output.jsonl import JsonLinesPrinter
 from coord.cli.output.printer import Printer, WatchEvents
 from coord.cli.stdin import TEXT_BYTES_MAX, read_line
-from coord.cli.stdio import end_with_reader, report_ignored, show
+from coord.cli.stdio import exit_when_reader_closes, report_ignored, show
 from coord.client.responses import Batch, Header
 from coord.client.sync.client import BlockingClient
 from coord.client.sync.watch import BlockingWatch
@@ -44,8 +44,8 @@ _POLL_S: Final = 0.1
 
 
 @frozen
-class WatchLine:
-    """What a line of watching asks for; `command` is run for each event."""
+class WatchArguments:
+    """What a `watch` asks for. `command` is run for each event."""
 
     key: bytes
     range_end: bytes | None
@@ -56,7 +56,7 @@ class WatchLine:
     command: Sequence[str]
 
 
-def watch_line(line: Parsed, environ: Mapping[str, str]) -> WatchLine:
+def parse_watch(line: Parsed, environ: Mapping[str, str]) -> WatchArguments:
     """Read what to watch; the environment may name the key. Raises `CommandError` if the arguments are wrong."""
     words = list(line.words)
     command: list[str] = []
@@ -74,12 +74,12 @@ def watch_line(line: Parsed, environ: Mapping[str, str]) -> WatchLine:
         words = [key, *([range_end] if range_end else [])]
     if not words:
         raise bad_arguments(_BAD_NUMBER, "coord watch <key> [range_end]")
-    refuse_surplus(
+    refuse_extra_arguments(
         evolve(line, words=tuple(words)), 2, "a command stands behind --, and each key is a watch of its own"
     )
     if len(words) == 2 and line.on("prefix"):
         raise bad_arguments("`range_end` and `--prefix` are mutually exclusive")
-    return WatchLine(
+    return WatchArguments(
         os.fsencode(words[0]) or b"\0" * (not line.on("prefix")),
         os.fsencode(words[1]) if len(words) == 2 else None,
         line.on("prefix"),
@@ -90,58 +90,60 @@ def watch_line(line: Parsed, environ: Mapping[str, str]) -> WatchLine:
     )
 
 
-class _Follower:
+class _WatchPrinter:
     """Prints one watch as it goes on, and runs its command."""
 
-    def __init__(self, client: BlockingClient, asked: WatchLine, printer: Printer, lock: threading.Lock) -> None:
-        self._asked = asked
+    def __init__(
+        self, client: BlockingClient, arguments: WatchArguments, printer: Printer, lock: threading.Lock
+    ) -> None:
+        self._arguments = arguments
         self._printer = printer
         self._lock = lock
-        self.questions: SimpleQueue[None] = SimpleQueue()
+        self.progress_requests: SimpleQueue[None] = SimpleQueue()
         try:
             self._watch: BlockingWatch = client.watch(
-                asked.key,
-                prefix=asked.is_prefix,
-                range_end=asked.range_end,
-                since=asked.since,
-                prev_kv=asked.prev_kv,
-                progress_notify=asked.progress_notify,
+                arguments.key,
+                prefix=arguments.is_prefix,
+                range_end=arguments.range_end,
+                since=arguments.since,
+                prev_kv=arguments.prev_kv,
+                progress_notify=arguments.progress_notify,
             )
         except Compacted as error:
-            self._tell_canceled(error, client.status().header)
+            self._report_canceled(error, client.status().header)
 
     def follow(self, poll_s: float | None = None) -> None:
         """Print until the node ends the watch, which raises `CommandError`.
 
-        With `poll_s` look that often for somebody who asks for progress.
+        With `poll_s`, check that often for a progress request.
         """
         while True:
             try:
-                self._take(self._watch.next(poll_s))
+                self._show(self._watch.next(poll_s))
             except TimeoutError:
-                self._answer_questions()
+                self._request_progress()
             except ApiError as error:
-                self._tell_canceled(error, self._watch.header(Revision(0)))
+                self._report_canceled(error, self._watch.header(Revision(0)))
 
-    def _answer_questions(self) -> None:
+    def _request_progress(self) -> None:
         try:
-            self.questions.get_nowait()
+            self.progress_requests.get_nowait()
         except Empty:
             return
         self._watch.request_progress()
 
-    def _take(self, batch: Batch) -> None:
+    def _show(self, batch: Batch) -> None:
         header = self._watch.header(batch.revision)
         with self._lock:
-            if not batch.events and not isinstance(self._printer, LinesPrinter):
+            if not batch.events and not isinstance(self._printer, JsonLinesPrinter):
                 show(b"progress notify: %d\n" % batch.revision)
             show(self._printer.watch(WatchEvents(header, batch)))
-        if self._asked.command:
+        if self._arguments.command:
             for event in batch.events:
                 self._run(event, batch.revision)
 
     def _run(self, event: Event, revision: Revision) -> None:
-        command = self._asked.command
+        command = self._arguments.command
         environ = {
             **os.environ,
             "COORD_WATCH_REVISION": str(revision),
@@ -163,7 +165,7 @@ class _Follower:
         print(f"command {shown} error ({why})", file=sys.stderr)
         raise CommandError("")
 
-    def _tell_canceled(self, error: ApiError, header: Header) -> NoReturn:
+    def _report_canceled(self, error: ApiError, header: Header) -> NoReturn:
         compact_revision = error.compact_revision if isinstance(error, Compacted) else 0
         events = WatchEvents(header, Batch(Revision(0), ()), True, compact_revision)
         with self._lock:
@@ -176,43 +178,43 @@ class _Follower:
 def _watch(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("watch")
     if line.on("interactive"):
-        refuse_surplus(line, 0, "with -i, each watch is a line of standard input")
+        refuse_extra_arguments(line, 0, "with -i, each watch is a line of standard input")
         report_ignored(
             f"--{flag.name} is ignored with -i: add it to a line" for flag in FLAGS if flag.name in line.given
         )
         with settings.client() as client:
-            _Session(client, printer).run()
+            _InteractiveWatches(client, printer).run()
         return
-    asked = watch_line(line, os.environ)
-    end_with_reader()
+    arguments = parse_watch(line, os.environ)
+    exit_when_reader_closes()
     with settings.client() as client:
-        _Follower(client, asked, printer, threading.Lock()).follow()
+        _WatchPrinter(client, arguments, printer, threading.Lock()).follow()
 
 
-class _Session:
+class _InteractiveWatches:
     """Watches named on standard input; each has a thread that prints it."""
 
     def __init__(self, client: BlockingClient, printer: Printer) -> None:
         self._client = client
         self._printer = printer
         self._lock = threading.Lock()
-        self._followers: list[_Follower] = []
+        self._watchers: list[_WatchPrinter] = []
 
     def run(self) -> None:
-        """Read lines until there are no more, which is an error as in etcdctl; Ctrl-C is the way out."""
+        """Read lines until there are no more, which is an error as in etcdctl; Ctrl-C is the normal end."""
         while (raw := read_line(TEXT_BYTES_MAX)).endswith(b"\n"):
-            self._take(os.fsdecode(raw).removesuffix("\n"))
+            self._handle_line(os.fsdecode(raw).removesuffix("\n"))
         raise CommandError("Error reading watch request line: EOF", status=EXIT_INPUT)
 
-    def _take(self, text: str) -> None:
+    def _handle_line(self, text: str) -> None:
         words = split_words(text)
         if not words:
             self._refuse(f"Invalid command: {text} (watch and progress supported)")
         elif words[0] == "progress" and len(words) > 1:
             self._refuse(f"Invalid command {text} (progress takes no arguments)")
         elif words[0] == "progress":
-            for follower in self._followers:
-                follower.questions.put(None)
+            for watcher in self._watchers:
+                watcher.progress_requests.put(None)
         elif words[0] != "watch":
             self._refuse(f"Invalid command {text} (only support watch)")
         elif len(words) < 2 and _KEY_VARIABLE not in os.environ:
@@ -226,17 +228,17 @@ class _Session:
         except CommandError as failure:
             failure.status = EXIT_ARGUMENTS
             raise
-        asked = watch_line(line, os.environ)
-        with failing():
-            follower = _Follower(self._client, asked, self._printer, self._lock)
-        self._followers.append(follower)
-        threading.Thread(target=self._follow, args=(follower,), daemon=True).start()
+        arguments = parse_watch(line, os.environ)
+        with cluster_errors():
+            watcher = _WatchPrinter(self._client, arguments, self._printer, self._lock)
+        self._watchers.append(watcher)
+        threading.Thread(target=self._follow, args=(watcher,), daemon=True).start()
 
-    def _follow(self, follower: _Follower) -> None:
+    def _follow(self, watcher: _WatchPrinter) -> None:
         try:
-            follower.follow(_POLL_S)
+            watcher.follow(_POLL_S)
         except CommandError as failure:
-            self._followers.remove(follower)
+            self._watchers.remove(watcher)
             if not failure.text:
                 # A command failed: that ends all, as it does without -i.
                 os._exit(failure.status)

@@ -1,4 +1,4 @@
-"""The terminal of `coord dev`: lines that scroll above one that stays, and single keys. Plain lines elsewhere."""
+"""The terminal of `coord dev`: scrolling lines above a status line, and single keys. Plain lines without one."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from coord.observe.output import DescriptorOutput
 
 _CLEAR_LINE: Final = "\r\x1b[K"
 _KEYS_AT_ONCE: Final = 64
-_LOOK_S: Final = 0.25
-_LAST_WORDS_S: Final = 1.0
+_POLL_S: Final = 0.25
+_FLUSH_TIMEOUT_S: Final = 1.0
 COLUMNS_DEFAULT: Final = 80
 """Of a terminal that does not know how wide it is."""
 
@@ -37,7 +37,7 @@ class Screen:
         self._lines = DescriptorOutput(sys.stdout.fileno())
         """Without a terminal: a reader that is slow must not hold up the links between the nodes."""
 
-    def tell(self, text: str) -> None:
+    def write_line(self, text: str) -> None:
         """Write one line or several, above the status."""
         if not self.is_terminal:
             self._lines.write(text)
@@ -46,7 +46,7 @@ class Screen:
         sys.stdout.flush()
 
     def refresh(self) -> None:
-        """Write the status anew, if it changed."""
+        """Redraw the status line, if it has changed."""
         if not self.is_terminal:
             return
         status = self._status(os.get_terminal_size(sys.stdout.fileno()).columns or COLUMNS_DEFAULT, self.is_colored)
@@ -56,14 +56,11 @@ class Screen:
             sys.stdout.flush()
 
     @contextmanager
-    def keys_come_singly(self) -> Iterator[None]:
-        """Have the terminal give each key at once and print none; afterwards it is as it was.
-
-        Ctrl-C still interrupts.
-        """
+    def cbreak_mode(self) -> Iterator[None]:
+        """Make the terminal deliver each key at once, without echo, during the block. Ctrl-C still interrupts."""
         if not self.is_terminal:
             yield
-            self._lines.pump(_LAST_WORDS_S)
+            self._lines.pump(_FLUSH_TIMEOUT_S)
             return
         before = termios.tcgetattr(sys.stdin)
         tty.setcbreak(sys.stdin)
@@ -75,11 +72,11 @@ class Screen:
             sys.stdout.flush()
 
     async def keys(self) -> AsyncIterator[str]:
-        """Yield each key, until the terminal is gone; without one no key, until nobody reads the lines any more."""
+        """Yield each key until the terminal closes. Without one, yield none, and end when the reader has gone."""
         if not self.is_terminal:
             while self._lines.has_reader:
                 self._lines.pump()
-                await trio.sleep(_LOOK_S)
+                await trio.sleep(_POLL_S)
             return
         descriptor = sys.stdin.fileno()
         while True:

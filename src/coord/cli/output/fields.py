@@ -1,5 +1,6 @@
 """The `fields` format: one `"Name" : value` a line, values quoted where they are text."""
 
+# ruff: noqa: D102  # `Printer` documents the methods
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -16,16 +17,13 @@ class FieldsPrinter:
     """Prints every field of an answer on a line of its own."""
 
     def put(self, response: r.PutResponse) -> bytes:
-        """Show the header and the pair before."""
         pair = _pair("Prev", response.prev_kv) if response.prev_kv else []
         return text_lines(_header(response.header) + pair)
 
     def get(self, response: r.RangeResponse) -> bytes:
-        """Show the header, the pairs, and the count."""
         return b"".join(self.get_pages([response]))
 
     def get_pages(self, pages: Iterable[r.RangeResponse]) -> Iterator[bytes]:
-        """Show what `get` does."""
         first = None
         for page in pages:
             first = first or page
@@ -37,14 +35,13 @@ class FieldsPrinter:
         yield text_lines([f'"More" : {go_bool(page.more)}', f'"Count" : {first.count}'])
 
     def delete(self, response: r.DeleteResponse) -> bytes:
-        """Show the header, the count, and the pairs that went."""
         lines = [*_header(response.header), f'"Deleted" : {response.deleted}']
         for pair in response.prev_kvs:
             lines += _pair("Prev", pair)
         return text_lines(lines)
 
     def txn(self, response: r.TxnResponse) -> bytes:
-        """Show the header, which branch ran, and all answers; inside, only the revision of a header is told."""
+        """Show the header, which branch ran, and all answers; inside, only the revision of a header is shown."""
         lines = [*_header(response.header), f'"Succeeded" : {go_bool(response.succeeded)}']
         return text_lines(lines) + b"".join(self._inner(each) for each in response.responses)
 
@@ -59,7 +56,6 @@ class FieldsPrinter:
         return self.txn(r.TxnResponse(header, response.succeeded, response.responses))
 
     def watch(self, events: WatchEvents) -> bytes:
-        """Show the header and each event."""
         lines = _header(events.header)
         for event in events.batch.events:
             lines.append(f'"Type" : {event.type.name}')
@@ -69,24 +65,19 @@ class FieldsPrinter:
         return text_lines(lines)
 
     def grant(self, response: r.LeaseGrantResponse) -> bytes:
-        """Show the header, the id and the TTL."""
         return _lease(response.header, response.id, response.ttl_s)
 
     def revoke(self, lease: LeaseId, response: r.LeaseRevokeResponse) -> bytes:
-        """Show the header."""
         return text_lines(_header(response.header))
 
     def keep_alive(self, response: r.LeaseKeepAliveResponse) -> bytes:
-        """Show the header, the id and the TTL."""
         return _lease(response.header, response.id, response.ttl_s)
 
     def time_to_live(self, response: r.LeaseTimeToLiveResponse, keys: bool) -> bytes:
-        """Show the header, what is left, and the keys."""
         lines = [f'"GrantedTTL" : {response.granted_ttl_s}', *(f'"Key" : {quote(key)}' for key in response.keys)]
         return _lease(response.header, response.id, response.ttl_s) + text_lines(lines)
 
     def leases(self, response: r.LeaseLeasesResponse) -> bytes:
-        """Show the header and the ids."""
         return text_lines(_header(response.header) + [f'"ID" : {lease}' for lease in response.leases])
 
     def member_list(self, response: r.MemberListResponse) -> bytes:
@@ -100,14 +91,12 @@ class FieldsPrinter:
         return text_lines(lines)
 
     def alarms(self, response: r.AlarmResponse) -> bytes:
-        """Show the header and each alarm."""
         lines = _header(response.header)
         for each in response.alarms:
             lines += [f'"MemberID" : {each.member_id}', f'"AlarmType" : {each.alarm.name}', ""]
         return text_lines(lines)
 
     def health(self, healths: Sequence[r.Health]) -> bytes:
-        """Show each endpoint."""
         lines = []
         for each in healths:
             lines += [f'"Endpoint" : {quote(each.endpoint)}', f'"Health" : {go_bool(each.is_healthy)}']
@@ -115,7 +104,6 @@ class FieldsPrinter:
         return text_lines(lines)
 
     def status(self, statuses: Sequence[EndpointStatus]) -> bytes:
-        """Show each endpoint."""
         lines = []
         for each in statuses:
             status = each.status
@@ -135,7 +123,6 @@ class FieldsPrinter:
         return text_lines(lines)
 
     def hash_kv(self, hashes: Sequence[EndpointHash]) -> bytes:
-        """Show each endpoint."""
         lines = []
         for each in hashes:
             lines += _header(each.answer.header)
@@ -143,7 +130,6 @@ class FieldsPrinter:
         return text_lines(lines)
 
     def report(self, report: Report) -> bytes:
-        """Show each row, and what they come to."""
         lines = []
         for each in (*report.objects(), report.summary):
             lines += [f'"{_field(name)}" : {_value(value)}' for name, value in each.items()]

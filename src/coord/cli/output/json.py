@@ -3,6 +3,7 @@
 A field that is zero, empty or false is left out where etcdctl leaves it out, and stands where it stands.
 """
 
+# ruff: noqa: D102  # `Printer` documents the methods
 from __future__ import annotations
 
 import json
@@ -10,7 +11,14 @@ from base64 import b64encode
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from coord.cli.output.printer import EndpointHash, EndpointStatus, RegistrationNews, Report, ServiceNews, WatchEvents
+from coord.cli.output.printer import (
+    EndpointHash,
+    EndpointStatus,
+    RegistrationUpdate,
+    Report,
+    ServiceUpdate,
+    WatchEvents,
+)
 from coord.cli.output.rows import took
 from coord.client import responses as r
 from coord.protocol.entries import Member
@@ -32,11 +40,9 @@ class JsonPrinter:
     """Prints one document for each answer."""
 
     def put(self, response: r.PutResponse) -> bytes:
-        """Show `PutResponse`."""
         return document(_put(response, _header(response.header)))
 
     def get(self, response: r.RangeResponse) -> bytes:
-        """Show `RangeResponse`."""
         return document(_range(response, _header(response.header)))
 
     def get_pages(self, pages: Iterable[r.RangeResponse]) -> Iterator[bytes]:
@@ -55,11 +61,9 @@ class JsonPrinter:
         yield (b"]" if first.kvs else b"") + (b"" if end == b"}\n" else b",") + end
 
     def delete(self, response: r.DeleteResponse) -> bytes:
-        """Show `DeleteRangeResponse`."""
         return document(_delete(response, _header(response.header)))
 
     def txn(self, response: r.TxnResponse) -> bytes:
-        """Show `TxnResponse`."""
         return document(_txn(response, _header(response.header)))
 
     def watch(self, events: WatchEvents) -> bytes:
@@ -78,19 +82,15 @@ class JsonPrinter:
         )
 
     def grant(self, response: r.LeaseGrantResponse) -> bytes:
-        """Show `LeaseGrantResponse`."""
         return document(_header(response.header) | {"ID": response.id, "TTL": response.ttl_s, "Error": ""})
 
     def revoke(self, lease: LeaseId, response: r.LeaseRevokeResponse) -> bytes:
-        """Show `LeaseRevokeResponse`."""
         return document({"header": _header(response.header)})
 
     def keep_alive(self, response: r.LeaseKeepAliveResponse) -> bytes:
-        """Show `LeaseKeepAliveResponse`."""
         return document(_header(response.header) | {"ID": response.id, "TTL": response.ttl_s})
 
     def time_to_live(self, response: r.LeaseTimeToLiveResponse, keys: bool) -> bytes:
-        """Show `LeaseTimeToLiveResponse`."""
         return document(
             _header(response.header)
             | {
@@ -102,7 +102,6 @@ class JsonPrinter:
         )
 
     def leases(self, response: r.LeaseLeasesResponse) -> bytes:
-        """Show `LeaseLeasesResponse`."""
         return document(_header(response.header) | {"leases": [{"id": lease} for lease in response.leases]})
 
     def member_list(self, response: r.MemberListResponse) -> bytes:
@@ -110,7 +109,6 @@ class JsonPrinter:
         return document({"header": _short_header(response.header)} | _filled(members=_members(response.members)))
 
     def member_add(self, name: str, response: r.MemberAddResponse) -> bytes:
-        """Show `MemberAddResponse`."""
         return document(
             {
                 "header": _short_header(response.header),
@@ -120,15 +118,12 @@ class JsonPrinter:
         )
 
     def member_remove(self, ids: Sequence[int], response: r.MemberRemoveResponse) -> bytes:
-        """Show `MemberRemoveResponse`."""
         return document({"header": _short_header(response.header), "members": _members(response.members)})
 
     def member_update(self, member_id: int, response: r.MemberUpdateResponse) -> bytes:
-        """Show `MemberUpdateResponse`."""
         return document({"header": _short_header(response.header), "members": _members(response.members)})
 
     def member_promote(self, member_id: int, response: r.MemberPromoteResponse) -> bytes:
-        """Show `MemberPromoteResponse`."""
         return document({"header": _short_header(response.header), "members": _members(response.members)})
 
     def move_leader(self, before: int, response: r.MoveLeaderResponse) -> bytes:
@@ -136,12 +131,10 @@ class JsonPrinter:
         return document({})
 
     def alarms(self, response: r.AlarmResponse) -> bytes:
-        """Show `AlarmResponse`."""
         alarms = [_filled(memberID=each.member_id, alarm=int(each.alarm)) for each in response.alarms]
         return document({"header": _header(response.header)} | _filled(alarms=alarms))
 
     def health(self, healths: Sequence[r.Health]) -> bytes:
-        """Show a list of endpoints."""
         return document(
             [
                 {"endpoint": each.endpoint, "health": each.is_healthy, "took": took(each)} | _filled(error=each.error)
@@ -150,11 +143,9 @@ class JsonPrinter:
         )
 
     def status(self, statuses: Sequence[EndpointStatus]) -> bytes:
-        """Show a list of endpoints with their `StatusResponse`."""
         return document([{"Endpoint": each.endpoint, "Status": _status(each.status)} for each in statuses])
 
     def hash_kv(self, hashes: Sequence[EndpointHash]) -> bytes:
-        """Show a list of endpoints with their `HashKVResponse`."""
         return document(
             [
                 {
@@ -166,37 +157,30 @@ class JsonPrinter:
             ]
         )
 
-    def registration(self, news: RegistrationNews) -> bytes:
+    def registration(self, update: RegistrationUpdate) -> bytes:
         """Show an object of coord's own: keys and addresses are text here."""
-        return document(registration_object(news))
+        return document(registration_object(update))
 
-    def instances(self, news: ServiceNews) -> bytes:
-        """Show one document with all instances."""
-        return document({"instances": [instance_object(one) for one in news.instances]})
+    def instances(self, update: ServiceUpdate) -> bytes:
+        return document({"instances": [instance_object(one) for one in update.instances]})
 
-    def changes(self, news: ServiceNews) -> bytes:
-        """Show all instances again."""
-        return self.instances(news)
+    def changes(self, update: ServiceUpdate) -> bytes:
+        return self.instances(update)
 
-    def auth_change(self, told: str, response: r.AuthResponse) -> bytes:
-        """Show the header."""
+    def auth_change(self, text: str, response: r.AuthResponse) -> bytes:
         return document({"header": _header(response.header)})
 
     def auth_status(self, response: r.AuthStatusResponse) -> bytes:
-        """Show `AuthStatusResponse`."""
         filled = _filled(enabled=response.enabled, authRevision=response.revision)
         return document({"header": _header(response.header)} | filled)
 
     def names(self, what: str, response: r.NamesResponse) -> bytes:
-        """Show `AuthUserListResponse` or `AuthRoleListResponse`."""
         return document({"header": _header(response.header)} | _filled(**{what: response.names}))
 
     def user(self, name: str, response: r.NamesResponse) -> bytes:
-        """Show `AuthUserGetResponse`."""
         return self.names("roles", response)
 
     def role(self, name: str, response: r.RoleResponse) -> bytes:
-        """Show `AuthRoleGetResponse`."""
         permissions = [
             _filled(permType=int(one.type), key=_base64(one.key), range_end=_base64(one.range_end))
             for one in response.permissions
@@ -204,7 +188,6 @@ class JsonPrinter:
         return document({"header": _header(response.header)} | _filled(perm=permissions))
 
     def report(self, report: Report) -> bytes:
-        """Show one document with all rows."""
         rows = {report.name: report.objects()} if report.columns else {}
         return document({**rows, **report.summary})
 
@@ -219,12 +202,12 @@ def instance_object(instance: Instance) -> dict[str, Any]:
     }
 
 
-def registration_object(news: RegistrationNews) -> dict[str, Any]:
+def registration_object(update: RegistrationUpdate) -> dict[str, Any]:
     """Return what became of a registration as an object."""
-    head = {"service": news.service, "registered": news.is_registered}
-    if news.is_registered:
-        return head | instance_object(news.instance)
-    return head | {"address": news.instance.address, "why": news.why_not}
+    head = {"service": update.service, "registered": update.is_registered}
+    if update.is_registered:
+        return head | instance_object(update.instance)
+    return head | {"address": update.instance.address, "why": update.why_not}
 
 
 def document(value: Any) -> bytes:

@@ -4,6 +4,7 @@ Keys and values are text where they are UTF-8; where not, `key_base64` or `value
 of leases and members are hexadecimal, as the commands take them.
 """
 
+# ruff: noqa: D102  # `Printer` documents the methods
 from __future__ import annotations
 
 from base64 import b64encode
@@ -11,41 +12,42 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from coord.cli.output.json import document, instance_object, registration_object
-from coord.cli.output.printer import EndpointHash, EndpointStatus, RegistrationNews, Report, ServiceNews, WatchEvents
+from coord.cli.output.printer import (
+    EndpointHash,
+    EndpointStatus,
+    RegistrationUpdate,
+    Report,
+    ServiceUpdate,
+    WatchEvents,
+)
 from coord.client import responses as r
 from coord.protocol.entries import Member
 from coord.types import Event, KeyValue, LeaseId
 
 
-class LinesPrinter:
+class JsonLinesPrinter:
     """Prints an object a line."""
 
     def put(self, response: r.PutResponse) -> bytes:
-        """Show the revision, and the pair before."""
         return document(_put(response))
 
     def get(self, response: r.RangeResponse) -> bytes:
-        """Show an object for each pair; for a count alone, the count."""
         if not response.kvs and response.count:
             return document({"count": response.count})
         return _lines(_pair(pair) for pair in response.kvs)
 
     def get_pages(self, pages: Iterable[r.RangeResponse]) -> Iterator[bytes]:
-        """Show an object for each pair."""
         return map(self.get, pages)
 
     def delete(self, response: r.DeleteResponse) -> bytes:
-        """Show how many keys went, and an object for each if they were asked for."""
         head = {"deleted": response.deleted, "revision": response.header.revision}
         return _lines([head, *(_pair(pair) for pair in response.prev_kvs)])
 
     def txn(self, response: r.TxnResponse) -> bytes:
-        """Show which branch ran, and an object for each of its answers."""
         head = {"succeeded": response.succeeded, "revision": response.header.revision}
         return _lines([head, *(_answer(each) for each in response.responses)])
 
     def watch(self, events: WatchEvents) -> bytes:
-        """Show an object for each event."""
         if events.canceled:
             return document({"type": "CANCELED", "compact_revision": events.compact_revision})
         return _lines(_event(event) for event in events.batch.events) or document(
@@ -53,19 +55,15 @@ class LinesPrinter:
         )
 
     def grant(self, response: r.LeaseGrantResponse) -> bytes:
-        """Show the id and the TTL."""
         return document({"id": f"{response.id:016x}", "ttl": response.ttl_s})
 
     def revoke(self, lease: LeaseId, response: r.LeaseRevokeResponse) -> bytes:
-        """Show the id."""
         return document({"id": f"{lease:016x}", "revoked": True})
 
     def keep_alive(self, response: r.LeaseKeepAliveResponse) -> bytes:
-        """Show the id and the TTL."""
         return document({"id": f"{response.id:016x}", "ttl": response.ttl_s})
 
     def time_to_live(self, response: r.LeaseTimeToLiveResponse, keys: bool) -> bytes:
-        """Show what is left, and the keys."""
         line: dict[str, Any] = {
             "id": f"{response.id:016x}",
             "ttl": response.ttl_s,
@@ -76,39 +74,30 @@ class LinesPrinter:
         return document(line)
 
     def leases(self, response: r.LeaseLeasesResponse) -> bytes:
-        """Show an object for each lease."""
         return _lines({"id": f"{lease:016x}"} for lease in response.leases)
 
     def member_list(self, response: r.MemberListResponse) -> bytes:
-        """Show an object for each member."""
         return _lines(_member(member) for member in response.members)
 
     def member_add(self, name: str, response: r.MemberAddResponse) -> bytes:
-        """Show the new member."""
         return document(_member(response.member) | {"name": name, "added": True})
 
     def member_remove(self, ids: Sequence[int], response: r.MemberRemoveResponse) -> bytes:
-        """Show an object for each member that went."""
         return _lines({"id": f"{member_id:x}", "removed": True} for member_id in ids)
 
     def member_update(self, member_id: int, response: r.MemberUpdateResponse) -> bytes:
-        """Show the member as it is now."""
         return _lines(_member(member) for member in response.members if member.id == member_id)
 
     def member_promote(self, member_id: int, response: r.MemberPromoteResponse) -> bytes:
-        """Show the member as it is now."""
         return _lines(_member(member) for member in response.members if member.id == member_id)
 
     def move_leader(self, before: int, response: r.MoveLeaderResponse) -> bytes:
-        """Show both ids."""
         return document({"leader": f"{response.leader_id:x}", "before": f"{before:x}"})
 
     def alarms(self, response: r.AlarmResponse) -> bytes:
-        """Show an object for each alarm."""
         return _lines({"member": f"{each.member_id:x}", "alarm": each.alarm.name} for each in response.alarms)
 
     def health(self, healths: Sequence[r.Health]) -> bytes:
-        """Show an object for each endpoint."""
         return _lines(
             {
                 "endpoint": each.endpoint,
@@ -120,7 +109,6 @@ class LinesPrinter:
         )
 
     def status(self, statuses: Sequence[EndpointStatus]) -> bytes:
-        """Show an object for each endpoint."""
         return _lines(
             {
                 "endpoint": each.endpoint,
@@ -143,7 +131,6 @@ class LinesPrinter:
         )
 
     def hash_kv(self, hashes: Sequence[EndpointHash]) -> bytes:
-        """Show an object for each endpoint."""
         return _lines(
             {
                 "endpoint": each.endpoint,
@@ -154,21 +141,17 @@ class LinesPrinter:
             for each in hashes
         )
 
-    def registration(self, news: RegistrationNews) -> bytes:
-        """Show what became of it."""
-        return document(registration_object(news))
+    def registration(self, update: RegistrationUpdate) -> bytes:
+        return document(registration_object(update))
 
-    def instances(self, news: ServiceNews) -> bytes:
-        """Show an object for each instance."""
-        return _lines(instance_object(one) for one in news.instances)
+    def instances(self, update: ServiceUpdate) -> bytes:
+        return _lines(instance_object(one) for one in update.instances)
 
-    def changes(self, news: ServiceNews) -> bytes:
-        """Show an object for each instance that came, was changed or is gone."""
-        gone = [{"type": "DOWN", "address": one.address} for one in news.gone]
-        return _lines([*gone, *({"type": "UP"} | instance_object(one) for one in news.came)])
+    def changes(self, update: ServiceUpdate) -> bytes:
+        gone = [{"type": "DOWN", "address": one.address} for one in update.gone]
+        return _lines([*gone, *({"type": "UP"} | instance_object(one) for one in update.came)])
 
     def report(self, report: Report) -> bytes:
-        """Show an object for each row, and one of what they come to."""
         return _lines([*report.objects(), dict(report.summary)])
 
 

@@ -1,4 +1,4 @@
-"""What a printer is: answers in, bytes out. Nothing here writes; the commands do."""
+"""The `Printer` protocol: responses in, bytes out. The commands do the writing."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ if TYPE_CHECKING:
 
 @frozen
 class WatchEvents:
-    """What a watch got at once: the events of one revision, or none of them for word of progress.
+    """One response of a watch: the events of one revision, or none for a progress notification.
 
-    `canceled` ends the watch; `compact_revision` above 0 says that what it wanted is compacted away.
+    `canceled` ends the watch. `compact_revision` above 0 says that its next revision is compacted.
     """
 
     header: r.Header
@@ -29,7 +29,7 @@ class WatchEvents:
 
 @frozen
 class EndpointStatus:
-    """An endpoint, and how the node there stands."""
+    """An endpoint, and the status of its node."""
 
     endpoint: str
     status: r.StatusResponse
@@ -44,8 +44,8 @@ class EndpointHash:
 
 
 @frozen
-class RegistrationNews:
-    """An instance that stands in the registry now, or does not, and why not."""
+class RegistrationUpdate:
+    """Whether an instance is registered now, and if not, why."""
 
     service: str
     instance: Instance
@@ -54,8 +54,8 @@ class RegistrationNews:
 
 
 @frozen
-class ServiceNews:
-    """The instances of a service, and which of them are new or other than before; `gone` are those that were."""
+class ServiceUpdate:
+    """The instances of a service. `came` are the new and changed ones, and `gone` the removed ones."""
 
     instances: Sequence[Instance]
     came: Sequence[Instance]
@@ -64,7 +64,7 @@ class ServiceNews:
 
 @frozen
 class Report:
-    """Rows, what they come to, and the same in words for people: of commands that etcdctl has nothing like."""
+    """The result of a command that etcdctl lacks: rows, a summary for programs, and sentences for people."""
 
     name: str
     """What the rows are, all together."""
@@ -122,7 +122,7 @@ class Printer(Protocol):
         """Show a new member, which is to be called `name`."""
 
     def member_remove(self, ids: Sequence[int], response: r.MemberRemoveResponse) -> bytes:
-        """Show which members went."""
+        """Show the removed members."""
 
     def member_update(self, member_id: int, response: r.MemberUpdateResponse) -> bytes:
         """Show a member with other peer URLs."""
@@ -140,28 +140,28 @@ class Printer(Protocol):
         """Show which endpoints serve."""
 
     def status(self, statuses: Sequence[EndpointStatus]) -> bytes:
-        """Show how the nodes stand."""
+        """Show the status of the nodes."""
 
     def hash_kv(self, hashes: Sequence[EndpointHash]) -> bytes:
         """Show the hashes of the nodes' histories."""
 
-    def registration(self, news: RegistrationNews) -> bytes:
-        """Show that an instance is registered, or withdrawn."""
+    def registration(self, update: RegistrationUpdate) -> bytes:
+        """Show that an instance is registered, or deregistered."""
 
-    def instances(self, news: ServiceNews) -> bytes:
-        """Show who serves."""
+    def instances(self, update: ServiceUpdate) -> bytes:
+        """Show the instances of a service."""
 
-    def changes(self, news: ServiceNews) -> bytes:
-        """Show how that has changed."""
+    def changes(self, update: ServiceUpdate) -> bytes:
+        """Show how the instances have changed."""
 
     def report(self, report: Report) -> bytes:
         """Show a report."""
 
-    def auth_change(self, told: str, response: r.AuthResponse) -> bytes:
-        """Show that users or roles were changed, in the words `told`."""
+    def auth_change(self, text: str, response: r.AuthResponse) -> bytes:
+        """Show a change of users or roles, which `text` describes."""
 
     def auth_status(self, response: r.AuthStatusResponse) -> bytes:
-        """Show whether users count."""
+        """Show whether authentication is enabled."""
 
     def names(self, what: str, response: r.NamesResponse) -> bytes:
         """Show names of `users` or `roles`."""

@@ -84,7 +84,7 @@ def go_bool(value: bool) -> str:
 
 
 def took(health: r.Health) -> str:
-    """Return how long the answer took, or nothing if no connection came to be."""
+    """Return how long the answer took, or nothing if the connection failed."""
     return go_duration(health.took_s) if health.took_s else ""
 
 
@@ -118,5 +118,5 @@ def instance_rows(instances: Sequence[Instance]) -> list[Row]:
 
 
 def metadata_text(instance: Instance) -> str:
-    """Return what an instance tells of itself, as JSON; nothing if it tells nothing."""
+    """Return an instance's metadata as JSON, or nothing if it has none."""
     return json.dumps(dict(instance.metadata), ensure_ascii=False) if instance.metadata else ""

@@ -1,5 +1,6 @@
 """The `simple` format: keys and values as they are, a line each, and sentences for the rest."""
 
+# ruff: noqa: D102  # `Printer` documents the methods
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -11,9 +12,9 @@ from coord.cli.output import rows
 from coord.cli.output.printer import (
     EndpointHash,
     EndpointStatus,
-    RegistrationNews,
+    RegistrationUpdate,
     Report,
-    ServiceNews,
+    ServiceUpdate,
     WatchEvents,
     text_lines,
 )
@@ -33,23 +34,18 @@ class SimplePrinter:
     value_only: bool = False
 
     def put(self, response: r.PutResponse) -> bytes:
-        """Show `OK`, and the pair before."""
         return b"OK\n" + self._pairs([response.prev_kv] if response.prev_kv else [])
 
     def get(self, response: r.RangeResponse) -> bytes:
-        """Show the pairs."""
         return self._pairs(response.kvs)
 
     def get_pages(self, pages: Iterable[r.RangeResponse]) -> Iterator[bytes]:
-        """Show the pairs."""
         return map(self.get, pages)
 
     def delete(self, response: r.DeleteResponse) -> bytes:
-        """Show how many keys went, and what they were."""
         return b"%d\n" % response.deleted + self._pairs(response.prev_kvs)
 
     def txn(self, response: r.TxnResponse) -> bytes:
-        """Show which branch ran, and each of its answers after an empty line."""
         out = [b"SUCCESS\n" if response.succeeded else b"FAILURE\n"]
         for each in response.responses:
             out.append(b"\n")
@@ -64,7 +60,6 @@ class SimplePrinter:
         return b"".join(out)
 
     def watch(self, events: WatchEvents) -> bytes:
-        """Show each event: its type, the pair before if known, and the pair."""
         out = []
         for event in events.batch.events:
             out.append(event.type.name.encode() + b"\n")
@@ -72,19 +67,15 @@ class SimplePrinter:
         return b"".join(out)
 
     def grant(self, response: r.LeaseGrantResponse) -> bytes:
-        """Show the id and the TTL."""
         return text_lines([f"lease {response.id:016x} granted with TTL({response.ttl_s}s)"])
 
     def revoke(self, lease: LeaseId, response: r.LeaseRevokeResponse) -> bytes:
-        """Show the id."""
         return text_lines([f"lease {lease:016x} revoked"])
 
     def keep_alive(self, response: r.LeaseKeepAliveResponse) -> bytes:
-        """Show the id and the TTL."""
         return text_lines([f"lease {response.id:016x} keepalived with TTL({response.ttl_s})"])
 
     def time_to_live(self, response: r.LeaseTimeToLiveResponse, keys: bool) -> bytes:
-        """Show what is left, and the keys."""
         if response.granted_ttl_s == 0 and response.ttl_s == -1:
             return text_lines([f"lease {response.id:016x} already expired"])
         line = (
@@ -95,16 +86,13 @@ class SimplePrinter:
         return line + b"\n"
 
     def leases(self, response: r.LeaseLeasesResponse) -> bytes:
-        """Show how many leases there are, and their ids."""
         return text_lines([f"found {len(response.leases)} leases", *(f"{lease:016x}" for lease in response.leases)])
 
     def member_list(self, response: r.MemberListResponse) -> bytes:
-        """Show a line for each member."""
         return _comma_lines(rows.member_rows(response))
 
     def member_add(self, name: str, response: r.MemberAddResponse) -> bytes:
-        """Show the id, and the settings to start the new member with."""
-        # What never started has no name to be told by, and no word in what the new member learns.
+        # A member that never started has no name, so it cannot be listed.
         known = [member for member in response.members if member.name or member.id == response.member.id]
         cluster = [f"{member.name or name}={url}" for member in known for url in member.peer_urls]
         return text_lines(
@@ -119,23 +107,18 @@ class SimplePrinter:
         )
 
     def member_remove(self, ids: Sequence[int], response: r.MemberRemoveResponse) -> bytes:
-        """Show the ids."""
         return text_lines([_changed(member_id, "removed from", response.header) for member_id in ids])
 
     def member_update(self, member_id: int, response: r.MemberUpdateResponse) -> bytes:
-        """Show the id."""
         return text_lines([_changed(member_id, "updated in", response.header)])
 
     def member_promote(self, member_id: int, response: r.MemberPromoteResponse) -> bytes:
-        """Show the id."""
         return text_lines([_changed(member_id, "promoted in", response.header)])
 
     def move_leader(self, before: int, response: r.MoveLeaderResponse) -> bytes:
-        """Show both ids."""
         return text_lines([f"Leadership transferred from {before:x} to {response.leader_id:x}"])
 
     def alarms(self, response: r.AlarmResponse) -> bytes:
-        """Show a line for each alarm."""
         return text_lines([f"memberID:{each.member_id:x} alarm:{each.alarm.name} " for each in response.alarms])
 
     def health(self, healths: Sequence[r.Health]) -> bytes:
@@ -150,51 +133,42 @@ class SimplePrinter:
         )
 
     def status(self, statuses: Sequence[EndpointStatus]) -> bytes:
-        """Show a line for each endpoint."""
         return _comma_lines(rows.status_rows(statuses))
 
     def hash_kv(self, hashes: Sequence[EndpointHash]) -> bytes:
-        """Show a line for each endpoint."""
         return _comma_lines(rows.hash_rows(hashes))
 
-    def registration(self, news: RegistrationNews) -> bytes:
-        """Show the address, and the key or why there is none."""
-        address = news.instance.address
-        if news.is_registered:
-            return text_lines([f"registered {address} as {news.instance.key.decode(errors='backslashreplace')}"])
-        return text_lines([f"withdrawn {address}: {news.why_not}"])
+    def registration(self, update: RegistrationUpdate) -> bytes:
+        address = update.instance.address
+        if update.is_registered:
+            return text_lines([f"registered {address} as {update.instance.key.decode(errors='backslashreplace')}"])
+        return text_lines([f"withdrawn {address}: {update.why_not}"])
 
-    def instances(self, news: ServiceNews) -> bytes:
-        """Show a line for each instance: its address, and its metadata if it has any."""
-        return text_lines([_instance(one) for one in news.instances])
+    def instances(self, update: ServiceUpdate) -> bytes:
+        return text_lines([_instance(one) for one in update.instances])
 
-    def changes(self, news: ServiceNews) -> bytes:
-        """Show a line for each instance that came, was changed or is gone."""
-        return text_lines([*(f"- {one.address}" for one in news.gone), *(f"+ {_instance(one)}" for one in news.came)])
+    def changes(self, update: ServiceUpdate) -> bytes:
+        return text_lines(
+            [*(f"- {one.address}" for one in update.gone), *(f"+ {_instance(one)}" for one in update.came)]
+        )
 
     def report(self, report: Report) -> bytes:
-        """Show a line for each row, then the words."""
         return _comma_lines(report.rows) + text_lines(report.words)
 
-    def auth_change(self, told: str, response: r.AuthResponse) -> bytes:
-        """Show the words."""
-        return text_lines([told])
+    def auth_change(self, text: str, response: r.AuthResponse) -> bytes:
+        return text_lines([text])
 
     def auth_status(self, response: r.AuthStatusResponse) -> bytes:
-        """Show two lines."""
         enabled = str(response.enabled).lower()
         return text_lines([f"Authentication Status: {enabled}", f"AuthRevision: {response.revision}"])
 
     def names(self, what: str, response: r.NamesResponse) -> bytes:
-        """Show one name a line."""
         return text_lines(response.names)
 
     def user(self, name: str, response: r.NamesResponse) -> bytes:
-        """Show the roles in a line."""
         return text_lines([f"User: {name}", f"Roles: {' '.join(response.names)}"])
 
     def role(self, name: str, response: r.RoleResponse) -> bytes:
-        """Show the keys that may be read, and those that may be written."""
         lines = [f"Role {name}"]
         for title, other in (("KV Read:", PermissionType.WRITE), ("KV Write:", PermissionType.READ)):
             lines.append(title)

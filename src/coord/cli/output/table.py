@@ -1,5 +1,6 @@
 """The `table` format, for members and endpoints."""
 
+# ruff: noqa: D102  # `Printer` documents the methods
 from __future__ import annotations
 
 from collections.abc import Sequence
@@ -7,11 +8,8 @@ from typing import Final
 from unicodedata import east_asian_width
 
 from coord.cli.output import rows
-from coord.cli.output.printer import EndpointHash, EndpointStatus, Report, ServiceNews, text_lines
+from coord.cli.output.printer import EndpointHash, EndpointStatus, Report, ServiceUpdate, text_lines
 from coord.client import responses as r
-
-SHOWS: Final = frozenset({"member_list", "health", "status", "hash_kv", "instances", "changes", "report"})
-"""What can be shown as a table."""
 
 _WRAP_CHARS: Final = 30
 
@@ -20,31 +18,24 @@ class TablePrinter:
     """Prints rows in a frame, aligned to the right."""
 
     def member_list(self, response: r.MemberListResponse) -> bytes:
-        """Show a row for each member."""
         return render(rows.MEMBER_HEADER, rows.member_rows(response))
 
     def health(self, healths: Sequence[r.Health]) -> bytes:
-        """Show a row for each endpoint."""
         return render(rows.HEALTH_HEADER, rows.health_rows(healths))
 
     def status(self, statuses: Sequence[EndpointStatus]) -> bytes:
-        """Show a row for each endpoint."""
         return render(rows.STATUS_HEADER, rows.status_rows(statuses))
 
     def hash_kv(self, hashes: Sequence[EndpointHash]) -> bytes:
-        """Show a row for each endpoint."""
         return render(rows.HASH_HEADER, rows.hash_rows(hashes))
 
-    def instances(self, news: ServiceNews) -> bytes:
-        """Show a row for each instance."""
-        return render(rows.INSTANCE_HEADER, rows.instance_rows(news.instances))
+    def instances(self, update: ServiceUpdate) -> bytes:
+        return render(rows.INSTANCE_HEADER, rows.instance_rows(update.instances))
 
-    def changes(self, news: ServiceNews) -> bytes:
-        """Show a row for each instance that there is now."""
-        return self.instances(news)
+    def changes(self, update: ServiceUpdate) -> bytes:
+        return self.instances(update)
 
     def report(self, report: Report) -> bytes:
-        """Show the rows, if there are any, and the words below."""
         table = render(report.columns, report.rows) if report.rows else b""
         return table + text_lines(report.words)
 

@@ -1,14 +1,7 @@
-"""Certificates for TLS: `making.py` makes them, `files.py` keeps them in a directory, `words.py` describes them.
+"""TLS certificates: `issue.py` makes them, `files.py` keeps them in a directory, `describe.py` checks them.
 
-This is the only place that uses `cryptography`. The package comes with the extra `tls` and takes 0.1 s to load, so a
-command imports from here when it runs. If the package is missing, this import ends the command and says what to do.
-
-A command that runs nodes on this machine gets its certificates from one call:
-
-    from coord.tools.certs.files import local_files
-
-    files = local_files(directory / "certs")
-    files.authority, files.certificate, files.key
+Only this package uses `cryptography`. It comes with the extra `tls` and takes 0.1 s to load, so a command imports from
+here only when it runs. If it is missing, this import ends the command and says what to do.
 """
 
 import sys

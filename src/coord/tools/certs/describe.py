@@ -9,7 +9,7 @@ from typing import Final
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from coord.tools.certs.files import Look, is_authority
+from coord.tools.certs.files import CertificateFile, is_ca
 from coord.tools.certs.issue import is_signed
 from coord.tools.quoting import quote
 
@@ -21,26 +21,26 @@ _USES: Final = {
 }
 
 
-def describe(look: Look, now: datetime) -> tuple[str, bool]:
-    """Return what to print about a file, and whether all is well with it."""
+def describe(file: CertificateFile, now: datetime) -> tuple[str, bool]:
+    """Return what to print about a file, and whether it has no problem."""
     lines = []
     is_good = True
-    for number, certificate in enumerate(look.certificates):
-        problems = list(_problems(look, number, now))
+    for number, certificate in enumerate(file.certificates):
+        problems = list(_problems(file, number, now))
         is_good = is_good and not problems
         facts = [
-            ("who", who(certificate.subject)),
+            ("subject", common_name(certificate.subject)),
             ("names", ", ".join(names(certificate)) or "none"),
             ("uses", _uses(certificate)),
-            ("issuer", _issuer(look, certificate)),
-            ("last day", _last_day(certificate, now)),
+            ("issuer", _issuer(file, certificate)),
+            ("expires", _expiry(certificate, now)),
             *(("wrong", problem) for problem in problems),
         ]
-        lines += [str(look.path), *(f"  {label:<10}{text}" for label, text in facts)]
+        lines += [str(file.path), *(f"  {label:<10}{text}" for label, text in facts)]
     return "\n".join(lines) + "\n", is_good
 
 
-def who(name: x509.Name) -> str:
+def common_name(name: x509.Name) -> str:
     """Return the common name, or the whole name if it has none."""
     common = name.get_attributes_for_oid(NameOID.COMMON_NAME)
     return _printable(str(common[0].value) if common else name.rfc4514_string() or "nobody")
@@ -60,8 +60,8 @@ def _printable(text: str) -> str:
 
 
 def _uses(certificate: x509.Certificate) -> str:
-    if is_authority(certificate):
-        return "authority, which signs others"
+    if is_ca(certificate):
+        return "CA, which signs others"
     uses = _listed_uses(certificate)
     return ", ".join(_USES.get(use, use.dotted_string) for use in uses) if uses else "any"
 
@@ -73,22 +73,22 @@ def _listed_uses(certificate: x509.Certificate) -> list[x509.ObjectIdentifier]:
         return []
 
 
-def _issuer(look: Look, certificate: x509.Certificate) -> str:
+def _issuer(file: CertificateFile, certificate: x509.Certificate) -> str:
     if is_signed(certificate, certificate):
         return "itself"
-    unchecked = "" if look.authorities else f" (not checked, because {look.authority_path} is not there)"
-    return who(certificate.issuer) + unchecked
+    unchecked = "" if file.cas else f" (not checked, because {file.ca_path} is not there)"
+    return common_name(certificate.issuer) + unchecked
 
 
-def _last_day(certificate: x509.Certificate, now: datetime) -> str:
+def _expiry(certificate: x509.Certificate, now: datetime) -> str:
     end = certificate.not_valid_after_utc
     days = (end.date() - now.date()).days
     left = f", in {days} days" if end > now else ""
     return f"{end:%Y-%m-%d}{left}" + (": renew it" if left and days < SOON_DAYS else "")
 
 
-def _problems(look: Look, number: int, now: datetime) -> Iterator[str]:
-    certificate = look.certificates[number]
+def _problems(file: CertificateFile, number: int, now: datetime) -> Iterator[str]:
+    certificate = file.certificates[number]
     if certificate.not_valid_after_utc <= now:
         yield "it has expired"
     if certificate.not_valid_before_utc > now:
@@ -98,21 +98,21 @@ def _problems(look: Look, number: int, now: datetime) -> Iterator[str]:
         yield "it names no host, so clients refuse it as a server's"
     if number:
         return
-    if look.key_problem:
-        yield look.key_problem
-    is_root = is_authority(certificate) and is_signed(certificate, certificate)
-    if look.authorities and not is_root:
-        yield from _problems_of_chain(look, now)
+    if file.key_problem:
+        yield file.key_problem
+    is_root = is_ca(certificate) and is_signed(certificate, certificate)
+    if file.cas and not is_root:
+        yield from _problems_of_chain(file, now)
 
 
-def _problems_of_chain(look: Look, now: datetime) -> Iterator[str]:
-    """Follow the signatures of a file to an authority: each certificate may be signed by the next."""
-    for certificate, following in zip(look.certificates, [*look.certificates[1:], None], strict=True):
-        authority = next((one for one in look.authorities if is_signed(certificate, one)), None)
-        if authority is not None:
-            if authority.not_valid_after_utc <= now:
-                yield f"its authority in {look.authority_path} has expired"
+def _problems_of_chain(file: CertificateFile, now: datetime) -> Iterator[str]:
+    """Follow the chain in a file to a CA: each certificate may be signed by the next."""
+    for certificate, following in zip(file.certificates, [*file.certificates[1:], None], strict=True):
+        ca = next((one for one in file.cas if is_signed(certificate, one)), None)
+        if ca is not None:
+            if ca.not_valid_after_utc <= now:
+                yield f"its CA in {file.ca_path} has expired"
             return
         if following is None or not is_signed(certificate, following):
             break
-    yield f"the authority in {look.authority_path} did not sign it"
+    yield f"the CA in {file.ca_path} did not sign it"

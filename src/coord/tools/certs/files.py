@@ -16,23 +16,23 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
 
-from coord.tools.cert_subjects import AUTHORITY_DAYS, CERTIFICATE_DAYS, OWN_HOSTS, read_host
-from coord.tools.certs.issue import Pair, fits, is_signed, make_authority, make_node
+from coord.tools.cert_subjects import CA_DAYS, CERTIFICATE_DAYS, LOOPBACK_HOSTS, read_host
+from coord.tools.certs.issue import KeyPair, is_signed, key_matches, make_ca, make_node
 from coord.tools.errors import CommandError
 from coord.transport.tls.context import read_pem
 
-AUTHORITY: Final = "ca"
+CA: Final = "ca"
 _LOCAL: Final = "localhost"
-_OWN: Final = "node"
-_LOCAL_REST: Final = timedelta(days=30)
-"""Local certificates that end sooner are made anew."""
+_SELF_SIGNED: Final = "node"
+_RENEW_BEFORE: Final = timedelta(days=30)
+"""Local certificates that expire sooner are renewed."""
 _CERTIFICATE_MODE: Final = 0o644
 _KEY_MODE: Final = 0o600
 
 
 @frozen
-class Look:
-    """A file of certificates, with the authorities that may have signed them.
+class CertificateFile:
+    """A file of certificates, with the CAs that may have signed them.
 
     `key_problem` says what is wrong with the key of the first certificate. It is empty if there is no key beside it.
     """
@@ -40,53 +40,52 @@ class Look:
     path: Path
     certificates: Sequence[x509.Certificate]
     key_problem: str
-    authority_path: Path
-    authorities: Sequence[x509.Certificate]
+    ca_path: Path
+    cas: Sequence[x509.Certificate]
 
 
 @frozen
 class LocalFiles:
     """What nodes on this machine, and their clients, need for TLS."""
 
-    authority: Path
+    ca: Path
     certificate: Path
     key: Path
 
 
 def local_files(directory: Path) -> LocalFiles:
-    """Return an authority's file, and a certificate and its key for localhost. Makes them unless good ones are there.
+    """Return the files of a CA, and of a certificate and its key for localhost. Valid ones are reused.
 
-    So clients that know the authority go on after a restart. `coord cert client --dir` makes certificates for others.
-    Raises `CommandError`.
+    So clients that trust the CA keep working after a restart. Raises `CommandError`.
     """
-    files = LocalFiles(pair_paths(directory, AUTHORITY)[0], *pair_paths(directory, _LOCAL))
+    files = LocalFiles(pair_paths(directory, CA)[0], *pair_paths(directory, _LOCAL))
     now = datetime.now(UTC)
-    if not _are_good(files, now + _LOCAL_REST):
-        authority, made = read_or_make_authority(directory, now)
-        made[_LOCAL] = make_node(authority, _LOCAL, OWN_HOSTS, now, CERTIFICATE_DAYS)
+    if not _are_valid(files, now + _RENEW_BEFORE):
+        ca, made = read_or_make_ca(directory, now)
+        made[_LOCAL] = make_node(ca, _LOCAL, LOOPBACK_HOSTS, now, CERTIFICATE_DAYS)
         write_all(directory, made, replace=True)
     return files
 
 
-def make_own(directory: Path, hosts: Iterable[str], days: int) -> None:
-    """Make a node's own certificate, and an authority unless there is one that lasts as long. Raises `CommandError`."""
+def make_self_signed(directory: Path, hosts: Iterable[str], days: int) -> None:
+    """Make a node's certificate, and a CA for it unless one is valid for as long. Raises `CommandError`."""
     now = datetime.now(UTC)
-    authority, made = None, {}
+    ca, made = None, {}
     with suppress(CommandError):
-        authority = read_authority(directory, now)
-    if authority is None or authority.certificate.not_valid_after_utc < now + timedelta(days=days):
-        authority = made[AUTHORITY] = make_authority(now, max(days, AUTHORITY_DAYS))
-    made[_OWN] = make_node(authority, _OWN, [*map(read_host, hosts), *OWN_HOSTS], now, days)
+        ca = read_ca(directory, now)
+    if ca is None or ca.certificate.not_valid_after_utc < now + timedelta(days=days):
+        ca = made[CA] = make_ca(now, max(days, CA_DAYS))
+    made[_SELF_SIGNED] = make_node(ca, _SELF_SIGNED, [*map(read_host, hosts), *LOOPBACK_HOSTS], now, days)
     write_all(directory, made, replace=True)
 
 
-def _are_good(files: LocalFiles, until: datetime) -> bool:
+def _are_valid(files: LocalFiles, until: datetime) -> bool:
     try:
         certificate, key = read_certificates(files.certificate)[0], read_key(files.key)
-        is_trusted = any(is_signed(certificate, authority) for authority in read_certificates(files.authority))
+        is_trusted = any(is_signed(certificate, ca) for ca in read_certificates(files.ca))
     except CommandError:
         return False
-    return is_trusted and fits(key, certificate) and certificate.not_valid_after_utc > until
+    return is_trusted and key_matches(key, certificate) and certificate.not_valid_after_utc > until
 
 
 def pair_paths(directory: Path, name: str) -> tuple[Path, Path]:
@@ -94,41 +93,41 @@ def pair_paths(directory: Path, name: str) -> tuple[Path, Path]:
     return directory / f"{name}.crt", directory / f"{name}.key"
 
 
-def read_or_make_authority(directory: Path, now: datetime) -> tuple[Pair, dict[str, Pair]]:
-    """Return the authority of `directory`, and what has to be written: the authority if it is new."""
-    if any(_is_there(path) for path in pair_paths(directory, AUTHORITY)):
-        return read_authority(directory, now), {}
-    authority = make_authority(now, AUTHORITY_DAYS)
-    return authority, {AUTHORITY: authority}
+def read_or_make_ca(directory: Path, now: datetime) -> tuple[KeyPair, dict[str, KeyPair]]:
+    """Return the CA of `directory`, and what has to be written: the CA if it is new."""
+    if any(_exists(path) for path in pair_paths(directory, CA)):
+        return read_ca(directory, now), {}
+    ca = make_ca(now, CA_DAYS)
+    return ca, {CA: ca}
 
 
-def read_authority(directory: Path, now: datetime) -> Pair:
-    """Return the authority of `directory`. Raises `CommandError` if it cannot sign."""
-    path, key_path = pair_paths(directory, AUTHORITY)
-    if not _is_there(path):
-        raise CommandError(f"{directory} has no authority", hint=f"'coord cert ca --dir {directory}' makes one")
+def read_ca(directory: Path, now: datetime) -> KeyPair:
+    """Return the CA of `directory`. Raises `CommandError` if it cannot sign."""
+    path, key_path = pair_paths(directory, CA)
+    if not _exists(path):
+        raise CommandError(f"{directory} has no CA", hint=f"'coord cert ca --dir {directory}' makes one")
     certificates = read_certificates(path)
-    if not _is_there(key_path):
+    if not _exists(key_path):
         raise CommandError(
-            f"{key_path} is missing, and only who has it can make certificates",
-            hint="run this where the authority was made",
+            f"{key_path} is missing, and certificates cannot be signed without it",
+            hint="run this where the CA was made",
         )
     key = read_key(key_path)
-    # While one authority follows another, the file holds both.
-    certificate = next((one for one in certificates if fits(key, one)), None)
+    # During a CA rotation, the file holds both.
+    certificate = next((one for one in certificates if key_matches(key, one)), None)
     if certificate is None:
-        raise CommandError(f"{key_path} is not the key of {path}", hint="bring back the two that belong together")
-    if not is_authority(certificate):
-        raise CommandError(f"{path} is no authority's certificate, and cannot sign others")
+        raise CommandError(f"{key_path} is not the key of {path}", hint="restore the two that belong together")
+    if not is_ca(certificate):
+        raise CommandError(f"{path} is not a CA certificate, and cannot sign others")
     if certificate.not_valid_after_utc <= now:
         raise CommandError(
-            f"the authority in {path} expired on {certificate.not_valid_after_utc:%Y-%m-%d}",
-            hint=f"'coord cert ca --dir {directory} --force' makes another; then make all certificates anew",
+            f"the CA in {path} expired on {certificate.not_valid_after_utc:%Y-%m-%d}",
+            hint=f"'coord cert ca --dir {directory} --force' makes another; then renew all certificates",
         )
-    return Pair(certificate, key)
+    return KeyPair(certificate, key)
 
 
-def is_authority(certificate: x509.Certificate) -> bool:
+def is_ca(certificate: x509.Certificate) -> bool:
     """Return True if this certificate may sign others."""
     try:
         return certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
@@ -160,26 +159,26 @@ def read_key(path: Path) -> CertificateIssuerPrivateKeyTypes:
         raise CommandError(f"{path} holds no private key that can be read") from None
 
 
-def look_at(path: Path, authority_path: Path | None) -> Look:
-    """Read a file of certificates and what lies beside it. An authority that is named has to be there."""
+def load_with_key_and_ca(path: Path, ca_path: Path | None) -> CertificateFile:
+    """Read a file of certificates, and the key and the CA beside it. If `ca_path` is given, it must exist."""
     certificates = read_certificates(path)
-    beside = path.with_name(f"{AUTHORITY}.crt")
-    authorities = read_certificates(authority_path or beside) if authority_path or _is_there(beside) else ()
+    beside = path.with_name(f"{CA}.crt")
+    cas = read_certificates(ca_path or beside) if ca_path or _exists(beside) else ()
     key_problem = _key_problem(path.with_suffix(".key"), certificates[0])
-    return Look(path, certificates, key_problem, authority_path or beside, authorities)
+    return CertificateFile(path, certificates, key_problem, ca_path or beside, cas)
 
 
 def _key_problem(path: Path, certificate: x509.Certificate) -> str:
     try:
         # Without its password a key cannot be compared.
-        if not _is_there(path) or b"ENCRYPTED" in _read(path) or fits(read_key(path), certificate):
+        if not _exists(path) or b"ENCRYPTED" in _read(path) or key_matches(read_key(path), certificate):
             return ""
     except CommandError as failure:
         return failure.text
     return f"{path} is not its key"
 
 
-def _is_there(path: Path) -> bool:
+def _exists(path: Path) -> bool:
     try:
         path.stat()
     except (FileNotFoundError, NotADirectoryError):
@@ -196,7 +195,7 @@ def _read(path: Path) -> bytes:
         raise CommandError(f"cannot read {path}: {error.strerror}") from None
 
 
-def write_all(directory: Path, pairs: Mapping[str, Pair], *, replace: bool) -> None:
+def write_all(directory: Path, pairs: Mapping[str, KeyPair], *, replace: bool) -> None:
     """Write the files of all `pairs`, by their names, or change nothing. Only their owner can read keys.
 
     Raises `CommandError`, also if one exists and `replace` is off.
@@ -224,7 +223,7 @@ def _claim(path: Path) -> None:
     try:
         os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _KEY_MODE))
     except FileExistsError:
-        price = ", but then all certificates have to be made anew" if path.stem == AUTHORITY else ""
+        price = ", but then all certificates have to be renewed" if path.stem == CA else ""
         raise CommandError(f"{path} exists already", hint=f"--force replaces it{price}") from None
 
 

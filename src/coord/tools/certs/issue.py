@@ -1,4 +1,4 @@
-"""Makes an authority and the certificates that it signs, in memory."""
+"""Makes a CA and the certificates that it signs, in memory."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from coord.tools.cert_subjects import Host
 
 _CLOCK_SKEW: Final = timedelta(hours=1)
-"""A certificate begins so much earlier, because the clock of the machine that it is made for may be slow."""
+"""A certificate's validity begins this much earlier, because the clock of its machine may be slow."""
 
 
 @frozen
-class Pair:
+class KeyPair:
     """A certificate and its private key."""
 
     certificate: x509.Certificate
@@ -38,33 +38,33 @@ class Pair:
         )
 
 
-def make_authority(now: datetime, days: int) -> Pair:
-    """Return a new authority. Its name is unique, so that two authorities are not taken for one another."""
+def make_ca(now: datetime, days: int) -> KeyPair:
+    """Return a new CA. Its name is unique, so that two CAs are never confused."""
     key = ec.generate_private_key(ec.SECP256R1())
     identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
-    name = _name(f"coord authority {identifier.digest.hex()[:8]}")
+    name = _name(f"coord CA {identifier.digest.hex()[:8]}")
     builder = (
-        _begin(name, name, key.public_key(), now, now + timedelta(days=days))
+        _builder(name, name, key.public_key(), now, now + timedelta(days=days))
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_key_usage(signs_certificates=True), critical=True)
     )
-    return Pair(builder.sign(key, hashes.SHA256()), key)
+    return KeyPair(builder.sign(key, hashes.SHA256()), key)
 
 
-def make_node(authority: Pair, name: str, hosts: Iterable[Host], now: datetime, days: int) -> Pair:
-    """Return the certificate of a node that others call by `hosts`. It serves, and calls other members as a client."""
+def make_node(ca: KeyPair, name: str, hosts: Iterable[Host], now: datetime, days: int) -> KeyPair:
+    """Return the certificate of a node that others reach at `hosts`. It is for a server, and for a client of peers."""
     names = [x509.DNSName(host) if isinstance(host, str) else x509.IPAddress(host) for host in dict.fromkeys(hosts)]
     uses = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-    return _make_signed(authority, name, uses, x509.SubjectAlternativeName(names), now, days)
+    return _make_signed(ca, name, uses, x509.SubjectAlternativeName(names), now, days)
 
 
-def make_client(authority: Pair, name: str, now: datetime, days: int) -> Pair:
-    """Return a client's certificate with the common name `name`. Nobody can serve with it."""
-    return _make_signed(authority, name, [ExtendedKeyUsageOID.CLIENT_AUTH], None, now, days)
+def make_client(ca: KeyPair, name: str, now: datetime, days: int) -> KeyPair:
+    """Return a client's certificate with the common name `name`. No server can use it."""
+    return _make_signed(ca, name, [ExtendedKeyUsageOID.CLIENT_AUTH], None, now, days)
 
 
 def is_signed(certificate: x509.Certificate, by: x509.Certificate) -> bool:
-    """Return True if the owner of the certificate `by` signed this one."""
+    """Return True if the certificate `by` is the issuer of this one."""
     try:
         certificate.verify_directly_issued_by(by)
     except (ValueError, TypeError, InvalidSignature):
@@ -72,37 +72,37 @@ def is_signed(certificate: x509.Certificate, by: x509.Certificate) -> bool:
     return True
 
 
-def fits(key: CertificateIssuerPrivateKeyTypes, certificate: x509.Certificate) -> bool:
+def key_matches(key: CertificateIssuerPrivateKeyTypes, certificate: x509.Certificate) -> bool:
     """Return True if this is the certificate's key."""
     return key.public_key() == certificate.public_key()
 
 
 def _make_signed(
-    authority: Pair,
+    ca: KeyPair,
     name: str,
     uses: Sequence[x509.ObjectIdentifier],
     hosts: x509.SubjectAlternativeName | None,
     now: datetime,
     days: int,
-) -> Pair:
+) -> KeyPair:
     key = ec.generate_private_key(ec.SECP256R1())
-    # A certificate is worth nothing once its authority has expired: say so in its own last day.
-    end = min(now + timedelta(days=days), authority.certificate.not_valid_after_utc)
+    # A certificate is invalid once its CA has expired, so it expires no later.
+    end = min(now + timedelta(days=days), ca.certificate.not_valid_after_utc)
     builder = (
-        _begin(_name(name), authority.certificate.subject, key.public_key(), now, end)
+        _builder(_name(name), ca.certificate.subject, key.public_key(), now, end)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_key_usage(signs_certificates=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
-        .add_extension(_authority_identifier(authority.certificate), critical=False)
+        .add_extension(_authority_identifier(ca.certificate), critical=False)
     )
     if hosts is not None:
         builder = builder.add_extension(hosts, critical=False)
     # These two kinds of keys bring their own hash.
-    has_hash = isinstance(authority.key, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
-    return Pair(builder.sign(authority.key, None if has_hash else hashes.SHA256()), key)
+    has_hash = isinstance(ca.key, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
+    return KeyPair(builder.sign(ca.key, None if has_hash else hashes.SHA256()), key)
 
 
-def _begin(
+def _builder(
     subject: x509.Name, issuer: x509.Name, key: CertificatePublicKeyTypes, now: datetime, end: datetime
 ) -> x509.CertificateBuilder:
     return (
@@ -113,7 +113,7 @@ def _begin(
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - _CLOCK_SKEW)
         .not_valid_after(end)
-        # Python 3.13 refuses certificates without the identifiers of their own key and of the authority's.
+        # Python 3.13 refuses certificates without the identifiers of their own key and of the CA's.
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )
 
@@ -136,9 +136,9 @@ def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
     )
 
 
-def _authority_identifier(authority: x509.Certificate) -> x509.AuthorityKeyIdentifier:
+def _authority_identifier(ca: x509.Certificate) -> x509.AuthorityKeyIdentifier:
     try:
-        own = authority.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
+        own = ca.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
     except x509.ExtensionNotFound:
-        return x509.AuthorityKeyIdentifier.from_issuer_public_key(authority.public_key())  # type: ignore[arg-type]
+        return x509.AuthorityKeyIdentifier.from_issuer_public_key(ca.public_key())  # type: ignore[arg-type]
     return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own.value)

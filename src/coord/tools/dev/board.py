@@ -1,4 +1,4 @@
-"""What `coord dev` knows of its nodes, what a key means, and the line at the bottom of the screen. Pure."""
+"""The state of `coord dev`: its nodes, what each key does, and the status line. Pure."""
 
 from __future__ import annotations
 
@@ -8,19 +8,19 @@ from typing import Any, Final
 
 from attrs import define, field, frozen
 
-from coord.tools.dev.log_format import COLORS, painted
+from coord.tools.dev.log_format import COLORS, colorize
 
 
 class Condition(StrEnum):
-    """What became of a node's process."""
+    """The state of a node's process."""
 
     RUNNING = "running"
     PAUSED = "paused"
     DEAD = "dead"
 
 
-class Verb(StrEnum):
-    """What is to be done to a node."""
+class Action(StrEnum):
+    """What a key does to a node."""
 
     KILL = "kill"
     PAUSE = "pause"
@@ -32,25 +32,25 @@ class Verb(StrEnum):
 
 
 @frozen
-class Order:
-    """Do `verb` to `node`; quitting has none."""
+class KeyCommand:
+    """Do `action` to `node`. `QUIT` has no node."""
 
-    verb: Verb
+    action: Action
     node: str = ""
 
 
 @define
 class NodeState:
-    """One node: its process, its links, and how its consensus stood when it was last asked."""
+    """One node: its process, its links, and its Raft state at the last poll."""
 
     name: str
     member_id: int
     condition: Condition = Condition.RUNNING
     is_cut: bool = False
-    is_heard: bool = False
-    """False if it did not answer when it was last asked."""
+    is_reachable: bool = False
+    """False if it did not answer the last poll."""
     errors: Sequence[str] = ()
-    """What is wrong with it, as it says; at its start, where it has a leader, that its vote does not count yet (S1)."""
+    """The errors in its status. At its start, one says that its vote does not count yet (S1)."""
     term: int = 0
     leader_id: int = 0
     revision: int = 0
@@ -58,15 +58,15 @@ class NodeState:
     @property
     def is_leader(self) -> bool:
         """True if it says so itself."""
-        return self.is_heard and self.leader_id == self.member_id
+        return self.is_reachable and self.leader_id == self.member_id
 
     @property
-    def in_words(self) -> str:
-        """Return how it stands."""
+    def summary(self) -> str:
+        """Its part of the status line."""
         words = []
         if self.condition is not Condition.RUNNING:
             words.append(self.condition.value)
-        elif not self.is_heard:
+        elif not self.is_reachable:
             words.append("silent")
         elif self.is_leader:
             words.append("leader")
@@ -74,7 +74,7 @@ class NodeState:
             words.append("follower" if self.leader_id else "no leader")
         if self.is_cut:
             words.append("cut off")
-        if self.is_heard:
+        if self.is_reachable:
             words.append(f"rev {self.revision}")
         return " ".join(words)
 
@@ -84,7 +84,7 @@ HELP: Final = """
   p         pause it, or let it go on  c   cut it off from the others, or heal its links
   r         bring it back, whatever is wrong with it
   v         show all log events, or decisions only
-  h         this help                  q   end all nodes in order, and coord dev
+  h         this help                  q   shut all nodes down, and quit
 """
 _DIGITS: Final = "123456789"
 _KEYS_SHOWN: Final = "k kill  p pause  c cut off  r bring back  h help  q quit"
@@ -98,7 +98,7 @@ class Board:
     selected: int = 0
     shows_all: bool = False
     notice: str = ""
-    """What to tell about the last key."""
+    """The message about the last key."""
     _by_id: dict[int, NodeState] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -121,16 +121,16 @@ class Board:
         return max(leaders, key=lambda node: node.term, default=None)
 
     @property
-    def is_whole(self) -> bool:
-        """True if all nodes follow one leader, and can vote for another: any one of them can be done without then."""
+    def is_stable(self) -> bool:
+        """True if all nodes follow one leader and may vote. Then the cluster survives the loss of any one."""
         leader = self.leader
         return leader is not None and all(
-            node.is_heard and node.leader_id == leader.member_id and node.revision and not node.errors
+            node.is_reachable and node.leader_id == leader.member_id and node.revision and not node.errors
             for node in self.nodes
         )
 
-    def press(self, key: str) -> list[Order]:
-        """Take a key; return what is to be done. `notice` says what a key did that asks for nothing."""
+    def press(self, key: str) -> list[KeyCommand]:
+        """Handle a key, and return what to do. For a key that needs no action, `notice` says what it did."""
         self.notice = ""
         node = self.node
         if key in _DIGITS[: len(self.nodes)]:
@@ -138,35 +138,35 @@ class Board:
             return []
         match key:
             case "k" if node.condition is not Condition.DEAD:
-                return [Order(Verb.KILL, node.name)]
+                return [KeyCommand(Action.KILL, node.name)]
             case "p" if node.condition is Condition.RUNNING:
-                return [Order(Verb.PAUSE, node.name)]
+                return [KeyCommand(Action.PAUSE, node.name)]
             case "p" if node.condition is Condition.PAUSED:
-                return [Order(Verb.RESUME, node.name)]
+                return [KeyCommand(Action.RESUME, node.name)]
             case "c":
-                return [Order(Verb.HEAL if node.is_cut else Verb.CUT, node.name)]
+                return [KeyCommand(Action.HEAL if node.is_cut else Action.CUT, node.name)]
             case "r":
-                return self._bring_back(node)
+                return self._revive(node)
             case "v":
                 self.shows_all = not self.shows_all
                 self.notice = "all log events" if self.shows_all else "decisions only"
             case "h" | "?":
                 self.notice = HELP
             case "q" | "\x03" | "\x04":
-                return [Order(Verb.QUIT)]
+                return [KeyCommand(Action.QUIT)]
             case "k" | "p":
                 self.notice = f"{node.name} is dead: r brings it back"
         return []
 
-    def _bring_back(self, node: NodeState) -> list[Order]:
-        orders = [Order(Verb.HEAL, node.name)] if node.is_cut else []
+    def _revive(self, node: NodeState) -> list[KeyCommand]:
+        commands = [KeyCommand(Action.HEAL, node.name)] if node.is_cut else []
         if node.condition is Condition.DEAD:
-            orders.append(Order(Verb.START, node.name))
+            commands.append(KeyCommand(Action.START, node.name))
         elif node.condition is Condition.PAUSED:
-            orders.append(Order(Verb.RESUME, node.name))
-        if not orders:
+            commands.append(KeyCommand(Action.RESUME, node.name))
+        if not commands:
             self.notice = f"nothing is wrong with {node.name}"
-        return orders
+        return commands
 
     def status_line(self, width: int, is_colored: bool) -> str:
         """Return the line at the bottom of the screen, no wider than `width`."""
@@ -175,18 +175,18 @@ class Board:
         parts = [(f"leader {leader.name} term {term}" if leader else f"no leader term {term}", "")]
         for number, node in enumerate(self.nodes):
             mark = "▸" if number == self.selected else ""
-            parts.append((f"{mark}{node.name} {node.in_words}", COLORS[number % len(COLORS)]))
+            parts.append((f"{mark}{node.name} {node.summary}", COLORS[number % len(COLORS)]))
         parts.append((_KEYS_SHOWN, ""))
         line, left = "", width - 1
         for text, color in parts:
             shown = (f" │ {text}" if line else f" {text}")[:left]
             left -= len(shown)
-            line += painted(shown, color, is_colored)
+            line += colorize(shown, color, is_colored)
         return line
 
-    def saw(self, name: str, **found: Any) -> None:
-        """Take what a node said of itself when it was asked; nothing if it did not answer."""
+    def update(self, name: str, **found: Any) -> None:
+        """Store the result of a poll. Without `found`, the node did not answer."""
         node = next(node for node in self.nodes if node.name == name)
-        node.is_heard = bool(found)
+        node.is_reachable = bool(found)
         for attribute, value in found.items():
             setattr(node, attribute, value)

@@ -1,4 +1,4 @@
-"""The processes of `coord dev`: nodes, the relays between them, and what is done to both."""
+"""The processes of `coord dev`: its nodes, the proxies between them, and the faults that keys inject."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ import coord
 from coord.client.responses import StatusResponse
 from coord.errors import CoordError
 from coord.protocol.entries import initial_member_id
-from coord.tools.dev.board import Board, Condition, NodeState, Order, Verb
-from coord.tools.dev.fault_proxy import HOST, LinkFault, Relay
-from coord.tools.dev.log_format import COLORS, is_shown, told
+from coord.tools.dev.board import Action, Board, Condition, KeyCommand, NodeState
+from coord.tools.dev.fault_proxy import HEALTHY, HOST, LinkFault, Relay
+from coord.tools.dev.log_format import COLORS, format_event, is_shown
 
 if TYPE_CHECKING:
     from coord.tools.certs.files import LocalFiles
@@ -28,12 +28,11 @@ if TYPE_CHECKING:
 TOKEN: Final = "coord-dev"
 PORT_STEP: Final = 10_000
 STOP_TIMEOUT_S: Final = 12.0
-"""A node takes at most 10 s to end in order."""
+"""A graceful shutdown takes at most 10 s."""
 _STATUS_INTERVAL_S: Final = 0.25
 _STATUS_TIMEOUT_S: Final = 1.0
 _LINE_BYTES_MAX: Final = 1024 * 1024
 _SILENT: Final = LinkFault(is_silent=True)
-_SOUND: Final = LinkFault()
 
 
 @define(eq=False)
@@ -56,7 +55,7 @@ class DevNode:
     @property
     def tls(self) -> coord.Tls | None:
         """What clients need for TLS."""
-        return coord.Tls(ca_file=str(self.files.authority)) if self.files else None
+        return coord.Tls(ca_file=str(self.files.ca)) if self.files else None
 
     @property
     def relay_port(self) -> int:
@@ -78,14 +77,15 @@ class DevNode:
         """Where clients reach it."""
         return f"{HOST}:{self.client_port}"
 
-    def command(self, initial_cluster: str, further: Sequence[str]) -> list[str]:
-        """Return the command line that runs it. Members speak without TLS, so that their relays know who calls."""
+    def command(self, initial_cluster: str, extra_flags: Sequence[str]) -> list[str]:
+        """Return the command line that runs it. Members speak without TLS, so that their relays know who dials."""
         tls = [f"--cert-file={self.files.certificate}", f"--key-file={self.files.key}"] if self.files else []
         return [
             sys.executable, "-m", "coord", "serve", f"--name={self.name}", f"--data-dir={self.directory}",
             f"--listen-client-urls={self.url}", f"--advertise-client-urls={self.url}", *tls,
             f"--listen-peer-urls=http://{HOST}:{self.peer_port}", f"--initial-advertise-peer-urls={self.peer_url}",
-            f"--initial-cluster={initial_cluster}", f"--initial-cluster-token={TOKEN}", "--log-format=json", *further,
+            f"--initial-cluster={initial_cluster}", f"--initial-cluster-token={TOKEN}", "--log-format=json",
+            *extra_flags,
         ]  # fmt: skip
 
 
@@ -103,16 +103,16 @@ def board_of(nodes: Sequence[DevNode]) -> Board:
 
 @define(eq=False)
 class DevCluster:
-    """Runs the nodes; `tell` writes a line, `changed` is called when the board did."""
+    """Runs the nodes. `write_line` gets each line to show, and `on_change` is called when the board has changed."""
 
     nodes: Sequence[DevNode]
     board: Board
-    tell: Callable[[str], None]
-    changed: Callable[[], None]
+    write_line: Callable[[str], None]
+    on_change: Callable[[], None]
     is_colored: bool
-    further_flags: Sequence[str] = ()
-    has_met: trio.Event = field(factory=trio.Event)
-    """Set once all nodes have followed one leader, each with a vote that counts."""
+    extra_flags: Sequence[str] = ()
+    is_ready: trio.Event = field(factory=trio.Event)
+    """Set once all nodes follow one leader and may vote."""
     relays: Mapping[str, Relay] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -125,34 +125,34 @@ class DevCluster:
             nursery.start_soon(relay.run)
         for node in self.nodes:
             nursery.start_soon(self._poll, node)
-            await nursery.start(self._live, node)
+            await nursery.start(self._run_node, node)
 
-    async def do(self, order: Order, nursery: trio.Nursery) -> None:
+    async def do(self, command: KeyCommand, nursery: trio.Nursery) -> None:
         """Do to a node what a key asked for."""
-        node = next(node for node in self.nodes if node.name == order.node)
+        node = next(node for node in self.nodes if node.name == command.node)
         state = self._state(node)
-        self.tell(f"── {order.verb} {node.name}")
-        match order.verb:
-            case Verb.START:
-                await nursery.start(self._live, node)
-            case Verb.CUT | Verb.HEAL:
-                self._set_links(node.name, _SILENT if order.verb is Verb.CUT else _SOUND)
-                state.is_cut = order.verb is Verb.CUT
-            case Verb.KILL:
+        self.write_line(f"── {command.action} {node.name}")
+        match command.action:
+            case Action.START:
+                await nursery.start(self._run_node, node)
+            case Action.CUT | Action.HEAL:
+                self._set_links(node.name, _SILENT if command.action is Action.CUT else HEALTHY)
+                state.is_cut = command.action is Action.CUT
+            case Action.KILL:
                 node.is_end_expected = True
                 self._send(node, signal.SIGKILL)
-            case Verb.PAUSE:
+            case Action.PAUSE:
                 self._send(node, signal.SIGSTOP)
                 state.condition = Condition.PAUSED
-            case Verb.RESUME:
+            case Action.RESUME:
                 self._send(node, signal.SIGCONT)
                 state.condition = Condition.RUNNING
-        self.changed()
+        self.on_change()
 
     async def stop(self) -> None:
-        """End all nodes in order; those that hang are killed in the end."""
+        """Shut all nodes down gracefully, and wait at most `STOP_TIMEOUT_S`."""
         for name in self.relays:
-            self._set_links(name, _SOUND)
+            self._set_links(name, HEALTHY)
         for node in self.nodes:
             node.is_end_expected = True
             self._send(node, signal.SIGCONT)
@@ -163,7 +163,7 @@ class DevCluster:
                     await node.process.wait()
 
     def kill_all(self) -> None:
-        """End whatever still runs."""
+        """Kill all nodes that still run."""
         for node in self.nodes:
             node.is_end_expected = True
             self._send(node, signal.SIGKILL)
@@ -173,7 +173,7 @@ class DevCluster:
             node.process.send_signal(number)
 
     def _set_links(self, name: str, fault: LinkFault) -> None:
-        """Spoil or heal all links of a node, in both directions, but for those whose other end is cut off as well."""
+        """Set the fault of all links of a node, in both directions. Links to other isolated nodes stay as they are."""
         for other in self.board.nodes:
             if other.name != name and not other.is_cut:
                 self.relays[name].set_fault(other.name, fault)
@@ -182,13 +182,13 @@ class DevCluster:
     def _state(self, node: DevNode) -> NodeState:
         return next(state for state in self.board.nodes if state.name == node.name)
 
-    async def _live(self, node: DevNode, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """One life of a node's process."""
+    async def _run_node(self, node: DevNode, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Run a node's process until it ends."""
         initial = ",".join(f"{each.name}={each.peer_url}" for each in self.nodes)
-        # Ctrl-C is for `coord dev` alone, which ends its nodes in order; options of theirs come from here alone.
+        # Ctrl-C is for `coord dev` alone, which shuts its nodes down. Their options come only from here.
         environ = {name: value for name, value in os.environ.items() if not name.startswith("COORD_")}
         node.process = await trio.lowlevel.open_process(
-            node.command(initial, self.further_flags),
+            node.command(initial, self.extra_flags),
             stdin=subprocess.DEVNULL,
             stderr=subprocess.PIPE,
             env=environ,
@@ -199,56 +199,56 @@ class DevCluster:
         state.condition = Condition.RUNNING
         task_status.started()
         assert node.process.stderr is not None
-        await self._read(node, node.process.stderr)
+        await self._read_log(node, node.process.stderr)
         status = await node.process.wait()
         state.condition = Condition.DEAD
-        self.board.saw(node.name)
+        self.board.update(node.name)
         if not node.is_end_expected:
-            self.tell(f"── {node.name} has ended with status {status}")
-        self.changed()
+            self.write_line(f"── {node.name} has ended with status {status}")
+        self.on_change()
 
-    async def _read(self, node: DevNode, stream: trio.abc.ReceiveStream) -> None:
+    async def _read_log(self, node: DevNode, stream: trio.abc.ReceiveStream) -> None:
         rest = b""
         async for data in stream:
             *lines, rest = (rest + data).split(b"\n")
             for line in lines:
-                self._tell_line(node, line.decode("utf-8", "replace"))
+                self._show_log_line(node, line.decode("utf-8", "replace"))
             rest = rest[:_LINE_BYTES_MAX]
 
-    def _tell_line(self, node: DevNode, line: str) -> None:
+    def _show_log_line(self, node: DevNode, line: str) -> None:
         color = COLORS[self.nodes.index(node) % len(COLORS)]
         try:
             record: dict[str, Any] = json.loads(line)
         except ValueError:
-            # What Python itself has to say, a traceback above all.
-            self.tell(f"{node.name}  {line}")
+            # Output of Python itself, such as a traceback.
+            self.write_line(f"{node.name}  {line}")
             return
         if is_shown(record, self.board.shows_all):
-            self.tell(told(record, color, self.board.names, self.is_colored))
+            self.write_line(format_event(record, color, self.board.names, self.is_colored))
 
     async def _poll(self, node: DevNode) -> None:
-        """Ask a node how it stands, again and again."""
+        """Poll a node's status for ever."""
         while True:
             try:
                 async with coord.connect(
                     node.endpoint, timeout=_STATUS_TIMEOUT_S, name="coord dev", tls=node.tls
                 ) as client:
                     while True:
-                        self._saw(node, await client.status())
+                        self._update(node, await client.status())
                         await trio.sleep(_STATUS_INTERVAL_S)
             except CoordError:
-                self.board.saw(node.name)
-                self.changed()
+                self.board.update(node.name)
+                self.on_change()
             await trio.sleep(_STATUS_INTERVAL_S)
 
-    def _saw(self, node: DevNode, status: StatusResponse) -> None:
-        self.board.saw(
+    def _update(self, node: DevNode, status: StatusResponse) -> None:
+        self.board.update(
             node.name,
             term=status.raft_term,
             leader_id=status.leader_id,
             revision=status.header.revision,
             errors=status.errors,
         )
-        if self.board.is_whole:
-            self.has_met.set()
-        self.changed()
+        if self.board.is_stable:
+            self.is_ready.set()
+        self.on_change()

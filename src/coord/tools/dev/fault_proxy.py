@@ -1,11 +1,11 @@
-"""Relays in front of local nodes: their peers reach them only through one, so that links can be cut and spoiled.
+"""A TCP proxy (`Relay`) in front of each local node, which injects faults into the links between peers.
 
-A node advertises its relay's address as its peer URL. Faults belong to a *directed* link, from dialler to node. All
-others dial the one relay, since the flags of all nodes are equal; so who dials is read from the first message of a
-link, its hello, which holds the dialler's peer URL (S2).
+A node advertises its relay's address as its peer URL. A fault belongs to a *directed* link, from dialer to node. All
+peers dial the same relay, since all nodes have equal flags. So the relay finds the dialer in the first message of a
+link, the hello, which holds the dialer's peer URL (S2).
 
-A relay listens exactly while its node does: a peer of a killed node is refused at once, as it would be without
-relays, and concludes the same from it (S10).
+A relay listens exactly while its node does. So a peer of a killed node is refused at once, as it would be without
+relays, and draws the same conclusion (S10).
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ _RESET: Final = struct.pack("ii", 1, 0)
 class LinkFault:
     """What is wrong with a link.
 
-    `is_cut`: it is reset, and so is each new one. `is_silent`: it stands, but nothing comes through, as when packets
-    are lost; what was sent arrives when that ends. `delay_s`: how long each piece is held up. `bytes_left`: it is reset
-    behind so many more bytes, in the middle of a frame where that is less than one.
+    `is_cut`: it is reset, and so is each new one. `is_silent`: it stays open but delivers nothing, as when packets are
+    lost; what was sent arrives when the fault ends. `delay_s`: the delay of each chunk. `bytes_left`: it is reset after
+    so many more bytes, even in the middle of a frame.
     """
 
     is_cut: bool = False
@@ -47,11 +47,11 @@ class LinkFault:
     bytes_left: int | None = None
 
 
-SOUND: Final = LinkFault()
+HEALTHY: Final = LinkFault()
 
 
 class HelloReader:
-    """Finds the first message of a WebSocket's dialler in its bytes. Pure."""
+    """Finds the first message of a WebSocket's dialer in its bytes. Pure."""
 
     def __init__(self) -> None:
         self._head = bytearray()
@@ -86,7 +86,7 @@ class HelloReader:
         if len(frame) < 2:
             return None
         if not frame[1] & 0x80:
-            raise ProtocolViolation("a dialler's frame is masked")
+            raise ProtocolViolation("a dialer's frame is masked")
         length, at = frame[1] & 0x7F, 2
         extended = {126: 2, 127: 8}.get(length, 0)
         if extended:
@@ -97,18 +97,18 @@ class HelloReader:
         return bytes(byte ^ mask[position % 4] for position, byte in enumerate(payload))
 
 
-class _SpoiledError(Exception):
-    """A fault ends a passage by a reset."""
+class _InjectedReset(Exception):
+    """A fault resets a connection."""
 
 
 @define(eq=False)
-class _Passage:
-    """One connection through a relay: `front` comes from the dialler, `back` goes to the node."""
+class _Connection:
+    """One connection through a relay: `front` comes from the dialer, `back` goes to the node."""
 
     front: trio.SocketStream
     back: trio.SocketStream
     scope: trio.CancelScope
-    dialler: str = ""
+    dialer: str = ""
     """Empty until its hello was seen."""
     bytes_left: int | None = None
 
@@ -129,32 +129,32 @@ class Relay:
     target_port: int
     names: Mapping[str, str]
     _faults: dict[str, LinkFault] = field(factory=dict)
-    _passages: set[_Passage] = field(factory=set)
+    _connections: set[_Connection] = field(factory=set)
     _listeners: list[trio.SocketListener] = field(factory=list)
     _changed: trio.Event = field(factory=trio.Event)
 
-    def set_fault(self, dialler: str, fault: LinkFault) -> None:
-        """Change what is wrong with the links of `dialler`, those that stand and those to come."""
-        self._faults[dialler] = fault
-        for passage in self._passages:
-            if passage.dialler == dialler:
-                passage.bytes_left = fault.bytes_left
+    def set_fault(self, dialer: str, fault: LinkFault) -> None:
+        """Change what is wrong with the links of `dialer`, open ones and future ones."""
+        self._faults[dialer] = fault
+        for connection in self._connections:
+            if connection.dialer == dialer:
+                connection.bytes_left = fault.bytes_left
                 if fault.is_cut:
-                    passage.reset()
-                    passage.scope.cancel()
+                    connection.reset()
+                    connection.scope.cancel()
         self._changed.set()
         self._changed = trio.Event()
 
     async def run(self) -> None:
         """Relay until cancelled. Raises `OSError` if the port is taken."""
-        async with trio.open_nursery() as passages:
+        async with trio.open_nursery() as connections:
             while True:
                 if not await self._is_node_listening():
                     await trio.sleep(_PROBE_INTERVAL_S)
                     continue
                 self._listeners = await trio.open_tcp_listeners(self.port, host=HOST)
                 try:
-                    await trio.serve_listeners(self._serve, self._listeners, handler_nursery=passages)
+                    await trio.serve_listeners(self._serve, self._listeners, handler_nursery=connections)
                 except* trio.ClosedResourceError:
                     pass  # the node went, and with it the listeners
                 finally:
@@ -182,71 +182,69 @@ class Relay:
             return
         try:
             with trio.CancelScope() as scope:
-                await self._carry(_Passage(front, back, scope))
+                await self._forward(_Connection(front, back, scope))
         finally:
             front.socket.close()
             back.socket.close()
 
-    async def _carry(self, passage: _Passage) -> None:
-        self._passages.add(passage)
+    async def _forward(self, connection: _Connection) -> None:
+        self._connections.add(connection)
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._forth, passage, nursery.cancel_scope)
-                await self._back(passage)
+                nursery.start_soon(self._forward_requests, connection, nursery.cancel_scope)
+                await self._forward_replies(connection)
                 nursery.cancel_scope.cancel()
-        except* (OSError, trio.BrokenResourceError, ProtocolViolation, _SpoiledError):
-            passage.reset()
+        except* (OSError, trio.BrokenResourceError, ProtocolViolation, _InjectedReset):
+            connection.reset()
         finally:
-            self._passages.discard(passage)
-        # The peer dials again as soon as it hears of the end: by then it must be known whether the node lives.
+            self._connections.discard(connection)
+        # The peer dials again as soon as the link closes. By then the relay must know whether the node lives.
         await trio.sleep(_DYING_S)
         if not await self._is_node_listening():
             self._stop_listening()
 
-    async def _forth(self, passage: _Passage, scope: trio.CancelScope) -> None:
-        """Carry what the dialler sends."""
+    async def _forward_requests(self, connection: _Connection, scope: trio.CancelScope) -> None:
         reader, message, held = HelloReader(), None, b""
         while message is None:
-            data = await passage.front.receive_some(_CHUNK_BYTES)
+            data = await connection.front.receive_some(_CHUNK_BYTES)
             if not data:
                 scope.cancel()
                 return
             passing, held, message = reader.feed(data)
             if passing:
-                await passage.back.send_all(passing)
-        passage.dialler = self._dialler_of(message)
-        fault = self._fault_of(passage)
+                await connection.back.send_all(passing)
+        connection.dialer = self._dialer_of(message)
+        fault = self._fault_of(connection)
         if fault.is_cut:
-            raise _SpoiledError
-        passage.bytes_left = fault.bytes_left
+            raise _InjectedReset
+        connection.bytes_left = fault.bytes_left
         while held:
-            await self._deliver(passage, held)
-            held = await passage.front.receive_some(_CHUNK_BYTES)
+            await self._deliver(connection, held)
+            held = await connection.front.receive_some(_CHUNK_BYTES)
         scope.cancel()
 
-    def _dialler_of(self, hello: bytes) -> str:
+    def _dialer_of(self, hello: bytes) -> str:
         return next((name for url, name in self.names.items() if encode(url) in hello), "")
 
-    async def _deliver(self, passage: _Passage, data: bytes) -> None:
-        await self._wait_heard(passage)
-        if delay_s := self._fault_of(passage).delay_s:
+    async def _deliver(self, connection: _Connection, data: bytes) -> None:
+        await self._wait_while_silent(connection)
+        if delay_s := self._fault_of(connection).delay_s:
             await trio.sleep(delay_s)
-        if passage.bytes_left is not None:
-            if len(data) > passage.bytes_left:
-                await passage.back.send_all(data[: passage.bytes_left])
-                raise _SpoiledError
-            passage.bytes_left -= len(data)
-        await passage.back.send_all(data)
+        if connection.bytes_left is not None:
+            if len(data) > connection.bytes_left:
+                await connection.back.send_all(data[: connection.bytes_left])
+                raise _InjectedReset
+            connection.bytes_left -= len(data)
+        await connection.back.send_all(data)
 
-    async def _back(self, passage: _Passage) -> None:
-        """Carry what the node answers."""
-        while data := await passage.back.receive_some(_CHUNK_BYTES):
-            await self._wait_heard(passage)
-            await passage.front.send_all(data)
+    async def _forward_replies(self, connection: _Connection) -> None:
+        while data := await connection.back.receive_some(_CHUNK_BYTES):
+            await self._wait_while_silent(connection)
+            await connection.front.send_all(data)
 
-    async def _wait_heard(self, passage: _Passage) -> None:
-        while self._fault_of(passage).is_silent:
+    async def _wait_while_silent(self, connection: _Connection) -> None:
+        while self._fault_of(connection).is_silent:
             await self._changed.wait()
 
-    def _fault_of(self, passage: _Passage) -> LinkFault:
-        return self._faults.get(passage.dialler, SOUND)
+    def _fault_of(self, connection: _Connection) -> LinkFault:
+        return self._faults.get(connection.dialer, HEALTHY)

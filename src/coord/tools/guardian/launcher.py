@@ -1,4 +1,4 @@
-"""Running a command under a lock, in the care of a guardian."""
+"""Runs a command under a lock: starts its guardian, and sends it the lease's deadlines and the signals."""
 
 from __future__ import annotations
 
@@ -23,22 +23,22 @@ from coord.tools.guardian import process
 from coord.tools.quoting import quote
 
 _KILL_SHARE: Final = 0.8
-"""Of the margin, what is left to the command between SIGTERM and SIGKILL; the rest is for the kill to arrive."""
-_LOOK_SHARE: Final = 12
-"""The guardian hears within this share of a TTL that the lease was renewed."""
-_PASSED_ON: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
+"""The command has this share of the margin between SIGTERM and SIGKILL. The rest is for the kill to arrive."""
+_POLLS_PER_TTL: Final = 12
+"""How often in a TTL the lease's deadline is checked, to pass a renewal on to the guardian."""
+_FORWARDED: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
 
 
 @frozen
-class Ended:
-    """How a command ended: `exit_code` is negative if by a signal; `was_terminated` by its guardian."""
+class CommandExit:
+    """How a command ended. `exit_code` is negative for a signal. `was_terminated` is True if the guardian ended it."""
 
     exit_code: int
     was_terminated: bool
 
     @property
     def status(self) -> int:
-        """The exit status, as a shell tells it."""
+        """The exit status, as a shell reports it."""
         return self.exit_code if self.exit_code >= 0 else 128 - self.exit_code
 
 
@@ -48,7 +48,7 @@ def cannot_run(command: Sequence[str], error_number: int = 0) -> CommandError:
     return CommandError(f"exec: {quote(command[0])}: {why}")
 
 
-def check_that_it_is_there(command: Sequence[str]) -> None:
+def check_executable(command: Sequence[str]) -> None:
     """Raise `CommandError` if there is no such command, so that nobody waits for a lock in vain."""
     if which(command[0]) is not None:
         return
@@ -61,11 +61,11 @@ def check_that_it_is_there(command: Sequence[str]) -> None:
     raise CommandError(f"exec: {quote(command[0])}: permission denied")
 
 
-class Guarded:
-    """A command that runs while a lock is held; a context manager, whose end is the end of the command.
+class GuardedCommand:
+    """A command that runs while a lock is held. Leaving this context manager ends the command.
 
-    Its process group is terminated when the lock is lost, at the local deadline of its lease (S24) by a guardian that
-    needs this process for nothing.
+    The guardian terminates its process group when the lock is lost, or at the local deadline of the lease (S24). It
+    does not depend on this process for that.
     """
 
     def __init__(
@@ -75,17 +75,17 @@ class Guarded:
         self._environ = environ
         self._lock = lock
         self._lease_deadline = lease_deadline
-        self._told = lease_deadline.expires_at
+        self._sent_deadline = lease_deadline.expires_at
         self._guardians_end, self._control = os.pipe()
         self._group = 0
-        self._ended: Ended | None = None
+        self._ended: CommandExit | None = None
         self._is_over = False
-        self._telling = threading.RLock()  # a signal may come while its own thread tells something
+        self._send_lock = threading.RLock()  # a signal handler may interrupt a send of its own thread
 
     def __enter__(self) -> Self:
         self._report, report = os.pipe()
         grace_s = margin_s(self._lease_deadline.ttl_s) * _KILL_SHARE
-        arguments = [self._guardians_end, report, self._told, grace_s]
+        arguments = [self._guardians_end, report, self._sent_deadline, grace_s]
         self._guardian = subprocess.Popen(
             [sys.executable, "-I", "-S", process.__file__, *map(str, arguments), *self._command],
             env=self._environ,
@@ -96,22 +96,22 @@ class Guarded:
         )
         os.close(self._guardians_end)
         os.close(report)
-        threading.Thread(target=self._feed, daemon=True).start()
+        threading.Thread(target=self._send_deadlines, daemon=True).start()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._tell("lost")
+        self._send("lost")
         with suppress(CommandError):
             self.wait()
         self._guardian.wait()
-        with self._telling:
+        with self._send_lock:
             self._is_over = True
             os.close(self._control)
             os.close(self._report)
 
-    def wait(self) -> Ended:
+    def wait(self) -> CommandExit:
         """Wait for the end of the command. Raises `CommandError` if it could not be run."""
         if self._ended is not None:
             return self._ended
@@ -123,39 +123,39 @@ class Guarded:
                 if word == b"began":
                     self._group = int(numbers[0])
                 else:
-                    self._ended = Ended(int(numbers[0]), numbers[1] == b"1")
+                    self._ended = CommandExit(int(numbers[0]), numbers[1] == b"1")
                     return self._ended
-        # Somebody has killed the guardian: what it cared for must not go on without one.
+        # Somebody has killed the guardian: the command must not run without one.
         if self._group:
             with suppress(ProcessLookupError):
                 os.killpg(self._group, signal.SIGKILL)
         raise CommandError(f"the guardian of {quote(self._command[0])} has gone, and so it was killed")
 
     @contextmanager
-    def passing_on_signals(self) -> Iterator[None]:
-        """Pass on what this process is sent, while the block runs; what is ignored stays so.
+    def forwarding_signals(self) -> Iterator[None]:
+        """Forward signals to the command during the block. Ignored signals stay ignored.
 
-        The command begins inside of it: what comes before that waits in the pipe, and raises nothing half-way.
+        Start the command inside the block. An earlier signal then waits in the pipe, and does not interrupt the start.
         """
-        before = {number: signal.getsignal(number) for number in _PASSED_ON}
+        before = {number: signal.getsignal(number) for number in _FORWARDED}
         passed = [number for number, handler in before.items() if handler is not signal.SIG_IGN]
         for number in passed:
-            signal.signal(number, lambda received, _: self._tell(f"signal {received}"))
+            signal.signal(number, lambda received, _: self._send(f"signal {received}"))
         try:
             yield
         finally:
             for number in passed:
                 signal.signal(number, before[number])
 
-    def _feed(self) -> None:
-        """Tell the guardian the deadlines, until the lock is lost or released."""
-        while not self._lock.lost.wait(self._lease_deadline.ttl_s / _LOOK_SHARE):
-            if self._lease_deadline.expires_at != self._told:
-                self._told = self._lease_deadline.expires_at
-                self._tell(f"until {self._told}")
-        self._tell("lost")
+    def _send_deadlines(self) -> None:
+        """Send each new deadline, until the lock is lost or released."""
+        while not self._lock.lost.wait(self._lease_deadline.ttl_s / _POLLS_PER_TTL):
+            if self._lease_deadline.expires_at != self._sent_deadline:
+                self._sent_deadline = self._lease_deadline.expires_at
+                self._send(f"until {self._sent_deadline}")
+        self._send("lost")
 
-    def _tell(self, line: str) -> None:
-        with self._telling, suppress(BrokenPipeError):
+    def _send(self, line: str) -> None:
+        with self._send_lock, suppress(BrokenPipeError):
             if not self._is_over:
                 os.write(self._control, line.encode() + b"\n")

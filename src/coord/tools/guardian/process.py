@@ -1,14 +1,14 @@
-"""The guardian of `coord lock`: a process that runs the command, and ends it when it must not go on.
+"""The guardian of `coord lock`: a process that runs the command, and ends it when the lock may be lost.
 
-It stands beside `coord lock` because a process that was killed, or stopped for longer than its TTL, ends nobody. Its
-pipe tells it that `coord lock` has gone, and its clock that no renewal was acknowledged in time. It is the parent of
-the command, so that the number of the process group it kills cannot have become somebody else's.
+It is a separate process because `coord lock` can end nothing once it is killed, or stopped for longer than its TTL. The
+pipe shows that `coord lock` has gone, and the clock that no renewal was acknowledged in time. The guardian is the
+parent of the command, so the id of the process group that it kills cannot have been reused.
 
-It is started as a script, by its path and without site-packages, so that it is there within milliseconds and stays
-small: it imports nothing but what is built in.
+It is started as a script, by its path and without site-packages. It imports only built-in modules, so it starts within
+milliseconds and stays small.
 
-The control pipe brings lines: `until <deadline>`, `signal <number>`, `lost`. The report pipe takes lines:
-`began <pid>` or `failed <errno>`, and then `ended <exit code> <1 if the group was terminated>`.
+The control pipe brings lines: `until <deadline>`, `signal <number>`, `lost`. The report pipe takes lines: `began <pid>`
+or `failed <errno>`, and then `ended <exit code> <1 if the group was terminated>`.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ import time
 
 # S24: counted as the lease is, the time while the machine was suspended included.
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-_LOOK_S = 0.25
-"""`select` does not count that time, and so looks again this often."""
-_REST_S = 0.01
-_SHRUGGED_OFF = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP, signal.SIGTTOU)
+_POLL_S = 0.25
+"""`select` does not count that time, so the clock is checked this often."""
+_POLL_MIN_S = 0.01
+_IGNORED_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP, signal.SIGTTOU)
 """What a terminal, or whoever ends all processes of a user's session, sends to the guardian too."""
 
 
 class Guardian:
-    """Runs one command in a process group of its own.
+    """Runs one command in its own process group.
 
-    The group is sent SIGTERM at `deadline`, and SIGKILL `grace_s` later; so it is when the control pipe closes.
+    The group gets SIGTERM at `deadline`, or when the control pipe closes, and SIGKILL `grace_s` later.
     """
 
     def __init__(self, control: int, report: int, deadline: float, grace_s: float) -> None:
@@ -40,14 +40,14 @@ class Guardian:
         self._deadline = deadline
         self._grace_s = grace_s
         self._kill_at: float | None = None
-        self._is_alone = False
+        self._is_orphan = False
         """`coord lock` has gone."""
         self._group = 0
         self._received = b""
 
     def run(self, command: list[str]) -> None:
         """Run the command to its end."""
-        woken = self._listen_to_signals()
+        woken = self._catch_signals()
         try:
             self._group = os.posix_spawnp(
                 command[0],
@@ -55,35 +55,35 @@ class Guardian:
                 os.environ,
                 file_actions=[(os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0)],
                 setpgroup=0,
-                # Python ignores these, and who is ignored stays so in the command.
+                # Python ignores these, and the command would inherit that.
                 setsigdef=[signal.SIGPIPE, signal.SIGXFSZ],
             )
         except OSError as error:
-            self._tell(f"failed {error.errno}")
+            self._send_report(f"failed {error.errno}")
             return
-        self._tell(f"began {self._group}")
+        self._send_report(f"began {self._group}")
         while not self._has_ended():
-            self._keep_time()
-            waiting = [woken] if self._is_alone else [woken, self._control]
-            ready, _, _ = select.select(waiting, [], [], self._pause_s())
+            self._enforce_deadline()
+            waiting = [woken] if self._is_orphan else [woken, self._control]
+            ready, _, _ = select.select(waiting, [], [], self._select_timeout_s())
             if woken in ready:
                 os.read(woken, 4096)
             if self._control in ready:
-                self._take(os.read(self._control, 4096))
-        self._end_the_rest()
+                self._read_control(os.read(self._control, 4096))
+        self._end_group()
 
-    def _listen_to_signals(self) -> int:
-        """Have signals do no more than to wake; return the pipe that tells of them."""
+    def _catch_signals(self) -> int:
+        """Make signals only wake `select`. Return the wakeup pipe."""
         woken, waking = os.pipe()
         os.set_blocking(waking, False)
         signal.set_wakeup_fd(waking, warn_on_full_buffer=False)
-        for number in (*_SHRUGGED_OFF, signal.SIGCHLD):
+        for number in (*_IGNORED_SIGNALS, signal.SIGCHLD):
             # By a handler, which the command does not inherit; what was ignored before stays so for the command.
             if signal.getsignal(number) is not signal.SIG_IGN or number == signal.SIGCHLD:
                 signal.signal(number, lambda *_: None)
         return woken
 
-    def _keep_time(self) -> None:
+    def _enforce_deadline(self) -> None:
         now = time.clock_gettime(_CLOCK)
         if self._kill_at is None:
             if now >= self._deadline:
@@ -91,13 +91,13 @@ class Guardian:
         elif now >= self._kill_at:
             self._kill(signal.SIGKILL)
 
-    def _pause_s(self) -> float:
+    def _select_timeout_s(self) -> float:
         until = self._deadline if self._kill_at is None else self._kill_at
-        return min(max(until - time.clock_gettime(_CLOCK), _REST_S), _LOOK_S)
+        return min(max(until - time.clock_gettime(_CLOCK), _POLL_MIN_S), _POLL_S)
 
-    def _take(self, data: bytes) -> None:
+    def _read_control(self, data: bytes) -> None:
         if not data:
-            self._is_alone = True
+            self._is_orphan = True
             self._terminate()
         *lines, self._received = (self._received + data).split(b"\n")
         for line in lines:
@@ -113,11 +113,11 @@ class Guardian:
         if self._kill_at is None:
             self._kill_at = time.clock_gettime(_CLOCK) + self._grace_s
             self._kill(signal.SIGTERM)
-            # What is stopped could not take the SIGTERM.
+            # A stopped process cannot handle the SIGTERM.
             self._kill(signal.SIGCONT)
 
     def _kill(self, number: int) -> bool:
-        """Send a signal to the group; return whether somebody is left in it."""
+        """Send a signal to the group. Return False if the group is empty."""
         try:
             os.killpg(self._group, number)
         except (ProcessLookupError, PermissionError):
@@ -125,31 +125,31 @@ class Guardian:
         return True
 
     def _has_ended(self) -> bool:
-        # Not reaped: as long as it is a zombie, its number is the group's and nobody else's.
+        # Not reaped: as long as it is a zombie, its pid, which is the group's id, is not reused.
         return os.waitid(os.P_PID, self._group, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
 
-    def _end_the_rest(self) -> None:
-        """Terminate what is left of the group, and then tell: the lock is released when nobody works under it."""
+    def _end_group(self) -> None:
+        """Terminate the rest of the group before the report: the lock is released only when nobody works under it."""
         was_terminated = self._kill_at is not None
         self._terminate()
         _, status = os.waitpid(self._group, 0)
-        while self._is_anybody_left():
-            self._keep_time()
-            time.sleep(_REST_S)
-        self._tell(f"ended {os.waitstatus_to_exitcode(status)} {int(was_terminated)}")
+        while self._is_group_alive():
+            self._enforce_deadline()
+            time.sleep(_POLL_MIN_S)
+        self._send_report(f"ended {os.waitstatus_to_exitcode(status)} {int(was_terminated)}")
 
-    def _is_anybody_left(self) -> bool:
-        """Tell whether somebody of the group still runs.
+    def _is_group_alive(self) -> bool:
+        """Return True if a process of the group still runs.
 
-        An orphan that has ended stays in it as a zombie until its new parent takes note, and a container's first
-        process may never do so. Where the system does not tell zombies apart, whoever is there counts.
+        An orphan that has ended stays in the group as a zombie until its new parent reaps it, and a container's first
+        process may never do so. Where the system does not show zombies as such, every process counts.
         """
         if not self._kill(0):
             return False
         states = _states_of(self._group)
         return not states or any(state not in b"ZX" for state in states)
 
-    def _tell(self, line: str) -> None:
+    def _send_report(self, line: str) -> None:
         try:
             os.write(self._report, line.encode() + b"\n")
         except BrokenPipeError:
@@ -157,7 +157,7 @@ class Guardian:
 
 
 def _states_of(group: int) -> list[bytes]:
-    """Return the state of each process of a group, a letter, as Linux tells it; nothing elsewhere."""
+    """Return the state letter of each process of a group, from Linux's /proc. Empty on other systems."""
     states = []
     for name in os.listdir("/proc") if os.access("/proc/self/stat", os.R_OK) else ():  # noqa: PTH208  # see above
         if name.isdigit():
@@ -178,7 +178,7 @@ def _states_of(group: int) -> list[bytes]:
 
 
 def main(arguments: list[str]) -> None:
-    """Run with `<control> <report> <deadline> <grace> <command> …`, the first two as numbers of open files."""
+    """Run with `<control> <report> <deadline> <grace> <command> …`. The first two are file descriptors."""
     control, report = int(arguments[0]), int(arguments[1])
     for number in (control, report):
         os.set_inheritable(number, False)

@@ -1,7 +1,7 @@
 """The mirror of `coord import`. A kill leaves the target with no keys, or with those of one moment of the source.
 
-What is too large for a transaction is a `Batch`, which ends with the new mark. No comparison can guard a batch. So the
-mark names it first, and whoever takes over settles it.
+What is too large for a transaction is a `Batch`, which ends with the new checkpoint. No comparison can guard a batch.
+So the checkpoint names it first, and whoever takes over resolves it.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ from coord.errors import (
     SessionLost,
     Unavailable,
 )
-from coord.tools.importer.batch import Batch, Unfinished, batch
-from coord.tools.mirror.changes import Backlog, Change, Step
-from coord.tools.mirror.cluster import PASSING, Trouble
+from coord.tools.importer.batch import Batch, ImportUnfinished, batch
+from coord.tools.mirror.changes import Backlog, Change, RevisionChanges
+from coord.tools.mirror.cluster import TRANSIENT_ERRORS, MirrorError
 from coord.tools.mirror.engine import Mirror
 
 _BY_PARTS: Final = "'coord mirror' copies part by part, and this import then goes on from there"
 
 
 @define(eq=False)
-class WholeMirror(Mirror):
+class AtomicMirror(Mirror):
     """A mirror to coord. `client` is connected to the target."""
 
     client: BlockingClient = field(kw_only=True)
@@ -44,10 +44,13 @@ class WholeMirror(Mirror):
 
     @contextmanager
     def batch(self) -> Iterator[Batch]:
-        """Collect changes, and make all or none. The block has to put or delete the mark. Raises `Overtaken`."""
+        """Collect changes, and make all or none.
+
+        The block has to put or delete the checkpoint. Raises `CheckpointConflict`.
+        """
         try:
-            with troubles(), batch(self.client) as changes:
-                self.write((), evolve(self.mark, batch=changes.lease()))
+            with batch_errors(), batch(self.client) as changes:
+                self.write((), evolve(self.checkpoint, batch=changes.lease()))
                 yield changes
         except Compacted:
             self.notify(
@@ -56,7 +59,7 @@ class WholeMirror(Mirror):
             raise
 
     def _write_all(self, changes: Iterable[Change], revision: int) -> None:
-        groups = self.room.fill(changes)
+        groups = self.txn_limits.fill(changes)
         first = list(islice(groups, 2))
         if len(first) < 2:
             super()._write_all(chain(*first), revision)
@@ -70,13 +73,13 @@ class WholeMirror(Mirror):
                     else:
                         stored.put((change.key, change.value, 0))
                 count += len(group)
-                self.told("")
-            stored.put((self.route.mark, self._dated(self.mark.at(revision)).to_value(), 0))
+                self.on_progress("")
+            stored.put((self.mapping.checkpoint_key, self._dated(self.checkpoint.at(revision)).to_value(), 0))
         self.written += count
         self.resume()
 
-    def _add(self, step: Step, backlog: Backlog) -> None:
-        if self.room.fitting(step.changes) == len(step.changes):
+    def _add(self, step: RevisionChanges, backlog: Backlog) -> None:
+        if self.txn_limits.fitting(step.changes) == len(step.changes):
             backlog.add(step)
             return
         self._drain(backlog)
@@ -85,18 +88,20 @@ class WholeMirror(Mirror):
 
 
 @contextmanager
-def troubles() -> Iterator[None]:
-    """Turn the failures of a batch into `Trouble`, and say which may pass."""
+def batch_errors() -> Iterator[None]:
+    """Turn the errors of a batch into `MirrorError`, and mark the transient ones."""
     try:
         yield
-    except Unfinished as error:
-        raise Trouble(error.text, error.hint, is_passing=True) from error
+    except ImportUnfinished as error:
+        raise MirrorError(error.text, error.hint, is_transient=True) from error
     except (Unavailable, DeadlineExceeded, ConnectionFailed, SessionLost, ClientExpired, NotFound) as error:
         # The last three come if the target was away for longer than the lease of a batch.
-        raise Trouble(f"the target has not taken the changes: {error}", is_passing=True) from error
+        raise MirrorError(f"the target has not taken the changes: {error}", is_transient=True) from error
     except FailedPrecondition as error:
-        is_passing = error.text.endswith(errors.IMPORT_AGAIN)
-        raise Trouble(f"the target refuses: {error.text}", is_passing=is_passing) from error
+        is_transient = error.text.endswith(errors.IMPORT_AGAIN)
+        raise MirrorError(f"the target refuses: {error.text}", is_transient=is_transient) from error
     except ResourceExhausted as error:
         hint = f"if they are too many: {_BY_PARTS}"
-        raise Trouble(f"the target refuses: {error.text}", hint, is_passing=error.text in PASSING) from error
+        raise MirrorError(
+            f"the target refuses: {error.text}", hint, is_transient=error.text in TRANSIENT_ERRORS
+        ) from error

@@ -34,10 +34,10 @@ _SENT_AT_ONCE: Final = 2
 """Each part waits for the disks of the nodes. So the next one is on its way meanwhile."""
 _TTL_S: Final = 10
 """The cluster drops the parts of a killed command after this time."""
-_LOOK_S: Final = 0.1
+_POLL_S: Final = 0.1
 
 
-class Unfinished(CommandError):
+class ImportUnfinished(CommandError):
     """A batch is committed, but its end could not be awaited."""
 
 
@@ -90,7 +90,7 @@ class Batch:
             self._client.txn(then=[txn(then=puts[at : at + _NESTED]) for at in range(0, len(puts), _NESTED)])
 
     def lease(self) -> int:
-        """Return what the parts belong to, for `settle`. After this call, even a few changes are stored first."""
+        """Return the lease of the parts, for `resolve_batch`. After this call, even a few changes are stored first."""
         if not self._lease:
             self._lease = self._stack.enter_context(self._client.session(_TTL_S)).lease
         return self._lease
@@ -102,32 +102,32 @@ class Batch:
             if len(self._sent) == _SENT_AT_ONCE:
                 self._sent.popleft().result()
             part = [lease, self._parts, puts, self._others]
-            self._sent.append(self._pool.submit(_ask, self._client, Op.IMPORT_PART, part))
+            self._sent.append(self._pool.submit(_call, self._client, Op.IMPORT_PART, part))
             self._parts, self._others = self._parts + 1, []
         self._puts, self._size_bytes = [], 0
 
     def _commit_stored(self) -> None:
-        _ask(self._client, Op.IMPORT_COMMIT, [self._lease, self._parts])
+        _call(self._client, Op.IMPORT_COMMIT, [self._lease, self._parts])
         try:
             _wait(self._client, self._lease)
         except CoordError as error:
             hint = "the cluster has the whole import, and writes the rest as soon as it can"
-            raise Unfinished(f"the import is not finished: {error}", hint=hint) from error
+            raise ImportUnfinished(f"the import is not finished: {error}", hint=hint) from error
 
 
-def settle(client: BlockingClient, lease: int) -> None:
-    """Decide the batch of another command: wait for its changes if it is committed, and else drop it for good."""
+def resolve_batch(client: BlockingClient, lease: int) -> None:
+    """Resolve the batch of another command: wait for its changes if it is committed, and else drop it for good."""
     with suppress(NotFound):
         client.lease_revoke(lease)
     _wait(client, lease)
 
 
 def _wait(client: BlockingClient, lease: int) -> None:
-    while _ask(client, Op.IMPORT_COMMIT, [lease, 0]):
-        time.sleep(_LOOK_S)
+    while _call(client, Op.IMPORT_COMMIT, [lease, 0]):
+        time.sleep(_POLL_S)
 
 
-def _ask(client: BlockingClient, op: Op, arguments: list[Any]) -> Any:
+def _call(client: BlockingClient, op: Op, arguments: list[Any]) -> Any:
     return client._driver.send(Request(True, op, arguments, lambda _, wire: wire), None)
 
 

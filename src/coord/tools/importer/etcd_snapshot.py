@@ -1,4 +1,4 @@
-"""What `coord export` and `coord import` do with snapshot files of etcd."""
+"""Imports a snapshot file of etcd into a running cluster."""
 
 from __future__ import annotations
 
@@ -12,12 +12,14 @@ from coord.etcd.files.from_etcd import EtcdView, live_keys
 from coord.mvcc.auth.rows import StoredAuth
 from coord.tools.errors import EXIT_INPUT, CommandError
 from coord.tools.importer.batch import batch
-from coord.tools.importer.keys import Done, Leases, bring, count, existing_keys
-from coord.tools.importer.users import bring_users
+from coord.tools.importer.keys import ImportResult, LeaseGranter, count, existing_keys, import_keys
+from coord.tools.importer.users import import_users
 
 
-def import_etcd(name: str, connect: Callable[[], AbstractContextManager[BlockingClient]], is_trial: bool) -> Done:
-    """Bring all that a file of etcd has into a running cluster. Nothing is written before the file is checked."""
+def import_etcd(
+    name: str, connect: Callable[[], AbstractContextManager[BlockingClient]], is_dry_run: bool
+) -> ImportResult:
+    """Import the keys, leases, users and roles of a file of etcd. Nothing is written before the file is checked."""
     with Path(name).open("rb") as file:
         bolt = open_bolt(file, name)
         if bolt is None:
@@ -31,31 +33,35 @@ def import_etcd(name: str, connect: Callable[[], AbstractContextManager[Blocking
         auth, leases = view.auth(), dict(view.leases())
         with connect() as client:
             with batch(client) as changes:
-                missing = Leases(changes, leases.__getitem__, set(client.leases() if leases else ()))
-                done = bring(client, changes, live_keys(bolt), is_trial, missing, existing_keys(client))
+                missing = LeaseGranter(changes, leases.__getitem__, set(client.leases() if leases else ()))
+                result = import_keys(client, changes, live_keys(bolt), is_dry_run, missing, existing_keys(client))
                 # Also those without keys. A session that holds no lock at the moment has such a lease.
-                for lease in () if is_trial else leases:
+                for lease in () if is_dry_run else leases:
                     missing.need(lease)
-                bring_users(client, changes, auth, done, is_trial)
-            if not is_trial and not compare_counts(client, done, "file", done.changes + done.same, len(leases), auth):
-                raise CommandError(f"{done.words[-1]} Leases have ended, or somebody deletes meanwhile: import again")
-            tell_of_auth(client, done, auth)
-    return done
+                import_users(client, changes, auth, result, is_dry_run)
+            if not is_dry_run and not compare_counts(
+                client, result, "file", result.changes + result.same, len(leases), auth
+            ):
+                raise CommandError(f"{result.notes[-1]} Leases have ended, or somebody deletes meanwhile: import again")
+            warn_if_auth_disabled(client, result, auth)
+    return result
 
 
-def compare_counts(client: BlockingClient, done: Done, origin: str, keys: int, leases: int, auth: StoredAuth) -> bool:
-    """Tell in `done` what the `origin` of an import and the cluster have. Return False if the cluster has less."""
+def compare_counts(
+    client: BlockingClient, result: ImportResult, origin: str, keys: int, leases: int, auth: StoredAuth
+) -> bool:
+    """Add the counts of the `origin` and of the cluster to `result`. Return False if the cluster has less."""
     there = {"keys": keys, "leases": leases, "users": len(auth.users), "roles": len(auth.roles)}
     here = {"keys": count(client), "leases": len(client.leases()) if leases else 0, "users": 0, "roles": 0}
     if auth.users or auth.roles:
         here |= {"users": len(client.user_list().names), "roles": len(client.role_list().names)}
-    done.counts = {origin: there, "cluster": here}
-    told = [", ".join(f"{number} {what}" for what, number in counts.items()) for counts in (there, here)]
-    done.words.append(f"The {origin} has {told[0]}. The cluster now has {told[1]}.")
+    result.counts = {origin: there, "cluster": here}
+    texts = [", ".join(f"{number} {what}" for what, number in counts.items()) for counts in (there, here)]
+    result.notes.append(f"The {origin} has {texts[0]}. The cluster now has {texts[1]}.")
     return all(here[what] >= number for what, number in there.items())
 
 
-def tell_of_auth(client: BlockingClient, done: Done, auth: StoredAuth) -> None:
-    """Warn in `done` if everybody can read here what only users could read there."""
+def warn_if_auth_disabled(client: BlockingClient, result: ImportResult, auth: StoredAuth) -> None:
+    """Add a warning to `result` if authentication is enabled in etcd, but not here."""
     if auth.is_enabled and not client.auth_status().enabled:
-        done.words.append("That etcd lets only users in. To do the same here: coord auth enable")
+        result.notes.append("Authentication is enabled in that etcd. To enable it here: coord auth enable")

@@ -16,7 +16,7 @@ from coord.tools.errors import EXIT_INPUT, CommandError
 
 HEAD_BYTES: Final = 16
 TEXT_BYTES_MAX: Final = 2 * IMPORT_BYTES_MAX
-_PIECE_BYTES: Final = MIB
+_CHUNK_BYTES: Final = MIB
 _OBJECT_CHARACTERS_MAX: Final = 48 * MIB
 """The largest request, with six characters for each byte."""
 _FIELDS: Final = ("key", "key_base64", "value", "value_base64", "lease", "create_revision", "mod_revision", "version")
@@ -30,12 +30,12 @@ _OF_COORD: Final = b"coord-snapshot\r\n"
 _OF_UTF16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 """PowerShell writes this encoding with `>`."""
 _GAP: Final = re.compile("[ \t\r\n\ufeff]*")
-"""What stands between objects. Files that were joined have the mark of their encoding there."""
+"""What stands between objects. Files that were joined have a byte order mark there."""
 _EXAMPLE: Final = '{"key":"cfg/color","value":"blue"}'
 
 
 def is_binary(data: bytes) -> bool:
-    """Tell whether a file that begins like this is no text."""
+    """Return True if a file that begins like this is not text."""
     start = data[:HEAD_BYTES]
     return start == _OF_COORD or (b"\0" in start and not start.startswith(_OF_UTF16))
 
@@ -74,13 +74,13 @@ def read_pairs(file: BinaryIO, name: str, warn: Callable[[list[str]], None]) -> 
 
 @define
 class _Text:
-    """The text of a file, piece by piece. So a wrong line is found without reading all behind it."""
+    """The text of a file, chunk by chunk. So a wrong line is found without reading all behind it."""
 
     file: BinaryIO
     name: str
     _text: str = ""
     _at: int = 0
-    """Where the present object begins."""
+    """Where the current object begins."""
     _lines: int = 0
     _columns: int = 0
     """How many lines ended before `_text`, and how many characters came after them."""
@@ -107,11 +107,11 @@ class _Text:
                 self._at = len(self._text)
 
     def line(self) -> int:
-        """Return the number of the line in which the present object begins."""
+        """Return the number of the line in which the current object begins."""
         return self._lines + self._text.count("\n", 0, self._at) + 1
 
     def wrong(self, why: str, hint: str = "") -> CommandError:
-        """Return the error for the present object."""
+        """Return the error for the current object."""
         return CommandError(f"{self.name}, line {self.line()} {why}: nothing was written", status=EXIT_INPUT, hint=hint)
 
     def _no_json(self, error: Exception) -> CommandError:
@@ -122,7 +122,7 @@ class _Text:
 
     def _fill(self) -> Iterator[bool]:
         """Drop the text that was used, and add more. Yield whether the file has ended."""
-        data = self.file.read(_PIECE_BYTES)
+        data = self.file.read(_CHUNK_BYTES)
         if is_binary(data):
             hint = "unpack a compressed file first. A snapshot of etcd cannot be imported from a pipe"
             raise CommandError(f"{self.name} is no text: nothing was written", status=EXIT_INPUT, hint=hint)
@@ -145,8 +145,8 @@ class _Text:
             self._lines, self._text, self._at = self.line() - 1, self._text[self._at :], 0
             if len(self._text) > _OBJECT_CHARACTERS_MAX:
                 raise self.wrong("has more than any node takes in a request")
-            # An object that is not whole is read again with each piece, so the pieces grow with it.
-            data = self.file.read(max(_PIECE_BYTES, len(self._text) // 8))
+            # An object that is not whole is read again with each chunk, so the chunks grow with it.
+            data = self.file.read(max(_CHUNK_BYTES, len(self._text) // 8))
 
 
 def _too_large(name: str) -> CommandError:

@@ -1,4 +1,4 @@
-"""Brings keys into a running cluster. What is there already is not written again, so an import can be repeated."""
+"""Imports keys into a running cluster. Keys that are already equal are not written, so an import can be repeated."""
 
 from __future__ import annotations
 
@@ -22,29 +22,29 @@ _COMPARED_AT_ONCE: Final = 100
 _KEYS_KNOWN_MAX: Final = 100_000
 """If a cluster has no more keys, a large import reads their names first. Then it only asks for values that exist."""
 _ROWS_MAX: Final = 10_000
-"""A trial shows no more changes, and only counts the others."""
+"""A dry run shows no more changes, and only counts the others."""
 
 
 @define
-class Done:
-    """What an import has done, or would do if `is_trial`. Then `rows` has the kind and the name of each change."""
+class ImportResult:
+    """What an import has done, or would do if `is_dry_run`. Then `rows` has the kind and the name of each change."""
 
-    is_trial: bool
+    is_dry_run: bool
     rows: list[tuple[str, str]] = field(factory=list)
     changes: int = 0
     same: int = 0
     left_out: int = 0
-    words: list[str] = field(factory=list)
+    notes: list[str] = field(factory=list)
     counts: dict[str, Any] = field(factory=dict)
 
     def note(self, change: str, name: str) -> None:
-        """Add a row to a trial, if there are not too many."""
-        if self.is_trial and len(self.rows) < _ROWS_MAX:
+        """Add a row to a dry run, if there are not too many."""
+        if self.is_dry_run and len(self.rows) < _ROWS_MAX:
             self.rows.append((change, name))
 
 
 @define
-class Leases:
+class LeaseGranter:
     """Grants the leases that keys need, once each."""
 
     changes: Batch
@@ -58,28 +58,28 @@ class Leases:
             self.existing.add(lease)
 
 
-def bring(
+def import_keys(
     client: BlockingClient,
     changes: Batch,
     items: Iterable[Item],
-    is_trial: bool,
-    leases: Leases | None = None,
+    is_dry_run: bool,
+    leases: LeaseGranter | None = None,
     existing: Container[bytes] | None = None,
-) -> Done:
+) -> ImportResult:
     """Add what differs to `changes`. `existing` has the keys of the cluster, if they are known."""
-    done = Done(is_trial)
+    result = ImportResult(is_dry_run)
     for item, found in _compared(client, items, existing):
         key, value, lease = item
         if found is not None and found.value == value and (not lease or found.lease == lease):
-            done.same += 1
+            result.same += 1
             continue
-        done.changes += 1
-        done.note("new" if found is None else "changed", key.decode("utf-8", "backslashreplace"))
-        if not is_trial:
+        result.changes += 1
+        result.note("new" if found is None else "changed", key.decode("utf-8", "backslashreplace"))
+        if not is_dry_run:
             if lease and leases is not None:
                 leases.need(lease)
             changes.put(item)
-    return done
+    return result
 
 
 def _compared(

@@ -1,4 +1,4 @@
-"""What `coord import` does with a running etcd: it mirrors all keys, and takes the rest at the switch."""
+"""Imports from a running etcd: reads its users and roles, and makes the cutover that ends the import's mirror."""
 
 from __future__ import annotations
 
@@ -9,32 +9,32 @@ from coord.errors import PermissionDenied
 from coord.etcd.files.bolt_reader import open_bolt
 from coord.etcd.files.from_etcd import EtcdView
 from coord.mvcc.auth.rows import StoredAuth
-from coord.tools.errors import CommandError, telling
-from coord.tools.importer.atomic_mirror import WholeMirror
-from coord.tools.importer.etcd_snapshot import compare_counts, tell_of_auth
-from coord.tools.importer.keys import Done, Leases
-from coord.tools.importer.users import bring_users
-from coord.tools.mirror.cluster import Cluster, Json, Trouble
+from coord.tools.errors import CommandError, file_errors
+from coord.tools.importer.atomic_mirror import AtomicMirror
+from coord.tools.importer.etcd_snapshot import compare_counts, warn_if_auth_disabled
+from coord.tools.importer.keys import ImportResult, LeaseGranter
+from coord.tools.importer.users import import_users
+from coord.tools.mirror.cluster import Cluster, Json, MirrorError
 from coord.tools.mirror.cutover import finish, leased, ttl_s_of
 
 
 def call_as_root(cluster: Cluster, path: str) -> Json:
-    """Ask what only root may. A refusal says so, because no permission on keys would help."""
+    """Make a call that needs the role root. A refusal says so, because no permission on keys would help."""
     try:
-        return cluster.ask(path, {})
-    except Trouble as trouble:
-        if isinstance(trouble.__cause__, PermissionDenied):
+        return cluster.call(path, {})
+    except MirrorError as error:
+        if isinstance(error.__cause__, PermissionDenied):
             hint = f"an import needs a --{cluster.flag_prefix}user with the role root"
-            raise CommandError(trouble.text, hint=hint) from None
+            raise CommandError(error.text, hint=hint) from None
         raise
 
 
 def read_auth(source: Cluster) -> StoredAuth:
     """Return the users and roles of a cluster. Only its snapshot has the hashes of the passwords."""
-    if not call_as_root(source, "auth/user/list").get("users") and not source.ask("auth/role/list", {}).get("roles"):
+    if not call_as_root(source, "auth/user/list").get("users") and not source.call("auth/role/list", {}).get("roles"):
         return StoredAuth()
     # The file has no name, so that no kill leaves the secrets on the disk.
-    with telling(), tempfile.TemporaryFile() as file:
+    with file_errors(), tempfile.TemporaryFile() as file:
         file.writelines(source.snapshot())
         file.flush()
         bolt = open_bolt(file, "the snapshot of the source")
@@ -44,32 +44,32 @@ def read_auth(source: Cluster) -> StoredAuth:
         return EtcdView(bolt, 1).auth()
 
 
-def cut_over(mirror: WholeMirror, auth: StoredAuth) -> tuple[int, Done]:
+def cut_over(mirror: AtomicMirror, auth: StoredAuth) -> tuple[int, ImportResult]:
     """Copy all that is missing, and compare both sides. Return the revision of the source, and the result."""
-    done = Done(is_trial=False)
-    ended = finish(mirror, lambda: _end(mirror, auth, done))
-    done.words.append(f"Both sides have the same keys and values, at the source's revision {ended.revision}.")
-    if not compare_counts(mirror.client, done, "source", ended.keys, ended.leases, auth):
-        done.words.append("Leases have ended since, or somebody has deleted here.")
-    tell_of_auth(mirror.client, done, auth)
-    done.words.append("The import has ended. Start your programs with the endpoints of coord.")
-    return ended.revision, done
+    result = ImportResult(is_dry_run=False)
+    ended = finish(mirror, lambda: _end(mirror, auth, result))
+    result.notes.append(f"Both sides have the same keys and values, at the source's revision {ended.revision}.")
+    if not compare_counts(mirror.client, result, "source", ended.keys, ended.leases, auth):
+        result.notes.append("Leases have ended since, or somebody has deleted here.")
+    warn_if_auth_disabled(mirror.client, result, auth)
+    result.notes.append("The import has ended. Start your programs with the endpoints of coord.")
+    return ended.revision, result
 
 
-def _end(mirror: WholeMirror, auth: StoredAuth, done: Done) -> int:
-    """Bring users, roles and leases, and delete the mark, all or nothing. Return the number of leases.
+def _end(mirror: AtomicMirror, auth: StoredAuth, result: ImportResult) -> int:
+    """Import users, roles and leases, and delete the checkpoint, all or nothing. Return the number of leases.
 
-    Users come only now, because an import never takes a right or a password away that the source has dropped since.
+    Users come only now, because an import never removes a permission or a password that the source has dropped since.
     """
     with mirror.batch() as changes:
-        leases = Leases(changes, partial(ttl_s_of, mirror.source), set())
-        bring_users(mirror.client, changes, auth, done, is_trial=False)
+        leases = LeaseGranter(changes, partial(ttl_s_of, mirror.source), set())
+        import_users(mirror.client, changes, auth, result, is_dry_run=False)
         for key, value, lease in leased(mirror):
             leases.need(lease)
             changes.put((key, value, lease))
-        for found in mirror.source.ask("lease/leases", {}).get("leases", ()):
+        for found in mirror.source.call("lease/leases", {}).get("leases", ()):
             leases.need(int(found["ID"]))
-        # The next command waits for this batch while it finds the mark.
+        # The next command waits for this batch while it finds the checkpoint.
         changes.store()
-        changes.delete(mirror.route.mark)
+        changes.delete(mirror.mapping.checkpoint_key)
     return len(leases.existing)

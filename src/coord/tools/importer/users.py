@@ -1,4 +1,4 @@
-"""Brings users and roles into a running cluster. Those that exist get what they lack, and keep their passwords."""
+"""Imports users and roles into a running cluster. Existing ones get what they lack, and keep their passwords."""
 
 from __future__ import annotations
 
@@ -10,22 +10,24 @@ from coord.mvcc.auth.store import BACKUP
 from coord.protocol.ops import Op
 from coord.tools.errors import CommandError
 from coord.tools.importer.batch import Batch
-from coord.tools.importer.keys import Done
+from coord.tools.importer.keys import ImportResult
 
 
-def bring_users(client: BlockingClient, changes: Batch, auth: StoredAuth, done: Done, is_trial: bool) -> None:
+def import_users(
+    client: BlockingClient, changes: Batch, auth: StoredAuth, result: ImportResult, is_dry_run: bool
+) -> None:
     """Add the users and roles that are missing to `changes`. Raises `CommandError` if they would be too many."""
     if not auth.users and not auth.roles:
         return
     roles, users = set(client.role_list().names), set(client.user_list().names)
-    _check_room(len(roles | auth.roles.keys()), USERS_MAX, "roles")
-    _check_room(len(users | auth.users.keys()), USERS_MAX, "users")
+    _check_limit(len(roles | auth.roles.keys()), USERS_MAX, "roles")
+    _check_limit(len(users | auth.users.keys()), USERS_MAX, "users")
     for name, permissions in auth.roles.items():
         missing = _missing(client, name, permissions, is_new=name not in roles)
         if name in roles and not missing:
             continue
-        done.note("changed role" if name in roles else "new role", name)
-        if is_trial:
+        result.note("changed role" if name in roles else "new role", name)
+        if is_dry_run:
             continue
         if name not in roles:
             changes.write(Op.ROLE_ADD, name)
@@ -35,17 +37,17 @@ def bring_users(client: BlockingClient, changes: Batch, auth: StoredAuth, done: 
         lacks = set(user.roles) - set(client.user_get(name).names if name in users else ())
         if name in users and not lacks:
             continue
-        done.note("changed user" if name in users else "new user", name)
-        if is_trial:
+        result.note("changed user" if name in users else "new user", name)
+        if is_dry_run:
             continue
         if name not in users:
             changes.write(Op.USER_ADD, name, user.password)
         for role in sorted(lacks):
             changes.write(Op.USER_GRANT, name, role)
     if known := sorted(users & auth.users.keys()):
-        done.words.append(f"These users existed here, and keep their passwords: {named(known)}.")
+        result.notes.append(f"These users existed here, and keep their passwords: {named(known)}.")
     if BACKUP in auth.roles.keys() - roles:
-        done.words.append(f"etcd's role {BACKUP} replaces coord's own. It does not allow snapshots.")
+        result.notes.append(f"etcd's role {BACKUP} replaces coord's own. It does not allow snapshots.")
 
 
 def _missing(client: BlockingClient, name: str, permissions: Permissions, *, is_new: bool) -> Permissions:
@@ -54,11 +56,11 @@ def _missing(client: BlockingClient, name: str, permissions: Permissions, *, is_
     united = dict(has)
     for keys, kind in permissions.items():
         permit(united, keys, kind)
-    _check_room(len(united), PERMISSIONS_MAX, f"permissions in the role {name!r}")
+    _check_limit(len(united), PERMISSIONS_MAX, f"permissions in the role {name!r}")
     return {keys: kind for keys, kind in united.items() if has.get(keys) != kind}
 
 
-def _check_room(count: int, most: int, what: str) -> None:
+def _check_limit(count: int, most: int, what: str) -> None:
     # A committed import cannot fail any more. It would only leave out what is too much.
     if count > most:
         raise CommandError(f"there would be {count} {what}, and there can be {most}", hint="delete some first")

@@ -1,4 +1,4 @@
-"""What a mirror writes, and where it goes on. Pure."""
+"""Groups the changes of the source into transactions of the target. Pure."""
 
 from __future__ import annotations
 
@@ -26,45 +26,45 @@ class Change:
 
 
 @frozen
-class Step:
+class RevisionChanges:
     """The changes of one revision, or the rest of them after the first `done`."""
 
     revision: int
     changes: Sequence[Change]
     done: int = 0
 
-    def after(self, count: int) -> Step:
-        """Return the step without its first changes."""
-        return Step(self.revision, self.changes[count:], self.done + count)
+    def after(self, count: int) -> RevisionChanges:
+        """Return the revision without its first changes."""
+        return RevisionChanges(self.revision, self.changes[count:], self.done + count)
 
 
 @define
-class Gathering:
-    """Makes whole revisions of the events of a watch. The events of a large one come in several messages."""
+class Reassembler:
+    """Joins the events of a watch into whole revisions. A large revision comes in several fragments."""
 
-    _open: Step | None = None
+    _open: RevisionChanges | None = None
 
-    def take(self, events: Iterable[tuple[int, Change]], *, is_part: bool) -> Iterator[Step]:
-        """Yield the revisions that are complete. If `is_part`, the last one goes on in the next message."""
+    def feed(self, events: Iterable[tuple[int, Change]], *, is_fragment: bool) -> Iterator[RevisionChanges]:
+        """Yield the revisions that are complete. If `is_fragment`, the last one goes on in the next message."""
         changes: list[Change] = []
         revision = 0
         if self._open is not None:
             revision, changes, self._open = self._open.revision, list(self._open.changes), None
         for at, change in events:
             if at != revision and changes:
-                yield Step(revision, changes)
+                yield RevisionChanges(revision, changes)
                 changes = []
             revision = at
             changes.append(change)
-        if changes and is_part:
-            self._open = Step(revision, changes)
+        if changes and is_fragment:
+            self._open = RevisionChanges(revision, changes)
         elif changes:
-            yield Step(revision, changes)
+            yield RevisionChanges(revision, changes)
 
 
 @frozen
-class Room:
-    """How much one transaction takes besides the mark."""
+class TxnLimits:
+    """How much fits into one transaction besides the checkpoint."""
 
     ops: int
     size_bytes: int
@@ -100,10 +100,10 @@ class Batch:
 class Backlog:
     """Revisions that the target does not have yet."""
 
-    room: Room
-    _steps: deque[Step] = field(factory=deque)
+    txn_limits: TxnLimits
+    _steps: deque[RevisionChanges] = field(factory=deque)
 
-    def add(self, step: Step) -> None:
+    def add(self, step: RevisionChanges) -> None:
         """Add the next revision."""
         self._steps.append(step)
 
@@ -111,7 +111,7 @@ class Backlog:
         """Yield everything. A revision that fits is never split, and no batch has a key twice."""
         while self._steps:
             step = self._steps.popleft()
-            count = self.room.fitting(step.changes)
+            count = self.txn_limits.fitting(step.changes)
             if count < len(step.changes):
                 rest = step.after(count)
                 self._steps.appendleft(rest)
@@ -119,14 +119,14 @@ class Backlog:
             else:
                 yield self._joined(step)
 
-    def _joined(self, step: Step) -> Batch:
+    def _joined(self, step: RevisionChanges) -> Batch:
         """Add the revisions after `step`, while they fit whole."""
         changes = list(step.changes)
         keys = {change.key for change in changes}
         while self._steps:
             more = self._steps[0].changes
             both = [*changes, *more]
-            if self.room.fitting(both) < len(both) or not keys.isdisjoint(change.key for change in more):
+            if self.txn_limits.fitting(both) < len(both) or not keys.isdisjoint(change.key for change in more):
                 break
             step, changes = self._steps.popleft(), both
             keys.update(change.key for change in more)

@@ -7,12 +7,12 @@ from typing import Final
 
 from attrs import define, evolve, field, frozen
 
-MARKS: Final = b"coord/mirror/"
-"""Keys with this prefix say how far a mirror is. They are never mirrored."""
+CHECKPOINTS: Final = b"coord/mirror/"
+"""The prefix of the keys that hold checkpoints."""
 
 
 @frozen
-class Mark:
+class Checkpoint:
     """How far a mirror is. It is written in the same transaction as the changes.
 
     The target has all changes up to `revision`. If `part` is not 0, it has only so many of that last revision. Revision
@@ -24,21 +24,21 @@ class Mark:
     prefix: bytes
     """The prefix of the keys there."""
     owner: str
-    """A random name of the process that writes. Only the last one may."""
+    """A random name of the process that writes. Only the latest one may write."""
     revision: int = 0
     part: int = 0
-    equal_at_s: int = 0
-    """The last time, since 1970, of which is known that the target had everything."""
+    synced_at_s: int = 0
+    """The last Unix time at which the target is known to have had everything."""
     batch: int = 0
-    """The lease of changes that an import stores in the target. If they are committed, the last one is a new mark."""
+    """The lease of changes that an import stores in the target. The last of them is a new checkpoint."""
 
     @property
     def since(self) -> int:
         """The first revision that is missing, or missing in part."""
         return self.revision + (not self.part)
 
-    def at(self, revision: int, part: int = 0) -> Mark:
-        """Return the mark after more changes."""
+    def at(self, revision: int, part: int = 0) -> Checkpoint:
+        """Return the checkpoint after more changes."""
         return evolve(self, revision=revision, part=part, batch=0)
 
     def to_value(self) -> bytes:
@@ -48,14 +48,14 @@ class Mark:
             "prefix": self.prefix.decode("utf-8", "surrogateescape"),
             "revision": self.revision,
             "part": self.part,
-            "time": self.equal_at_s,
+            "time": self.synced_at_s,
             "owner": self.owner,
             "batch": self.batch,
         }
         return json.dumps(fields).encode()
 
     @classmethod
-    def from_value(cls, value: bytes) -> Mark:
+    def from_value(cls, value: bytes) -> Checkpoint:
         """Read what `to_value` has made. Raises `ValueError` for anything else."""
         try:
             fields = json.loads(value)
@@ -65,15 +65,15 @@ class Mark:
                 int(fields["source"], 16), prefix, fields["owner"], revision, part, at_s, int(fields.get("batch", 0))
             )
         except (ValueError, KeyError, TypeError):
-            raise ValueError(f"a key below '{MARKS.decode()}' is not from a mirror: {value[:100]!r}") from None
+            raise ValueError(f"a key below '{CHECKPOINTS.decode()}' is not from a mirror: {value[:100]!r}") from None
 
 
 @define
 class Lag:
-    """How far the target is behind, from what the source was seen to have at which time."""
+    """How far the target is behind, from the revisions that the source had at known times."""
 
-    equal_at_s: float
-    """The last time of which is known that the target has everything that the source had then."""
+    synced_at_s: float
+    """The last time at which the source had nothing that the target lacks now."""
     revision: int = 0
     """The target has all changes up to here."""
     newest: int = 0
@@ -81,17 +81,17 @@ class Lag:
     _seen: list[tuple[int, float]] = field(factory=list)
     """The first and the last revision that was seen while the target did not have it, each with its time."""
 
-    def saw(self, revision: int, now_s: float) -> None:
-        """Take the source's present revision."""
+    def observe(self, revision: int, now_s: float) -> None:
+        """Record the source's current revision."""
         self.newest = revision
         self._seen = [*self._seen[:1], (revision, now_s)]
         self.reached(self.revision)
 
     def reached(self, revision: int) -> None:
-        """Take that the target has all changes up to `revision`."""
+        """Record that the target has all changes up to `revision`."""
         self.revision = revision
         while self._seen and self._seen[0][0] <= revision:
-            self.equal_at_s = self._seen.pop(0)[1]
+            self.synced_at_s = self._seen.pop(0)[1]
 
     @property
     def revisions(self) -> int:
@@ -100,4 +100,4 @@ class Lag:
 
     def seconds(self, now_s: float) -> float:
         """For how long the target may have been behind."""
-        return now_s - self.equal_at_s
+        return now_s - self.synced_at_s

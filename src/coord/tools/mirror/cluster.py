@@ -1,4 +1,4 @@
-"""A cluster of etcd or coord, called by the JSON that both speak on the clients' port."""
+"""A client for one side of a mirror, etcd or coord. It uses the JSON gateway that both have on the client port."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from coord.errors import (
     Unavailable,
 )
 from coord.limits import MIB
-from coord.tools.errors import CommandError, explain
+from coord.tools.errors import CommandError, describe_error
 from coord.transport.tls.context import Tls
 from coord.transport.tls.socket import explain as tls_reason
 from coord.types import prefix_end
@@ -40,18 +40,17 @@ Pair = tuple[bytes, bytes, int]
 
 _CODES: Final[Mapping[int, Code]] = dict(zip([1, 2, 3, 4, 5, *range(7, 17)], Code, strict=True))
 """gRPC's numbers."""
-_NO_USERS: Final = "etcdserver: authentication is not enabled"
-PASSING: Final = ("etcdserver: too many requests", "etcdserver: mvcc: database space exceeded")
-"""Refusals that can end by themselves."""
+_AUTH_DISABLED: Final = "etcdserver: authentication is not enabled"
+TRANSIENT_ERRORS: Final = ("etcdserver: too many requests", "etcdserver: mvcc: database space exceeded")
 _CLOSED: Final = "the connection was closed"
-_TOLD_BYTES: Final = 100
+_QUOTED_BYTES: Final = 100
 _PAGE_BYTES_MAX: Final = 8 * MIB
 """No more is read of a page with several keys."""
 _ANSWER_BYTES_MAX: Final = 128 * MIB
 _KEEPS_DELETES: Final = (3, 6)
 """From this release of etcd on, a watch gets the deletes of the revision to which history was compacted."""
-_SILENCE_S: Final = 900.0
-"""Nodes tell a quiet watch their revision every ten minutes. One that does not is dead."""
+_IDLE_TIMEOUT_S: Final = 900.0
+"""Nodes send an idle watch a progress notification every ten minutes. A node that does not is dead."""
 _MESSAGES_WAITING: Final = 4
 """Each has up to 2 MB."""
 
@@ -70,22 +69,22 @@ class PageSize:
 
     keys: int = 8
 
-    def saw(self, size_bytes: int) -> None:
-        """Take the size of a page that was full."""
+    def adapt(self, size_bytes: int) -> None:
+        """Adapt to the size of a full page."""
         fitting = PAGE_BYTES * self.keys // max(size_bytes, 1)
         self.keys = max(min(fitting, self.keys + max(self.keys // 8, 1), PAGE_KEYS_MAX), 1)
 
     def shrink(self) -> None:
-        """Take that a page has not come."""
+        """Shrink after a page has failed."""
         self.keys = max(self.keys // 8, 1)
 
 
-class Trouble(CommandError):
-    """A cluster does not do what it was asked. If `is_passing`, it may do so later."""
+class MirrorError(CommandError):
+    """A call to a cluster has failed. If `is_transient`, a retry may succeed."""
 
-    def __init__(self, text: str, hint: str = "", *, is_passing: bool = False) -> None:
+    def __init__(self, text: str, hint: str = "", *, is_transient: bool = False) -> None:
         super().__init__(text, hint=hint)
-        self.is_passing = is_passing
+        self.is_transient = is_transient
 
 
 @define(eq=False)
@@ -112,31 +111,31 @@ class Cluster:
         """The one that is called."""
         return self.endpoints[self._next]
 
-    def ask(self, path: str, body: Json, bytes_max: int = _ANSWER_BYTES_MAX) -> Json:
-        """Make a call. Raises `Compacted`, `ResourceExhausted` for what is too large, and else `Trouble`."""
-        return self._tried(lambda: self._ask(path, body, bytes_max))
+    def call(self, path: str, body: Json, bytes_max: int = _ANSWER_BYTES_MAX) -> Json:
+        """Make a call. Raises `Compacted`, `ResourceExhausted` for what is too large, and else `MirrorError`."""
+        return self._with_failover(lambda: self._request(path, body, bytes_max))
 
     def revision(self, prefix: bytes, kept: int = 0) -> int:
-        """Return the present revision. The user needs no more than the right to read keys with this prefix.
+        """Return the current revision. The user needs only the permission to read keys with this prefix.
 
         Raises `Compacted` if history no longer has the revision `kept`.
         """
         asked = {"key": text(prefix or b"\0"), "keys_only": True, "revision": str(kept)}
-        return int(self.ask("kv/range", asked)["header"]["revision"])
+        return int(self.call("kv/range", asked)["header"]["revision"])
 
     def may_omit_deletes(self) -> bool:
-        """Tell whether a watch may lack the deletes of a revision, if history is compacted to exactly that one."""
+        """Return True if a watch may lack the deletes of a revision, if history is compacted to exactly that one."""
         try:
-            release = str(self.ask("maintenance/status", {}).get("version"))
-        except Trouble as trouble:
-            if trouble.is_passing:
+            release = str(self.call("maintenance/status", {}).get("version"))
+        except MirrorError as error:
+            if error.is_transient:
                 raise
             return True
         return tuple(map(int, re.findall(r"[0-9]+", release))) < _KEEPS_DELETES
 
     def get(self, key: bytes) -> tuple[bytes, int] | None:
         """Return a key's value and the revision of its last change, or None."""
-        for pair in self.ask("kv/range", {"key": text(key)}).get("kvs", ()):
+        for pair in self.call("kv/range", {"key": text(key)}).get("kvs", ()):
             return b64decode(pair.get("value", "")), int(pair["mod_revision"])
         return None
 
@@ -151,23 +150,23 @@ class Cluster:
             if not answer.get("more"):
                 return
             asked["key"] = text(pairs[-1][0] + b"\0")
-            size.saw(sum(len(key) + len(value) for key, value, _ in pairs))
+            size.adapt(sum(len(key) + len(value) for key, value, _ in pairs))
 
     def _page(self, prefix: bytes, asked: Json, size: PageSize) -> Json:
         """Read a page, and make it smaller until it comes."""
         while size.keys > 1:
             try:
-                return self.ask("kv/range", {**asked, "limit": str(size.keys)}, _PAGE_BYTES_MAX)
+                return self.call("kv/range", {**asked, "limit": str(size.keys)}, _PAGE_BYTES_MAX)
             except ResourceExhausted:
                 pass
-            except Trouble:
+            except MirrorError:
                 # If a small call is answered, the page took too long, or something on the way refused its size.
                 self.revision(prefix)
             size.shrink()
         try:
-            return self.ask("kv/range", {**asked, "limit": "1"})
+            return self.call("kv/range", {**asked, "limit": "1"})
         except ResourceExhausted as error:
-            raise self._trouble(error) from error
+            raise self._refusal(error) from error
 
     @contextmanager
     def watch(self, prefix: bytes, since: int) -> Iterator[Stream]:
@@ -175,17 +174,17 @@ class Cluster:
         # This finds a node that serves, and a login that is still valid.
         self.revision(prefix)
         create = {**interval(prefix), "start_revision": str(since), "fragment": True, "progress_notify": True}
-        stream = self._tried(lambda: self._open("watch", {"create_request": create}))
+        stream = self._with_failover(lambda: self._open("watch", {"create_request": create}))
         try:
             yield stream
         finally:
             stream.close()
 
     def snapshot(self) -> Iterator[bytes]:
-        """Yield the pieces of a snapshot file of etcd. The caller has to check that it is whole."""
+        """Yield the chunks of a snapshot file of etcd. The caller has to check that it is whole."""
         # After this read, the node that is called has all acknowledged changes.
         self.revision(b"")
-        with closing(self._tried(lambda: self._open("maintenance/snapshot", {}))) as stream:
+        with closing(self._with_failover(lambda: self._open("maintenance/snapshot", {}))) as stream:
             yield from stream.blobs()
 
     def close(self) -> None:
@@ -196,12 +195,12 @@ class Cluster:
 
     # ---- how calls are made
 
-    def _tried(self, call: Callable[[], Answer]) -> Answer:
+    def _with_failover(self, call: Callable[[], Answer]) -> Answer:
         """Make a call, through each endpoint if need be."""
         failures = []
         for _ in self.endpoints:
             try:
-                return self._logged_in(call)
+                return self._with_login(call)
             except (Unavailable, DeadlineExceeded) as error:
                 why = error.text
             except (OSError, HTTPException, ValueError) as error:
@@ -209,9 +208,9 @@ class Cluster:
             failures.append(f"{self.endpoint}: {why}")
             self.close()
             self._next = (self._next + 1) % len(self.endpoints)
-        raise Trouble(f"the {self.role} cannot be reached: {'; '.join(failures)}", is_passing=True)
+        raise MirrorError(f"the {self.role} cannot be reached: {'; '.join(failures)}", is_transient=True)
 
-    def _logged_in(self, call: Callable[[], Answer]) -> Answer:
+    def _with_login(self, call: Callable[[], Answer]) -> Answer:
         try:
             if self.user and not self._token:
                 self._login()
@@ -226,26 +225,26 @@ class Cluster:
         except (Compacted, Unavailable, DeadlineExceeded):
             raise
         except ApiError as error:
-            if isinstance(error, ResourceExhausted) and error.text not in PASSING:
+            if isinstance(error, ResourceExhausted) and error.text not in TRANSIENT_ERRORS:
                 raise
-            raise self._trouble(error) from error
+            raise self._refusal(error) from error
 
     def _login(self) -> None:
         self._token = ""
         try:
-            self._token = self._ask("auth/authenticate", {"name": self.user, "password": self.password})["token"]
+            self._token = self._request("auth/authenticate", {"name": self.user, "password": self.password})["token"]
         except FailedPrecondition as error:
-            if error.text != _NO_USERS:
+            if error.text != _AUTH_DISABLED:
                 raise
 
-    def _trouble(self, error: ApiError) -> Trouble:
-        told, hint = explain(error)
+    def _refusal(self, error: ApiError) -> MirrorError:
+        reason, hint = describe_error(error)
         if self.flag_prefix:
             hint = hint.replace(", or COORD_USER", "").replace("--user", f"--{self.flag_prefix}user")
-        return Trouble(f"the {self.role} refuses: {told}", hint, is_passing=error.text in PASSING)
+        return MirrorError(f"the {self.role} refuses: {reason}", hint, is_transient=error.text in TRANSIENT_ERRORS)
 
-    def _ask(self, path: str, body: Json, bytes_max: int = _ANSWER_BYTES_MAX) -> Json:
-        is_old, self._connection = self._connection is not None, self._connection or self._connect()
+    def _request(self, path: str, body: Json, bytes_max: int = _ANSWER_BYTES_MAX) -> Json:
+        is_reused, self._connection = self._connection is not None, self._connection or self._connect()
         try:
             with self._post(self._connection, path, body) as response:
                 data = _body(response, bytes_max)
@@ -254,10 +253,10 @@ class Cluster:
             raise
         except (OSError, HTTPException):
             self.close()
-            if not is_old:
+            if not is_reused:
                 raise
             # The node may have closed it long ago. What the mirror writes is guarded, so it may be sent twice.
-            return self._ask(path, body, bytes_max)
+            return self._request(path, body, bytes_max)
         return self._read(response, data)
 
     def _connect(self) -> HTTPConnection:
@@ -283,9 +282,9 @@ class Cluster:
         try:
             answer: Json = json.loads(data)
         except (ValueError, RecursionError):
-            told = data[:_TOLD_BYTES].decode("utf-8", "replace").strip()
-            raise Trouble(
-                f"the {self.role} has no JSON gateway at {self.endpoint}: HTTP status {response.status}, {told}",
+            reason = data[:_QUOTED_BYTES].decode("utf-8", "replace").strip()
+            raise MirrorError(
+                f"the {self.role} has no JSON gateway at {self.endpoint}: HTTP status {response.status}, {reason}",
                 "etcd has one from release 3.4 on, unless it runs with --enable-grpc-gateway=false",
             ) from None
         if response.status != 200:
@@ -301,20 +300,20 @@ class Cluster:
         try:
             if path != "watch":
                 # A node of coord first makes the whole file.
-                sock.settimeout(_SILENCE_S)
+                sock.settimeout(_IDLE_TIMEOUT_S)
             response = self._post(connection, path, body)
             if response.status != 200:
                 self._read(response, _body(response, _PAGE_BYTES_MAX))
-            for option, value in _ALIVE:
+            for option, value in _TCP_KEEP_ALIVE:
                 sock.setsockopt(*option, value)
-            sock.settimeout(_SILENCE_S)
+            sock.settimeout(_IDLE_TIMEOUT_S)
         except BaseException:
             connection.close()
             raise
         return Stream(self.role, self.endpoint, sock, response)
 
 
-def _keep_alive() -> list[tuple[tuple[int, int], int]]:
+def _tcp_keep_alive() -> list[tuple[tuple[int, int], int]]:
     """Return the settings by which the system finds out within half a minute that the other host is gone."""
     options = [((socket.SOL_SOCKET, socket.SO_KEEPALIVE), 1)]
     for name, value in (("TCP_KEEPIDLE", 10), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 4)):
@@ -323,7 +322,7 @@ def _keep_alive() -> list[tuple[tuple[int, int], int]]:
     return options
 
 
-_ALIVE: Final = _keep_alive()
+_TCP_KEEP_ALIVE: Final = _tcp_keep_alive()
 
 
 class Stream:
@@ -342,31 +341,31 @@ class Stream:
     def next(self, timeout_s: float) -> Json | None:
         """Return the next message, or None if there is none in time.
 
-        Raises `Compacted` if the next revisions are gone, and `Trouble` if the watch has ended.
+        Raises `Compacted` if the next revisions are gone, and `MirrorError` if the watch has ended.
         """
         try:
             message = self._messages.get(timeout=timeout_s)
         except queue.Empty:
             return None
         if isinstance(message, str):
-            raise Trouble(f"the {self._role} has ended the watch: {message}", is_passing=True)
+            raise MirrorError(f"the {self._role} has ended the watch: {message}", is_transient=True)
         if "error" in message:
-            told = _error(message["error"]).text
-            raise Trouble(f"the {self._role} has ended the watch: {told}", is_passing=True)
+            reason = _error(message["error"]).text
+            raise MirrorError(f"the {self._role} has ended the watch: {reason}", is_transient=True)
         result: Json = message["result"]
         if compacted := int(result.get("compact_revision", 0)):
             raise Compacted("the next revisions are compacted", compacted)
         if result.get("canceled"):
             reason = result.get("cancel_reason", "no reason given")
-            raise Trouble(f"the {self._role} refuses the watch: {reason}", is_passing="permission" not in reason)
+            raise MirrorError(f"the {self._role} refuses the watch: {reason}", is_transient="permission" not in reason)
         return result
 
     def blobs(self) -> Iterator[bytes]:
-        """Yield the pieces of a snapshot. Raises `Trouble` if it breaks off."""
+        """Yield the chunks of a snapshot. Raises `MirrorError` if it breaks off."""
         while (message := self._messages.get()) != _CLOSED:
             if isinstance(message, str) or "error" in message:
                 why = message if isinstance(message, str) else _error(message["error"]).text
-                raise Trouble(f"the {self._role} has not sent its snapshot, which has the users: {why}")
+                raise MirrorError(f"the {self._role} has not sent its snapshot, which has the users: {why}")
             yield b64decode(message["result"].get("blob", ""))
 
     def close(self) -> None:
@@ -393,7 +392,7 @@ class Stream:
 
 
 def text(data: bytes) -> str:
-    """Return bytes as JSON has them here."""
+    """Return bytes in Base64, as the gateway takes them."""
     return b64encode(data).decode()
 
 
@@ -405,8 +404,8 @@ def interval(prefix: bytes) -> Json:
 def _body(response: HTTPResponse, bytes_max: int) -> bytes:
     """Read an answer. Raises `ResourceExhausted` if it is too long, and `IncompleteRead` if it is cut off."""
     data = bytearray()
-    while piece := response.read(MIB):
-        data += piece
+    while chunk := response.read(MIB):
+        data += chunk
         if len(data) > bytes_max:
             raise ResourceExhausted(f"an answer has more than {bytes_max // MIB} MiB")
     if response.length:
@@ -420,10 +419,10 @@ def _pair(wire: Json) -> Pair:
 
 def _error(wire: Json) -> ApiError:
     code = _CODES.get(int(wire.get("code") or wire.get("grpc_code") or 2), Code.UNKNOWN)
-    told = str(wire.get("message") or wire.get("error") or "no reason given")
-    if told.endswith("required revision has been compacted"):
-        return Compacted(told)
-    return ApiError.from_wire([code, told, []])
+    reason = str(wire.get("message") or wire.get("error") or "no reason given")
+    if reason.endswith("required revision has been compacted"):
+        return Compacted(reason)
+    return ApiError.from_wire([code, reason, []])
 
 
 def _why(error: Exception) -> str:

@@ -1,4 +1,4 @@
-"""The switch: the last changes, the leases, and the proof that both sides are equal."""
+"""The cutover (`--finish`): the last changes, the leases, and the check that both sides are equal."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from attrs import frozen
 
 from coord.tools.errors import CommandError
 from coord.tools.mirror.changes import Change
-from coord.tools.mirror.cluster import Cluster, Pair, Trouble, text
-from coord.tools.mirror.engine import Mirror, Overtaken
+from coord.tools.mirror.cluster import Cluster, MirrorError, Pair, text
+from coord.tools.mirror.engine import CheckpointConflict, Mirror
 from coord.tools.mirror.key_filter import is_skipped
 
 _ROUNDS = 5
@@ -26,16 +26,16 @@ class Finished:
 
 
 def finish(mirror: Mirror, end: Callable[[], int]) -> Finished:
-    """Make both sides equal, and call `end`. It brings the leases, forgets the mirror, and returns their number.
+    """Make both sides equal, and call `end`. It copies the leases, deletes the checkpoint, and returns their number.
 
     Raises `CommandError` if the source is written.
     """
     while True:
         try:
             _make_equal(mirror)
-            revision = mirror.mark.revision
+            revision = mirror.checkpoint.revision
             return Finished(mirror.keys, end(), revision)
-        except Overtaken:
+        except CheckpointConflict:
             mirror.resume()
 
 
@@ -50,14 +50,14 @@ def _make_equal(mirror: Mirror) -> None:
 def leased(mirror: Mirror) -> Iterator[Pair]:
     """Yield the copies that have a lease in the source. Until the end, the source alone decides when they go."""
     # With their values, because etcd 3.7 leaves out the leases too if only keys are asked for.
-    for key, value, lease in mirror.source.pairs(mirror.route.source, mirror.mark.revision):
+    for key, value, lease in mirror.source.pairs(mirror.mapping.source, mirror.checkpoint.revision):
         if lease and not is_skipped(key):
-            yield mirror.route.key(key), value, lease
+            yield mirror.mapping.target_key(key), value, lease
 
 
 def ttl_s_of(source: Cluster, lease: int) -> int:
     """Return the TTL for the copy of a lease. If the lease has just ended, its copy ends a second later."""
-    return max(int(source.ask("lease/timetolive", {"ID": str(lease)}).get("grantedTTL", 0)), 1)
+    return max(int(source.call("lease/timetolive", {"ID": str(lease)}).get("grantedTTL", 0)), 1)
 
 
 def end_mirror(mirror: Mirror) -> int:
@@ -67,12 +67,12 @@ def end_mirror(mirror: Mirror) -> int:
         leases.setdefault(lease, []).append(Change(key, None))
     for lease, changes in leases.items():
         try:
-            mirror.target.ask("lease/grant", {"ID": str(lease), "TTL": str(ttl_s_of(mirror.source, lease))})
-        except Trouble as trouble:
-            if "lease already exists" not in trouble.text:
+            mirror.target.call("lease/grant", {"ID": str(lease), "TTL": str(ttl_s_of(mirror.source, lease))})
+        except MirrorError as error:
+            if "lease already exists" not in error.text:
                 raise
-        for group in mirror.room.fill(changes):
+        for group in mirror.txn_limits.fill(changes):
             puts = [{"key": text(change.key), "lease": str(lease), "ignore_value": True} for change in group]
-            mirror.write([{"request_put": put} for put in puts], mirror.mark)
+            mirror.write([{"request_put": put} for put in puts], mirror.checkpoint)
     mirror.forget()
     return len(leases)

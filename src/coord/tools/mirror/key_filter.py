@@ -6,9 +6,9 @@ from typing import Final
 
 from attrs import frozen
 
-from coord.tools.mirror.checkpoint import MARKS
+from coord.tools.mirror.checkpoint import CHECKPOINTS
 
-SKIPPED_PREFIXES: Final = (MARKS,)
+SKIPPED_PREFIXES: Final = (CHECKPOINTS,)
 
 
 def is_skipped(key: bytes) -> bool:
@@ -17,13 +17,13 @@ def is_skipped(key: bytes) -> bool:
 
 
 @frozen
-class Route:
+class KeyMapping:
     """Which keys are mirrored: those with the prefix `source`. In the target, they have the prefix `target` instead."""
 
     source: bytes
     target: bytes
 
-    def key(self, key: bytes) -> bytes:
+    def target_key(self, key: bytes) -> bytes:
         """Return the name of a key in the target. Raises `ValueError` if it cannot have that name."""
         found = self.target + key[len(self.source) :]
         if not found or is_skipped(found):
@@ -31,9 +31,9 @@ class Route:
         return found
 
     @property
-    def mark(self) -> bytes:
-        """The key of the target that says how far the mirror is."""
-        return MARKS + self.target
+    def checkpoint_key(self) -> bytes:
+        """The key of the mirror's checkpoint in the target."""
+        return CHECKPOINTS + self.target
 
 
 def shown(key: bytes) -> str:
@@ -42,5 +42,5 @@ def shown(key: bytes) -> str:
 
 
 def overlap(one: bytes, other: bytes) -> bool:
-    """Tell whether a key can have both prefixes."""
+    """Return True if a key can have both prefixes."""
     return one.startswith(other) or other.startswith(one)

@@ -13,8 +13,8 @@ from coord.client.endpoints import parse_endpoint
 from coord.tools.errors import CommandError
 from coord.tools.mirror.engine import Mirror
 
-_PATIENCE_S = 5.0
-"""For a reader that is slow. They are served one after the other."""
+_READ_TIMEOUT_S = 5.0
+"""Requests are served one after the other, so a slow reader must not hold up the next."""
 
 
 def page(mirror: Mirror) -> str:
@@ -40,7 +40,7 @@ def served(address: str, mirror: Mirror) -> Iterator[None]:
         return
 
     class Handler(BaseHTTPRequestHandler):
-        timeout = _PATIENCE_S
+        timeout = _READ_TIMEOUT_S
 
         def do_GET(self) -> None:
             if self.path != "/metrics":

@@ -119,4 +119,4 @@ class Patient:
 def test_no_time_limit_ends_a_backup(data: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     patient = Patient(data)
     monkeypatch.setattr(time, "sleep", patient.looks.append)
-    assert b"".join(fetch(cast(Settings, patient), is_local=False)) == data
+    assert b"".join(fetch(cast(Settings, patient), serializable=False)) == data

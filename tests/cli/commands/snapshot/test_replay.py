@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from coord.cli.commands.snapshot.replay import REPLAY_FLAGS, moved_on
+from coord.cli.commands.snapshot.replay import REPLAY_FLAGS, replayed
 from coord.cli.flags import parse
 from coord.errors import DataDirError, NodeError
 from coord.limits import KIB
@@ -33,7 +33,7 @@ def restore(file: Path, path: Path, *flags: str) -> list[str]:
     """Restore as the command does. Return what it tells besides."""
     line = parse([str(file), *flags], REPLAY_FLAGS)
     result = path.with_name("result")
-    with file.open("rb") as read, moved_on(line, read.read, file.name, path) as (later, _, told):
+    with file.open("rb") as read, replayed(line, read.read, file.name, path) as (later, _, told):
         result.write_bytes(later(1 << 30))
     restored(result, path)
     result.unlink()

@@ -7,18 +7,18 @@ from functools import partial
 
 from attrs import evolve
 
-from coord.cli.commands.mirror import begun, cluster_of, settings_with, settle_in
+from coord.cli.commands.mirror import cluster_of, resolve_batch_in, settings_with, started_mirror
 from coord.cli.flags import Parsed
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
-from coord.cli.stdio import show, tell
+from coord.cli.stdio import show, show_message
 from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
 from coord.mvcc.auth.rows import StoredAuth
 from coord.tools.errors import bad_arguments
-from coord.tools.importer.atomic_mirror import WholeMirror
+from coord.tools.importer.atomic_mirror import AtomicMirror
 from coord.tools.importer.running_etcd import call_as_root, cut_over, read_auth
-from coord.tools.mirror.changes import Room
-from coord.tools.mirror.key_filter import Route
+from coord.tools.mirror.changes import TxnLimits
+from coord.tools.mirror.key_filter import KeyMapping
 
 
 def import_running(line: Parsed, settings: Settings) -> None:
@@ -35,18 +35,31 @@ def import_running(line: Parsed, settings: Settings) -> None:
         auth = read_auth(source)
         call_as_root(target, "auth/user/list")  # the switch needs that role
         with settings.client(exactly_once=True) as client:
-            room, settle = Room(MAX_TXN_OPS_DEFAULT - 1, MIB), partial(settle_in, settings)
-            make = partial(WholeMirror, source, target, Route(b"", b""), room, settle, client=client, notify=tell)
-            with begun(make, line, printer) as mirror:
+            txn_limits, resolve_batch = TxnLimits(MAX_TXN_OPS_DEFAULT - 1, MIB), partial(resolve_batch_in, settings)
+            make = partial(
+                AtomicMirror,
+                source,
+                target,
+                KeyMapping(b"", b""),
+                txn_limits,
+                resolve_batch,
+                client=client,
+                notify=show_message,
+            )
+            with started_mirror(make, line, printer) as mirror:
                 if line.on("finish"):
-                    revision, done = cut_over(mirror, auth)
-                    show(printer.report(Report("import", (), (), {"revision": revision, **done.counts}, done.words)))
+                    revision, result = cut_over(mirror, auth)
+                    show(
+                        printer.report(Report("import", (), (), {"revision": revision, **result.counts}, result.notes))
+                    )
                 else:
                     _follow(mirror, auth)
 
 
-def _follow(mirror: WholeMirror, auth: StoredAuth) -> None:
-    tell("To switch, stop the programs that write to the source, and repeat this with --finish.")
+def _follow(mirror: AtomicMirror, auth: StoredAuth) -> None:
+    show_message("To switch, stop the programs that write to the source, and repeat this with --finish.")
     if auth.is_enabled:
-        tell("That etcd lets only users in. They come along then. Who may connect here can read the copies.")
+        show_message(
+            "That etcd has authentication enabled. Its users come then. Until then, any client can read the copies."
+        )
     mirror.run()

@@ -17,33 +17,32 @@ from coord.errors import NodeError
 from coord.tools.errors import EXIT_INPUT, CommandError, bad_arguments
 from coord.tools.importer.batch import batch
 from coord.tools.importer.json_lines import HEAD_BYTES, is_binary, read_pairs
-from coord.tools.importer.keys import bring
+from coord.tools.importer.keys import import_keys
 
-_OF_RUNNING: Final = (
+_RUNNING_ETCD_FLAGS: Final = (
     Flag("finish", "Switch: copy the last changes, the leases, users and roles, compare both sides, and end."),
     Flag("replace", "Follow although coord has keys. Those that etcd lacks are deleted."),
     Flag("interval", "How often to show the state while it changes.", 10.0, duration_value, "DURATION"),
-    Flag("source-user", "Who you are in etcd. The user needs the role root.", "", text_value, "NAME[:PASSWORD]"),
+    Flag("source-user", "The user name for etcd. It needs the role root.", "", text_value, "NAME[:PASSWORD]"),
     Flag("source-password", "The password of that user.", "", text_value, "PASSWORD"),
     Flag("source-cacert", "As --cacert, for etcd.", "", text_value, "FILE"),
     Flag("source-cert", "As --cert, for etcd.", "", text_value, "FILE"),
     Flag("source-key", "As --key, for etcd.", "", text_value, "FILE"),
     Flag("source-insecure-skip-tls-verify", "As --insecure-skip-tls-verify, for etcd."),
 )
-"""The flags for a running etcd."""
 
 
 def _import(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 1:
         raise bad_arguments("import takes one file or URL", "coord import cfg.jsonl, or - for standard input")
     printer = settings.printer("report")
-    name, is_trial = line.words[0], line.on("dry-run")
+    name, is_dry_run = line.words[0], line.on("dry-run")
     if "://" in name:
         from coord.cli.commands.import_export.from_running_etcd import import_running  # it loads parts of a node
 
         import_running(line, settings)
         return
-    for flag in _OF_RUNNING:
+    for flag in _RUNNING_ETCD_FLAGS:
         if flag.name in line.given:
             hint = f"coord import http://127.0.0.1:2379 --{flag.name}{flag.metavar and '='}{flag.metavar}"
             raise bad_arguments(f"--{flag.name} takes the URL of a running etcd, and {name} is none", hint)
@@ -51,30 +50,39 @@ def _import(line: Parsed, settings: Settings) -> None:
         if name != "-" and _is_snapshot(Path(name)):
             from coord.tools.importer.etcd_snapshot import import_etcd  # it loads parts of a node
 
-            done = import_etcd(name, lambda: settings.client(exactly_once=True), is_trial)
+            result = import_etcd(name, lambda: settings.client(exactly_once=True), is_dry_run)
         else:
             with nullcontext(sys.stdin.buffer) if name == "-" else Path(name).open("rb") as file:
                 found, leased = read_pairs(file, "standard input" if name == "-" else name, report_ignored)
             with settings.client(exactly_once=True) as client, batch(client) as changes:
                 items = ((key, value, 0) for key, value in found.items())
-                done = bring(client, changes, items, is_trial)
-            done.left_out = leased
+                result = import_keys(client, changes, items, is_dry_run)
+            result.left_out = leased
     except NodeError as error:
         raise CommandError(str(error)) from error
     except OSError as error:
         hint = f"a running etcd needs its scheme: coord import http://{name}" if re.search(r":\d+$", name) else ""
         raise CommandError(f"{name}: {error.strerror}", status=EXIT_INPUT, hint=hint) from error
-    summary = {"changes": done.changes, "same": done.same, "leased": done.left_out, "dry_run": is_trial, **done.counts}
-    words = [f"{done.changes} keys {'would be' if is_trial else 'were'} written, {done.same} are the same", *done.words]
-    if is_trial and done.changes > len(done.rows):
-        words.append(f"Only the first {len(done.rows)} changes are shown")
-    if done.left_out:
-        words.append(f"{done.left_out} keys with a lease were left out: they belong to running clients")
-    show(printer.report(Report("keys", ("change", "key"), done.rows, summary, words)))
+    summary = {
+        "changes": result.changes,
+        "same": result.same,
+        "leased": result.left_out,
+        "dry_run": is_dry_run,
+        **result.counts,
+    }
+    words = [
+        f"{result.changes} keys {'would be' if is_dry_run else 'were'} written, {result.same} are the same",
+        *result.notes,
+    ]
+    if is_dry_run and result.changes > len(result.rows):
+        words.append(f"Only the first {len(result.rows)} changes are shown")
+    if result.left_out:
+        words.append(f"{result.left_out} keys with a lease were left out: they belong to running clients")
+    show(printer.report(Report("keys", ("change", "key"), result.rows, summary, words)))
 
 
 def _is_snapshot(path: Path) -> bool:
-    # A look into a pipe would take its first lines away.
+    # Peeking into a pipe would consume its first lines.
     if not path.is_file():
         return False
     with path.open("rb") as file:
@@ -106,5 +114,5 @@ import_ = Command(
     coord import etcd.snapshot
     coord import http://127.0.0.1:2379 --finish
     """,
-    flags=(Flag("dry-run", "Write nothing, and show what a file would change."), *_OF_RUNNING),
+    flags=(Flag("dry-run", "Write nothing, and show what a file would change."), *_RUNNING_ETCD_FLAGS),
 )

@@ -16,16 +16,16 @@ from coord.cli.stdio import show
 from coord.disk import RealFile
 from coord.etcd.files.from_etcd import joined
 from coord.etcd.files.to_etcd import write_etcd
-from coord.tools.errors import CommandError, telling
+from coord.tools.errors import CommandError, file_errors
 
 
 def export_etcd(path: Path, settings: Settings) -> None:
     """Write the state of a cluster to a file that `etcdctl snapshot restore` takes."""
     printer = settings.printer("report")
     try:
-        with interruptible(), telling(), new_file(path) as file:
+        with interruptible(), file_errors(), new_file(path) as file:
             contents, counts = write_etcd(
-                joined(fetch(settings, is_local=False)), "the backup", RealFile(path, file.fileno())
+                joined(fetch(settings, serializable=False)), "the backup", RealFile(path, file.fileno())
             )
             size = os.fstat(file.fileno()).st_size
     except Interrupted:

@@ -11,19 +11,19 @@ from typing import Any, Final
 from coord.cli.command import Command, Group
 from coord.cli.commands.snapshot.diff import diff
 from coord.cli.commands.snapshot.download import fetch, to_file, to_pipe
-from coord.cli.commands.snapshot.files import PIPE, file_of, inspect, reading
+from coord.cli.commands.snapshot.files import PIPE, file_of, inspect, open_snapshot
 from coord.cli.commands.snapshot.restore import restore
 from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.output.rows import human_bytes
 from coord.cli.signals import Interrupted, interruptible
-from coord.cli.stdio import show, tell
+from coord.cli.stdio import show, show_message
 from coord.store.snapshot.contents import Contents
-from coord.tools.errors import CommandError, bad_arguments, telling
+from coord.tools.errors import CommandError, bad_arguments, file_errors
 
 _NICE: Final = 5
-"""To check a backup takes a processor for a while. Nodes on the same host come first."""
+"""To check a backup takes a CPU for a while. Nodes on the same host come first."""
 
 
 def _save(line: Parsed, settings: Settings) -> None:
@@ -35,42 +35,42 @@ def _save(line: Parsed, settings: Settings) -> None:
         raise bad_arguments(f"unknown consistency flag {line.text('consistency')}", "--consistency takes l or s")
     began = time.monotonic()
     os.nice(_NICE)
-    pieces = fetch(settings, is_local=line.text("consistency") == "s")
+    chunks = fetch(settings, serializable=line.text("consistency") == "s")
     try:
-        with interruptible(), telling():
-            contents = to_pipe(pieces, sys.stdout.buffer) if name == PIPE else to_file(pieces, Path(name))
+        with interruptible(), file_errors():
+            contents = to_pipe(chunks, sys.stdout.buffer) if name == PIPE else to_file(chunks, Path(name))
     except Interrupted:
         raise CommandError("interrupted: there is no backup") from None
     seconds = round(time.monotonic() - began, 1)
     if name == PIPE:
-        tell(f"Snapshot written: {_told(contents)}, {seconds} s")
+        show_message(f"Snapshot written: {_describe(contents)}, {seconds} s")
         return
-    summary = {"file": name, **_facts(contents), "seconds": seconds}
-    words = [f"Snapshot saved at {name}: {_told(contents)}, {seconds} s"]
+    summary = {"file": name, **_summary(contents), "seconds": seconds}
+    words = [f"Snapshot saved at {name}: {_describe(contents)}, {seconds} s"]
     show(printer.report(Report("snapshot", (), (), summary, words)))
 
 
 def _verify(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("report")
-    with telling(), reading(file_of(line)) as (read, name):
+    with file_errors(), open_snapshot(file_of(line)) as (read, name):
         contents = inspect(read, name)
-    show(printer.report(Report("snapshot", (), (), _facts(contents), [f"{name} is good: {_told(contents)}"])))
+    show(printer.report(Report("snapshot", (), (), _summary(contents), [f"{name} is good: {_describe(contents)}"])))
 
 
 def _status(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("report")
-    with telling(), reading(file_of(line)) as (read, name):
+    with file_errors(), open_snapshot(file_of(line)) as (read, name):
         contents = inspect(read, name)
     size = human_bytes(contents.head.size_bytes)
     row = (f"{contents.hash:08x}", str(contents.meta.revision), str(contents.keys), size)
     if settings.format == "table":
         report = Report("snapshot", ("hash", "revision", "total keys", "total size"), [row], {}, ())
     else:
-        report = Report("snapshot", (), (), _facts(contents), [", ".join(row)])
+        report = Report("snapshot", (), (), _summary(contents), [", ".join(row)])
     show(printer.report(report))
 
 
-def _facts(contents: Contents) -> dict[str, Any]:
+def _summary(contents: Contents) -> dict[str, Any]:
     """Return the facts with the names that etcdctl gives them."""
     return {
         "hash": contents.hash,
@@ -80,7 +80,7 @@ def _facts(contents: Contents) -> dict[str, Any]:
     }
 
 
-def _told(contents: Contents) -> str:
+def _describe(contents: Contents) -> str:
     return f"revision {contents.meta.revision}, {contents.keys} keys, {human_bytes(contents.head.size_bytes)}"
 
 
@@ -117,12 +117,11 @@ snapshot = Group(
             "verify",
             _verify,
             usage="<file> [flags]",
-            text="Check that a snapshot file is whole. It needs no node.",
+            text="Check that a snapshot file is complete and undamaged. It needs no node.",
             examples="""
             coord snapshot verify backup.snapshot
             gunzip < backup.gz | coord snapshot verify -
             """,
-            is_of_clients=True,
         ),
         Command(
             "status",

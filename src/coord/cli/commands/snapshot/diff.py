@@ -1,4 +1,4 @@
-"""`coord snapshot diff`: the keys that differ between two backups, or a backup and the living cluster."""
+"""`coord snapshot diff`: the keys that differ between two backups, or a backup and the running cluster."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from attrs import define, field
 
 from coord.cli.command import Command
 from coord.cli.commands.get import pages_of
-from coord.cli.commands.snapshot.files import reading
+from coord.cli.commands.snapshot.files import open_snapshot
 from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
@@ -18,17 +18,17 @@ from coord.codec import decode_trusted
 from coord.store.layout import CHECKSUM_BYTES, RECORDS
 from coord.store.snapshot.contents import ContentsCollector
 from coord.store.snapshot.file import scan_snapshot
-from coord.tools.errors import CommandError, bad_arguments, telling
+from coord.tools.errors import CommandError, bad_arguments, file_errors
 
 _DIFFERENT: Final = 1
-_TROUBLE: Final = 2
+_FAILED: Final = 2
 
 Values = Mapping[bytes, int]
 """The hash of each key's value. The values themselves could need too much memory."""
 
 
 @define
-class _Living:
+class _LiveKeys:
     """Takes the records of a snapshot, which come by revision, and keeps those that exist at its end."""
 
     prefix: bytes
@@ -68,7 +68,7 @@ def _diff(line: Parsed, settings: Settings) -> None:
         before = _in_file(line.words[0], prefix)
         after = _in_file(line.words[1], prefix) if len(line.words) == 2 else _in_cluster(settings, prefix)
     except CommandError as failure:
-        failure.status = _TROUBLE
+        failure.status = _FAILED
         raise
     rows = [(change, key.decode("utf-8", "backslashreplace")) for change, key in differences(before, after)]
     changes = [change for change, _ in rows]
@@ -81,11 +81,11 @@ def _diff(line: Parsed, settings: Settings) -> None:
 
 
 def _in_file(name: str, prefix: bytes) -> Values:
-    with telling(), reading(name) as (read, shown):
-        living = _Living(prefix)
-        counter = ContentsCollector(shown, living)
+    with file_errors(), open_snapshot(name) as (read, shown):
+        live_keys = _LiveKeys(prefix)
+        counter = ContentsCollector(shown, live_keys)
         counter.result(scan_snapshot(read, shown, counter))
-    return living.values
+    return live_keys.values
 
 
 def _in_cluster(settings: Settings, prefix: bytes) -> Values:
@@ -98,7 +98,7 @@ diff = Command(
     _diff,
     usage="<file> [file] [flags]",
     text="""
-    Show the keys whose values differ between two snapshot files, or a file and the living cluster.
+    Show the keys whose values differ between two snapshot files, or a file and the running cluster.
 
     The files may be from coord or etcd. The exit status is 0 if all keys are the same, 1 if some differ, and 2 if
     something went wrong.
@@ -107,5 +107,5 @@ diff = Command(
     coord snapshot diff monday.snapshot tuesday.snapshot
     coord snapshot diff backup.snapshot --prefix=cfg/      # what has changed since
     """,
-    flags=(Flag("prefix", "Only look at keys that begin with this.", "", text_value, "PREFIX"),),
+    flags=(Flag("prefix", "Only compare keys that begin with this.", "", text_value, "PREFIX"),),
 )

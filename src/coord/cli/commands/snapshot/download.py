@@ -21,42 +21,42 @@ from coord.limits import KIB, MIB
 from coord.store.snapshot.contents import Contents, inspect
 from coord.tools.errors import CommandError
 
-STALL_S: Final = 30.0
-"""A piece may take this long. The whole backup has no time limit."""
+CHUNK_TIMEOUT_S: Final = 30.0
+"""A chunk may take this long. The whole backup has no time limit."""
 _SYNC_BYTES: Final = 512 * KIB
-_LOOK_S: Final = 0.1
+_POLL_S: Final = 0.1
 _SHOW_S: Final = 0.2
 
 
-def fetch(settings: Settings, *, is_local: bool) -> Iterator[bytes]:
-    """Yield the pieces of a new backup, all from the first endpoint that can begin one."""
+def fetch(settings: Settings, *, serializable: bool) -> Iterator[bytes]:
+    """Yield the chunks of a new backup, all from the first endpoint that can begin one."""
     # Once glibc has freed a block this large, it keeps smaller ones. To get each anew took a third of the time.
     bytes(8 * MIB)
     failures: list[str] = []
     for endpoint in settings.endpoints:
-        pieces = _fetch(evolve(settings, endpoints=(endpoint,)), is_local)
+        chunks = _fetch(evolve(settings, endpoints=(endpoint,)), serializable)
         try:
-            first = next(pieces)
+            first = next(chunks)
         except CommandError as failure:
             failures.append(failure.text)
             continue
         # From here on no other node can help, because its file has other bytes.
         yield first
-        yield from pieces
+        yield from chunks
         return
     raise CommandError("; ".join(failures), hint="--consistency=s saves what a node has, without a leader")
 
 
-def _fetch(settings: Settings, is_local: bool) -> Iterator[bytes]:
+def _fetch(settings: Settings, serializable: bool) -> Iterator[bytes]:
     with settings.client() as client:
-        backup = client.snapshot(serializable=is_local).id
+        backup = client.snapshot(serializable=serializable).id
         size = offset = 0
         progress = _Progress()
         while not size or offset < size:
-            answer = client.snapshot(backup, offset, timeout=STALL_S)
+            answer = client.snapshot(backup, offset, timeout=CHUNK_TIMEOUT_S)
             size = answer.size
             if not answer.piece:
-                time.sleep(_LOOK_S)
+                time.sleep(_POLL_S)
                 continue
             offset += len(answer.piece)
             if size > offset + 1:  # else the node has no estimate yet
@@ -83,14 +83,14 @@ class _Progress:
             print("\r\033[K", end="", file=sys.stderr, flush=True)
 
 
-def to_pipe(pieces: Iterator[bytes], out: BinaryIO) -> Contents:
-    """Write the pieces, and check them on their way."""
+def to_pipe(chunks: Iterator[bytes], out: BinaryIO) -> Contents:
+    """Write the chunks, and check them on their way."""
     left = bytearray()
 
     def read(length: int) -> bytes:
-        while len(left) < length and (piece := next(pieces, b"")):
-            out.write(piece)
-            left.extend(piece)
+        while len(left) < length and (chunk := next(chunks, b"")):
+            out.write(chunk)
+            left.extend(chunk)
         data = bytes(left[:length])
         del left[:length]
         return data
@@ -100,8 +100,8 @@ def to_pipe(pieces: Iterator[bytes], out: BinaryIO) -> Contents:
     return contents
 
 
-def to_file(pieces: Iterator[bytes], path: Path) -> Contents:
-    """Write the pieces to a file, read them back, and check them.
+def to_file(chunks: Iterator[bytes], path: Path) -> Contents:
+    """Write the chunks to a file, read them back, and check them.
 
     They are synced and checked as they come. To do it all at the end would hold up a node on this machine.
     """
@@ -111,8 +111,8 @@ def to_file(pieces: Iterator[bytes], path: Path) -> Contents:
         def read(length: int) -> bytes:
             nonlocal checked
             if file.tell() < checked + length:
-                while file.tell() < checked + length + _SYNC_BYTES and (piece := next(pieces, b"")):
-                    file.write(piece)
+                while file.tell() < checked + length + _SYNC_BYTES and (chunk := next(chunks, b"")):
+                    file.write(chunk)
                 file.flush()
                 os.fsync(file.fileno())
             data = os.pread(file.fileno(), length, checked)

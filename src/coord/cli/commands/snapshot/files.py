@@ -1,4 +1,4 @@
-"""What the commands for snapshot files share: the name on the command line, and errors of files."""
+"""Opens and checks snapshot files of coord and etcd, for the `coord snapshot` commands."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ _FOREIGN: Final = (
 
 
 @contextmanager
-def reading(name: str, *, is_checked: bool = True) -> Iterator[tuple[Read, str]]:
+def open_snapshot(name: str, *, is_checked: bool = True) -> Iterator[tuple[Read, str]]:
     """Open a snapshot file, or standard input for `-`. Return how to read it, and its name for people.
 
     A file of etcd is read as if coord had made it. Its SHA-256 counts if `is_checked`.
@@ -84,21 +84,21 @@ def _piped(pipe: BinaryIO, name: str, is_checked: bool) -> Iterator[Read]:
         yield read
         return
     with tempfile.TemporaryFile() as file:
-        # The pipe may have no end. The file says how long it is, but one of a data directory has room to grow.
-        piece = start + pipe.read(MIB)
-        size_max = size_of(piece) + _SPARE_BYTES
-        while piece:
-            if file.tell() + len(piece) > size_max:
+        # The pipe may have no end. The file says how long it is, but one of a data directory has unused space.
+        chunk = start + pipe.read(MIB)
+        size_max = size_of(chunk) + _SPARE_BYTES
+        while chunk:
+            if file.tell() + len(chunk) > size_max:
                 raise CommandError(f"{name} goes on far behind its last page", hint="take the snapshot again")
-            file.write(piece)
-            piece = pipe.read(MIB)
+            file.write(chunk)
+            chunk = pipe.read(MIB)
         file.seek(0)
         yield read_etcd(file, name, is_checked=is_checked) or file.read
 
 
 def _refuse_foreign(name: str, start: bytes, file: str) -> None:
-    for offset, mark, what, remedy in _FOREIGN:
-        if start.startswith(mark, offset):
+    for offset, magic, what, remedy in _FOREIGN:
+        if start.startswith(magic, offset):
             raise CommandError(f"{name} is no snapshot: {what}", hint=remedy.format(file))
 
 
@@ -119,7 +119,7 @@ def inspect(read: Read, name: str) -> Contents:
 
 
 def compare(read: Read, path: Path) -> list[str]:
-    """Compare a new data directory with the file of etcd that it was made from. Return what to tell about it."""
+    """Compare a new data directory with the file of etcd that it was made from. Return notes for the operator."""
     if not isinstance(read, EtcdSnapshot):
         return []
     engine = open_engine(RealDisk(), path / "store")

@@ -1,4 +1,4 @@
-"""What `coord snapshot restore` does with `--archive`: it brings the backup to a later moment."""
+"""`coord snapshot restore --archive`: replays the archived log onto a backup, for point-in-time recovery."""
 
 from __future__ import annotations
 
@@ -45,8 +45,8 @@ REPLAY_FLAGS: Final = (
 
 
 @contextmanager
-def moved_on(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[Read, str, list[str]]]:
-    """Bring a backup to the moment that the line names. Yield how to read the result, its name, and what to tell.
+def replayed(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[Read, str, list[str]]]:
+    """Bring a backup to the moment that the line names. Yield how to read the result, its name, and notes.
 
     Without an archive, the backup stays as it is. `path` is the data directory to be made.
     """
@@ -70,15 +70,15 @@ def moved_on(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[
             gc.enable()
             if sys.stderr.isatty():
                 print("\r\033[K", end="", file=sys.stderr, flush=True)
-        told = ["The archive has nothing after the backup up to that moment."]
+        notes = ["The archive has nothing after the backup up to that moment."]
         if reached.time_ms:
-            told = [f"The archive brought it to revision {reached.revision}, of {time_text(reached.time_ms)}."]
+            notes = [f"The archive brought it to revision {reached.revision}, of {time_text(reached.time_ms)}."]
         if reached.is_within_import:
-            told.append("An import was written in part at that moment. The rest is left out.")
+            notes.append("An import was written in part at that moment. The rest is left out.")
         if reached.damage and moment is None:
-            told.append(f"Later changes may be missing: {reached.damage}.")
+            notes.append(f"Later changes may be missing: {reached.damage}.")
         with reached.file.open("rb") as file:
-            yield file.read, f"{name} with {archive}", told
+            yield file.read, f"{name} with {archive}", notes
 
 
 def _show(time_ms: int) -> None:

@@ -10,8 +10,8 @@ from typing import Any, Final
 from attrs import evolve
 
 from coord.cli.command import Command
-from coord.cli.commands.snapshot.files import compare, file_of, reading
-from coord.cli.commands.snapshot.replay import REPLAY_FLAGS, moved_on
+from coord.cli.commands.snapshot.files import compare, file_of, open_snapshot
+from coord.cli.commands.snapshot.replay import REPLAY_FLAGS, replayed
 from coord.cli.flags import Flag, Parsed, int_value, list_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
@@ -22,7 +22,7 @@ from coord.errors import ConfigError
 from coord.mvcc.restore import JUMP
 from coord.store.offline.restore import NewCluster
 from coord.store.offline.restore import restore as restore_snapshot
-from coord.tools.errors import CommandError, bad_arguments, telling
+from coord.tools.errors import CommandError, bad_arguments, file_errors
 
 _OPTIONS = (
     "config-file",
@@ -60,17 +60,17 @@ def _restore(line: Parsed, settings: Settings) -> None:
     own = next(member for member in flags.members if member.id == flags.member_id)
     others = [member for member in flags.members if member.id != own.id]
     founders = NewCluster(flags.token, evolve(own, client_urls=flags.client_urls), others, jump)
-    chance = random.SystemRandom()
+    rng = random.SystemRandom()
     path = Path(config.data_dir)
     with (
-        telling(),
-        reading(file_of(line), is_checked=not line.on("skip-hash-check")) as backup,
-        moved_on(line, *backup, path) as (read, name, told),
+        file_errors(),
+        open_snapshot(file_of(line), is_checked=not line.on("skip-hash-check")) as backup,
+        replayed(line, *backup, path) as (read, name, notes),
     ):
-        contents = restore_snapshot(RealDisk(), read, name, path, founders, lambda: chance.randrange(1, 2**64))
+        contents = restore_snapshot(RealDisk(), read, name, path, founders, lambda: rng.randrange(1, 2**64))
         compared = compare(read, path)
     revision = contents.meta.revision + jump
-    words = [f"Restored {contents.keys} keys into {path}. The revision is now {revision}.", *told, *compared]
+    words = [f"Restored {contents.keys} keys into {path}. The revision is now {revision}.", *notes, *compared]
     words += contents.notes
     if others:
         names = ", ".join(member.name for member in others)

@@ -7,24 +7,24 @@ from typing import Final
 
 from coord import __version__
 from coord.cli.command import Command, Group
-from coord.cli.commands.upgrade.members import View, hashes, lags, look
-from coord.cli.commands.upgrade.plan import Finding, Goal, about, findings, next_step, to_replace, waits_for
+from coord.cli.commands.upgrade.members import ClusterView, hashes, lags, query_members
+from coord.cli.commands.upgrade.plan import Finding, Goal, findings, next_step, rough_duration, to_replace, waits_for
 from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
-from coord.cli.stdio import show, tell
+from coord.cli.stdio import show, show_message
 from coord.client.sync.client import BlockingClient
 from coord.errors import ApiError, ConfigError, OutcomeUnknown
 from coord.protocol.features import OLDEST, RELEASES
 from coord.protocol.release import known_by
-from coord.tools.errors import CommandError, bad_arguments, explain
+from coord.tools.errors import CommandError, bad_arguments, describe_error
 
-ASK_S: Final = 60.0
-CHANGE_S: Final = 1800.0
+FIRST_TIMEOUT_S: Final = 60.0
+CHANGE_TIMEOUT_S: Final = 1800.0
 """Before the cluster version rises the members compare all that they hold, beside their other work."""
-SETTLE_S: Final = 60.0
-"""Each member notes the cluster version in its data directory soon after."""
-_LOOK_S: Final = 0.2
+PROPAGATION_TIMEOUT_S: Final = 60.0
+"""Each member records the cluster version in its data directory soon after."""
+_POLL_S: Final = 0.2
 _MORE: Final = "'coord upgrade status' shows what each member waits for"
 
 
@@ -40,7 +40,7 @@ def _status(line: Parsed, settings: Settings) -> None:
     _no_words(line)
     printer = settings.printer("report")
     with settings.client() as client:
-        view = look(client)
+        view = query_members(client)
     goal = Goal.of(view, line.text("to"))
     rows = [
         (
@@ -64,14 +64,14 @@ def _check(line: Parsed, settings: Settings) -> None:
     _no_words(line)
     printer = settings.printer("report")
     with settings.client() as client:
-        view = look(client)
+        view = query_members(client)
         goal = Goal.of(view, line.text("to"))
         is_led = view.leader is not None
         alarms = client.alarms().alarms if is_led else []
         late = lags(client, view)
         found = findings(view, goal, late, hashes(client, view, late) if is_led else {}, alarms)
     if path := line.text("config-file"):
-        found += unfit_options(path)
+        found += check_config_file(path)
     left = to_replace(view, goal)
     may = f"coord {goal.release} may be installed on {left[0]} now" if left else f"all run coord {goal.release}"
     words = [] if found else [f"nothing is in the way: {may}"]
@@ -82,8 +82,8 @@ def _check(line: Parsed, settings: Settings) -> None:
         raise CommandError("")
 
 
-def unfit_options(path: str) -> list[Finding]:
-    """Return what this release would not take of a file, such as an option that is gone."""
+def check_config_file(path: str) -> list[Finding]:
+    """Return what this release refuses in a configuration file, such as an option that is gone."""
     from coord.config import load, read_file  # only here: other commands of clients do not load a node's options
 
     try:
@@ -105,21 +105,21 @@ def _lower(line: Parsed, settings: Settings) -> None:
 
 
 def _change(settings: Settings, wanted: int) -> None:
-    """Give the cluster another version, 0 for the newest and -1 for the one before, and wait until all live by it."""
+    """Set the cluster version, 0 for the newest and -1 for the one before, and wait until all members have it."""
     printer = settings.printer("report")
     with settings.client() as client:
-        view = look(client)
-        if down := [f"{found.name} {found.trouble}" for found in view.members if found.status is None]:
+        view = query_members(client)
+        if down := [f"{found.name} {found.failure}" for found in view.members if found.status is None]:
             raise CommandError("; ".join(down), hint=_MORE)
         current = view.cluster_version
         version = max(current - 1, OLDEST) if wanted < 0 else wanted
         if version > current:
             raise CommandError(f"the cluster version is only {current}", hint="'coord upgrade finish' raises it")
-        if not wanted and any(said.known_version > current for _, said in view.answers):
-            tell("the members compare what they hold first: a minute for some 500 000 keys")
+        if not wanted and any(status.known_version > current for _, status in view.answers):
+            show_message("the members compare what they hold first: a minute for some 500 000 keys")
         if version != current:
             version = _set(client, version, current)
-        view = _settled(client, version)
+        view = _wait_for_version(client, version)
     meaning = _finished(version) if not wanted else _lowered(view, version)
     summary = _version(version) | {"meaning": meaning}
     show(printer.report(Report("members", (), (), summary, [_version_line(version), meaning])))
@@ -127,26 +127,26 @@ def _change(settings: Settings, wanted: int) -> None:
 
 def _set(client: BlockingClient, wanted: int, current: int) -> int:
     """Ask for another cluster version than the `current` one; return it once the cluster has it."""
-    ask_s = ASK_S
+    timeout_s = FIRST_TIMEOUT_S
     while True:
         try:
-            return client.set_cluster_version(wanted, timeout=ask_s).version
+            return client.set_cluster_version(wanted, timeout=timeout_s).version
         except OutcomeUnknown as error:
-            if (version := look(client).cluster_version) != current:
+            if (version := query_members(client).cluster_version) != current:
                 return version
-            if ask_s > CHANGE_S:
+            if timeout_s > CHANGE_TIMEOUT_S:
                 raise CommandError(error.text, hint=_MORE) from error
-            # A node that hangs is left soon, and a large store has its time.
-            ask_s *= 2
+            # A short first timeout leaves a node that hangs. Longer ones suit a large store.
+            timeout_s *= 2
         except ApiError as error:
-            raise CommandError(explain(error)[0], hint=_MORE) from error
+            raise CommandError(describe_error(error)[0], hint=_MORE) from error
 
 
-def _settled(client: BlockingClient, version: int) -> View:
+def _wait_for_version(client: BlockingClient, version: int) -> ClusterView:
     """Wait until every member has the cluster version, and a data directory that says so."""
-    give_up = time.monotonic() + SETTLE_S
+    deadline = time.monotonic() + PROPAGATION_TIMEOUT_S
     while True:
-        view = look(client)
+        view = query_members(client)
         late = [
             found.name
             for found in view.members
@@ -154,9 +154,9 @@ def _settled(client: BlockingClient, version: int) -> View:
         ]
         if not late:
             return view
-        if time.monotonic() >= give_up:
+        if time.monotonic() >= deadline:
             raise CommandError(f"the cluster version is {version}, but not yet on {', '.join(late)}", hint=_MORE)
-        time.sleep(_LOOK_S)
+        time.sleep(_POLL_S)
 
 
 def _finished(version: int) -> str:
@@ -165,9 +165,9 @@ def _finished(version: int) -> str:
     return f"coord {earlier} starts on no member now, until 'coord upgrade lower'" if earlier else "nothing is new"
 
 
-def _lowered(view: View, version: int) -> str:
+def _lowered(view: ClusterView, version: int) -> str:
     soon_s = view.leader.rises_in_s if view.leader else -1
-    until = f"; if none does, the cluster version rises again in {about(soon_s)}" if soon_s >= 0 else ""
+    until = f"; if none does, the cluster version rises again in {rough_duration(soon_s)}" if soon_s >= 0 else ""
     return f"every member can run coord {RELEASES.get(version, '')} again{until}"
 
 

@@ -1,4 +1,4 @@
-"""What the members say of themselves, for `coord upgrade`. One that is down costs no more than its own answer."""
+"""Queries the status of all members for `coord upgrade`. A member that is down delays no other."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ from coord.client.responses import HashKVResponse, StatusResponse
 from coord.client.sync.client import BlockingClient
 from coord.errors import ApiError, ClientError, DeadlineExceeded, Unavailable
 from coord.protocol.entries import Member
-from coord.tools.errors import explain
+from coord.tools.errors import describe_error
 
 LAG_S: Final = 2.0
-"""Who has not applied by then what was committed at first lags."""
-_LOOK_S: Final = 0.1
+"""A member lags if it has not applied the leader's commit index within this time."""
+_POLL_S: Final = 0.1
 _HASH_TRIES: Final = 5
-_HASH_S: Final = 120.0
+_HASH_TIMEOUT_S: Final = 120.0
 """A member hashes some 200 000 keys in a second, beside its other work."""
 
 
 @frozen
-class Found:
-    """A member and what it says; `status` is None where it does not answer, and `why` tells what happened."""
+class MemberStatus:
+    """A member and its status. If it does not answer, `status` is None and `why` has the reason."""
 
     member: Member
     endpoint: str
@@ -36,7 +36,7 @@ class Found:
     why: str = ""
 
     @property
-    def trouble(self) -> str:
+    def failure(self) -> str:
         """Why it does not answer, as the rest of a sentence."""
         return f"does not answer at {self.endpoint} ({self.why})" if self.endpoint else "never started"
 
@@ -47,29 +47,31 @@ class Found:
 
 
 @frozen
-class View:
+class ClusterView:
     """All members of a cluster."""
 
-    members: Sequence[Found]
+    members: Sequence[MemberStatus]
 
     @property
-    def answers(self) -> list[tuple[Found, StatusResponse]]:
-        """Those who answer, and what they say."""
+    def answers(self) -> list[tuple[MemberStatus, StatusResponse]]:
+        """The members that answer, and their statuses."""
         return [(found, found.status) for found in self.members if found.status is not None]
 
     @property
     def leader(self) -> StatusResponse | None:
-        """What the leader says, if there is one."""
-        leading = (said for _, said in self.answers if said.leader_id == said.header.member_id)
-        return max(leading, key=lambda said: said.raft_term, default=None)
+        """The leader's status, if there is one."""
+        leading = (status for _, status in self.answers if status.leader_id == status.header.member_id)
+        return max(leading, key=lambda status: status.raft_term, default=None)
 
     @property
     def cluster_version(self) -> int:
-        """What the member says that has applied most."""
-        return max(((said.raft_applied_index, said.cluster_version) for _, said in self.answers), default=(0, 1))[1]
+        """The cluster version of the member that has applied most."""
+        return max(((status.raft_applied_index, status.cluster_version) for _, status in self.answers), default=(0, 1))[
+            1
+        ]
 
 
-def look(client: BlockingClient) -> View:
+def query_members(client: BlockingClient) -> ClusterView:
     """Ask each member, by its client URLs and, where these lead elsewhere, by the endpoints of the command."""
     members = sorted(_members(client), key=lambda member: (not member.name, member.name, member.id))
     own = {member.id: [str(parse_endpoint(url)) for url in member.client_urls] for member in members}
@@ -78,13 +80,15 @@ def look(client: BlockingClient) -> View:
     with ThreadPoolExecutor(len(endpoints)) as pool:
         asked = dict(zip(endpoints, pool.map(partial(_status, client), endpoints), strict=True))
     answers = {
-        said.header.member_id: (one, said) for one, said in reversed(asked.items()) if isinstance(said, StatusResponse)
+        status.header.member_id: (one, status)
+        for one, status in reversed(asked.items())
+        if isinstance(status, StatusResponse)
     }
-    return View(
+    return ClusterView(
         [
-            Found(member, *answers[member.id])
+            MemberStatus(member, *answers[member.id])
             if member.id in answers
-            else Found(member, ",".join(own[member.id]), None, _why_not(own[member.id], asked))
+            else MemberStatus(member, ",".join(own[member.id]), None, _why_not(own[member.id], asked))
             for member in members
         ]
     )
@@ -94,7 +98,7 @@ def _why_not(endpoints: Sequence[str], asked: Mapping[str, StatusResponse | str]
     """Return why a member did not answer at its own endpoints."""
     if not endpoints:
         return "it never started"
-    return next((said for one in endpoints if isinstance(said := asked[one], str)), "another member answers there")
+    return next((status for one in endpoints if isinstance(status := asked[one], str)), "another member answers there")
 
 
 def _members(client: BlockingClient) -> list[Member]:
@@ -107,32 +111,32 @@ def _members(client: BlockingClient) -> list[Member]:
 
 
 def _status(client: BlockingClient, endpoint: str) -> StatusResponse | str:
-    """Return what the node at an endpoint says, or why it says nothing."""
+    """Return the status of the node at an endpoint, or why there is none."""
     try:
         return client.status(endpoint)
     except (ApiError, ClientError) as error:
-        text = explain(error)[0]
+        text = describe_error(error)[0]
         return text.partition(f"{endpoint}: ")[2] or text
 
 
-def lags(client: BlockingClient, view: View) -> dict[int, int]:
-    """Return by member how many entries it lacks, of those who do not catch up within `LAG_S`."""
+def lags(client: BlockingClient, view: ClusterView) -> dict[int, int]:
+    """Return by member how many entries it lacks, for those that do not catch up within `LAG_S`."""
     committed = view.leader.raft_index if view.leader else 0
-    give_up = time.monotonic() + LAG_S
+    deadline = time.monotonic() + LAG_S
     missing = {}
-    for found, said in view.answers:
-        now: StatusResponse | str = said
+    for found, status in view.answers:
+        now: StatusResponse | str = status
         while isinstance(now, str) or now.raft_applied_index < committed:
-            if time.monotonic() > give_up:
-                missing[found.member.id] = committed - said.raft_applied_index
+            if time.monotonic() > deadline:
+                missing[found.member.id] = committed - status.raft_applied_index
                 break
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_S)
             now = _status(client, found.endpoint)
     return missing
 
 
-def hashes(client: BlockingClient, view: View, lagging: Container[int]) -> dict[int, HashKVResponse | str]:
-    """Return by member the hash of its keys, all at one revision, or why it tells none.
+def hashes(client: BlockingClient, view: ClusterView, lagging: Container[int]) -> dict[int, HashKVResponse | str]:
+    """Return by member the hash of its keys, all at one revision, or why there is none.
 
     Those that are `lagging` are not asked: they would answer when they have caught up, which may be never.
     """
@@ -141,10 +145,10 @@ def hashes(client: BlockingClient, view: View, lagging: Container[int]) -> dict[
         revision = client.member_list().header.revision
         answers = {
             found.member.id: _hash(client, found.endpoint, revision)
-            for found, said in view.answers
-            if said.leader_id and found.member.id not in lagging
+            for found, status in view.answers
+            if status.leader_id and found.member.id not in lagging
         }
-        if len({said.compact_revision for said in answers.values() if isinstance(said, HashKVResponse)}) <= 1:
+        if len({status.compact_revision for status in answers.values() if isinstance(status, HashKVResponse)}) <= 1:
             break
         # A compaction came between: what they hash is not the same.
     return answers
@@ -152,6 +156,6 @@ def hashes(client: BlockingClient, view: View, lagging: Container[int]) -> dict[
 
 def _hash(client: BlockingClient, endpoint: str, revision: int) -> HashKVResponse | str:
     try:
-        return client.hash_kv(endpoint, revision=revision, timeout=_HASH_S)
+        return client.hash_kv(endpoint, revision=revision, timeout=_HASH_TIMEOUT_S)
     except (ApiError, ClientError) as error:
-        return explain(error)[0]
+        return describe_error(error)[0]

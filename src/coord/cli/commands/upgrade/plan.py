@@ -1,4 +1,4 @@
-"""How far an upgrade is, what comes next, and what stands in the way. Pure: it judges what the members said."""
+"""How far an upgrade is, what comes next, and what blocks it. Pure: it works on the members' statuses."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final
 from attrs import frozen
 
 from coord import __version__
-from coord.cli.commands.upgrade.members import Found, View
+from coord.cli.commands.upgrade.members import ClusterView, MemberStatus
 from coord.client.responses import Alarm, HashKVResponse, StatusResponse
 from coord.errors import corrupt
 from coord.protocol.features import RELEASES
@@ -17,7 +17,7 @@ from coord.protocol.release import known_by, numbers_of
 from coord.types import AlarmType
 
 CLUSTER: Final = "cluster"
-"""Whom a finding is about that is about no member."""
+"""The subject of a finding that is about no single member."""
 _HOUR_S: Final = 3600
 
 
@@ -38,67 +38,67 @@ class Goal:
     wanted: str = ""
 
     @staticmethod
-    def of(view: View, wanted: str) -> Goal:
+    def of(view: ClusterView, wanted: str) -> Goal:
         """Return what a command is to bring the members to."""
-        newest = max([__version__, *(said.version for _, said in view.answers)], key=numbers_of)
+        newest = max([__version__, *(status.version for _, status in view.answers)], key=numbers_of)
         return Goal(wanted or newest, wanted)
 
-    def is_met_by(self, said: StatusResponse) -> bool:
-        """Tell whether a member runs it: every 0.1.x is the 0.1 that was asked for."""
+    def is_met_by(self, status: StatusResponse) -> bool:
+        """Return True if a member runs it: every 0.1.x is the 0.1 that was asked for."""
         numbers = numbers_of(self.release)
-        return numbers_of(said.version)[: len(numbers)] == numbers
+        return numbers_of(status.version)[: len(numbers)] == numbers
 
     def is_below(self, version: int) -> bool:
-        """Tell whether it does not know a cluster version."""
+        """Return True if it does not know a cluster version."""
         return bool(self.wanted) and known_by(self.wanted) < version
 
 
-def needed_by(said: StatusResponse, view: View) -> str:
+def needed_by(status: StatusResponse, view: ClusterView) -> str:
     """Return the release without which a member is refused by the others, who finished an upgrade; else nothing."""
     version = view.cluster_version
-    return RELEASES.get(version, __version__) if said.known_version < version else ""
+    return RELEASES.get(version, __version__) if status.known_version < version else ""
 
 
-def lacks_note(said: StatusResponse, view: View) -> bool:
-    """Tell whether a data directory does not say yet which releases may start there: it takes a second, and space."""
-    return said.cluster_version == view.cluster_version != said.needed_version
+def is_version_unrecorded(status: StatusResponse, view: ClusterView) -> bool:
+    """Return True if a data directory has not recorded the cluster version yet. That takes a second, and space."""
+    return status.cluster_version == view.cluster_version != status.needed_version
 
 
-def waits_for(found: Found, view: View, goal: Goal) -> str:
+def waits_for(found: MemberStatus, view: ClusterView, goal: Goal) -> str:
     """Return what a member waits for, nothing if it is done."""
-    said = found.status
-    if said is None:
+    status = found.status
+    if status is None:
         return f"its start: {found.why}"
-    if release := needed_by(said, view):
+    if release := needed_by(status, view):
         return f"coord {release}"
-    if not said.leader_id:
+    if not status.leader_id:
         return "a leader"
     if goal.is_below(view.cluster_version):
         return "'coord upgrade lower'"
-    if lacks_note(said, view):
+    if is_version_unrecorded(status, view):
         return f"space on its disk, to note cluster version {view.cluster_version}"
-    if not goal.is_met_by(said):
+    if not goal.is_met_by(status):
         return f"coord {goal.release}"
-    if said.known_version > view.cluster_version:
-        return f"cluster version {said.known_version}"
+    if status.known_version > view.cluster_version:
+        return f"cluster version {status.known_version}"
     return ""
 
 
-def next_step(view: View, goal: Goal) -> tuple[str, bool]:
+def next_step(view: ClusterView, goal: Goal) -> tuple[str, bool]:
     """Return what to do next, and whether that is nothing."""
     answers = view.answers
     for found in view.members:
         if found.status is None:
-            return f"start {found.name}, which {found.trouble}", False
-    for found, said in answers:
+            return f"start {found.name}, which {found.failure}", False
+    for found, status in answers:
         # Nothing else helps: no leader reaches it, and the cluster version is not lowered without it.
-        if release := needed_by(said, view):
-            return f"install coord {release} on {found.name} at once: the others refuse coord {said.version}", False
+        if release := needed_by(status, view):
+            return f"install coord {release} on {found.name} at once: the others refuse coord {status.version}", False
     if view.leader is None:
         return "wait for a leader; 'coord endpoint status --cluster' shows what each member says", False
     if goal.is_below(view.cluster_version):
         return f"'coord upgrade lower --to {goal.release}', then install coord {goal.release} node by node", False
-    if late := [found.name for found, said in answers if lacks_note(said, view)]:
+    if late := [found.name for found, status in answers if is_version_unrecorded(status, view)]:
         return (
             f"free space on the disk of {', '.join(late)}: it is to note cluster version {view.cluster_version}",
             False,
@@ -107,29 +107,37 @@ def next_step(view: View, goal: Goal) -> tuple[str, bool]:
         to = f" --to {goal.wanted}" if goal.wanted else ""
         then = f", then on {', '.join(left[1:])}" if left[1:] else ""
         return f"install coord {goal.release} on {left[0]}{then}; 'coord upgrade check{to}' tells when", False
-    releases = " and ".join(sorted({said.version for _, said in answers}, key=numbers_of))
-    known = min(said.known_version for _, said in answers)
+    releases = " and ".join(sorted({status.version for _, status in answers}, key=numbers_of))
+    known = min(status.known_version for _, status in answers)
     if known > view.cluster_version and not goal.is_below(known):
-        if differ := next((error for _, said in answers for error in said.errors if _is_corrupt(error)), ""):
+        if differ := next((error for _, status in answers for error in status.errors if _is_corrupt(error)), ""):
             return f"'coord upgrade check' shows what is in the way: {differ}", False
         soon_s = view.leader.rises_in_s
-        by_itself = f", or wait: it happens by itself in {about(soon_s)}" if soon_s >= 0 else ""
+        by_itself = f", or wait: it happens by itself in {rough_duration(soon_s)}" if soon_s >= 0 else ""
         return f"'coord upgrade finish', since all run coord {releases}{by_itself}", False
     return f"nothing, all run coord {releases}", True
 
 
-def to_replace(view: View, goal: Goal) -> list[str]:
+def to_replace(view: ClusterView, goal: Goal) -> list[str]:
     """Return the members that run another release, the leader last: it hands over when it stops."""
     leader_id = view.leader.header.member_id if view.leader else 0
-    others = [(found.member.id == leader_id, found.name) for found, said in view.answers if not goal.is_met_by(said)]
+    others = [
+        (found.member.id == leader_id, found.name) for found, status in view.answers if not goal.is_met_by(status)
+    ]
     return [name for _, name in sorted(others)]
 
 
 def findings(
-    view: View, goal: Goal, lags: Mapping[int, int], hashes: Mapping[int, HashKVResponse | str], alarms: Sequence[Alarm]
+    view: ClusterView,
+    goal: Goal,
+    lags: Mapping[int, int],
+    hashes: Mapping[int, HashKVResponse | str],
+    alarms: Sequence[Alarm],
 ) -> list[Finding]:
     """Return all that keeps the next node from being replaced, member by member, then what is about several."""
-    found = [finding for member in view.members for finding in _about(member, view, lags.get(member.member.id, 0))]
+    found = [
+        finding for member in view.members for finding in _member_findings(member, view, lags.get(member.member.id, 0))
+    ]
     if view.leader is None:
         found.append(Finding(CLUSTER, "has no leader", "start the members that are down"))
     names = {member.member.id: member.name for member in view.members}
@@ -138,28 +146,28 @@ def findings(
     if goal.is_below(view.cluster_version):
         problem = f"has version {view.cluster_version}, which coord {goal.release} does not know"
         found.append(Finding(CLUSTER, problem, f"'coord upgrade lower --to {goal.release}'"))
-    for member, said in view.answers:
-        if lacks_note(said, view):
+    for member, status in view.answers:
+        if is_version_unrecorded(status, view):
             problem = f"its data directory does not say yet that the cluster has version {view.cluster_version}"
             found.append(Finding(member.name, problem, "free space on its disk, if this lasts"))
-        elif goal.is_below(said.needed_version):
-            problem = f"its data directory needs coord {RELEASES.get(said.needed_version, said.version)}"
+        elif goal.is_below(status.needed_version):
+            problem = f"its data directory needs coord {RELEASES.get(status.needed_version, status.version)}"
             found.append(Finding(member.name, problem, f"'coord upgrade lower --to {goal.release}'"))
     return found
 
 
-def _about(found: Found, view: View, lacking: int) -> Iterator[Finding]:
-    said = found.status
-    if said is None:
+def _member_findings(found: MemberStatus, view: ClusterView, lacking: int) -> Iterator[Finding]:
+    status = found.status
+    if status is None:
         remedy = "start it" if found.endpoint else f"start it, or 'coord member remove {found.member.id:x}'"
-        yield Finding(found.name, found.trouble, remedy)
+        yield Finding(found.name, found.failure, remedy)
         return
-    if not known_by(said.version):
-        problem = f"runs coord {said.version}, and this command is of {__version__}"
+    if not known_by(status.version):
+        problem = f"runs coord {status.version}, and this command is of {__version__}"
         yield Finding(found.name, problem, "ask with the 'coord' of that release")
-    if release := needed_by(said, view):
+    if release := needed_by(status, view):
         yield Finding(
-            found.name, f"is refused by the others, since it runs coord {said.version}", f"install coord {release}"
+            found.name, f"is refused by the others, since it runs coord {status.version}", f"install coord {release}"
         )
         return  # What else it lacks follows from that.
     if lacking:
@@ -167,8 +175,8 @@ def _about(found: Found, view: View, lacking: int) -> Iterator[Finding]:
     if found.member.becomes_voter:
         yield Finding(found.name, "is being brought up to date, and has no vote yet", "wait until it votes")
     if view.leader is not None:
-        # What follows etcd's texts is the reason. Alarms are told by themselves.
-        for error in said.errors:
+        # What follows etcd's texts is the reason. Alarms are reported separately.
+        for error in status.errors:
             if " alarm:" not in error and not _is_corrupt(error):
                 by_hand = "mend that first, or go on after 'coord snapshot save'"
                 yield Finding(found.name, error, by_hand if "backup" in error else "wait until that is over")
@@ -185,30 +193,30 @@ def _of_alarm(name: str, alarm: AlarmType) -> Finding:
 
 
 def _differing(names: Mapping[int, str], hashes: Mapping[int, HashKVResponse | str]) -> Iterator[Finding]:
-    """Compare what the members hold; who is not like most of them is named."""
-    told = {}
+    """Compare the members' hashes, and name those that differ from the majority."""
+    by_member = {}
     for member, hashed in hashes.items():
         if isinstance(hashed, str):
             yield Finding(names[member], f"does not tell its hash ({hashed})", "try again")
         else:
-            told[member] = hashed.hash, hashed.compact_revision
-    if len({compact_revision for _, compact_revision in told.values()}) > 1:
+            by_member[member] = hashed.hash, hashed.compact_revision
+    if len({compact_revision for _, compact_revision in by_member.values()}) > 1:
         yield Finding(CLUSTER, "is compacted while its members are compared", "try again")
         return
-    if len(set(told.values())) <= 1:
+    if len(set(by_member.values())) <= 1:
         return
-    usual, count = Counter(told.values()).most_common(1)[0]
-    if 2 * count <= len(told):
-        everybody = ", ".join(names[member] for member in told)
+    usual, count = Counter(by_member.values()).most_common(1)[0]
+    if 2 * count <= len(by_member):
+        everybody = ", ".join(names[member] for member in by_member)
         yield Finding(everybody, "hold different keys", "find out which is right: 'coord endpoint hashkv --cluster'")
         return
-    for member, answer in told.items():
+    for member, answer in by_member.items():
         if answer != usual:
             remedy = f"replace it: 'coord member remove {member:x}', then 'coord member add'"
             yield Finding(names[member], "holds other keys than the others", remedy)
 
 
-def about(seconds: int) -> str:
+def rough_duration(seconds: int) -> str:
     """Return a duration for people: `23h`, `5m`, `40s`."""
     if seconds >= 2 * _HOUR_S:
         return f"{seconds // _HOUR_S}h"
