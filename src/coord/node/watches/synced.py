@@ -23,7 +23,7 @@ from coord.node.watches.watcher import Watch, WatcherGroup
 class SyncedWatchers:
     """The index of synced watchers, which finds the receivers of an event."""
 
-    _index: WatchIndex[Watch | WatcherGroup] = field(factory=lambda: WatchIndex(attrgetter("wish")))
+    _index: WatchIndex[Watch | WatcherGroup] = field(factory=lambda: WatchIndex(attrgetter("options")))
     _joining: dict[Watch, None] = field(factory=dict)
     """Watches that start after the next event. In a group they would get events that they do not want."""
     _next_joins: int = 0
