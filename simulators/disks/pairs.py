@@ -61,7 +61,7 @@ def judged(sender: Member, local: Member, said: Member, code: RefusalCode | None
 def elect(candidate: Member, voter: Member, fault: Fault) -> tuple[Member, Member] | None:
     """Return voter and leader, or None if the candidate does not win with this vote. A lone voter elects itself."""
     configuration, last, careful = view(candidate).configuration, candidate.disk.last, vote_guard(voter, fault)
-    if candidate.leads or vote_guard(candidate, fault).obstacle():
+    if candidate.leads or vote_guard(candidate, fault).why_not_campaign():
         return None
     if candidate.id not in configuration.voters - configuration.blank:
         return None

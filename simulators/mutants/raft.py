@@ -38,7 +38,7 @@ MUTANTS: Final = (
     _mutant(
         "acknowledge before the sync",
         "I7",
-        (_FOLLOWING, "index = min(owed, state.log.persisted_index)", "index = owed"),
+        (_FOLLOWING, "index = min(ack_due, state.log.persisted_index)", "index = ack_due"),
     ),
     _mutant(
         "acknowledge in a term not yet durable",

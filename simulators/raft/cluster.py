@@ -149,7 +149,7 @@ class Cluster:
     def check_hello(self, here: Host, there: Host) -> None:
         """S1: a member whose disk is intact is never refused."""
         assert here.raft is not None
-        if not here.raft.check_last_index(there.member, there.disk.last_index):
+        if there.disk.last_index < here.raft.acknowledged().get(there.member, (0, 0))[1]:
             raise Violation(f"S1: {here.member} refuses {there.member}, whose log ends at {there.disk.last_index}")
 
     def crash(self, host: Host, is_refusing: bool) -> None:

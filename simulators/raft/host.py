@@ -13,9 +13,10 @@ from typing import Protocol
 from attrs import define, evolve, field
 
 from coord.protocol.peer.messages import RaftMessage, SnapshotReceived
-from coord.raft.core import Raft, Ready
+from coord.raft.core import Raft
 from coord.raft.log import RaftLog
 from coord.raft.options import RaftOptions
+from coord.raft.ready import Ready
 from coord.raft.types import Entry
 from simulators.raft.disk import Image, MemberDisk
 from simulators.raft.invariants import Ledger, next_chain

@@ -58,7 +58,7 @@ def numbers(text: str) -> frozenset[int]:
 
 
 @define(eq=False, repr=False)
-class Stage:
+class Interpreter:
     """The `World` of a script."""
 
     ledger: Ledger = field(factory=Ledger)

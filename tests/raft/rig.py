@@ -8,9 +8,10 @@ from typing import TypeVar
 from attrs import define, field
 
 from coord.protocol.peer.messages import AppendReply, HeartbeatReply, RaftMessage, VoteReply
-from coord.raft.core import Note, Raft, Ready
+from coord.raft.core import Raft
 from coord.raft.log import RaftLog
 from coord.raft.options import RaftOptions
+from coord.raft.ready import Note, Ready
 from coord.raft.types import Configuration, Entry, HardState
 from coord.types import Role
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from coord.raft.core import Raft, Ready
+from coord.raft.core import Raft
 from coord.raft.log import RaftLog
 from coord.raft.options import RaftOptions
+from coord.raft.ready import Ready
 from coord.raft.types import Configuration, HardState
 from coord.types import Role
 

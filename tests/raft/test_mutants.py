@@ -18,14 +18,14 @@ RUN_SCRIPT = """
 import importlib.util, sys
 from simulators.mutants import hunt as mutants
 mutants.plant(mutants.find(sys.argv[1], sys.argv[2]))
-spec = importlib.util.spec_from_file_location("stage", sys.argv[3])
-stage = importlib.util.module_from_spec(spec)
-sys.modules["stage"] = stage
-spec.loader.exec_module(stage)
+spec = importlib.util.spec_from_file_location("interpreter", sys.argv[3])
+interpreter = importlib.util.module_from_spec(spec)
+sys.modules["interpreter"] = interpreter
+spec.loader.exec_module(interpreter)
 from pathlib import Path
 try:
-    stage.Stage().run(Path(sys.argv[4]))
-except stage.ScriptFailed as error:
+    interpreter.Interpreter().run(Path(sys.argv[4]))
+except interpreter.ScriptFailed as error:
     print("found:", error)
 """
 
@@ -64,7 +64,7 @@ def test_simulator_finds(name: str) -> None:
 )
 def test_script_finds(name: str, script: str) -> None:
     path = HERE / "scripts" / f"{script}.txt"
-    command = [sys.executable, "-c", RUN_SCRIPT, LIST, name, str(HERE / "stage.py"), str(path)]
+    command = [sys.executable, "-c", RUN_SCRIPT, LIST, name, str(HERE / "interpreter.py"), str(path)]
     run = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
 
     assert "found:" in run.stdout, run.stderr

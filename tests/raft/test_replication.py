@@ -573,10 +573,7 @@ def test_a_member_that_forgot_what_is_committed_is_found_out() -> None:
     assert (rig.raft.log.committed, rig.raft.match_of(2), rig.raft.match_of(3)) == (2, 3, 1)
 
     for _ in range(2):
-        assert rig.raft.check_last_index(2, 2)
-        assert not rig.raft.check_last_index(2, 1)
-        assert rig.raft.check_last_index(3, 1)
-        assert not rig.raft.check_last_index(3, 0)
+        assert {member: index for member, (_, index) in rig.raft.acknowledged().items()} == {2: 2, 3: 1}
         # This member still remembers it when another one leads.
         rig.step(Heartbeat(3, 1, rig.term + 1, 0, 0))
 

@@ -1,4 +1,4 @@
-"""Schedules from books and bug reports, each a story in `scripts/`. `stage` explains the verbs."""
+"""Schedules from books and bug reports, each a story in `scripts/`. `interpreter` explains the verbs."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from .stage import ScriptFailed, Stage
+from tests.raft.interpreter import Interpreter, ScriptFailed
 
 SCRIPTS = sorted((Path(__file__).parent / "scripts").glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
 def test_script(path: Path) -> None:
-    Stage().run(path)
+    Interpreter().run(path)
 
 
 def test_every_script_names_its_source_and_expects_something() -> None:
@@ -27,4 +27,4 @@ def test_a_script_that_expects_wrong_things_fails(tmp_path: Path) -> None:
     path = tmp_path / "wrong.txt"
     path.write_text("nodes 1\nelect 1\nexpect 1 term=2\n")
     with pytest.raises(ScriptFailed, match=r"wrong\.txt:3: expect 1 term=2"):
-        Stage().run(path)
+        Interpreter().run(path)

@@ -177,9 +177,9 @@ def test_a_forgotten_member_is_asked_anew_where_its_log_ends() -> None:
     rig.raft.propose(b"a")
     rig.sync()
     rig.ack(2)
-    assert not rig.raft.check_last_index(2, 0)
+    assert rig.raft.acknowledged()[2][1] > 0
     rig.raft.forget(2)
-    assert rig.raft.check_last_index(2, 0)
+    assert 2 not in rig.raft.acknowledged()
     assert rig.raft.match_of(2) == 0
 
 

@@ -1,4 +1,4 @@
-"""Campaigns that do not wait for the election timeout (S10).
+"""Fast elections: campaigns that do not wait for the election timeout (S10).
 
 They start when the leader's process has died, or when a new link makes a quorum reachable. A broken link alone proves
 nothing: the leader is dead only if its port refuses a new connection. All voters notice that at about the same time, so
@@ -19,7 +19,7 @@ _PRE_VOTES_REPEATED_MAX: Final = 2
 
 @define(eq=False)
 class FastElection:
-    """The next prompt campaign, if there is one."""
+    """Schedules this member's next fast election."""
 
     _state: State
     reason: str = ""
@@ -48,9 +48,9 @@ class FastElection:
         """The members to which a link works."""
         return self._linked
 
-    def tick(self, *, are_votes_out: bool) -> None:
+    def tick(self, *, are_votes_pending: bool) -> None:
         """Count a tick. While votes can still come in, the count stops: a second campaign would waste them."""
-        if self._due_in > 0 and not are_votes_out:
+        if self._due_in > 0 and not are_votes_pending:
             self._due_in -= 1
 
     def leader_refused(self, leader: int) -> None:

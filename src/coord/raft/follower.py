@@ -14,22 +14,22 @@ from coord.raft.types import Entry
 
 @define(eq=False)
 class Follower:
-    """Takes the leader's entries. One answer covers all entries before it, so there is at most one a turn."""
+    """Appends the leader's entries. An acknowledgement covers all entries before it, so one a turn is enough."""
 
     _state: State
-    _owed: int = -1
+    _ack_due: int = -1
     """The last index that agrees with the leader's log and is not acknowledged yet, or −1."""
     _answered: int = -1
-    """The last index that the leader was told. At first, the last one that was durable before an answer was due."""
+    """The last index that was acknowledged. At first, the last one that was durable before an answer was due."""
 
     def append(self, message: Append) -> None:
-        """Take entries that follow this log, or refuse with a hint where the logs may agree."""
+        """Append entries that follow this log, or reject them with a hint where the logs may agree."""
         state, log = self._state, self._state.log
         if state.is_installing:
             # A crash could still undo the snapshot that the log begins with. Promise nothing before it is installed.
             return
         if message.entries and log.bytes_above(log.applied) >= LOG_BYTES_UNAPPLIED_MAX:
-            # The log must not grow without end when the store stands still. The leader sends unanswered entries again.
+            # The log must not grow without end when the store stalls. The leader sends unanswered entries again.
             # This limit is higher than what a leader may have in flight, so no entry waits here for its own commit.
             return
         previous, entries = message.previous_index, message.entries
@@ -37,16 +37,16 @@ class Follower:
         if previous < log.committed:
             # What is committed here agrees with the log of every later leader (Leader Completeness, §3.6.3).
             if end <= log.committed:
-                self._agree(message, log.committed)
+                self._accept(message, log.committed)
                 return
             entries = entries[log.committed - previous :]
             previous = log.committed
         elif not log.holds(previous, message.previous_term):
-            self._refuse(message)
+            self._reject(message)
             return
         self._store(previous, entries)
         self._commit(min(message.commit, end))
-        self._agree(message, end)
+        self._accept(message, end)
 
     def heartbeat(self, message: Heartbeat) -> None:
         """Answer the leader, and learn the commit index.
@@ -55,7 +55,7 @@ class Follower:
         """
         state = self._state
         # S31: the heartbeat names an index alone. Only a log with an entry of this leader is known to be its log. A
-        # leader of 0.2 goes by what this member acknowledged before its disk went back in time.
+        # leader of 0.2 goes by what this member acknowledged before its disk was rolled back.
         if state.log.last_term == state.term:
             self._commit(min(message.commit, state.log.last_index))
         state.messages.append(
@@ -75,55 +75,55 @@ class Follower:
             # If `index` is above the commit index, the entry is the same. So the log can be applied up to there.
             self._commit(index)
             state.note("raft.snapshot.ignored", peer=message.sender, index=index, committed=log.committed)
-            self._owe(log.committed)
+            self._schedule_ack(log.committed)
             return False
         state.note("raft.snapshot.accepted", peer=message.sender, index=index, last_index=log.last_index)
-        self._owed = -1
+        self._ack_due = -1
         log.restore(index, log_term, state.term)
         state.is_installing = True
         return True
 
     def installed(self) -> None:
-        """Go on after the snapshot, which is now safe in the log and the store, and acknowledge it."""
+        """Resume after the snapshot, which is now safe in the log and the store, and acknowledge it."""
         state, log = self._state, self._state.log
         assert state.is_installing
         state.is_installing = False
         log.applied = log.base_index
-        self._owe(log.base_index)
+        self._schedule_ack(log.base_index)
 
     def new_term(self) -> None:
         """Drop the answer for the leader of an earlier term. Its entries may be replaced before they are durable."""
-        self._owed = -1
+        self._ack_due = -1
 
     def flush(self) -> None:
         """Send the answer that is due, up to what is durable.
 
         I7: it promises that the entries, and the term in which they came, are on this disk.
         """
-        state, owed = self._state, self._owed
-        if owed < 0 or not state.leader_id or state.durable_term < state.hard_state.term:
+        state, ack_due = self._state, self._ack_due
+        if ack_due < 0 or not state.leader_id or state.durable_term < state.hard_state.term:
             return
-        index = min(owed, state.log.persisted_index)
-        if index == owed:
-            self._owed = -1
+        index = min(ack_due, state.log.persisted_index)
+        if index == ack_due:
+            self._ack_due = -1
         elif index <= self._answered:
             return
         self._answered = index
         state.messages.append(AppendReply(state.member_id, state.leader_id, state.hard_state.term, index))
 
-    def _agree(self, message: Append, index: int) -> None:
+    def _accept(self, message: Append, index: int) -> None:
         if message.entries or not message.commit:
-            # An empty append with a commit is only a notice, and needs no answer.
-            self._owe(index)
+            # An empty append with a commit is only a commit notification, and needs no answer.
+            self._schedule_ack(index)
 
-    def _owe(self, index: int) -> None:
+    def _schedule_ack(self, index: int) -> None:
         if not self._state.leader_id:
             return
-        if self._owed < 0:
+        if self._ack_due < 0:
             self._answered = self._state.log.persisted_index
-        self._owed = max(index, self._owed)
+        self._ack_due = max(index, self._ack_due)
 
-    def _refuse(self, message: Append) -> None:
+    def _reject(self, message: Append) -> None:
         state, log = self._state, self._state.log
         # Terms never fall along a log, so the logs cannot agree above the hint. They agree on what is committed.
         hint = max(

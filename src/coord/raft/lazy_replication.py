@@ -1,4 +1,4 @@
-"""Chooses members that need not get each entry at once, because a quorum has it without them.
+"""Lazy replication: a follower that the quorum does not need gets new entries once a tick instead of at once.
 
 A message to a follower and its answer cost both sides as much as the entry itself. So in a cluster of three, the leader
 sends an entry at once to one follower, and these two commit it. The other follower gets all new entries with the next
@@ -18,7 +18,7 @@ from typing import Final
 from attrs import define, field
 
 from coord.raft.progress import Progress, Stage
-from coord.raft.quorum import completed
+from coord.raft.quorum import complete_quorum
 from coord.raft.state import State
 
 _IN_TIME_PART: Final = 4
@@ -26,14 +26,14 @@ _IN_TIME_PART: Final = 4
 
 @define(eq=False)
 class LazyReplication:
-    """Chooses the spared members, once a tick."""
+    """Chooses the lazy followers, once a tick."""
 
     _state: State
     _progress: Mapping[int, Progress]
     members: frozenset[int] = frozenset()
     """The members that get new entries only once a tick, unless somebody there waits for them."""
-    _none_until: int = 0
-    """Before this tick nobody is spared, and the answers are timed."""
+    _suspended_until: int = 0
+    """Before this tick no follower is lazy, and the answers are timed."""
     _in_time: Counter[int] = field(factory=Counter)
     _late: Counter[int] = field(factory=Counter)
     """How many answers of each member came before and after a quorum had the entry."""
@@ -43,36 +43,33 @@ class LazyReplication:
 
     def suspend(self) -> None:
         """Send everything to all members for two heartbeats: the leader is new, or a needed member failed."""
-        self._watch(2 * self._state.options.heartbeat_ticks)
+        self._measure(2 * self._state.options.heartbeat_ticks)
 
     def tick(self) -> None:
         """Choose again."""
         state, log = self._state, self._state.log
         if log.committed < self._last_index:
             self.suspend()
-        elif state.ticks >= self._none_until:
-            self._judge()
+        elif state.ticks >= self._suspended_until:
+            self._update_slow()
             if state.ticks % state.options.election_ticks:
                 self.members = self._choose()
             else:
-                self._watch(1)
+                self._measure(1)
         self._last_index = log.last_index
 
     def answered(self, member: int, index: int) -> None:
         """Note that `member` holds the log up to `index`. Call this before the answer is counted."""
-        if self._state.ticks < self._none_until:
+        if self._state.ticks < self._suspended_until:
             counts = self._in_time if index > self._state.log.committed else self._late
             counts[member] += 1
 
-    def _watch(self, ticks: int) -> None:
-        self._none_until = self._state.ticks + ticks
+    def _measure(self, ticks: int) -> None:
+        self._suspended_until = self._state.ticks + ticks
         self.members = frozenset()
 
-    def _judge(self) -> None:
-        """A member is slow if less than a quarter of its answers came in time.
-
-        Without answers, the last judgement stays.
-        """
+    def _update_slow(self) -> None:
+        """A member is slow if less than a quarter of its answers came in time. Without answers, nothing changes."""
         for member in self._in_time.keys() | self._late.keys():
             in_time, late = self._in_time[member], self._late[member]
             if in_time * (_IN_TIME_PART - 1) < late:
@@ -98,9 +95,9 @@ class LazyReplication:
             and found.match >= self._last_index
             and found.heard_at > heard_since
         ]
-        able.sort(key=lambda member: (not self._is_attentive(progress[member]), member in self._slow, member))
-        needed = completed(configuration, {state.member_id}, able)
+        able.sort(key=lambda member: (not self._has_waiters(progress[member]), member in self._slow, member))
+        needed = complete_quorum(configuration, {state.member_id}, able)
         return frozenset(progress.keys() - needed) if configuration.has_quorum(needed) else frozenset()
 
-    def _is_attentive(self, progress: Progress) -> bool:
+    def _has_waiters(self, progress: Progress) -> bool:
         return progress.is_watched or progress.commit_awaited > self._last_index

@@ -30,7 +30,7 @@ class RaftLog:
     applied: int = 0
     handed_index: int = 0
     replaced_term: int = 0
-    """The term in which entries were last replaced. Writes that completed in an earlier term may have been cut."""
+    """The term in which entries were last replaced. Writes of an earlier term may have been truncated since."""
     last_index: int = field(init=False)
     """The index of the last entry, or of the base."""
     _entries: list[Entry] = field(factory=list)

@@ -34,13 +34,13 @@ class Progress:
     is_paused: bool = False
     """A probe was sent. It is repeated when the follower is heard again."""
     commit_sent: int = 0
-    """The last entry that the follower was told is committed."""
+    """The last entry that the follower was notified of as committed."""
     commit_awaited: int = 0
     """Somebody at this follower waits until the entries up to this index are committed."""
     is_watched: bool = False
     """The follower said that watches or reads there would notice a late commit."""
     round: int = 0
-    """The newest read round that the follower answered."""
+    """The newest ReadIndex round that the follower answered."""
     match_at_heartbeat: int = -1
     """`match` at the last heartbeat's answer if appends were in flight, else −1."""
     _window: int = _UNLIMITED
@@ -55,10 +55,10 @@ class Progress:
         self.next_index = self.match + 1
         self._reset()
 
-    def refused(self) -> None:
-        """Note that the follower refused an append, because an earlier one was lost.
+    def rejected(self) -> None:
+        """Note that the follower rejected an append, because an earlier one was lost.
 
-        It will refuse the later ones too. Sending them all again at each refusal would multiply the refusals on a link
+        It will reject the later ones too. Sending them all again each time would multiply the rejections on a link
         that reorders messages. So one append is sent, then two, then four.
         """
         self._window = 1
@@ -75,7 +75,7 @@ class Progress:
         self.stage = Stage.SNAPSHOT
         self._reset()
 
-    def has_room(self, messages_max: int, bytes_max: int) -> bool:
+    def has_capacity(self, messages_max: int, bytes_max: int) -> bool:
         """Return True if one more append may be sent."""
         return len(self._inflight) < min(messages_max, self._window) and self._inflight_bytes < bytes_max
 

@@ -1,4 +1,4 @@
-"""Counting votes and copies, in one configuration or in two joint ones."""
+"""Quorums of one configuration, or of two joint ones."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Set
 from coord.raft.types import Configuration
 
 
-def agreed(configuration: Configuration, reached: Mapping[int, int]) -> int:
+def quorum_value(configuration: Configuration, reached: Mapping[int, int]) -> int:
     """Return the highest value that a quorum has reached. `reached` has the value of each member.
 
     This decides which entries are committed (thesis §3.5). S12: joint configurations need a majority of each (§4.3).
@@ -25,7 +25,7 @@ def agreed(configuration: Configuration, reached: Mapping[int, int]) -> int:
     return lowest
 
 
-def completed(configuration: Configuration, having: Set[int], order: Iterable[int]) -> set[int]:
+def complete_quorum(configuration: Configuration, having: Set[int], order: Iterable[int]) -> set[int]:
     """Return `having` and the first members of `order` that complete a quorum, or all of them if that is not enough."""
     members = set(having)
     for member in order:

@@ -1,4 +1,4 @@
-"""Read rounds (I8; ReadIndex, thesis §6.4): they give a read a current index without a log entry.
+"""ReadIndex (I8; thesis §6.4): gives a linearizable read a current commit index without a log entry.
 
 Any member can ask for a round, and the leader confirms it. The leader sends heartbeats with a new number. When a quorum
 has answered that number or a later one, the leader still led when the round began. So its commit index of that moment
@@ -15,7 +15,7 @@ from __future__ import annotations
 from attrs import define, field, frozen
 
 from coord.protocol.peer.messages import ReadIndexReply, ReadIndexRequest
-from coord.raft.quorum import completed
+from coord.raft.quorum import complete_quorum
 from coord.raft.replication import Replication
 from coord.raft.state import State
 from coord.types import Role
@@ -45,7 +45,7 @@ class ReadIndex:
     known."""
     _rounds: list[_Round] = field(factory=list)
     """The rounds that began and are not confirmed, in order."""
-    _asked_all: int = 0
+    _broadcast_number: int = 0
     """The newest heartbeat number that was sent to all members."""
     _order: list[int] = field(factory=list)
     """The members in the order in which they answered the last heartbeat to all. The fastest are asked first."""
@@ -56,39 +56,36 @@ class ReadIndex:
     _asked: dict[int, int] = field(factory=dict)
     """On a follower: the rounds that the leader was asked for, and the tick of the last request."""
 
-    def ask(self, round_id: int) -> None:
+    def request(self, round_id: int) -> None:
         """Start a round for this member's own reads."""
         state = self._state
         if state.leader_id and state.role is not Role.LEADER:
-            self._request(round_id)
+            self._ask_leader(round_id)
         else:
             self._wait(state.member_id, round_id)
 
-    def asked(self, request: ReadIndexRequest) -> None:
-        """Take a round of a follower. A repeated request is the same round, and gets one answer."""
+    def on_request(self, request: ReadIndexRequest) -> None:
+        """Queue a follower's round. A repeated request is the same round, and gets one answer."""
         if self._state.role is Role.LEADER:
             self._wait(request.sender, request.round)
         else:
             self.refuse(request)
 
     def refuse(self, request: ReadIndexRequest) -> None:
-        """Answer that this member cannot confirm the round. The answer also tells the term."""
+        """Answer that this member cannot confirm the round. The answer also carries the term."""
         self._answer(request.sender, request.round, 0)
 
-    def replied(self, reply: ReadIndexReply) -> None:
-        """Take the leader's answer.
-
-        If it has no index, the leader could not confirm the round, and is asked again later.
-        """
+    def on_reply(self, reply: ReadIndexReply) -> None:
+        """Handle the leader's reply. Without an index, it could not confirm the round, and is asked again later."""
         if reply.index and self._asked.pop(reply.round, None) is not None:
             self._state.reads.append((reply.round, reply.index))
 
-    def repeat(self) -> None:
+    def retry(self) -> None:
         """Repeat requests that are two heartbeats old. The request or its answer may be lost."""
         state = self._state
         before = state.ticks - 2 * state.options.heartbeat_ticks
         for round_id in [round_id for round_id, asked_at in self._asked.items() if asked_at <= before]:
-            self._request(round_id)
+            self._ask_leader(round_id)
 
     def leader_changed(self) -> None:
         """Give up the rounds that the last leader was asked for. Send the waiting ones to the new leader."""
@@ -99,11 +96,11 @@ class ReadIndex:
             waiting, self._waiting = self._waiting, []
             self._open.clear()
             for _, round_id in waiting:
-                self._request(round_id)
+                self._ask_leader(round_id)
 
-    def lead(self) -> None:
+    def become_leader(self) -> None:
         """Begin to lead. The numbers start again, because answers to an earlier term are recognized by their term."""
-        self.number = self._asked_all = self._answered = 0
+        self.number = self._broadcast_number = self._answered = 0
         self._order.clear()
 
     def stop_leading(self) -> None:
@@ -134,25 +131,25 @@ class ReadIndex:
             else:
                 self._rounds.append(item)
                 answering |= asked
-                asked |= completed(configuration, answering, order) - answering
+                asked |= complete_quorum(configuration, answering, order) - answering
         progress = self._replication.progress
         for member in sorted(asked):
-            self._replication.beat(member, progress[member], number)
+            self._replication.send_heartbeat(member, progress[member], number)
 
-    def ask_all(self) -> None:
+    def broadcast_heartbeat(self) -> None:
         """Send a heartbeat with the newest number to all members."""
-        self._asked_all, self._answered = self.number, 0
-        self._replication.heartbeat(self.number)
+        self._broadcast_number, self._answered = self.number, 0
+        self._replication.broadcast_heartbeat(self.number)
 
-    def ask_others(self) -> None:
+    def broadcast_if_pending(self) -> None:
         """Ask all members if those that were asked first have not confirmed a round by this tick."""
-        if self._rounds and self._rounds[-1].number > self._asked_all:
-            self.ask_all()
+        if self._rounds and self._rounds[-1].number > self._broadcast_number:
+            self.broadcast_heartbeat()
 
-    def answered(self, member: int, number: int) -> None:
+    def on_heartbeat_reply(self, member: int, number: int) -> None:
         """Note that `member` has answered the heartbeat `number`."""
         order, place = self._order, self._answered
-        if number >= self._asked_all and member not in order[:place]:
+        if number >= self._broadcast_number and member not in order[:place]:
             if member in order:
                 order.remove(member)
             order.insert(place, member)
@@ -164,7 +161,7 @@ class ReadIndex:
         if member in self._order:
             self._order.remove(member)
             self._order.append(member)
-        self.ask_others()
+        self.broadcast_if_pending()
 
     def confirm(self) -> None:
         """Confirm the rounds that a quorum has answered."""
@@ -211,7 +208,7 @@ class ReadIndex:
             self._open.add(item)
             self._waiting.append(item)
 
-    def _request(self, round_id: int) -> None:
+    def _ask_leader(self, round_id: int) -> None:
         state = self._state
         self._asked[round_id] = state.ticks
         state.messages.append(ReadIndexRequest(state.member_id, state.leader_id, state.term, round_id))

@@ -1,4 +1,4 @@
-"""What consensus wants done, in batches."""
+"""`Ready`, as in etcd's raft: the output of the core, which its caller writes, sends and applies."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ class Ready:
     Send `messages` at once. Send `durable_messages` (votes and vote requests) only when that write is durable. If there
     is no new write, they wait for the write that is under way, if any.
 
-    Apply `committed` to the state machine in order. `reads` are confirmed read rounds, as `(round, index)`. Their reads
-    may be served once `index` is applied. Reads of `lost_reads` need a new round. Each member of `snapshots_wanted`
-    needs a snapshot, because this log does not hold its next entry any more.
+    Apply `committed` to the state machine in order. `reads` are confirmed ReadIndex rounds, as `(round, index)`. Their
+    reads may be served once `index` is applied. Reads of `lost_reads` need a new round. Each member of
+    `snapshots_wanted` needs a snapshot, because this log does not hold its next entry any more.
     """
 
     hard_state: HardState | None = None

@@ -24,7 +24,7 @@ class State:
     log: RaftLog
     hard_state: HardState
     configuration: Configuration
-    draw: Callable[[int], int]
+    random_below: Callable[[int], int]
     durable_term: int
     """The term that is on the disk."""
     role: Role = Role.FOLLOWER

@@ -1,4 +1,4 @@
-"""Transfer of the leadership (thesis §3.10): the next leader gets all entries, and is then told to campaign."""
+"""Leadership transfer (thesis §3.10): the transferee gets all entries, and then TimeoutNow, which makes it campaign."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from coord.raft.state import State
 
 @define(eq=False)
 class Transfer:
-    """The transfer under way, if any. `to` is the next leader, or 0. Meanwhile, proposals are refused."""
+    """The transfer under way, if any. `to` is the transferee, or 0. Meanwhile, proposals are refused."""
 
     _state: State
     _replication: Replication
@@ -22,22 +22,22 @@ class Transfer:
     """The members that answered that they cannot lead."""
 
     def start(self, to: int) -> int:
-        """Hand over to `to`, or to the best voter if it is 0. Return the voter, or 0 if nobody can take over."""
+        """Transfer to `to`, or to the best voter if it is 0. Return the voter, or 0 if nobody can take over."""
         state = self._state
         self.clear()
         self._is_chosen_here = to == 0
         if to == 0:
-            to = self.best()
+            to = self.best_transferee()
         elif to not in state.configuration.voters - state.configuration.blank - {state.member_id}:
             to = 0
         if to == 0:
             state.note("raft.transfer.failed", to=0, reason="no voter that could lead was heard lately")
             return 0
         self._started_at = state.ticks
-        self._hand_to(to)
+        self._transfer_to(to)
         return to
 
-    def best(self) -> int:
+    def best_transferee(self) -> int:
         """Return the voter with the longest log among those heard lately (S12), or 0 if there is none."""
         state = self._state
         # A heartbeat, and the time for its answer.
@@ -52,23 +52,23 @@ class Transfer:
         if self.to and state.ticks - self._started_at >= state.options.election_ticks:
             self._fail("it took longer than an election timeout")
 
-    def nudge(self, member: int) -> None:
-        """Tell `member` to campaign if it is the next leader and has the whole log. Call this whenever it is heard."""
+    def maybe_send_timeout_now(self, member: int) -> None:
+        """Send TimeoutNow to `member` if it is the transferee and has the whole log. Call this whenever it is heard."""
         if member == self.to:
-            self._nudge()
+            self._send_timeout_now()
 
     def refused(self, member: int, reason: str) -> None:
         """Note that `member` cannot lead, for example because its node is stopping."""
         if member != self.to:
             return
         self._refused.add(member)
-        following = self.best() if self._is_chosen_here else 0
-        if following:
-            self._hand_to(following)
+        candidate = self.best_transferee() if self._is_chosen_here else 0
+        if candidate:
+            self._transfer_to(candidate)
         else:
             self._fail(reason)
 
-    def over(self, peer: int) -> None:
+    def on_step_down(self, peer: int) -> None:
         """Note that this member stopped leading, because of a message from `peer`."""
         if self.to and peer == self.to:
             self._state.note("raft.transfer.finished", to=self.to)
@@ -77,7 +77,7 @@ class Transfer:
             self._fail("this member stopped leading for another reason")
 
     def configure(self) -> None:
-        """Give up if the next leader is not a voter any more."""
+        """Give up if the transferee is not a voter any more."""
         if self.to and self.to not in self._state.configuration.voters:
             self._fail("it is not a voter any more")
 
@@ -86,15 +86,15 @@ class Transfer:
         self.to = 0
         self._refused.clear()
 
-    def _hand_to(self, to: int) -> None:
+    def _transfer_to(self, to: int) -> None:
         state = self._state
         self.to = to
         match = self._replication.progress[to].match
         state.note("raft.transfer.started", to=to, match=match, last_index=state.log.last_index)
         self._replication.await_commit(state.log.last_index, to)
-        self._nudge()
+        self._send_timeout_now()
 
-    def _nudge(self) -> None:
+    def _send_timeout_now(self) -> None:
         state = self._state
         if self._replication.progress[self.to].match == state.log.last_index:
             state.messages.append(TimeoutNow(state.member_id, self.to, state.term))

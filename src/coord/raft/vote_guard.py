@@ -1,8 +1,8 @@
-"""What a member considers besides its own disk, because that may have gone back in time (S1, S33).
+"""Restricts a member's votes by what its peers know, because its own disk may have been rolled back (S1, S33).
 
-Such a member has forgotten entries that it acknowledged, votes that it gave, and terms that it entered. By Raft's rules
-alone it could confirm a leader that was replaced, or elect one that lacks the same entries. It cannot tell a restart
-from that. So after each restart it first asks the other voters, and their answers bind its vote.
+A rolled-back member has forgotten entries that it acknowledged, votes that it gave, and terms that it entered. By
+Raft's rules alone it could confirm a leader that was replaced, or elect one that lacks the same entries. It cannot tell
+a restart from a rollback. So after each restart it first asks the other voters, and their answers bind its vote.
 
 This does not hinder elections among intact disks. A member that lacks a committed entry cannot win anyway.
 """
@@ -23,7 +23,7 @@ _FEW_VOTERS: Final = 2
 
 @define(eq=False)
 class VoteGuard:
-    """What the other members said. It waits for none of them unless the node calls `await_peers`."""
+    """What the other members said in their hellos. It waits for none of them unless the node calls `await_peers`."""
 
     _state: State
     committed: EntryId = (0, 0)
@@ -33,18 +33,18 @@ class VoteGuard:
     until: int = 0
     """The tick at which all waiting ends."""
     _listen_ticks: int = 0
-    _ends: dict[int, EntryId] = field(factory=dict)
+    _log_ends: dict[int, EntryId] = field(factory=dict)
     """For each member that has answered: the lowest end of its log since this start. What this member acknowledged
     before the start is not above it."""
     _voters: set[int] = field(factory=set)
-    """The members that call themselves voters. The configuration on an old disk may not know that."""
-    _held: dict[tuple[int, type], RaftMessage] = field(factory=dict)
+    """The members that call themselves voters. The configuration on a rolled-back disk may not know that."""
+    _deferred: dict[tuple[int, type], RaftMessage] = field(factory=dict)
     """The last message of each sender and kind that came too early. Raft sends the others again."""
 
     def await_peers(self, listen_ticks: int) -> None:
         """Handle no message until each other voter has answered, or an election timeout has passed.
 
-        S34: members that were added since an old disk was copied cannot be asked. One of few voters gives them
+        S34: members that were added since a rolled-back disk was copied cannot be asked. One of few voters gives them
         `listen_ticks` to dial.
         """
         self.until, self._listen_ticks = max(self._state.options.election_ticks, listen_ticks), listen_ticks
@@ -59,42 +59,44 @@ class VoteGuard:
         if state.ticks < self._listen_ticks and len(voters) <= _FEW_VOTERS and state.member_id in voters:
             return True
         # A refused connection is no answer: that member may be starting too.
-        return state.ticks < state.options.election_ticks and bool(voters - {state.member_id} - self._ends.keys())
+        return state.ticks < state.options.election_ticks and bool(voters - {state.member_id} - self._log_ends.keys())
 
     def on_knowledge(self, member: int, knowledge: Knowledge) -> int:
-        """Take what `member` knows. Return the last term in which this member may have voted and forgotten it."""
+        """Record what `member` knows. Return the last term in which this member may have voted and forgotten it."""
         log = self._state.log
         term, index = knowledge.committed
         if index > log.committed and not log.holds(index, term):
             self.committed = max(self.committed, knowledge.committed)
         # A candidate may still count a vote from before this start. Later it campaigns for new ones.
-        campaigned = knowledge.term if self.until and member not in self._ends else 0
-        self._ends[member] = min(self._ends.get(member, knowledge.last), knowledge.last)
+        campaigned = knowledge.term if self.until and member not in self._log_ends else 0
+        self._log_ends[member] = min(self._log_ends.get(member, knowledge.last), knowledge.last)
         self.reachable.add(member)
         if knowledge.is_voter:
             self._voters.add(member)
         return max(term, knowledge.last[0], campaigned)
 
-    def asked(self, request: VoteRequest) -> None:
-        """Note where a candidate's log ends. A leader may have cut it since its hello."""
-        if request.sender in self._ends:
-            self._ends[request.sender] = min(self._ends[request.sender], (request.last_term, request.last_index))
+    def on_vote_request(self, request: VoteRequest) -> None:
+        """Note where a candidate's log ends. A leader may have truncated it since its hello."""
+        if request.sender in self._log_ends:
+            self._log_ends[request.sender] = min(
+                self._log_ends[request.sender], (request.last_term, request.last_index)
+            )
 
-    def holds_back(self, message: RaftMessage) -> bool:
-        """Return True if it is too early for a message. `let_go` returns it later."""
+    def defer(self, message: RaftMessage) -> bool:
+        """Keep a message for `release_deferred` if it is too early for it. Return whether it was kept."""
         if not self.is_awaiting_peers:
             return False
-        self._held[message.sender, type(message)] = message
+        self._deferred[message.sender, type(message)] = message
         return True
 
-    def let_go(self) -> list[RaftMessage]:
+    def release_deferred(self) -> list[RaftMessage]:
         """Return the messages that can be handled now."""
-        if not self._held or self.is_awaiting_peers:
+        if not self._deferred or self.is_awaiting_peers:
             return []
-        held, self._held = self._held, {}
-        return list(held.values())
+        deferred, self._deferred = self._deferred, {}
+        return list(deferred.values())
 
-    def obstacle(self) -> str:
+    def why_not_campaign(self) -> str:
         """Return why this member must not campaign, or an empty string."""
         if self.is_awaiting_peers:
             return "it has just started, and first asks the others what they know"
@@ -107,10 +109,11 @@ class VoteGuard:
             term, index = self.committed
             return f"that log lacks entry {index} of term {term}, which is committed"
         # A voter may hold an acknowledged write and not know it: only the leader knew, and that was this member. But
-        # the tail of a dead one must not block an election, nor that of a member that cannot lead.
+        # the tail of a dead one must not block an election, nor that of a learner or of a member that never joined.
+        # A rejoining voter is in `_voters`: its tail may be the last copy of such a write (S35).
         configuration = self._state.configuration
         able = (configuration.all_voters - configuration.blank | self._voters) & self.reachable
-        longest = max((self._ends[member] for member in able), default=last)
+        longest = max((self._log_ends[member] for member in able), default=last)
         if last < longest:
             return f"a voter in reach has a longer log: it ends with entry {longest[1]} of term {longest[0]}"
         return ""

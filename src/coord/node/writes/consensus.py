@@ -37,7 +37,8 @@ from coord.protocol.features import IMPORTS, USERS, Feature
 from coord.protocol.id_run import IdRun, Ids
 from coord.protocol.ops import AUTH_CHANGES, IMPORTING, Op, Resolved
 from coord.protocol.peer.messages import PeerMessage, Propose, Proposed, RaftMessage
-from coord.raft.core import Raft, Ready
+from coord.raft.core import Raft
+from coord.raft.ready import Ready
 from coord.raft.types import Entry, HardState
 from coord.types import Role
 
