@@ -103,7 +103,7 @@ MUTANTS: Final = (
             "coord.store.store",
             "        self._job = FlushJob(segments, self.engine, self.reserve)\n",
             "        self._job = FlushJob(segments, self.engine, self.reserve)\n"
-            "        self._overlay.trim(segments)\n        self._arrange()\n",
+            "        self._overlay.trim(segments)\n        self._update_layers()\n",
         ),
         (
             "coord.store.store",

@@ -8,8 +8,6 @@ Records and events are encoded once, and copied into the frames that carry them.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from io import BytesIO
 from typing import Any, Final
 
 import cbor2
@@ -73,12 +71,6 @@ def head_at(data: bytes, offset: int) -> tuple[int, int]:
         return info, offset + 1
     end = offset + 1 + (1 << (info - 24))
     return int.from_bytes(data[offset + 1 : end], "big"), end
-
-
-def items_from(data: bytes, offset: int) -> Callable[[], Any]:
-    """Return a function that decodes the next item at each call, from `offset` on. The data must come from a node."""
-    decoder = cbor2.CBORDecoder(BytesIO(memoryview(data)[offset:]))
-    return decoder.decode
 
 
 def count_items(data: bytes) -> int:

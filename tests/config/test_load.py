@@ -213,15 +213,19 @@ def test_the_archive_must_be_outside_the_data_directory() -> None:
             load({"archive-dir": inside, "data-dir": "/data"}, {}, no_file)
 
 
+def compaction(config: ServeConfig) -> tuple[str, int]:
+    return config.auto_compaction_mode, config.auto_compaction_retention
+
+
 def test_compaction_and_quota_have_etcds_syntax() -> None:
     def config(**flags: str) -> ServeConfig:
         return load({name.replace("_", "-"): text for name, text in flags.items()}, {}, no_file)
 
-    assert config(auto_compaction_retention="1").compaction_period_ms == 3_600_000
-    assert config(auto_compaction_retention="90m").compaction_period_ms == 5_400_000
+    assert compaction(config(auto_compaction_retention="1")) == ("periodic", 3_600_000)
+    assert compaction(config(auto_compaction_retention="90m")) == ("periodic", 5_400_000)
     by_revision = config(auto_compaction_mode="revision", auto_compaction_retention="1000")
-    assert (by_revision.compaction_revisions, by_revision.compaction_period_ms) == (1000, 0)
-    assert config().compaction_period_ms == config().compaction_revisions == 0
+    assert compaction(by_revision) == ("revision", 1000)
+    assert compaction(config()) == ("periodic", 0)
     assert config(quota_backend_bytes="0").quota_backend_bytes == 2 * 1024**3
     assert config(quota_backend_bytes="-5").quota_backend_bytes == QUOTA_OFF
     assert config(quota_backend_bytes="64MiB").quota_backend_bytes == 64 * 1024**2

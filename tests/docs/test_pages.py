@@ -74,7 +74,7 @@ def uncommented(text: str) -> str:
 def test_the_sample_configuration_is_right_as_it_stands() -> None:
     config = load({"config-file": "configs/coord.toml"}, {}, lambda path: (ROOT / path).read_text(encoding="utf-8"))
     assert config.data_dir == "/var/lib/coord"
-    assert config.compaction_period_ms == 3_600_000
+    assert (config.auto_compaction_mode, config.auto_compaction_retention) == ("periodic", 3_600_000)
 
 
 def test_its_examples_are_options_and_its_defaults_are_the_defaults() -> None:

@@ -206,7 +206,7 @@ def test_one_flush_job_at_a_time_and_taken_back_once(store: Store) -> None:
         store.flushed(job)
     job.run()
     store.flushed(job)
-    with pytest.raises(ValueError, match="not the flush job"):
+    with pytest.raises(ValueError, match="not the pending flush job"):
         store.flushed(job)
 
 

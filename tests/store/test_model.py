@@ -170,7 +170,7 @@ def test_planted_overlay_trimmed_before_the_commit_returned(monkeypatch: pytest.
         job = honest(self, durable_index)
         if job is not None:
             self._overlay.trim(job.segments)
-            self._arrange()
+            self._update_layers()
         return job
 
     monkeypatch.setattr(Store, "flush_job", flush_job)

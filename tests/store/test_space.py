@@ -13,7 +13,7 @@ import pytest
 from coord.disk import RealDisk, RealFile
 from coord.errors import DiskError, DiskFullError
 from coord.limits import MIB
-from coord.store.lmdb import env as lmdb_env
+from coord.store.lmdb import env
 from coord.store.overlay import RECORD_OVERHEAD_BYTES, ValueCache
 from coord.store.store import FlushJob, Store
 from coord.testing.sim.backend import SimBackend
@@ -98,7 +98,7 @@ def test_a_map_without_any_page_left_is_a_full_disk_and_changes_nothing(
     open_lmdb: Open, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = open_lmdb(map_bytes=8 * MIB)
-    monkeypatch.setattr(type(store.engine), "_check_room", lambda self, needed: None)
+    monkeypatch.setattr(type(store.engine), "_check_map_space", lambda self, needed: None)
     index, job = fill_up(store)
     for _ in range(2):
         with pytest.raises(DiskFullError, match=r"MDB_MAP_FULL.*compact and delete"):
@@ -277,8 +277,8 @@ def test_a_large_backlog_is_committed_in_several_transactions(open_lmdb: Open) -
 
 def test_lmdb_errors_that_mean_a_full_disk() -> None:
     for error in (lmdb.MapFullError("x"), lmdb.DiskError("x")):
-        assert isinstance(lmdb_env.translate("commit", error), DiskFullError)
-    assert not isinstance(lmdb_env.translate("commit", lmdb.Error("x")), DiskFullError)
+        assert isinstance(env.translate("commit", error), DiskFullError)
+    assert not isinstance(env.translate("commit", lmdb.Error("x")), DiskFullError)
 
 
 def test_the_value_cache_is_bounded_and_keeps_the_newest() -> None:

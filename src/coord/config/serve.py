@@ -119,16 +119,6 @@ class ServeConfig:
         """True if members speak only TLS with each other."""
         return bool(self.peer_cert_file or self.peer_auto_tls) and self.peer_tls == "require"
 
-    @property
-    def compaction_period_ms(self) -> int:
-        """How long history is kept, or 0 if it is not compacted by time."""
-        return self.auto_compaction_retention if self.auto_compaction_mode == "periodic" else 0
-
-    @property
-    def compaction_revisions(self) -> int:
-        """How many revisions are kept, or 0 if history is not compacted by revision."""
-        return self.auto_compaction_retention if self.auto_compaction_mode == "revision" else 0
-
 
 def check(config: ServeConfig) -> Iterator[tuple[str, str]]:
     """Yield `(option, what is allowed)` for values that are each fine but do not go together."""

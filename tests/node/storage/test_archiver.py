@@ -212,8 +212,8 @@ def test_an_archive_that_hangs_too_long_gets_a_gap_that_is_reported() -> None:
         assert f"to {last}, because its disk has taken nothing for too long: make a backup" in errors_of(node)[0]
         # The log does not wait for it any more.
         assert segments_of(node) < 10
-        assert archiver._gap_told_until > 80_000
-        archiver._gap_told_until = 0  # a day later
+        assert archiver._gap_warning_until > 80_000
+        archiver._gap_warning_until = 0  # a day later
         await trio.sleep(2 * ARCHIVE_INTERVAL_S)
         assert errors_of(node) == []
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from coord.limits import MIB
-from coord.store.lmdb import memory_map as mapped
+from coord.store.lmdb import memory_map
 from coord.store.lmdb.memory_map import StoreMap, mapped_bytes
 from coord.store.store import Store
 
@@ -36,7 +36,7 @@ def test_mapped_pages_are_released_and_can_be_read_again(
     found = list(store.scan(0, RECORDS + 2))
     read = mapped_bytes() if IS_KNOWN else 0
 
-    monkeypatch.setattr(mapped, "STORE_MAPPED_BYTES_MAX", 0)
+    monkeypatch.setattr(memory_map, "STORE_MAPPED_BYTES_MAX", 0)
     assert StoreMap(directory).trim() is IS_KNOWN
 
     if IS_KNOWN:
@@ -49,10 +49,10 @@ def test_a_small_map_is_not_released(
     directory: Path, open_lmdb: Callable[..., Store], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(open_lmdb())
-    monkeypatch.setattr(mapped, "STORE_MAPPED_BYTES_MAX", 2**20 * MIB)
+    monkeypatch.setattr(memory_map, "STORE_MAPPED_BYTES_MAX", 2**20 * MIB)
     assert not StoreMap(directory).trim()
 
 
 def test_a_store_that_is_not_open_has_no_map(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mapped, "STORE_MAPPED_BYTES_MAX", 0)
+    monkeypatch.setattr(memory_map, "STORE_MAPPED_BYTES_MAX", 0)
     assert not StoreMap(tmp_path).trim()

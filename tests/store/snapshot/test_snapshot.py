@@ -353,7 +353,7 @@ def test_no_switch_under_a_flush(medium: Medium) -> None:
     apply(store, 4)
     job = store.flush_job(4)
     assert job is not None
-    with pytest.raises(RuntimeError, match="a flush job is out"):
+    with pytest.raises(RuntimeError, match="a flush job is pending"):
         store.switch()
     job.run()
     store.flushed(job)
