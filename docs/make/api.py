@@ -23,7 +23,7 @@ INTERNAL: Final = frozenset(
         "reset_after_fork",
         "claim",
     }
-    | {"conclude", "end", "has_failed", "leave", "loss", "to_wire", "was_ended", "watch_over"}
+    | {"mark_released", "mark_held", "end", "has_failed", "leave", "loss_error", "to_wire", "was_closed", "watch_key"}
 )
 """Methods that coord's own modules call on each other's objects."""
 OPAQUE: Final = frozenset({"Compare", "Operation", "Pages"})

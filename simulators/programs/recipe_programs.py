@@ -115,7 +115,7 @@ class Life:
 
     def _assert_left(self, session: Session, key: bytes) -> None:
         """S26: a wait that gave up leaves no key, unless the cluster did not answer."""
-        owes = session._claims.is_owed(key)
+        owes = session._claims.has_pending_delete(key)
         if session.is_lost or (owes and not self.observer.is_quiet):
             return
         nodes = [member.node for member in self.cluster.members.values() if member.node is not None]

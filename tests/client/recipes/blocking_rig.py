@@ -30,7 +30,7 @@ class HandClock:
         self.now += seconds
         portal = client._driver._portal
         if portal is not None:
-            portal.post(lambda: keepalive_of(client._driver)._news.set())
+            portal.post(lambda: keepalive_of(client._driver)._wakeup.set())
 
 
 def a_client(*listeners: Listener, seed: int = 1, timeout: float = 5.0, clock: Clock | None = None) -> BlockingClient:

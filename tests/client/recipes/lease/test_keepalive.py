@@ -128,7 +128,7 @@ FAILURES = [MemoryError("no room"), RuntimeError("can't start new thread"), OSEr
 def test_a_renewal_that_fails_here_costs_nothing(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
     async def work(client: Client) -> None:
         async with client.session(ttl=9) as session:
-            for owner, name in ((requests, "lease_keep_alives"), (client._keepalive._renewals, "take_due")):
+            for owner, name in ((requests, "lease_keep_alives"), (client._keepalive._renewals, "pop_due")):
                 if owner is not requests:
                     kind = type(owner)
                     with failing_once(monkeypatch, kind, name, error) as failed:
@@ -157,7 +157,7 @@ def test_a_key_that_no_thread_could_remove_is_removed_for_the_next(monkeypatch: 
         lock = session.lock("a").__enter__()
         with no_thread_once(monkeypatch):
             lock.end("it was given up")
-            session.claims.left(lock._contender, False)
+            session.claims.finish_leaving(lock._contender, False)
         assert node.keys_below(b"a/") == [lock.key]
         with session.lock("a", wait=5) as again:
             assert again.fence > lock.fence

@@ -235,7 +235,7 @@ def test_what_a_resource_was_given_before_is_refused_after_the_lock_changed_hand
             with session.lock("a") as lock:
                 guard = [lock.key, lock.fence]
             with other.session() as next_session, next_session.lock("a"):
-                lock._why_over = ""  # as if this process had been paused since
+                lock._why_lost = ""  # as if this process had been paused since
                 with pytest.raises(FenceLost):
                     client.put("k", b"v", fence=lock)
         assert guard[0] not in node.keys_below(b"")
@@ -267,7 +267,7 @@ def test_a_fork_leaves_the_child_no_lock_of_a_thread_that_it_does_not_have() -> 
         jobs = client.queue("jobs")
         jobs.put(b"1")
         with client.session() as session, session.lock("a"):
-            with session.claims.lock, jobs._turn:
+            with session.claims.lock, jobs._get_lock:
                 child = os.fork()
                 if not child:
                     signal.alarm(5)

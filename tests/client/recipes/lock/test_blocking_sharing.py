@@ -102,7 +102,7 @@ def test_the_end_of_the_session_ends_all_who_wait() -> None:
             shared = session.lock("a")
             shared.__enter__()
             threads = [in_thread(shared.__enter__) for _ in range(3)]
-            wait_until(lambda: len(session.claims._claims._lines[b"a/%x" % session.lease]) == 4)
+            wait_until(lambda: len(session.claims._claims._queues[b"a/%x" % session.lease]) == 4)
         for thread, raised in threads:
             ended(thread)
             assert [type(error) for error in raised] == [SessionLost]

@@ -284,7 +284,7 @@ def test_watching_over_an_owners_key() -> None:
     node = MachineNode()
     contender = a_lock(node, 5)
     entering(node, contender)
-    walker = Walker(node, contender.watch_over())
+    walker = Walker(node, contender.watch_key())
     walker.go_on()
     assert not walker.is_done
     # A new value leaves the ownership as it is. A key that was deleted and created again is a different one.

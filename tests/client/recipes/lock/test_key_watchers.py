@@ -22,7 +22,7 @@ class Owned:
         self.is_lost = is_lost
         self.is_watched = False
 
-    async def watch_over(self) -> None:
+    async def watch_key(self) -> None:
         self.is_watched = True
 
 
@@ -76,7 +76,7 @@ def test_what_is_over_before_its_watching_begins_is_not_watched() -> None:
         async with opened[0].session(ttl=9) as session, session.lock("a") as lock:
             pass
         with trio.fail_after(1):
-            await lock.watch_over()
+            await lock.watch_key()
 
     told(story)
 

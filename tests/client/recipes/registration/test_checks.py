@@ -10,14 +10,14 @@ import trio
 import trio.lowlevel
 from attrs import evolve
 
-from coord.client.recipes.registration import checks as checking
+from coord.client.recipes.registration import checks
 from coord.client.recipes.registration.checks import (
     HEAD_BYTES_MAX,
     Health,
     HttpCheck,
     TcpCheck,
-    ask_health,
     parse_check,
+    run_check,
 )
 from coord.runtime.on_trio import TRIO
 
@@ -62,11 +62,11 @@ def test_an_answer_is_judged_by_its_status() -> None:
         b"GET /healthz HTTP/1.1\r\nHost: web:80\r\nUser-Agent: coord\r\nAccept: */*\r\nConnection: close\r\n\r\n"
     )
     for head in (b"HTTP/1.1 200 OK\r\n", b"HTTP/1.0 204", b"HTTP/1.1 302 Found\r\nLocation: /"):
-        assert check.judge(head) == ""
-    assert check.judge(b"HTTP/1.1 503 Service Unavailable\r\n") == "http://web:80/healthz: status 503"
-    assert check.judge(b"HTTP/1.1 199 Odd\r\n") == "http://web:80/healthz: status 199"
+        assert check.failure_in(head) == ""
+    assert check.failure_in(b"HTTP/1.1 503 Service Unavailable\r\n") == "http://web:80/healthz: status 503"
+    assert check.failure_in(b"HTTP/1.1 199 Odd\r\n") == "http://web:80/healthz: status 199"
     for head in (b"", b"220 mail.example ESMTP\r\n", b"HTTP/1.1 \r\n", b"HTTP/1.1 OK 200\r\n", b"\r\nHTTP/1.1 200 OK"):
-        assert check.judge(head) == "http://web:80/healthz: the answer is not HTTP"
+        assert check.failure_in(head) == "http://web:80/healthz: the answer is not HTTP"
 
 
 def test_one_failure_is_no_news_and_several_in_a_row_are() -> None:
@@ -74,14 +74,14 @@ def test_one_failure_is_no_news_and_several_in_a_row_are() -> None:
     assert (health.is_healthy, health.why_not) == (False, "it has not been checked yet")
     verdicts = [("", True), ("x", False), ("x", False), ("", False), ("x", False), ("y", False), ("z", True)]
     for why_not, is_news in verdicts:
-        assert health.note(why_not) is is_news
+        assert health.record(why_not) is is_news
         assert health.why_not == why_not
     assert not health.is_healthy
-    assert [health.note(why_not) for why_not in ("", "x", "", "")] == [False, False, False, True]
+    assert [health.record(why_not) for why_not in ("", "x", "", "")] == [False, False, False, True]
     assert health.is_healthy
     # The very first result counts at once, whether it is a pass or a failure.
     health = Health(3, 2)
-    assert [health.note(why_not) for why_not in ("x", "", "")] == [False, False, True]
+    assert [health.record(why_not) for why_not in ("x", "", "")] == [False, False, True]
 
 
 Serve = Callable[[trio.SocketStream], Awaitable[None]]
@@ -99,7 +99,7 @@ def against(serve: Serve | None, path: str | None, timeout: float = 5.0) -> str:
         async with trio.open_nursery() as nursery:
             if serve is not None:
                 nursery.start_soon(trio.serve_listeners, serve, [listener])
-            found = await ask_health(check, timeout)
+            found = await run_check(check, timeout)
             nursery.cancel_scope.cancel()
         return found.replace(str(port), "PORT")
 
@@ -151,15 +151,15 @@ def test_a_function_is_healthy_unless_it_says_otherwise() -> None:
         (lambda: False, "<lambda>: False"),
         (broken, "broken: TimeoutError: too late"),
     ):
-        assert trio.run(ask_health, check, 5.0) == found
-    assert trio.run(ask_health, trio.sleep_forever, 0.01) == "sleep_forever: no answer within 0.01 s"
+        assert trio.run(run_check, check, 5.0) == found
+    assert trio.run(run_check, trio.sleep_forever, 0.01) == "sleep_forever: no answer within 0.01 s"
 
 
 def test_a_socket_that_seems_readable_too_early_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
     async def at_once(_: int) -> None:
         await trio.lowlevel.checkpoint()
 
-    monkeypatch.setattr(checking, "current_loop", lambda: evolve(TRIO, wait_readable=at_once))
+    monkeypatch.setattr(checks, "current_loop", lambda: evolve(TRIO, wait_readable=at_once))
 
     async def main() -> None:
         ours, theirs = socket.socketpair()
@@ -167,7 +167,7 @@ def test_a_socket_that_seems_readable_too_early_is_asked_again(monkeypatch: pyte
             ours.setblocking(False)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(answer_late, theirs)
-                assert await checking._first_line(ours, HttpCheck("web", 80, "/")) == b"HTTP/1.1 200 OK\r\n"
+                assert await checks._first_line(ours, HttpCheck("web", 80, "/")) == b"HTTP/1.1 200 OK\r\n"
 
     async def answer_late(theirs: socket.socket) -> None:
         await trio.sleep(0.05)

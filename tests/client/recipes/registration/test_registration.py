@@ -132,20 +132,20 @@ def test_what_became_of_a_write_is_found_out_before_it_counts() -> None:
     lease = node.guarded(None, Op.LEASE_GRANT, [10, 77])[0]
     registrar = Registrar("api", ADDRESS)
     registrar.move_to(lease)
-    settling = Walker(node, registrar.settle())
+    settling = Walker(node, registrar.reconcile())
     # The put was cancelled while it was under way, so it may or may not be written.
     settling.steps.close()
     assert not registrar.is_registered
     registrar.is_healthy = False
-    assert not registrar.is_settled
+    assert not registrar.is_reconciled
     node.guarded(None, Op.PUT, [registrar.key, b"late", lease, False, False, False])
-    Walker(node, registrar.settle()).go_on()
+    Walker(node, registrar.reconcile()).go_on()
     assert registered(node) == []
-    assert registrar.is_settled
+    assert registrar.is_reconciled
     # A change made during a write is written after it.
     registrar.is_healthy = True
-    settling = Walker(node, registrar.settle())
-    registrar.describe({"a": 1})
+    settling = Walker(node, registrar.reconcile())
+    registrar.set_metadata({"a": 1})
     settling.go_on()
     assert settling.error is None
     assert json.loads(node.rig.range(b"api/", b"api0")[0][0][5])["metadata"] == {"a": 1}

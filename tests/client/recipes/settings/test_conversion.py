@@ -14,7 +14,7 @@ import pytest
 from attrs import field, frozen, validators
 from pydantic import BaseModel, Field
 
-from coord.client.recipes.settings.state import Form, fit
+from coord.client.recipes.settings.state import Schema, convert
 
 Port = NewType("Port", int)
 
@@ -52,13 +52,13 @@ class OfPydantic(BaseModel):
 
 @pytest.mark.parametrize("kind", [OfAttrs, OfDataclasses, OfPydantic])
 def test_classes_of_three_libraries_are_filled_alike(kind: Any) -> None:
-    form = Form(kind)
-    assert form.fill({"rate": 5, "database": {"host": "a"}, "of a later release": 1}) == kind(
+    form = Schema(kind)
+    assert form.build({"rate": 5, "database": {"host": "a"}, "of a later release": 1}) == kind(
         rate=5, database=Database("a", Port(5432))
     )
     for wrong in ({"rate": "many"}, {"rate": 0}, {}, {"rate": 1, "database": {"host": 5}}):
         with pytest.raises(ValueError, match=r"^'?(rate|database)\b[^\n]+$"):
-            form.fill(wrong)
+            form.build(wrong)
 
 
 def test_a_class_that_knows_no_settings_is_refused() -> None:
@@ -68,7 +68,7 @@ def test_a_class_that_knows_no_settings_is_refused() -> None:
         rate: int = 100
 
     with pytest.raises(TypeError, match="Forgotten takes no arguments: make it a dataclass"):
-        Form(Forgotten)
+        Schema(Forgotten)
 
 
 @pytest.mark.parametrize(
@@ -91,7 +91,7 @@ def test_a_class_that_knows_no_settings_is_refused() -> None:
     ],
 )
 def test_what_fits_gets_the_declared_type(found: Any, kind: Any, made: Any) -> None:
-    fitted = fit(found, kind)
+    fitted = convert(found, kind)
     assert (fitted, type(fitted)) == (made, type(made))
 
 
@@ -115,4 +115,4 @@ def test_what_fits_gets_the_declared_type(found: Any, kind: Any, made: Any) -> N
 )
 def test_what_does_not_fit_is_refused(found: Any, kind: Any) -> None:
     with pytest.raises(ValueError, match=r"is no|is not a valid"):
-        fit(found, kind)
+        convert(found, kind)

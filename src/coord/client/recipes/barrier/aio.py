@@ -32,7 +32,7 @@ class Barrier:
         """Put the barrier up. Returns False if it was up already.
 
         With the `lease` of a session, it comes down when the session ends. Otherwise it stays up until it is released.
-        `value` is for people who look at the key.
+        `value` is for people who read the key.
         """
         return await run(self._driver, steps.hold(self._key, value_bytes(value), integer(lease)))
 
@@ -59,7 +59,7 @@ class DoubleBarrier(AbstractAsyncContextManager["DoubleBarrier"]):
     async def __aenter__(self) -> DoubleBarrier:
         session = self._session
         session.check()
-        party = self._party.again(session.lease_deadline)
+        party = self._party.clone(session.lease_deadline)
         # Two tasks of one session could never be in the barrier together, so the second one is refused.
         await session.claim(party, party)
         self._party, self._scope = party, session.driver.loop.scope()

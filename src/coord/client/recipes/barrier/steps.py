@@ -1,6 +1,6 @@
-"""Barriers: one that a program holds up, and one that several parties enter and leave together. Pure.
+"""The steps of a barrier, which one program holds, and of a double barrier, which parties pass together. Pure.
 
-In the second kind, each party has a key, `name/party/` + the id of its lease. One more key, `name/party/round`, lists
+In a double barrier, each party has a key, `name/party/` + the id of its lease. One more key, `name/party/round`, lists
 the parties that have come together, as a JSON object from lease ids to create revisions. It tells a slow party that all
 were there, even if a fast one has left again. A round is over when none of its parties has its key any more, so the
 remains of a crash delay nobody.
@@ -63,10 +63,10 @@ class Party:
     create_revision: int = field(default=0, init=False)
     _gathered: dict[bytes, int] = field(factory=dict, init=False)
     """The keys of all parties of its round, with their create revisions."""
-    remedy: ClassVar[str] = "a session is one party, so use a session for each task"
+    advice: ClassVar[str] = "a session is one party, so use a session for each task"
 
-    def again(self, lease_deadline: LeaseDeadline) -> Party:
-        """Return a new party like this one, under the present lease of its session."""
+    def clone(self, lease_deadline: LeaseDeadline) -> Party:
+        """Return a new party like this one, under the current lease of its session."""
         return Party(lease_deadline, self.name, self.prefix, self.parties)
 
     @property
@@ -84,7 +84,7 @@ class Party:
             self.lease_deadline.check()
             raise
         while True:
-            revision, present, last_round = yield from self._look(self.lease_deadline.check)
+            revision, present, last_round = yield from self._read(self.lease_deadline.check)
             self.lease_deadline.check()
             self.create_revision = self.create_revision or present.get(self.key, 0)
             # S20: the answer to the put may be a recorded one, and the key deleted since. Only the read shows who is
@@ -97,41 +97,41 @@ class Party:
                 return
             chosen = sorted(present, key=lambda key: present[key])[: self.parties]
             # The last party that is needed writes the round. If it leaves first, another one becomes the last.
-            is_to_say = len(chosen) == self.parties and chosen[-1] == self.key
-            if is_to_say and not _is_alive(gathered, present):
-                yield from self._begin({key: present[key] for key in chosen}, last_round)
+            writes_round = len(chosen) == self.parties and chosen[-1] == self.key
+            if writes_round and not _is_any_present(gathered, present):
+                yield from self._write_round({key: present[key] for key in chosen}, last_round)
             else:
                 yield AwaitChange(self.prefix, revision + 1, prefix_end(self.prefix))
 
     def leave(self) -> Steps[None]:
         """Remove its key, without waiting for the others."""
         if (yield from remove_key(self.key, self.lease_deadline.lease)):
-            _, present, last_round = yield from self._look()
-            yield from self._clear(present, last_round)
+            _, present, last_round = yield from self._read()
+            yield from self._delete_ended_round(present, last_round)
 
     def await_others(self) -> Steps[None]:
         """Return once all parties of its round have left, or are gone."""
         while True:
-            revision, present, last_round = yield from self._look()
-            if not _is_alive(self._gathered, present):
+            revision, present, last_round = yield from self._read()
+            if not _is_any_present(self._gathered, present):
                 break
             yield AwaitChange(self.prefix, revision + 1, prefix_end(self.prefix), only_deletes=True)
-        yield from self._clear(present, last_round)
+        yield from self._delete_ended_round(present, last_round)
 
-    def _clear(self, present: dict[bytes, int], last_round: KeyValue | None) -> Steps[None]:
+    def _delete_ended_round(self, present: dict[bytes, int], last_round: KeyValue | None) -> Steps[None]:
         """Remove a round that has no party left."""
-        if last_round is not None and not _is_alive(_decode_round(self.prefix, last_round), present):
+        if last_round is not None and not _is_any_present(_decode_round(self.prefix, last_round), present):
             is_same = mod_revision(last_round.key) == last_round.mod_revision
             yield from call(requests.txn([is_same], [op.delete(last_round.key)], []))
 
-    def _begin(self, chosen: dict[bytes, int], last_round: KeyValue | None) -> Steps[None]:
+    def _write_round(self, chosen: dict[bytes, int], last_round: KeyValue | None) -> Steps[None]:
         key, start = self.prefix + _ROUND, len(self.prefix)
         text = json.dumps({party[start:].decode(): created for party, created in chosen.items()})
         before = 0 if last_round is None else last_round.mod_revision
         put = op.put(key, text.encode())
         yield from call_with_lease(self.lease_deadline, requests.txn([mod_revision(key) == before], [put], []))
 
-    def _look(
+    def _read(
         self, check: Callable[[], None] = lambda: None
     ) -> Steps[tuple[Revision, dict[bytes, int], KeyValue | None]]:
         """Read the revision, the parties that are there with their create revisions, and the last round."""
@@ -141,7 +141,7 @@ class Party:
         return found.header.revision, present, rounds[0] if rounds else None
 
 
-def _is_alive(gathered: dict[bytes, int], present: dict[bytes, int]) -> bool:
+def _is_any_present(gathered: dict[bytes, int], present: dict[bytes, int]) -> bool:
     return any(present.get(key) == created for key, created in gathered.items())
 
 

@@ -27,15 +27,15 @@ class BlockingBarrier:
     It is up while the key of its name exists.
     """
 
-    def __init__(self, calls: BlockingDriver, name: Key) -> None:
-        self._runner = Runner(calls)
+    def __init__(self, driver: BlockingDriver, name: Key) -> None:
+        self._runner = Runner(driver)
         self._key = key_bytes(name)
 
     def hold(self, value: bytes = b"", *, lease: int = 0) -> bool:
         """Put the barrier up. Returns False if it was up already.
 
         With the `lease` of a session, it comes down when the session ends. Otherwise it stays up until it is released.
-        `value` is for people who look at the key.
+        `value` is for people who read the key.
         """
         return self._runner.run(steps.hold(self._key, value_bytes(value), integer(lease)))
 
@@ -46,7 +46,7 @@ class BlockingBarrier:
     def wait(self, timeout: float | None = None) -> None:
         """Return once the barrier is down; it waits through any outage.
 
-        Raises `TimeoutError` after `timeout` seconds; None waits for ever.
+        Raises `TimeoutError` after `timeout` seconds; None waits forever.
         """
         until = ends_at(timeout)
         try:
@@ -68,12 +68,12 @@ class BlockingDoubleBarrier(AbstractContextManager["BlockingDoubleBarrier"]):
     def __enter__(self) -> Self:
         session = self._session
         session.check()
-        party = self._party.again(session.lease_deadline)
+        party = self._party.clone(session.lease_deadline)
         try:
             # Two threads of one session could never be in the barrier together, so the second one is refused.
-            session.claims.take(party, party)
+            session.claims.claim(party, party)
             self._party = party
-            Runner(session.calls, lambda: session.is_lost).run(party.enter())
+            Runner(session.driver, lambda: session.is_lost).run(party.enter())
         except BaseException as error:
             # S26: leave no key behind, even after Ctrl-C.
             session.claims.leave(party)
@@ -89,9 +89,9 @@ class BlockingDoubleBarrier(AbstractContextManager["BlockingDoubleBarrier"]):
             self._session.claims.leave(self._party)
         except BaseException:
             # S26: finish in the background what Ctrl-C interrupted.
-            self._session.claims.left(self._party, False)
+            self._session.claims.finish_leaving(self._party, False)
             raise
         if kind is None and not self._party.lease_deadline.is_inherited:
             # A party that failed leaves at once, and does not wait for the others. A forked child is no party (S21): it
             # and its parent would wait for each other.
-            Runner(self._session.calls).run(self._party.await_others())
+            Runner(self._session.driver).run(self._party.await_others())

@@ -71,7 +71,7 @@ class RangeCache:
         except ClientClosed:
             raise
         except Exception:
-            # An old copy is better than none, and any error may pass.
+            # An old copy is better than none, and any error may be transient.
             if self._watch is None:
                 await self._driver.loop.sleep(RELIST_PAUSE_S)
             await self._close_watch()

@@ -79,7 +79,7 @@ class BlockingRangeCache:
             self._close_watch()
             if isinstance(failed.error, ClientClosed):
                 raise failed.error from None
-            # An old copy is better than none, and any error may pass.
+            # An old copy is better than none, and any error may be transient.
             if watch is None:
                 time.sleep(min(RELIST_PAUSE_S, timeout))
         except BaseException:

@@ -54,7 +54,7 @@ def _instance(address: str, metadata: dict[str, Any], key: bytes, lease: LeaseId
 
 
 def service_prefix(service: Key) -> bytes:
-    """Return the prefix of the keys of a service's instances. Raises `ValueError` for a wrong name."""
+    """Return the prefix of the keys of a service's instances. Raises `ValueError` for an invalid name."""
     name = key_bytes(service)
     if not name or name.startswith(b"/") or name.endswith(b"/") or len(name) > SERVICE_BYTES_MAX:
         rule = f"a name has 1 to {SERVICE_BYTES_MAX} bytes, and no / at its ends"
@@ -70,7 +70,7 @@ def instance_key(service: Key, lease: int) -> bytes:
 def encode_document(address: str, metadata: Mapping[str, Any] | None) -> bytes:
     """Return the value of an instance's key.
 
-    Raises `TypeError` or `ValueError` if the address or the metadata is wrong.
+    Raises `TypeError` or `ValueError` if the address or the metadata is invalid.
     """
     _check_address(address)
     document: dict[str, Any] = {"address": address}

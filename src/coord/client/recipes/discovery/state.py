@@ -1,4 +1,4 @@
-"""Choosing one of a service's instances. Pure, except for the given source of chance."""
+"""A service's instances as a program sees them: whether they are current, and how one is picked. Pure."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ class Picker:
 
 
 class ServiceView:
-    """The last known instances of `service`; `clock` tells how old they may be."""
+    """The last known instances of `service`; the discoveries of both clients inherit from it."""
 
     def __init__(self, service: Key, random: Random, clock: Callable[[], float]) -> None:
         self._service = key_bytes(service)
@@ -155,7 +155,7 @@ class ServiceView:
         """Make sure that the view follows the cluster."""
 
     def _update(self, kvs: Mapping[bytes, KeyValue]) -> bool:
-        """Show the instances in `kvs`, which are all keys below the prefix. Return whether they have changed.
+        """Adopt the instances in `kvs`, which are all keys below the prefix. Return whether they have changed.
 
         An instance that restarted or lost its lease has two keys until the old lease expires. The newer one is right.
         """

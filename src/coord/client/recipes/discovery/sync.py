@@ -105,7 +105,7 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
 
         Without `since`, it waits for the next change. Raises `ClientClosed` if the view is left meanwhile.
 
-        Raises `TimeoutError` after `timeout` seconds; None waits for ever.
+        Raises `TimeoutError` after `timeout` seconds; None waits forever.
         """
         self._start()
         known = self._version if since is None else since

@@ -1,4 +1,4 @@
-"""A leadership: a name that one session owns, with a value that others can see."""
+"""The leadership of an election, for the async client."""
 
 from __future__ import annotations
 
@@ -43,6 +43,6 @@ class Leadership(Ownership):
         """
         self._session.driver.require_own_run()
         self.check()
-        self._is_given_up = True
+        self._is_resigned = True
         self.end("it was resigned")
         await self._left.wait()

@@ -19,9 +19,9 @@ Rest = ParamSpec("Rest")
 Result = TypeVar("Result")
 
 RETRY_S: Final = 0.5
-PASSING: Final = (SessionLost, OwnershipLost, Unavailable, DeadlineExceeded, ConnectionFailed)
-"""Losses and outages. They pass, so this process becomes a candidate again."""
-BEGINS_AGAIN: Final = "%s begins again once this process is elected: %s"
+_TRANSIENT: Final = (SessionLost, OwnershipLost, Unavailable, DeadlineExceeded, ConnectionFailed)
+"""Losses and outages. After one of these, the process becomes a candidate again."""
+_RESTART_TEXT: Final = "%s begins again once this process is elected: %s"
 
 
 def elected(
@@ -41,7 +41,7 @@ def elected(
     the function ends, the call returns its result, and the next process runs the function.
 
     After a loss of the leadership or an outage of the cluster, the function ends, and begins again in the process
-    that is elected then. Other errors of the function come out.
+    that is elected then. Other errors of the function propagate.
 
     `value` is what others see through `Client.observe`. `ttl` is that of the session.
 
@@ -50,35 +50,35 @@ def elected(
     """
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
-        wrap = _on_loop if iscoroutinefunction(function) else _in_thread
+        wrap = _wrap_async if iscoroutinefunction(function) else _wrap_blocking
         return wrap(function, name, value, ttl)
 
     return decorate
 
 
-def _on_loop(function: Callable[..., Any], name: Key, value: bytes, ttl: int) -> Callable[..., Any]:
+def _wrap_async(function: Callable[..., Any], name: Key, value: bytes, ttl: int) -> Callable[..., Any]:
     @wraps(function)
     async def run(client: Any, /, *rest: Any, **options: Any) -> Any:
         while True:
             try:
                 async with client.session(ttl) as session, session.lead(name, value) as leadership:
                     return await function(client, leadership, *rest, **options)
-            except* PASSING as errors:
-                LOG.info(BEGINS_AGAIN, run.__qualname__, errors.exceptions[0])
+            except* _TRANSIENT as errors:
+                LOG.info(_RESTART_TEXT, run.__qualname__, errors.exceptions[0])
             await client._driver.loop.sleep(RETRY_S)
 
     return run
 
 
-def _in_thread(function: Callable[..., Any], name: Key, value: bytes, ttl: int) -> Callable[..., Any]:
+def _wrap_blocking(function: Callable[..., Any], name: Key, value: bytes, ttl: int) -> Callable[..., Any]:
     @wraps(function)
     def run(client: Any, /, *rest: Any, **options: Any) -> Any:
         while True:
             try:
                 with client.session(ttl) as session, session.lead(name, value) as leadership:
                     return function(client, leadership, *rest, **options)
-            except* PASSING as errors:
-                LOG.info(BEGINS_AGAIN, run.__qualname__, errors.exceptions[0])
+            except* _TRANSIENT as errors:
+                LOG.info(_RESTART_TEXT, run.__qualname__, errors.exceptions[0])
             time.sleep(RETRY_S)
 
     return run

@@ -1,4 +1,4 @@
-"""A leadership: a name that one session owns, with a value that others can see."""
+"""The leadership of an election, for the blocking client."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class BlockingLeadership(BlockingOwnership):
         """
         self.check()
         try:
-            return Runner(self._session.calls).run(self._contender.proclaim(value))
+            return Runner(self._session.driver).run(self._contender.proclaim(value))
         except FenceLost:
             self.end("its key was deleted")
             # S24: the error gives the reason that was noticed first.

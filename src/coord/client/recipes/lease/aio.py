@@ -11,7 +11,7 @@ from typing import Final, Self
 from coord.client import requests
 from coord.client.clock import Clock
 from coord.client.driver import Driver
-from coord.client.recipes.lease.claims import Claim, Claimant, Claims, Dependent, why_late
+from coord.client.recipes.lease.claims import Claim, Claimant, Claims, Dependent, claim_timeout_text
 from coord.client.recipes.lease.keepalive import KeepAlive
 from coord.client.recipes.lease.state import LeaseState
 from coord.client.recipes.runner.aio import run
@@ -21,7 +21,7 @@ from coord.runtime.loop import Nursery
 from coord.types import LeaseId
 
 _CLOSING_PASSES: Final = 3
-"""So many passes of asyncio's event loop after a generator is dropped, its blocks have begun to end."""
+"""The passes of asyncio's event loop until the blocks of a dropped generator have begun to end."""
 
 
 class LeaseHolder(LeaseState):
@@ -90,7 +90,7 @@ class LeaseHolder(LeaseState):
     # -- for recipes
 
     @property
-    def was_ended(self) -> bool:
+    def was_closed(self) -> bool:
         """True if the program closed the session."""
         return self._is_closed
 
@@ -106,7 +106,7 @@ class LeaseHolder(LeaseState):
         self._claims.wake_all()
 
     async def claim(self, claimant: Claimant, shared: object, deadline: float = math.inf) -> None:
-        """Take a key for one task, until `leave`.
+        """Claim a key for one task, until `leave`.
 
         While another task has the key, or it is still to be removed (S26), this waits. Raises `LockTimeout` at the
         deadline, and `ValueError` if the key was claimed through another object than `shared`.
@@ -124,46 +124,46 @@ class LeaseHolder(LeaseState):
             return
         try:
             while not self._claims.has_turn(claim):
-                news = self._loop.event()
-                claim.wake = news.set
+                woken = self._loop.event()
+                claim.wake = woken.set
                 with self._loop.scope(deadline=deadline):
-                    await news.wait()
+                    await woken.wait()
                 self.check()
-                if not news.is_set():
-                    raise LockTimeout(why_late(self._claims, claimant))
+                if not woken.is_set():
+                    raise LockTimeout(claim_timeout_text(self._claims, claimant))
         except BaseException:
             self._claims.leave(claimant)
             raise
 
-    async def leave(self, contender: Claimant, when_sent: Callable[[], object] | None = None) -> bool:
-        """Remove a contender's key, and return whether the cluster has done it within a second (S26).
+    async def leave(self, claimant: Claimant, when_sent: Callable[[], object] | None = None) -> bool:
+        """Remove a claimant's key, and return whether the cluster has done it within a second (S26).
 
         `when_sent` is called once the request was sent, if one is needed.
         """
-        if not self._claims.has_key(contender):
+        if not self._claims.has_key(claimant):
             return True
         is_removed = self.is_lost  # the key is deleted with the lease
-        self._claims.leave(contender, owes=True)  # from now on, any claim may wait for the key
+        self._claims.leave(claimant, pending_delete=True)  # from now on, any claim may wait for the key
         try:
-            is_removed = is_removed or await self._remove(contender, when_sent)
+            is_removed = is_removed or await self._remove(claimant, when_sent)
         finally:
-            self._claims.leave(contender, owes=not is_removed)
+            self._claims.leave(claimant, pending_delete=not is_removed)
             if not is_removed:
-                self.nursery.start_soon(self._settle, contender)
+                self.nursery.start_soon(self._retry_delete, claimant)
         return is_removed
 
-    async def _remove(self, contender: Claimant, when_sent: Callable[[], object] | None) -> bool:
+    async def _remove(self, claimant: Claimant, when_sent: Callable[[], object] | None) -> bool:
         with suppress(CoordError, StepsTimeout):
-            await run(self.driver, contender.leave(), CLEANUP_TIMEOUT_S, when_sent)
+            await run(self.driver, claimant.leave(), CLEANUP_TIMEOUT_S, when_sent)
             return True
         return False
 
-    async def _settle(self, contender: Claimant) -> None:
+    async def _retry_delete(self, claimant: Claimant) -> None:
         """Remove a key that could not be removed in time. Until then, the session cannot queue there again."""
         while not self.is_lost:
             # Whatever fails, the key must go, and the error must not end the client.
             with suppress(Exception):
-                await run(self.driver, contender.leave())
+                await run(self.driver, claimant.leave())
                 break
             await self._loop.sleep(RETRY_S)
-        self._claims.leave(contender)
+        self._claims.leave(claimant)

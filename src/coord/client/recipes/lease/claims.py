@@ -1,4 +1,9 @@
-"""What uses a session: those that claim its keys, and those that end with it. Pure."""
+"""Which task of a session has which key, and which tasks wait for it. Pure.
+
+S25: if two tasks shared a key, both would count as its owner. So one task at a time has it. Tasks that enter the same
+object wait here for each other, in the order of their arrival. A task that enters another object for the same name is
+refused: a session is one contender, not several.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +29,7 @@ class Claimant(Protocol):
         """Its kind and name, for messages."""
 
     @property
-    def remedy(self) -> str:
+    def advice(self) -> str:
         """What a program should do if several tasks of a session want the key through separate objects."""
 
     def leave(self) -> Steps[None]:
@@ -36,8 +41,8 @@ def remove_key(key: bytes, lease: int) -> Steps[bool]:
     try:
         yield from call(requests.delete(key, False, None, False))
     except PermissionDenied:
-        # S26: the right may have been taken away after the put, and then the key is still owed. Only the lease can
-        # tell, because the key may not be read either.
+        # S26: the permission may have been revoked after the put, and then the key must still be deleted. Only the
+        # lease shows that, because the user may not read the key either.
         reply = yield from call(requests.lease_time_to_live(lease, True))
         if key in reply.answer.keys:
             raise
@@ -49,7 +54,7 @@ class Dependent(Protocol):
     """Something that ends with a session."""
 
     def end(self, why: str) -> None:
-        """Take note that the session is lost."""
+        """React to the loss of the session."""
 
 
 def _nobody_waits() -> None:
@@ -67,7 +72,7 @@ class Claim:
     """The task or thread that entered it."""
     wake: Callable[[], object] = _nobody_waits
     """Called when it may have its turn, or when the session is lost."""
-    is_debt: bool = False
+    is_pending_delete: bool = False
     """The task has left, but the key is still to be removed (S26)."""
 
 
@@ -78,70 +83,70 @@ class Claims:
     A queue changes in a single step, because Ctrl-C may come between any two steps.
     """
 
-    _lines: dict[bytes, tuple[Claim, ...]] = field(factory=dict)
+    _queues: dict[bytes, tuple[Claim, ...]] = field(factory=dict)
 
     def __bool__(self) -> bool:
-        return bool(self._lines)
+        return bool(self._queues)
 
     def join(self, claim: Claim) -> bool:
         """Queue for a key, and return whether the claim has it at once. Raises `ValueError` if it must not wait."""
         key = claim.claimant.key
-        line = self._lines.get(key, ())
-        for other in line:
-            if not other.is_debt and (other.shared is not claim.shared or other.task == claim.task):
-                raise ValueError(_refusal(claim, other))
-        self._lines[key] = (*line, claim)
-        return not line
+        queue = self._queues.get(key, ())
+        for other in queue:
+            if not other.is_pending_delete and (other.shared is not claim.shared or other.task == claim.task):
+                raise ValueError(_conflict_text(claim, other))
+        self._queues[key] = (*queue, claim)
+        return not queue
 
     def has_turn(self, claim: Claim) -> bool:
-        """Tell whether a claim is the first in its queue."""
-        line = self._lines.get(claim.claimant.key)
-        return line is not None and line[0] is claim
+        """Return whether a claim is the first in its queue."""
+        queue = self._queues.get(claim.claimant.key)
+        return queue is not None and queue[0] is claim
 
     def has_key(self, claimant: Claimant) -> bool:
-        """Tell whether `claimant` has its key and has not left. One that only waits must not remove the key."""
-        line = self._lines.get(claimant.key)
-        return line is not None and line[0].claimant is claimant and not line[0].is_debt
+        """Return whether `claimant` has its key and has not left. One that only waits must not remove the key."""
+        queue = self._queues.get(claimant.key)
+        return queue is not None and queue[0].claimant is claimant and not queue[0].is_pending_delete
 
-    def is_owed(self, key: bytes) -> bool:
-        """Tell whether a key is still to be removed after its task has left."""
-        return key in self._lines and self._lines[key][0].is_debt
+    def has_pending_delete(self, key: bytes) -> bool:
+        """Return whether a key is still to be removed after its task has left."""
+        return key in self._queues and self._queues[key][0].is_pending_delete
 
-    def leave(self, claimant: Claimant, *, owes: bool = False) -> None:
-        """Give up a key, or a place in its queue. With `owes`, the next claim waits until the key is removed.
+    def leave(self, claimant: Claimant, *, pending_delete: bool = False) -> None:
+        """Give up a key, or a place in its queue. With `pending_delete`, the next claim waits for the delete.
 
         Does nothing if the claimant has left before.
         """
         key = claimant.key
-        line = self._lines.get(key, ())
-        if owes:
-            for claim in line:
-                claim.is_debt = claim.is_debt or claim.claimant is claimant
+        queue = self._queues.get(key, ())
+        if pending_delete:
+            for claim in queue:
+                claim.is_pending_delete = claim.is_pending_delete or claim.claimant is claimant
             return
-        left = [claim for claim in line if claim.claimant is not claimant]
+        left = [claim for claim in queue if claim.claimant is not claimant]
         if left:
-            self._lines[key] = tuple(left)
+            self._queues[key] = tuple(left)
             left[0].wake()
         else:
-            self._lines.pop(key, None)
+            self._queues.pop(key, None)
 
     def wake_all(self) -> None:
         """Wake all waiting claims, because the session is lost."""
-        for line in tuple(self._lines.values()):
-            for claim in line:
+        for queue in tuple(self._queues.values()):
+            for claim in queue:
                 claim.wake()
 
 
-def why_late(claims: Claims, claimant: Claimant) -> str:
+def claim_timeout_text(claims: Claims, claimant: Claimant) -> str:
     """Return the message for a claim that had no turn in time."""
-    if claims.is_owed(claimant.key):
+    if claims.has_pending_delete(claimant.key):
         return f"{claimant.name} was not acquired: the key of an earlier try is not removed yet"
     return f"{claimant.name} was not acquired: others of this session hold it through the same object"
 
 
-def _refusal(claim: Claim, other: Claim) -> str:
+def _conflict_text(claim: Claim, other: Claim) -> str:
     name = claim.claimant.name
-    remedy = "leave that block first, or use a session for each task"
+    advice = "leave that block first, or use a session for each task"
     if claim.task != other.task:
-        return f"another task of this session holds or awaits {name}: {claim.claimant.remedy}"
-    return f"this task already holds or awaits {name}: {remedy}"
+        return f"another task of this session holds or awaits {name}: {claim.claimant.advice}"
+    return f"this task already holds or awaits {name}: {advice}"

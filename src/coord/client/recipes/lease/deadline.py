@@ -14,7 +14,7 @@ from coord.client.requests import Request
 from coord.errors import CoordError, SessionLost
 from coord.types import LeaseId
 
-MARGIN_SHARE: Final = 10
+MARGIN_DIVISOR: Final = 10
 MARGIN_S_MIN: Final = 0.3
 """The client counts a lease as lost before the cluster may end it: by a tenth of the TTL, and at least by this time.
 Clocks run at different rates, and a cancelled block takes a moment to stop.
@@ -25,7 +25,7 @@ _OVERTIME_S: Final = 1.0
 
 def margin_s(ttl_s: float) -> float:
     """Return how long before a lease's end its client counts it as lost."""
-    return max(ttl_s / MARGIN_SHARE, MARGIN_S_MIN)
+    return max(ttl_s / MARGIN_DIVISOR, MARGIN_S_MIN)
 
 
 @define(eq=False)
@@ -33,8 +33,8 @@ class LeaseDeadline:
     """A lease with its local deadline (S24).
 
     The cluster counts from the arrival of a grant or a renewal, and the client from the first sending, which is never
-    later. The cluster acknowledges no renewal of a lease that it has ended. So the lease lives until `deadline`, unless
-    somebody revokes it. A lost lease stays lost.
+    later. The cluster acknowledges no renewal of a lease that it has ended. So the lease lives until `expires_at`,
+    unless somebody revokes it. A lost lease stays lost.
     """
 
     clock: Clock
@@ -49,7 +49,7 @@ class LeaseDeadline:
     def acknowledged(self, sent_at: float, ttl_s: int) -> None:
         """Note the acknowledgement of a grant or a renewal that was first sent at `sent_at`."""
         if self.is_lost:
-            # The process may have stood still while this answer waited. It must not revive a lost lease.
+            # The process may have been paused while this answer waited. It must not revive a lost lease.
             return
         if ttl_s <= 0:
             self.lose("the cluster has ended its lease")
@@ -91,9 +91,9 @@ class LeaseDeadline:
 
 
 def call_with_lease(
-    lease_deadline: LeaseDeadline, request: Request[Answer], *, is_patient: bool = True
+    lease_deadline: LeaseDeadline, request: Request[Answer], *, waits_out_outage: bool = True
 ) -> Steps[Reply[Answer]]:
-    """Call the cluster for a session. With `is_patient`, wait until the session's end, even during an outage.
+    """Call the cluster for a session. With `waits_out_outage`, only the end of the lease limits the call.
 
     Raises `SessionLost` once the session is lost, whatever the result of the call.
     """
@@ -103,8 +103,8 @@ def call_with_lease(
     if remaining_s <= 0:
         lease_deadline.check()
     try:
-        # The timeout is longer than the session, so that a wait in vain ends with `SessionLost`.
-        reply = yield from call(request, remaining_s + _OVERTIME_S if is_patient else None)
+        # The timeout is longer than the session, so that a call without an answer ends with `SessionLost`.
+        reply = yield from call(request, remaining_s + _OVERTIME_S if waits_out_outage else None)
     except CoordError:
         lease_deadline.check()
         raise

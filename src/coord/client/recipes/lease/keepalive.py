@@ -1,4 +1,4 @@
-"""Which leases to renew when, and which of them together. Pure: the clock is an argument."""
+"""Keeps the leases of a client's sessions alive. `Renewals` is the pure schedule; `KeepAlive` sends the requests."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from coord.runtime.loop import Nursery
 TTL_S_DEFAULT: Final = 10
 RENEWALS: Final = 3
 """How often a lease is renewed per TTL."""
-SHARING: Final = 12
-"""A renewal takes along the leases that are due within this share of their TTL."""
+BATCH_DIVISOR: Final = 12
+"""A request also renews the leases that are due within their TTL divided by this."""
 LEASES_PER_REQUEST: Final = 1_000
 RETRY_S_MIN: Final = 0.05
 POLL_S: Final = 1.0
-"""The deadlines are checked at least this often (S24). While the machine is suspended, a program's timers may stand
-still, but the clock for leases goes on.
+"""The deadlines are checked at least this often (S24). While the machine is suspended, a program's timers may
+stop, but the clock for leases goes on.
 """
 
 
@@ -42,17 +42,17 @@ class Renewals:
         return bool(self._due)
 
     def add(self, session: LeaseState) -> None:
-        """Start to keep a lease that was just granted."""
+        """Start to renew a lease that was just granted."""
         self._due[session] = self.clock() + session.lease_deadline.ttl_s / RENEWALS
 
     def discard(self, session: LeaseState) -> None:
-        """Stop keeping a lease."""
+        """Stop renewing a lease."""
         self._due.pop(session, None)
 
-    def take_all(self) -> list[LeaseState]:
-        """Stop keeping all leases, and return their sessions."""
-        session, self._due = list(self._due), {}
-        return session
+    def pop_all(self) -> list[LeaseState]:
+        """Stop renewing all leases, and return their sessions."""
+        sessions, self._due = list(self._due), {}
+        return sessions
 
     def lose_all(self, why: str) -> None:
         """Mark all leases as lost."""
@@ -60,20 +60,22 @@ class Renewals:
             session.lease_deadline.lose(why)
 
     def lost(self) -> list[LeaseState]:
-        """Return the sessions that are lost; the caller tells them, and discards them."""
+        """Return the sessions that are lost; the caller notifies them, and discards them."""
         lost = [session for session in self._due if session.lease_deadline.is_lost]
         for session in lost:
             self.counters.sessions_lost += 1
             LOG.warning("session %x is lost: %s", session.lease_deadline.lease, session.lease_deadline.why_lost)
         return lost
 
-    def take_due(self) -> list[list[LeaseState]]:
+    def pop_due(self) -> list[list[LeaseState]]:
         """Return the leases to renew now, in a list for each request."""
         now = self.clock()
         if not any(due <= now for due in self._due.values()):
             return []
-        sharing = [session for session, due in self._due.items() if due <= now + session.lease_deadline.ttl_s / SHARING]
-        for session in sharing:
+        batch = [
+            session for session, due in self._due.items() if due <= now + session.lease_deadline.ttl_s / BATCH_DIVISOR
+        ]
+        for session in batch:
             if session.lease_deadline.remaining_s < session.lease_deadline.ttl_s / 2:
                 self.counters.sessions_in_danger += 1
                 LOG.warning(
@@ -83,10 +85,10 @@ class Renewals:
                 )
             # The next renewal is sent on time, even if this one gets stuck.
             self._due[session] = now + session.lease_deadline.ttl_s / RENEWALS
-        return [sharing[start : start + LEASES_PER_REQUEST] for start in range(0, len(sharing), LEASES_PER_REQUEST)]
+        return [batch[start : start + LEASES_PER_REQUEST] for start in range(0, len(batch), LEASES_PER_REQUEST)]
 
     def answered(self, sessions: Collection[LeaseState], sent_at: float, answer: Iterable[tuple[int, int]]) -> None:
-        """Take the answer to a renewal. Leases that are not in it are due again soon."""
+        """Record the answer to a renewal. Leases that are not in it are due again soon."""
         granted = dict(answer)
         for session in sessions:
             if (ttl_s := granted.get(session.lease_deadline.lease)) is not None:
@@ -95,16 +97,12 @@ class Renewals:
             self.failed(left)
 
     def failed(self, sessions: Collection[LeaseState]) -> None:
-        """Note that a request failed: its leases are due again soon."""
-        pause_s = min(session.lease_deadline.ttl_s for session in sessions) / RENEWALS / SHARING
+        """Record that a request failed: its leases are due again soon."""
+        pause_s = min(session.lease_deadline.ttl_s for session in sessions) / RENEWALS / BATCH_DIVISOR
         again = self.clock() + max(pause_s, RETRY_S_MIN)
         for session in sessions:
             if session in self._due:
                 self._due[session] = min(self._due[session], again)
-
-    def remaining_s(self) -> float:
-        """Seconds until the first lease would be lost."""
-        return min((session.lease_deadline.expires_at for session in self._due), default=0.0) - self.clock()
 
     def pause_s(self) -> float:
         """Seconds until there is something to do."""
@@ -116,8 +114,8 @@ class Renewals:
 class KeepAlive:
     """Renews the leases of all sessions of a client. Renewals that are due at about the same time share a request.
 
-    Its task runs while there are leases to keep. A body that never yields to other tasks learns of a loss only from its
-    own calls.
+    Its task runs while there are leases to renew. A block that never yields to other tasks learns of a loss only from
+    its own calls.
     """
 
     def __init__(self, driver: Driver, nursery: Nursery, clock: Clock) -> None:
@@ -126,48 +124,48 @@ class KeepAlive:
         self._nursery = nursery
         self._clock = clock
         self._renewals = Renewals(clock, driver.core.counters)
-        self._news = self._loop.event()
+        self._wakeup = self._loop.event()
         self._is_running = False
         driver.core.on_restored = self._lose_all
 
     def add(self, session: LeaseState) -> None:
-        """Start to keep a lease that was just granted."""
+        """Start to renew a lease that was just granted."""
         self._renewals.add(session)
-        self._news.set()
+        self._wakeup.set()
         if not self._is_running:
             self._nursery.start_soon(self._run)
             self._is_running = True
 
     def discard(self, session: LeaseState) -> None:
-        """Stop keeping a lease."""
+        """Stop renewing a lease."""
         self._renewals.discard(session)
-        self._news.set()
+        self._wakeup.set()
 
     def _lose_all(self) -> None:
         # S38: a backup has the keys of its moment. A session would renew a lock that it has released since, and take
         # it again with the old fence.
         self._renewals.lose_all("the cluster was restored from a backup")
-        self._news.set()
+        self._wakeup.set()
 
     async def _run(self) -> None:
         try:
             while self._renewals:
                 try:
-                    self._news = self._loop.event()
+                    self._wakeup = self._loop.event()
                     for session in self._renewals.lost():
                         session.end()
                         self._renewals.discard(session)
-                    for sessions in self._renewals.take_due():
+                    for sessions in self._renewals.pop_due():
                         self._nursery.start_soon(self._renew, sessions, self._clock())
                     with self._loop.within(self._renewals.pause_s()):
-                        await self._news.wait()
+                        await self._wakeup.wait()
                 except Exception:
                     # Nobody else renews the leases, so no error may end this task, not even a lack of memory.
                     await self._loop.sleep(RETRY_S_MIN)
         finally:
             self._is_running = False
             # There are leases left only if the client was closed before its sessions.
-            for session in self._renewals.take_all():
+            for session in self._renewals.pop_all():
                 session.lease_deadline.lose("the client was closed")
                 session.end()
 
@@ -180,4 +178,4 @@ class KeepAlive:
         except Exception:
             # Without a valid answer, the leases live until their deadlines.
             self._renewals.failed(sessions)
-        self._news.set()
+        self._wakeup.set()

@@ -13,7 +13,7 @@ from attrs import define, field
 
 from coord.client import forks, requests
 from coord.client.core.retry import Failed
-from coord.client.recipes.lease.claims import Claim, Claimant, Claims, Dependent, why_late
+from coord.client.recipes.lease.claims import Claim, Claimant, Claims, Dependent, claim_timeout_text
 from coord.client.recipes.lease.keepalive import KeepAlive
 from coord.client.recipes.lease.state import LeaseState
 from coord.client.recipes.runner.steps import CLEANUP_TIMEOUT_S, RETRY_S, StepsTimeout
@@ -27,18 +27,18 @@ _CLOSED: Final = "it was closed"
 
 
 @define(eq=False)
-class Loss:
-    """An event for a loss, which threads can wait for."""
+class LossEvent:
+    """An event that is set at a loss, and that still works after a fork."""
 
-    told: threading.Event = field(factory=threading.Event)
+    event: threading.Event = field(factory=threading.Event)
     _forks: int = field(factory=forks.count)
 
-    def tell(self) -> None:
+    def set(self) -> None:
         """Set the event."""
         if self._forks != forks.count():
             # S21: the lock inside the event may be held by a thread that does not exist in the child.
-            self._forks, self.told = forks.count(), threading.Event()
-        self.told.set()
+            self._forks, self.event = forks.count(), threading.Event()
+        self.event.set()
 
 
 def keepalive_of(driver: BlockingDriver) -> KeepAlive:
@@ -53,26 +53,26 @@ def keepalive_of(driver: BlockingDriver) -> KeepAlive:
 class BlockingLeaseHolder(LeaseState):
     """What recipes need of a blocking session; like `LeaseHolder`, for threads."""
 
-    def __init__(self, calls: BlockingDriver, ttl_s: int) -> None:
-        super().__init__(calls.clock, ttl_s, "with")
-        self.calls = calls
+    def __init__(self, driver: BlockingDriver, ttl_s: int) -> None:
+        super().__init__(driver.clock, ttl_s, "with")
+        self.driver = driver
         self.dependents: set[Dependent] = set()
         """The locks and leaderships that end with the session."""
-        self._loss = Loss()
+        self._loss = LossEvent()
         self.claims: BlockingClaims = BlockingClaims(self)
 
     def __enter__(self) -> Self:
-        lease_deadline = self._choose_lease(self.calls.rotation.random)
+        lease_deadline = self._choose_lease(self.driver.rotation.random)
         lease = lease_deadline.lease
         sent_at = self._clock()
         try:
-            answer = self.calls.send_wrapped(requests.lease_grant(self._requested_ttl_s, lease), None)
+            answer = self.driver.send_wrapped(requests.lease_grant(self._requested_ttl_s, lease), None)
             lease_deadline.acknowledged(sent_at, answer.ttl_s)
             self.lease_deadline = lease_deadline
-            self.calls.portal.post(lambda: keepalive_of(self.calls).add(self))
+            self.driver.portal.post(lambda: keepalive_of(self.driver).add(self))
         except BaseException as error:
             self._stop_keepalive()
-            # After a clear refusal there is no lease. After a lost answer, Ctrl-C or a time limit there may be one.
+            # After a clear refusal there is no lease. After a lost answer, Ctrl-C or a timeout there may be one.
             is_refused = isinstance(error, Failed) and not isinstance(error.error, OutcomeUnknown)
             if not is_refused:
                 self._revoke(lease)
@@ -102,45 +102,45 @@ class BlockingLeaseHolder(LeaseState):
             self._is_closed = True
 
     def _finish(self) -> None:
-        if self.is_lost and not self.was_ended:
+        if self.is_lost and not self.was_closed:
             # There is nothing to revoke. After a fork, the lease belongs to the parent.
             return
         self.lease_deadline.lose(_CLOSED)
-        self._tell()
+        self._notify_dependents()
         self._stop_keepalive()
         self._revoke(self.lease_deadline.lease)
 
     def _stop_keepalive(self) -> None:
-        self.calls.post(lambda: keepalive_of(self.calls).discard(self))
+        self.driver.post(lambda: keepalive_of(self.driver).discard(self))
 
     def _revoke(self, lease: LeaseId) -> None:
         with suppress(Failed):
-            self.calls.send_wrapped(requests.lease_revoke(lease), CLEANUP_TIMEOUT_S)
+            self.driver.send_wrapped(requests.lease_revoke(lease), CLEANUP_TIMEOUT_S)
 
     @property
     def lost(self) -> threading.Event:
         """An event that is set once the session is lost or closed. Threads can wait for it."""
         if self.is_lost:  # the clock may know it first
-            self._loss.tell()
-        return self._loss.told
+            self._loss.set()
+        return self._loss.event
 
     # -- for recipes
 
     @property
-    def was_ended(self) -> bool:
+    def was_closed(self) -> bool:
         """True if the program closed the session."""
         return self.lease_deadline.why_lost == _CLOSED
 
     def end(self) -> None:
-        """Take note that the lease is lost. The client's thread calls this, and must not wait for the program's."""
+        """Report that the lease is lost. The client's thread calls this, and must not wait for the program's."""
         try:
-            threads.start(self._tell)
+            threads.start(self._notify_dependents)
         except RuntimeError:
-            self._tell()
+            self._notify_dependents()
 
-    def _tell(self) -> None:
-        """Tell what depends on the session that its lease is lost."""
-        self._loss.tell()
+    def _notify_dependents(self) -> None:
+        """Notify what depends on the session that its lease is lost."""
+        self._loss.set()
         for dependent in tuple(self.dependents):
             dependent.end(self.why_lost)
         self.claims.wake_all()
@@ -151,43 +151,43 @@ class BlockingClaims:
 
     def __init__(self, session: BlockingLeaseHolder) -> None:
         self._session = session
-        self._begin()
+        self._reset()
 
-    def _begin(self) -> None:
+    def _reset(self) -> None:
         self._forks = forks.count()
         self._claims = Claims()
-        self._unsettled: dict[bytes, Claimant] = {}
+        self._pending_deletes: dict[bytes, Claimant] = {}
         """Keys that are still to be removed, and that no thread works on yet."""
         self.lock: threading.RLock = threading.RLock()
         """Held while the claims are used. Reentrant, because a signal handler may use them too."""
 
-    def _be_of_this_process(self) -> None:
+    def _reset_if_forked(self) -> None:
         """Start anew in a forked process: keys, and threads that hold the lock, belong to the parent (S21)."""
         if self._forks != forks.count():
-            self._begin()
+            self._reset()
 
-    def take(self, claimant: Claimant, shared: object, deadline: float = math.inf) -> None:
-        """Take a key for this thread, until `leave`.
+    def claim(self, claimant: Claimant, shared: object, deadline: float = math.inf) -> None:
+        """Claim a key for this thread, until `leave`.
 
         While another thread has the key, or it is still to be removed (S26), this waits. Raises `LockTimeout` at the
         deadline, and `ValueError` if the key was claimed through another object than `shared`.
         """
-        self._be_of_this_process()
-        news = threading.Event()
-        claim = Claim(claimant, shared, threading.get_ident(), news.set)
+        self._reset_if_forked()
+        woken = threading.Event()
+        claim = Claim(claimant, shared, threading.get_ident(), woken.set)
         try:
             with self.lock:
                 has_turn = self._claims.join(claim)
             while not has_turn:
                 threads.require_threads()
-                self._settle_what_is_left()
-                # A thread that comes just as the session ends may miss the news, so it also looks regularly.
-                news.wait(max(min(deadline - time.monotonic(), POLL_S), 0.0))
+                self._start_pending_deletes()
+                # A thread that comes just as the session ends may miss the wakeup, so it also polls.
+                woken.wait(max(min(deadline - time.monotonic(), POLL_S), 0.0))
                 self._session.check()
                 with self.lock:
                     has_turn = self._claims.has_turn(claim)
                 if not has_turn and time.monotonic() >= deadline:
-                    raise LockTimeout(why_late(self._claims, claimant))
+                    raise LockTimeout(claim_timeout_text(self._claims, claimant))
         except BaseException:
             with self.lock:
                 self._claims.leave(claimant)
@@ -195,7 +195,7 @@ class BlockingClaims:
 
     def leave(self, claimant: Claimant) -> bool:
         """Remove a key, and return whether the cluster has done it within a second (S26)."""
-        self._be_of_this_process()
+        self._reset_if_forked()
         if not self._claims.has_key(claimant):
             return True
         is_removed = False
@@ -203,49 +203,49 @@ class BlockingClaims:
             is_removed = self._session.is_lost  # the key is deleted with the lease
             if not is_removed:
                 with suppress(CoordError, StepsTimeout):
-                    Runner(self._session.calls).run(claimant.leave(), time.monotonic() + CLEANUP_TIMEOUT_S)
+                    Runner(self._session.driver).run(claimant.leave(), time.monotonic() + CLEANUP_TIMEOUT_S)
                     is_removed = True
         finally:
-            self.left(claimant, is_removed)
+            self.finish_leaving(claimant, is_removed)
         return is_removed
 
-    def left(self, claimant: Claimant, is_removed: bool) -> None:
+    def finish_leaving(self, claimant: Claimant, is_removed: bool) -> None:
         """Give a key back. If it is not removed yet, a thread will remove it. Does nothing the second time."""
-        self._be_of_this_process()
+        self._reset_if_forked()
         with self.lock:
             if not self._claims.has_key(claimant):
                 return
             if not is_removed:
-                self._unsettled[claimant.key] = claimant
-            self._claims.leave(claimant, owes=not is_removed)
-        self._settle_what_is_left()
+                self._pending_deletes[claimant.key] = claimant
+            self._claims.leave(claimant, pending_delete=not is_removed)
+        self._start_pending_deletes()
 
     def wake_all(self) -> None:
         """Wake all waiting threads, because the session is lost."""
-        self._be_of_this_process()
+        self._reset_if_forked()
         with self.lock:
             self._claims.wake_all()
 
-    def _settle_what_is_left(self) -> None:
-        while self._unsettled:
+    def _start_pending_deletes(self) -> None:
+        while self._pending_deletes:
             with self.lock, suppress(KeyError):
-                key, claimant = self._unsettled.popitem()
+                key, claimant = self._pending_deletes.popitem()
                 try:
-                    threads.start(self._settle, claimant, name="coord debt")
+                    threads.start(self._retry_delete, claimant, name="coord pending delete")
                 except BaseException as error:
                     # The next thread that wants the key tries again.
-                    self._unsettled[key] = claimant
+                    self._pending_deletes[key] = claimant
                     if isinstance(error, RuntimeError | MemoryError):
                         return
                     raise
 
-    def _settle(self, claimant: Claimant) -> None:
+    def _retry_delete(self, claimant: Claimant) -> None:
         """Remove a key that could not be removed in time. Until then, the session cannot queue there again."""
-        # The put came from the same client. If it is still under way, it is applied before this delete, or never (S18).
+        # The put came from the same client. If it is still in flight, it is applied before this delete, or never (S18).
         session = self._session
         while not session.is_lost:
             try:
-                Runner(session.calls).run(claimant.leave())
+                Runner(session.driver).run(claimant.leave())
                 break
             except ClientClosed:
                 return

@@ -1,4 +1,4 @@
-"""Locks and leaderships, which a session holds while a block runs."""
+"""Holds a lock or a leadership while an `async with` block runs, and cancels the block if it is lost."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import TypeVar
 
 from coord.client.recipes.lease.aio import LeaseHolder
-from coord.client.recipes.lock.state import Held, Shareable, timeout_text
+from coord.client.recipes.lock.state import Held, Reusable, timeout_text
 from coord.client.recipes.lock.steps import Contender
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import CLEANUP_TIMEOUT_S, RETRY_S
@@ -32,32 +32,32 @@ class Ownership(Held):
         self._task = self._loop.task()
         self._scope = BlockScope(self._loop, self._task)
         self._watching: Scope | None = None
-        self._is_given_up = False
+        self._is_resigned = False
         self._left = self._loop.event()
 
     @property
     def has_failed(self) -> bool:
-        """True if it is lost, and the program did not give it up."""
-        return self.is_lost and not self._is_given_up
+        """True if it is lost, and the program did not resign it."""
+        return self.is_lost and not self._is_resigned
 
     def end(self, why: str) -> None:
         """Mark it as lost, and cancel its block."""
         super().end(why)
         self._scope.scope.cancel()
 
-    def conclude(self) -> None:
+    def mark_released(self) -> None:
         """Mark it as released, because its block has ended."""
         super().end("it was released")
         if self._watching is not None:
             self._watching.cancel()
 
-    async def watch_over(self) -> None:
+    async def watch_key(self) -> None:
         """Watch its key while it is held, and end it if the key is deleted."""
         with self._loop.scope() as self._watching:
-            # It may be over before this task first runs, and then nobody cancels the task.
+            # It may be released before this task first runs, and then nobody cancels the task.
             while not self.is_lost:
                 try:
-                    await run(self._session.driver, self._contender.watch_over())
+                    await run(self._session.driver, self._contender.watch_key())
                 except ClientClosed:
                     return
                 except Exception:
@@ -81,7 +81,7 @@ class Lock(Ownership):
     """
 
 
-class Owning(Shareable, AbstractAsyncContextManager[Owned]):
+class LockContext(Reusable, AbstractAsyncContextManager[Owned]):
     """Holds a lock or a leadership while the block runs.
 
     Entering raises `LockTimeout` after `wait` seconds, and `SessionLost` if the session is lost. Several tasks may
@@ -97,10 +97,10 @@ class Owning(Shareable, AbstractAsyncContextManager[Owned]):
         session: LeaseHolder,
         key_watchers: KeyWatchers,
         kind: Callable[[LeaseHolder, Contender], Owned],
-        wish: Contender,
+        template: Contender,
         wait: float | None,
     ) -> None:
-        super().__init__(wish, wait)
+        super().__init__(template, wait)
         self._session = session
         self._key_watchers = key_watchers
         self._kind = kind
@@ -111,7 +111,7 @@ class Owning(Shareable, AbstractAsyncContextManager[Owned]):
         session, wait = self._session, self._wait
         session.check()
         deadline = math.inf if wait is None else session.driver.loop.now() + wait
-        contender = self._wish.again(session.lease_deadline)
+        contender = self._template.clone(session.lease_deadline)
         await session.claim(contender, self, deadline)
         owned = self._kind(session, contender)
         tries_once = wait is not None and wait <= 0
@@ -119,17 +119,17 @@ class Owning(Shareable, AbstractAsyncContextManager[Owned]):
         error: BaseException | None = None
         try:
             if await _enter(owned, math.inf if tries_once else deadline, tries_once):
-                owned._why_over = ""
+                owned._why_lost = ""
                 self._key_watchers.add(owned)
                 self._held = owned
                 return owned
         except BaseException as raised:
-            error = owned._scope.leave_by(raised)
+            error = owned._scope.leave_with(raised)
         is_removed = await _leave(owned)
         if error is not None:
             raise error
         session.check()
-        raise LockTimeout(await _explain(session, contender, wait, is_removed))
+        raise LockTimeout(await _explain_timeout(session, contender, wait, is_removed))
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -137,7 +137,7 @@ class Owning(Shareable, AbstractAsyncContextManager[Owned]):
         owned, left = self._held, error
         if owned is None:
             return False
-        if owned._scope.is_of_another():
+        if owned._scope.is_in_another_task():
             # asyncio closes a dropped generator in a task of its own.
             if not is_in_async_generator():
                 holder = owned._loop.name_of(owned._task)
@@ -145,7 +145,7 @@ class Owning(Shareable, AbstractAsyncContextManager[Owned]):
             owned._scope.abandon()
         self._held = None
         if error is not None:
-            left = _told(owned, owned._scope.leave_by(error))
+            left = _error_to_raise(owned, owned._scope.leave_with(error))
         was_lost = owned.has_failed
         await _leave(owned)
         if left is not None and left is not error:
@@ -166,10 +166,10 @@ async def _enter(owned: Ownership, deadline: float, tries_once: bool) -> bool:
 
 
 async def _leave(owned: Ownership) -> bool:
-    """Give the lock back, and return whether the cluster has removed the key."""
+    """Release the lock, and return whether the cluster has removed the key."""
     session = owned._session
     # Code that kept the object must see it as released before anybody else can hold the lock.
-    owned.conclude()
+    owned.mark_released()
     session.dependents.pop(owned)
     try:
         is_removed = await session.leave(owned._contender, owned._scope.leave)
@@ -181,29 +181,29 @@ async def _leave(owned: Ownership) -> bool:
     return is_removed
 
 
-def _told(owned: Ownership, error: BaseException | None) -> BaseException | None:
+def _error_to_raise(owned: Ownership, error: BaseException | None) -> BaseException | None:
     """Return the exception that the block raises after it ended with `error`."""
     if not isinstance(error, CoordError | ExceptionGroup):
         return error
-    if owned._contender.is_refused(error):
+    if owned._contender.is_fenced_off(error):
         owned.end("the cluster refused a write with its fence")
     # After a pause or a partition, a call in the block may fail before the loss is noticed. The program gets the loss,
     # whichever error came first.
-    if not owned.has_failed or not _is_made_of_ours(error):
+    if not owned.has_failed or not _has_only_coord_errors(error):
         return error
-    loss = owned.loss()
+    loss = owned.loss_error()
     loss.__cause__ = error
     return loss
 
 
-def _is_made_of_ours(error: Exception) -> bool:
-    """Tell whether an error has only errors of coord in it, and does not report another loss."""
+def _has_only_coord_errors(error: Exception) -> bool:
+    """Return whether an error has only errors of coord in it, and does not report another loss."""
     if isinstance(error, ExceptionGroup):
         return error.split(CoordError)[1] is None
     return isinstance(error, CoordError) and not isinstance(error, OwnershipLost)
 
 
-async def _explain(session: LeaseHolder, contender: Contender, wait: float | None, is_answering: bool) -> str:
+async def _explain_timeout(session: LeaseHolder, contender: Contender, wait: float | None, is_answering: bool) -> str:
     owner = None
     if is_answering:
         with session.driver.loop.within(CLEANUP_TIMEOUT_S), suppress(CoordError):
@@ -234,8 +234,8 @@ class BlockScope:
         self._outer: BlockScope | None = None
         self._has_ended = self._is_open = False
 
-    def is_of_another(self) -> bool:
-        """Tell whether another task runs the block. A task that ended without leaving it does not count."""
+    def is_in_another_task(self) -> bool:
+        """Return whether another task runs the block. A task that ended without leaving it does not count."""
         task = self._task
         return task is not self._loop.task() and not self._loop.has_ended(task)
 
@@ -266,7 +266,7 @@ class BlockScope:
             except RuntimeError as error:
                 self.misuse = error
 
-    def leave_by(self, error: BaseException) -> BaseException | None:
+    def leave_with(self, error: BaseException) -> BaseException | None:
         """Leave the scope with an error, and return what remains of the error."""
         if not self._is_open or self._task is not self._loop.task():
             return error
@@ -290,7 +290,7 @@ class BlockScope:
 
 
 def is_in_async_generator() -> bool:
-    """Tell whether an async generator is among the callers. Its blocks move with it from task to task."""
+    """Return whether an async generator is among the callers. Its blocks move with it from task to task."""
     frame = inspect.currentframe()
     while frame is not None and not frame.f_code.co_flags & inspect.CO_ASYNC_GENERATOR:
         frame = frame.f_back
@@ -298,21 +298,21 @@ def is_in_async_generator() -> bool:
 
 
 class KeyWatchers:
-    """Starts a watching task for each lock that is still held one scheduler turn later.
+    """Starts a task that watches the key of each lock that is still held one pass of the event loop later.
 
-    Many blocks are over by then, and need no task. To wake this one task costs a lock a tenth of a task of its own.
+    Many blocks have ended by then, and need no task. Waking this one task costs a tenth of starting another.
     """
 
     def __init__(self, loop: Loop, nursery: Nursery) -> None:
         self._loop = loop
         self._nursery = nursery
-        self._fresh: list[Ownership] = []
+        self._acquired: list[Ownership] = []
         self._parked: object | None = None
         self._is_running = False
 
     def add(self, owned: Ownership) -> None:
-        """Watch over `owned` if it is still held in a moment."""
-        self._fresh.append(owned)
+        """Watch the key of `owned` if it is still held in a moment."""
+        self._acquired.append(owned)
         if not self._is_running:
             self._is_running = True
             self._nursery.start_soon(self._run)
@@ -327,10 +327,10 @@ class KeyWatchers:
             await self._loop.wait(self._abort)
 
     def _start(self) -> None:
-        fresh, self._fresh = self._fresh, []
-        for owned in fresh:
+        acquired, self._acquired = self._acquired, []
+        for owned in acquired:
             if not owned.is_lost:
-                self._nursery.start_soon(owned.watch_over)
+                self._nursery.start_soon(owned.watch_key)
 
     def _abort(self, _: object) -> object:
         self._parked = None

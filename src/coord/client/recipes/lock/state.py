@@ -1,4 +1,4 @@
-"""What locks and leaderships of both clients have in common. Pure."""
+"""What the locks and leaderships of both clients have in common. Pure."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ class Held:
 
     def __init__(self, contender: Contender) -> None:
         self._contender = contender
-        self._why_over = "it is not owned yet"
+        self._why_lost = "it is not owned yet"
 
     def __repr__(self) -> str:
-        return f"<{self._contender.name}, fence {self.fence}{', over: ' + self._why_over if self._why_over else ''}>"
+        return f"<{self._contender.name}, fence {self.fence}{', over: ' + self._why_lost if self._why_lost else ''}>"
 
     @property
     def name(self) -> str:
@@ -39,9 +39,9 @@ class Held:
     def is_lost(self) -> bool:
         """True once it is lost, or may be lost; also after its block has ended."""
         lease_deadline = self._contender.lease_deadline
-        if not self._why_over and lease_deadline.is_lost:
-            self._why_over = lease_deadline.why_lost
-        return bool(self._why_over)
+        if not self._why_lost and lease_deadline.is_lost:
+            self._why_lost = lease_deadline.why_lost
+        return bool(self._why_lost)
 
     def check(self) -> None:
         """Raise `LockLost` or `LeadershipLost` if it is lost.
@@ -49,43 +49,43 @@ class Held:
         It never waits, so a call to another resource can follow at once.
         """
         if self.is_lost:
-            raise self.loss()
+            raise self.loss_error()
 
-    def loss(self) -> OwnershipLost:
+    def loss_error(self) -> OwnershipLost:
         """Return the error that reports its loss."""
-        return self._contender.lost(f"{self.name} is lost: {self._why_over}")
+        return self._contender.lost(f"{self.name} is lost: {self._why_lost}")
 
     def end(self, why: str) -> None:
         """Mark it as lost."""
-        self._why_over = self._why_over or why
+        self._why_lost = self._why_lost or why
 
 
-class Shareable:
+class Reusable:
     """What a program enters to hold a lock. Each block gets a `Held` of its own.
 
     Several tasks may enter it, again and again.
     """
 
-    __slots__ = ("_wait", "_wish")
+    __slots__ = ("_template", "_wait")
 
-    def __init__(self, wish: Contender, wait: float | None) -> None:
+    def __init__(self, template: Contender, wait: float | None) -> None:
         if wait is not None and not isinstance(wait, int | float):
             raise bad_timeout(wait)
-        self._wish = wish
+        self._template = template
         """The template for the contender of each block."""
         self._wait = wait
 
     def __repr__(self) -> str:
-        return f"<{self._wish.name}, to be entered>"
+        return f"<{self._template.name}, to be entered>"
 
     def __getattr__(self, attribute: str) -> NoReturn:
         if attribute in ("acquire", "release"):
-            raise AttributeError(f"no attribute {attribute!r}: hold the {self._wish.name} by a `with` block")
+            raise AttributeError(f"no attribute {attribute!r}: hold the {self._template.name} by a `with` block")
         # A common fence would let a former holder write under the fence of the next one.
         if attribute.startswith("_") or not hasattr(Held, attribute):
             raise AttributeError(f"{type(self).__name__!r} object has no attribute {attribute!r}")
         raise AttributeError(
-            f"{attribute!r} belongs to each block that holds the {self._wish.name}: "
+            f"{attribute!r} belongs to each block that holds the {self._template.name}: "
             f"write 'with ... as held', and use held.{attribute}, or fence=held"
         )
 

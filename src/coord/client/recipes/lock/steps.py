@@ -1,4 +1,4 @@
-"""Contending for a name: locks of all kinds, and elections. Pure.
+"""The steps of locks, read-write locks, semaphores and elections. Pure.
 
 A contender is a key with its session's lease. The create revisions of the keys say who came first. Each contender waits
 until one other contender is gone, and then reads again.
@@ -41,12 +41,12 @@ def contender_key(prefix: bytes, lease: int) -> bytes:
 
 
 def is_contender(prefix: bytes, kv: KeyValue) -> bool:
-    """Tell whether a key below `prefix` is a contender: its name is the id of its own lease (S25)."""
+    """Return whether a key below `prefix` is a contender: its name is the id of its own lease (S25)."""
     return kv.lease > 0 and kv.key == contender_key(prefix, kv.lease)
 
 
 def interval_of(prefix: bytes) -> tuple[bytes, bytes]:
-    """Return an interval that has all contenders below `prefix`, and perhaps other keys."""
+    """Return a key range that has all contenders below `prefix`, and perhaps other keys."""
     # Lower-case hex without leading zeros starts with 1 to f. This leaves out many keys of locks below `prefix`.
     return prefix + b"1", prefix + b"g"
 
@@ -69,17 +69,17 @@ class Contender:
     create_revision: int = field(default=0, init=False)
     """The create revision of its key, once known: the fence of an owner (S27)."""
     key: bytes = field(init=False)
-    remedy: ClassVar[str] = "let both enter one shared object, or use a session for each task"
+    advice: ClassVar[str] = "let both enter one shared object, or use a session for each task"
 
     def __attrs_post_init__(self) -> None:
         self.key = contender_key(self.prefix, self.lease_deadline.lease)
 
-    def again(self, lease_deadline: LeaseDeadline) -> Contender:
-        """Return a new attempt like this one, under the present lease of its session."""
+    def clone(self, lease_deadline: LeaseDeadline) -> Contender:
+        """Return a new contender like this one, under the current lease of its session."""
         return Contender(lease_deadline, self.name, self.prefix, self.rivals, self.value, self.permits, self.lost)
 
     @property
-    def _wanted(self) -> int:
+    def _ahead_needed(self) -> int:
         """How many contenders ahead it must know to choose what to wait for."""
         return self.permits if self.permits == 1 else self.permits + 1
 
@@ -89,7 +89,7 @@ class Contender:
         Raises `SessionLost`, or the error in `lost`, if it cannot own the name any more. In any case, `leave` removes
         the key.
         """
-        reply = yield from self._queue(tries_once)
+        reply = yield from self._enqueue(tries_once)
         # S20: the answer to a repeated write may be a recorded one. It says that nobody was ahead at that time. Since
         # then the key may have been deleted, and others may have come.
         if reply is not None and reply.answer.succeeded and reply.was_sent_once:
@@ -102,7 +102,7 @@ class Contender:
                 yield self._change_to_await(ahead, reply.answer.header.revision + 1)
         was_seen_waiting = False
         while True:
-            revision, ahead = yield from self._look_ahead(tries_once)
+            revision, ahead = yield from self._read_ahead(tries_once)
             # Another contender that read after this one's put may have seen it waiting.
             was_seen_waiting = was_seen_waiting or revision > self.create_revision
             if len(ahead) < self.permits:
@@ -114,21 +114,21 @@ class Contender:
             # This shows those behind that they have moved up; see `_change_to_await`.
             touch = requests.put(self.key, b"", 0, False, True, True, KeyFence(self.key, self.create_revision))
             try:
-                yield from self._ask(touch)
+                yield from self._call(touch)
             except FenceLost:
-                raise self._gone() from None
+                raise self._key_deleted() from None
         return True
 
     def leave(self) -> Steps[None]:
-        """Remove the key. If its put is still under way, that is applied before this delete, or never."""
+        """Remove the key. If its put is still in flight, that is applied before this delete, or never."""
         yield from remove_key(self.key, self.lease_deadline.lease)
 
-    def watch_over(self) -> Steps[None]:
+    def watch_key(self) -> Steps[None]:
         """Return once the key of an owner is deleted or replaced (S25)."""
         since = self.create_revision + 1
         while True:
             yield AwaitChange(self.key, since, only_deletes=True)
-            reply = yield from self._ask(requests.range_(self.key, {"keys_only": True}, 0))
+            reply = yield from self._call(requests.range_(self.key, {"keys_only": True}, 0))
             if not self._is_own(reply.answer):
                 return
             since = reply.answer.header.revision + 1
@@ -137,7 +137,7 @@ class Contender:
         """Change the value of an owner's key. Raises `FenceLost` if it is no longer the owner's."""
         # Without the guard, the put could create a deleted key again, and so queue behind the next owner.
         put = requests.put(self.key, value, 0, False, False, True, KeyFence(self.key, self.create_revision))
-        reply = yield from self._ask(put)
+        reply = yield from self._call(put)
         self.value = value
         return reply.answer.header.revision
 
@@ -147,22 +147,22 @@ class Contender:
         _, _, found = yield from self._contenders(options, 1, keys_only=False)
         return min(found, key=_by_creation, default=None)
 
-    def is_refused(self, error: BaseException | None) -> bool:
-        """Tell whether the cluster refused a write because this contender is no longer the owner."""
+    def is_fenced_off(self, error: BaseException | None) -> bool:
+        """Return whether the cluster refused a write because this contender is no longer the owner."""
         if isinstance(error, BaseExceptionGroup):
-            return any(map(self.is_refused, error.exceptions))
+            return any(map(self.is_fenced_off, error.exceptions))
         return isinstance(error, FenceLost) and error.details[:2] == (self.key, self.create_revision)
 
-    # -- what it is made of
+    # -- single steps
 
-    def _queue(self, tries_once: bool) -> Steps[Reply[TxnResponse] | None]:
+    def _enqueue(self, tries_once: bool) -> Steps[Reply[TxnResponse] | None]:
         # Usually nobody contends, and this takes one round trip without a scan. Otherwise the answer shows who is
         # ahead.
         request = requests.contend(
-            self.key, self.value, self.lease_deadline.lease, map(interval_of, self.rivals), self._wanted
+            self.key, self.value, self.lease_deadline.lease, map(interval_of, self.rivals), self._ahead_needed
         )
         try:
-            reply = yield from self._ask(request, tries_once)
+            reply = yield from self._call(request, tries_once)
         except AnswerGone:
             # The write was repeated, and its answer was not kept because the name is longer than a kilobyte.
             return None
@@ -176,7 +176,7 @@ class Contender:
         return reply
 
     def _ahead_in(self, queued: TxnResponse) -> list[KeyValue]:
-        """Return the contenders that were ahead according to the answer to `_queue`, nearest first."""
+        """Return the contenders that were ahead according to the answer to `_enqueue`, nearest first."""
         pages = [one for one in queued.responses if isinstance(one, RangeResponse)]
         found = [
             kv
@@ -185,39 +185,39 @@ class Contender:
             # The own key may be left over from an earlier try, and so be ahead of some of these.
             if is_contender(prefix, kv) and kv.create_revision < self.create_revision
         ]
-        return sorted(found, key=_by_creation, reverse=True)[: self._wanted]
+        return sorted(found, key=_by_creation, reverse=True)[: self._ahead_needed]
 
-    def _look_ahead(self, tries_once: bool) -> Steps[tuple[int, list[KeyValue]]]:
+    def _read_ahead(self, tries_once: bool) -> Steps[tuple[int, list[KeyValue]]]:
         """Return the revision of a read, and the contenders that were ahead then, nearest first.
 
-        S20: the read is linearizable, and also proves that the own key exists. Without a key it would wait in vain.
+        S20: the read is linearizable, and also proves that the own key exists. Without it, the wait is useless.
         """
         if not self.create_revision:
-            reply = yield from self._ask(requests.range_(self.key, {"keys_only": True}, 0), tries_once)
+            reply = yield from self._call(requests.range_(self.key, {"keys_only": True}, 0), tries_once)
             if reply.answer.kvs:
                 self.create_revision = reply.answer.kvs[0].create_revision
-        wanted = self._wanted
+        needed = self._ahead_needed
         # S25: only keys that were created before the own key are ahead.
         options: RangeOptions = {**_NEAREST_FIRST, "max_create_revision": max(self.create_revision - 1, 1)}
-        revision, own, ahead = yield from self._contenders(options, wanted, keys_only=True, tries_once=tries_once)
+        revision, own, ahead = yield from self._contenders(options, needed, keys_only=True, tries_once=tries_once)
         if not self._is_own(own):
-            raise self._gone()
-        return revision, sorted(ahead, key=_by_creation, reverse=True)[:wanted]
+            raise self._key_deleted()
+        return revision, sorted(ahead, key=_by_creation, reverse=True)[:needed]
 
     def _contenders(
-        self, options: RangeOptions, wanted: int, *, keys_only: bool, tries_once: bool = True
+        self, options: RangeOptions, needed: int, *, keys_only: bool, tries_once: bool = True
     ) -> Steps[tuple[int, RangeResponse, list[KeyValue]]]:
-        """Read the own key, and the first `wanted` contenders below each rival prefix, at one revision."""
-        limit = wanted
+        """Read the own key, and the first `needed` contenders below each rival prefix, at one revision."""
+        limit = needed
         while True:
             gets = [op.get(self.key, keys_only=True), *self._gets(options, limit, keys_only=keys_only)]
-            reply = yield from self._ask(requests.txn([], gets, []), tries_once)
+            reply = yield from self._call(requests.txn([], gets, []), tries_once)
             own, *pages = [one for one in reply.answer.responses if isinstance(one, RangeResponse)]
             found = [
                 [kv for kv in page.kvs if is_contender(prefix, kv)]
                 for prefix, page in zip(self.rivals, pages, strict=True)
             ]
-            if all(len(some) >= wanted or not page.more for some, page in zip(found, pages, strict=True)):
+            if all(len(some) >= needed or not page.more for some, page in zip(found, pages, strict=True)):
                 return reply.answer.header.revision, own, [kv for some in found for kv in some]
             limit *= _GROWTH
 
@@ -242,7 +242,7 @@ class Contender:
             return AwaitChange(start, since, end, only_deletes=True)
         return AwaitChange(ahead[0].key, since)
 
-    def _gone(self) -> OwnershipLost:
+    def _key_deleted(self) -> OwnershipLost:
         return self.lost(f"{self.name} cannot be acquired: the key of this contender was deleted while it waited")
 
     def _is_own(self, found: RangeResponse) -> bool:
@@ -251,49 +251,49 @@ class Contender:
             bool(kvs) and kvs[0].create_revision == self.create_revision and kvs[0].lease == self.lease_deadline.lease
         )
 
-    def _ask(self, request: Request[Answer], tries_once: bool = False) -> Steps[Reply[Answer]]:
-        return call_with_lease(self.lease_deadline, request, is_patient=not tries_once)
+    def _call(self, request: Request[Answer], tries_once: bool = False) -> Steps[Reply[Answer]]:
+        return call_with_lease(self.lease_deadline, request, waits_out_outage=not tries_once)
 
 
 def _by_creation(kv: KeyValue) -> int:
     return kv.create_revision
 
 
-def _shown(name: Key) -> str:
+def _quoted(name: Key) -> str:
     return repr(name if isinstance(name, str) else name.decode("utf-8", "backslashreplace"))
 
 
 def lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") -> Contender:
-    """A contender for a lock."""
+    """Return a contender for a lock."""
     prefix = key_bytes(name) + b"/"
-    return Contender(lease_deadline, f"lock {_shown(name)}", prefix, (prefix,), value_bytes(value))
+    return Contender(lease_deadline, f"lock {_quoted(name)}", prefix, (prefix,), value_bytes(value))
 
 
 def election_of(lease_deadline: LeaseDeadline, name: Key, value: bytes) -> Contender:
-    """A candidate of an election."""
+    """Return a candidate of an election."""
     prefix = key_bytes(name) + b"/"
-    title = f"election {_shown(name)}"
+    title = f"election {_quoted(name)}"
     return Contender(lease_deadline, title, prefix, (prefix,), value_bytes(value), lost=LeadershipLost)
 
 
 def semaphore_of(lease_deadline: LeaseDeadline, name: Key, permits: int, value: bytes = b"") -> Contender:
-    """A contender for one of the permits of a semaphore."""
+    """Return a contender for one of the permits of a semaphore."""
     if integer(permits) < 1:
         raise ValueError(f"a semaphore has at least one permit, not {permits}")
     prefix = key_bytes(name) + b"/"
-    return Contender(lease_deadline, f"semaphore {_shown(name)}", prefix, (prefix,), value_bytes(value), permits)
+    return Contender(lease_deadline, f"semaphore {_quoted(name)}", prefix, (prefix,), value_bytes(value), permits)
 
 
 def read_lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") -> Contender:
-    """A contender for a share of a read-write lock."""
+    """Return a contender for a share of a read-write lock."""
     prefix = key_bytes(name) + b"/"
     return Contender(
-        lease_deadline, f"read lock {_shown(name)}", prefix + _READ, (prefix + _WRITE,), value_bytes(value)
+        lease_deadline, f"read lock {_quoted(name)}", prefix + _READ, (prefix + _WRITE,), value_bytes(value)
     )
 
 
 def write_lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") -> Contender:
-    """A contender for the whole of a read-write lock."""
+    """Return a contender for the whole of a read-write lock."""
     prefix = key_bytes(name) + b"/"
     rivals = (prefix + _READ, prefix + _WRITE)
-    return Contender(lease_deadline, f"write lock {_shown(name)}", prefix + _WRITE, rivals, value_bytes(value))
+    return Contender(lease_deadline, f"write lock {_quoted(name)}", prefix + _WRITE, rivals, value_bytes(value))

@@ -1,4 +1,4 @@
-"""Locks and leaderships, which a session of the blocking client holds while a block runs."""
+"""Holds a lock or a leadership while a `with` block runs in a thread."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from types import FrameType, TracebackType
 from typing import Any, Final, Generic, TypeVar
 
 from coord.client.driver import Driver
-from coord.client.recipes.lease.sync import BlockingLeaseHolder, Loss
-from coord.client.recipes.lock.state import Held, Shareable, timeout_text
+from coord.client.recipes.lease.sync import BlockingLeaseHolder, LossEvent
+from coord.client.recipes.lock.state import Held, Reusable, timeout_text
 from coord.client.recipes.lock.steps import Contender
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import CLEANUP_TIMEOUT_S, RETRY_S, StepsTimeout
@@ -22,7 +22,7 @@ from coord.client.recipes.runner.sync import Runner
 from coord.client.sync import threads
 from coord.errors import ClientClosed, CoordError, LockTimeout, OwnershipLost
 
-UNWATCHED_S: Final = 0.25
+WATCH_DELAY_S: Final = 0.25
 """The key of a lock is watched only after this time, because a shorter block is not worth a watch."""
 
 
@@ -48,8 +48,8 @@ class BlockingOwnership(Held):
         """
         self._entered_in: tuple[int, FrameType] | None = None
         """The thread and the function that entered the block, until it ends."""
-        self._loss = Loss()
-        self._loss.tell()
+        self._loss = LossEvent()
+        self._loss.set()
         self._stop_watching: Callable[[], object] = _nothing
 
     @property
@@ -57,25 +57,25 @@ class BlockingOwnership(Held):
         """True once it is lost, or may be lost; also after its block has ended."""
         is_lost = super().is_lost
         if is_lost:
-            self._loss.tell()
+            self._loss.set()
         return is_lost
 
     @property
     def lost(self) -> threading.Event:
         """An event that is set once it is lost. Threads can wait for it."""
         self.is_lost  # noqa: B018  # the clock may know it first
-        return self._loss.told
+        return self._loss.event
 
     def end(self, why: str) -> None:
         """Mark it as lost, and wake the threads that wait for this."""
         super().end(why)
-        self._loss.tell()
+        self._loss.set()
 
-    def begin(self) -> None:
+    def mark_held(self) -> None:
         """Mark it as held, and start to watch its key."""
-        self._loss = Loss()
-        self._why_over = ""
-        self._stop_watching = self._session.calls.start(_watch_over, self)
+        self._loss = LossEvent()
+        self._why_lost = ""
+        self._stop_watching = self._session.driver.start(_watch_key, self)
 
     def leave(self, why: str) -> bool:
         """Release it, and remove its key; return whether the key is gone."""
@@ -87,12 +87,12 @@ class BlockingOwnership(Held):
         return self._session.claims.leave(self._contender)
 
 
-async def _watch_over(driver: Driver, owned: BlockingOwnership) -> None:
+async def _watch_key(driver: Driver, owned: BlockingOwnership) -> None:
     """Watch the key of what is held, and end it if the key is deleted."""
-    await driver.loop.sleep(UNWATCHED_S)
-    while not owned._why_over:
+    await driver.loop.sleep(WATCH_DELAY_S)
+    while not owned._why_lost:
         try:
-            await run(driver, owned._contender.watch_over())
+            await run(driver, owned._contender.watch_key())
         except ClientClosed:
             return
         except Exception:
@@ -116,14 +116,14 @@ class BlockingLock(BlockingOwnership):
     """
 
 
-class _Here(threading.local):
+class _ThreadState(threading.local):
     """The last block that this thread entered through an object."""
 
     held: Any = None
 
 
-class Owning(Shareable, AbstractContextManager[Owned], Generic[Owned]):
-    """Holds a lock or a leadership while the block runs; like `ownership.Owning`, for threads."""
+class BlockingLockContext(Reusable, AbstractContextManager[Owned], Generic[Owned]):
+    """Holds a lock or a leadership while the block runs; like `LockContext`, for threads."""
 
     # A class, not a generator: after Ctrl-C between the two halves of a generator, nobody would release the lock.
 
@@ -131,13 +131,13 @@ class Owning(Shareable, AbstractContextManager[Owned], Generic[Owned]):
         self,
         session: BlockingLeaseHolder,
         kind: Callable[[BlockingLeaseHolder, Contender], Owned],
-        wish: Contender,
+        template: Contender,
         wait: float | None,
     ) -> None:
-        super().__init__(wish, wait)
+        super().__init__(template, wait)
         self._session = session
         self._kind = kind
-        self._here = _Here()
+        self._this_thread = _ThreadState()
         self._held: Owned | None = None
         """The block that was entered last. A thread of a pool may leave the block that another one entered."""
 
@@ -145,22 +145,22 @@ class Owning(Shareable, AbstractContextManager[Owned], Generic[Owned]):
         session, wait = self._session, self._wait
         session.check()
         deadline = math.inf if wait is None else time.monotonic() + wait
-        contender = self._wish.again(session.lease_deadline)
+        contender = self._template.clone(session.lease_deadline)
         owned = self._kind(session, contender)
         tries_once = wait is not None and wait <= 0
         is_owner = False
         try:
-            session.claims.take(contender, self, deadline)
+            session.claims.claim(contender, self, deadline)
             with suppress(StepsTimeout):
-                runner = Runner(session.calls, lambda: session.is_lost)
+                runner = Runner(session.driver, lambda: session.is_lost)
                 is_owner = runner.run(contender.enter(tries_once=tries_once), math.inf if tries_once else deadline)
             if is_owner:
-                owned.begin()
+                owned.mark_held()
                 session.dependents.add(owned)
-                outer = self._here.held
+                outer = self._this_thread.held
                 owned._outer = None if outer is None or outer._was_exited else outer
                 owned._entered_in = threading.get_ident(), sys._getframe(1)
-                self._here.held = self._held = owned
+                self._this_thread.held = self._held = owned
                 return owned
             is_removed = owned.leave("it was not acquired")
         except BaseException:
@@ -169,13 +169,13 @@ class Owning(Shareable, AbstractContextManager[Owned], Generic[Owned]):
             owned.leave("it was given up")
             raise
         session.check()
-        raise LockTimeout(_explain(session, contender, wait, is_removed))
+        raise LockTimeout(_explain_timeout(session, contender, wait, is_removed))
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         # There is no call before the `try`, because Ctrl-C could interrupt it.
-        owned = self._here.held
+        owned = self._this_thread.held
         if owned is None or owned._was_exited:
             owned = self._held
             if owned is None or owned._was_exited:
@@ -185,19 +185,19 @@ class Owning(Shareable, AbstractContextManager[Owned], Generic[Owned]):
                 warnings.warn(f"another thread holds {owned.name}, and has to leave it", RuntimeWarning, stacklevel=2)
                 return
         else:
-            self._here.held = owned._outer
+            self._this_thread.held = owned._outer
         owned._was_exited, owned._entered_in = True, None
         if owned._has_left:
             return
         contender = owned._contender
         try:
-            if contender.is_refused(error):
+            if contender.is_fenced_off(error):
                 owned.end("the cluster refused a write with its fence")
-            why_lost = owned._why_over if owned.is_lost else ""
+            why_lost = owned._why_lost if owned.is_lost else ""
             owned.leave("it was released")
         except BaseException:
             # S26: finish in the background what Ctrl-C interrupted.
-            owned._session.claims.left(contender, False)
+            owned._session.claims.finish_leaving(contender, False)
             raise
         # After a pause or a partition, a call in the block may fail before the loss is noticed. The program gets the
         # loss, whichever error came first.
@@ -206,7 +206,7 @@ class Owning(Shareable, AbstractContextManager[Owned], Generic[Owned]):
 
 
 def _is_inside(entered_in: tuple[int, FrameType] | None) -> bool:
-    """Tell whether a thread is still in the function that entered a block."""
+    """Return whether a thread is still in the function that entered a block."""
     if entered_in is None:
         return False
     thread, entered = entered_in
@@ -216,9 +216,9 @@ def _is_inside(entered_in: tuple[int, FrameType] | None) -> bool:
     return frame is not None
 
 
-def _explain(session: BlockingLeaseHolder, contender: Contender, wait: float | None, is_answering: bool) -> str:
+def _explain_timeout(session: BlockingLeaseHolder, contender: Contender, wait: float | None, is_answering: bool) -> str:
     owner = None
     if is_answering:
         with suppress(CoordError, StepsTimeout):
-            owner = Runner(session.calls).run(contender.find_owner(), time.monotonic() + CLEANUP_TIMEOUT_S)
+            owner = Runner(session.driver).run(contender.find_owner(), time.monotonic() + CLEANUP_TIMEOUT_S)
     return timeout_text(contender, wait, owner)

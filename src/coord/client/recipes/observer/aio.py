@@ -20,11 +20,11 @@ class Observation(AbstractAsyncContextManager["Observation"]):
             async for owner in owners:      # an Owner: key, value, fence, lease; None while there is nobody
                 ...
 
-    The first item is the present owner, or None. Each new owner and each proclaimed value is another item. A slow
+    The first item is the current owner, or None. Each new owner and each proclaimed value is another item. A slow
     consumer gets the newest, and may miss some before it. An owner is never followed by an earlier one: its `fence` is
     always higher.
 
-    Iteration goes on through fail-over and compaction. While the cluster cannot be reached there are no items, and
+    Iteration goes on through failover and compaction. While the cluster cannot be reached there are no items, and
     `is_stale` is True.
 
     Only one task at a time may enter it and iterate.

@@ -23,11 +23,11 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
             for owner in owners:            # an Owner: key, value, fence, lease; None while there is nobody
                 ...
 
-    The first item is the present owner, or None. Each new owner and each proclaimed value is another item. A slow
+    The first item is the current owner, or None. Each new owner and each proclaimed value is another item. A slow
     consumer gets the newest, and may miss some before it. An owner is never followed by an earlier one: its `fence` is
     always higher.
 
-    Iteration goes on through fail-over and compaction. While the cluster cannot be reached there are no items, and
+    Iteration goes on through failover and compaction. While the cluster cannot be reached there are no items, and
     `is_stale` is True.
 
     Only one thread at a time may enter it and iterate.
@@ -69,7 +69,7 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
     def next(self, timeout: float | None = None) -> Owner | None:
         """Return the next owner, or the same one with a new value.
 
-        Raises `TimeoutError` after `timeout` seconds; None waits for ever.
+        Raises `TimeoutError` after `timeout` seconds; None waits forever.
         """
         until = ends_at(timeout)
         while True:

@@ -19,7 +19,7 @@ class Queue:
 
     Any number of programs may put and take. Tasks that share this object take turns.
 
-    An item that was taken is gone from the cluster. If the taker crashes, the item is lost unless it is stored
+    An item that was taken is gone from the cluster. If the consumer crashes, the item is lost unless it is stored
     elsewhere.
     """
 
@@ -27,7 +27,7 @@ class Queue:
         self._driver = driver
         self._prefix = key_bytes(name) + b"/"
         self._random = random
-        self._turn = self._driver.loop.lock()
+        self._get_lock = self._driver.loop.lock()
 
     async def put(self, value: bytes) -> None:
         """Add an item at the end. Raises `OutcomeUnknown` if it may have been added."""
@@ -42,7 +42,7 @@ class Queue:
         timeout. If it cannot find out, it raises `OutcomeUnknown`: the item may be lost.
         """
         self._driver.require_own_run()
-        async with self._turn:
+        async with self._get_lock:
             while True:
                 for item in await run(self._driver, steps.first_items(self._prefix)):
                     await self._driver.loop.checkpoint_if_cancelled()

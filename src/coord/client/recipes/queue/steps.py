@@ -1,4 +1,4 @@
-"""A queue: items in the order of their puts, each for one taker. Pure.
+"""The steps of a FIFO queue, in which each item goes to one consumer. Pure.
 
 An item is a key `name/` + 16 hex digits, without a lease. The create revisions of the keys give the order.
 """
@@ -16,7 +16,7 @@ from coord.errors import ConnectionFailed, DeadlineExceeded, OutcomeUnknown, Una
 from coord.types import KeyValue, Revision, SortOrder, SortTarget
 
 ID_BITS: Final = 64
-_AT_ONCE: Final = 8
+_READ_LIMIT: Final = 8
 """How many items to read at a time, because others may take the first ones."""
 _SUFFIX: Final = re.compile(rb"[0-9a-f]{16}")
 
@@ -55,7 +55,7 @@ def take(item: KeyValue, timeout: float | None = None) -> Steps[bool | None]:
 
 
 def _read(prefix: bytes) -> Steps[tuple[Revision, list[KeyValue]]]:
-    limit = _AT_ONCE
+    limit = _READ_LIMIT
     while True:
         options: RangeOptions = {
             "range_end": prefix + b"g",
@@ -68,4 +68,4 @@ def _read(prefix: bytes) -> Steps[tuple[Revision, list[KeyValue]]]:
         if items or not found.more:
             return found.header.revision, items
         # The first keys were not items.
-        limit *= _AT_ONCE
+        limit *= _READ_LIMIT

@@ -24,60 +24,60 @@ class BlockingQueue:
 
     Any number of programs may put and take. Threads that share this object take turns.
 
-    An item that was taken is gone from the cluster. If the taker crashes, the item is lost unless it is stored
+    An item that was taken is gone from the cluster. If the consumer crashes, the item is lost unless it is stored
     elsewhere.
     """
 
-    def __init__(self, calls: BlockingDriver, name: Key) -> None:
-        self._calls = calls
+    def __init__(self, driver: BlockingDriver, name: Key) -> None:
+        self._driver = driver
         self._prefix = key_bytes(name) + b"/"
         self.reset_after_fork()
         forks.register(self)
 
     def reset_after_fork(self) -> None:
-        """S21: the thread that has the turn may not exist in the child."""
-        self._turn = threading.RLock()
+        """S21: the thread that holds the lock may not exist in the child."""
+        self._get_lock = threading.RLock()
 
     def put(self, value: bytes) -> None:
         """Add an item at the end. Raises `OutcomeUnknown` if it may have been added."""
-        value, random, runner = value_bytes(value), self._calls.rotation.random, Runner(self._calls)
+        value, random, runner = value_bytes(value), self._driver.rotation.random, Runner(self._driver)
         while not runner.run(steps.put(self._prefix, random.getrandbits(steps.ID_BITS), value)):
             pass
 
     def get(self, timeout: float | None = None) -> bytes:
         """Wait for the first item, remove it, and return it. It waits through any outage.
 
-        Raises `TimeoutError` if there is no item within `timeout` seconds; None waits for ever. Nothing is taken then.
+        Raises `TimeoutError` if there is no item within `timeout` seconds; None waits forever. Nothing is taken then.
 
         Raises `OutcomeUnknown` if it cannot find out whether it took an item: the item may be lost. Ctrl-C during the
         call can lose an item too.
         """
         until = ends_at(timeout)
-        # A signal handler that interrupts a waiting thread has the turn already.
-        turn, has_turn = self._turn, None
-        attempt_timeout_s = -1 if timeout is None else max(timeout, 0.0)
+        # A signal handler that interrupts a waiting thread holds the lock already.
+        lock, has_lock = self._get_lock, None
+        lock_timeout_s = -1 if timeout is None else max(timeout, 0.0)
         try:
-            has_turn = turn.acquire(timeout=attempt_timeout_s)
-            if has_turn:
+            has_lock = lock.acquire(timeout=lock_timeout_s)
+            if has_lock:
                 return self._take_first(until)
         except StepsTimeout:
             raise TimeoutError(f"no item within {timeout:g} s") from None
         finally:
-            if has_turn:
-                turn.release()
-            elif has_turn is None:
+            if has_lock:
+                lock.release()
+            elif has_lock is None:
                 # Ctrl-C may come right after the lock was acquired.
                 with suppress(RuntimeError):
-                    turn.release()
+                    lock.release()
         raise TimeoutError(f"no item within {timeout:g} s: other threads wait for one")
 
     def _take_first(self, until: float) -> bytes:
-        runner = Runner(self._calls)
+        runner = Runner(self._driver)
         while True:
             for item in runner.run(steps.first_items(self._prefix), until):
                 # Leave time for the answer even at the deadline. Without the answer, the item could be taken and lost.
                 left_s = max(until - time.monotonic(), CLEANUP_TIMEOUT_S)
-                is_taken = runner.run(steps.take(item, min(left_s, self._calls.timeout)))
+                is_taken = runner.run(steps.take(item, min(left_s, self._driver.timeout)))
                 if is_taken:
                     return item.value
                 if is_taken is None:

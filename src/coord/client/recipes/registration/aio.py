@@ -1,4 +1,4 @@
-"""Registering an instance of a service, for the async client."""
+"""Registers an instance of a service, for the async client."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from typing import Any, Protocol
 from coord.client.driver import Driver
 from coord.client.recipes.lease.aio import LeaseHolder
 from coord.client.recipes.lease.deadline import LeaseDeadline
-from coord.client.recipes.registration.checks import Checking, Health, watch_health
-from coord.client.recipes.registration.steps import RETRY_S, Place, Registrar, RegistrationState, place_of
+from coord.client.recipes.registration.checks import CheckSchedule, Health, watch_health
+from coord.client.recipes.registration.steps import RETRY_S, InstanceClaim, Registrar, RegistrationState, instance_claim
 from coord.client.recipes.runner.aio import run
 from coord.errors import ClientClosed, ConnectionFailed, DeadlineExceeded, NotFound, Unavailable
 from coord.runtime.loop import Nursery
@@ -28,14 +28,14 @@ class SessionPort(Protocol):
         """The lease of the session."""
 
     @property
-    def was_ended(self) -> bool:
+    def was_closed(self) -> bool:
         """True if the program closed the session."""
 
-    async def claim(self, place: Place, shared: object, /) -> None:
-        """Take the key of the registration."""
+    async def claim(self, claim: InstanceClaim, shared: object, /) -> None:
+        """Claim the key of the registration."""
 
-    async def leave(self, place: Place, /) -> object:
-        """Remove the key, and give it back."""
+    async def leave(self, claim: InstanceClaim, /) -> object:
+        """Remove the key, and give up the claim."""
 
     async def wait_lost(self) -> None:
         """Return once the session is lost or closed."""
@@ -50,49 +50,51 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
         async with session.register("api", "10.0.0.5:80", check="tcp://10.0.0.5:80") as registration:
             await serve()
 
-    No trouble of the cluster or of the session ends the block (S28). After the session is lost, the client registers
+    No failure of the cluster or of the session ends the block (S28). After the session is lost, the client registers
     the instance again under a new lease, as soon as it can reach the cluster.
 
     It may be entered again after its block.
     """
 
-    def __init__(self, session: SessionPort, registrar: Registrar, health: Health, checking: Checking | None) -> None:
+    def __init__(
+        self, session: SessionPort, registrar: Registrar, health: Health, schedule: CheckSchedule | None
+    ) -> None:
         super().__init__(registrar, session.lease_deadline.lease)
         self._session = session
         self._loop = session.driver.loop
         self._health = health
-        self._checking = checking
+        self._schedule = schedule
         self._scope = self._loop.scope()
-        self._news = self._loop.event()
+        self._desired_changed = self._loop.event()
         self._changed = self._loop.event()
         self._ended = self._loop.event()
-        self._trouble = ""
+        self._last_error = ""
 
     async def __aenter__(self) -> Registration:
         session, registrar = self._session, self._registrar
         session.lease_deadline.check()
-        place = place_of(registrar.service, session.lease_deadline.lease)
-        await session.claim(place, place)
-        self._begin_anew(place)
+        claim = instance_claim(registrar.service, session.lease_deadline.lease)
+        await session.claim(claim, claim)
+        self._reset(claim)
         try:
             registrar.move_to(session.lease_deadline.lease)
-            if self._checking is None:
-                # Lasting errors are raised at once. An outage must not keep a service from starting, nor must a lease
+            if self._schedule is None:
+                # Permanent errors are raised at once. An outage must not keep a service from starting, nor must a lease
                 # that the cluster has just ended (S28).
                 with suppress(Unavailable, DeadlineExceeded, ConnectionFailed, NotFound):
-                    await run(session.driver, registrar.settle())
+                    await run(session.driver, registrar.reconcile())
             session.nursery.start_soon(self._run)
         except BaseException:
-            await session.leave(place)
+            await session.leave(claim)
             raise
         self._is_entered = True
         return self
 
-    def _begin_anew(self, place: Place) -> None:
-        self._place, self._trouble = place, ""
+    def _reset(self, claim: InstanceClaim) -> None:
+        self._claim, self._last_error = claim, ""
         self._scope, self._ended = self._loop.scope(), self._loop.event()
-        if self._checking is not None:
-            self._health = self._health.again()
+        if self._schedule is not None:
+            self._health = self._health.clone()
             self._registrar.is_healthy = False
 
     async def __aexit__(
@@ -106,7 +108,7 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
         with self._loop.scope(shield=True):
             # This takes no longer than revoking its own lease.
             await self._ended.wait()
-        await self._session.leave(self._place)
+        await self._session.leave(self._claim)
 
     def stop(self) -> None:
         """End it soon, without waiting for that."""
@@ -119,28 +121,28 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
             return ""
         if not self.is_healthy:
             return self._health.why_not
-        return self._trouble or "it is being registered"
+        return self._last_error or "it is being registered"
 
     async def update(self, metadata: Mapping[str, Any] | None) -> None:
-        """Replace the metadata. Returns once the registry has it, or the instance is withdrawn.
+        """Replace the metadata. Returns once the registry has it, or the instance is deregistered.
 
         If the call is cancelled, the change is still made as soon as the cluster can be reached.
         """
         self._session.driver.require_own_run()
-        self._registrar.describe(metadata)
-        self._wake()
-        await self._wait_until(lambda: self._registrar.is_settled)
+        self._registrar.set_metadata(metadata)
+        self._request_reconcile()
+        await self._wait_until(lambda: self._registrar.is_reconciled)
 
     async def wait_registered(self) -> None:
         """Return once the instance is registered: its checks pass, and the cluster has accepted it."""
         await self._wait_until(lambda: self.is_registered)
 
-    async def _wait_until(self, is_so: Callable[[], bool]) -> None:
+    async def _wait_until(self, condition: Callable[[], bool]) -> None:
         self._session.driver.require_own_run()
         await self._loop.checkpoint()
-        while not is_so():
+        while not condition():
             if self._ended.is_set():
-                raise ClientClosed(f"the {self._place.name} has ended")
+                raise ClientClosed(f"the {self._claim.name} has ended")
             await self._changed.wait()
 
     async def _run(self) -> None:
@@ -148,21 +150,23 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
             with self._scope:
                 async with self._loop.nursery() as nursery:
                     nursery.start_soon(self._keep)
-                    if (checking := self._checking) is not None:
-                        check, interval_s, timeout_s = checking.check, checking.interval_s, checking.timeout_s
-                        nursery.start_soon(watch_health, check, self._health, interval_s, timeout_s, self._judge)
+                    if (schedule := self._schedule) is not None:
+                        check, interval_s, timeout_s = schedule.check, schedule.interval_s, schedule.timeout_s
+                        nursery.start_soon(
+                            watch_health, check, self._health, interval_s, timeout_s, self._on_health_changed
+                        )
         finally:
             self._registrar.move_to(0)
             self._ended.set()
-            self._tell()
+            self._notify()
 
-    def _judge(self) -> None:
+    def _on_health_changed(self) -> None:
         self._registrar.is_healthy = self._health.is_healthy
-        self._wake()
+        self._request_reconcile()
 
     async def _keep(self) -> None:
         await self._keep_under(self._session)
-        if self._session.was_ended:
+        if self._session.was_closed:
             # The program closed the session, and that ends the registration too.
             self._scope.cancel()
         while True:
@@ -173,41 +177,41 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
                     self._registrar.move_to(session.lease_deadline.lease)
                     await self._keep_under(session)
             except Exception as error:
-                self._trouble = str(error) or repr(error)
+                self._last_error = str(error) or repr(error)
             await self._loop.sleep(RETRY_S)
 
     async def _keep_under(self, session: SessionPort) -> None:
         """Keep the instance registered under a session's lease, until that is lost."""
         async with self._loop.nursery() as nursery:
-            nursery.start_soon(self._settle, session)
+            nursery.start_soon(self._reconcile, session)
             await session.wait_lost()
             nursery.cancel_scope.cancel()
         self._registrar.move_to(0)
-        self._trouble = session.lease_deadline.why_lost
-        self._tell()
+        self._last_error = session.lease_deadline.why_lost
+        self._notify()
 
-    async def _settle(self, session: SessionPort) -> None:
+    async def _reconcile(self, session: SessionPort) -> None:
         while True:
-            news = self._news
+            desired_changed = self._desired_changed
             try:
-                await run(session.driver, self._registrar.settle())
-                self._trouble = ""
-                self._tell()
+                await run(session.driver, self._registrar.reconcile())
+                self._last_error = ""
+                self._notify()
                 with self._loop.within(session.lease_deadline.ttl_s):
-                    await news.wait()
-                if not news.is_set():
+                    await desired_changed.wait()
+                if not desired_changed.is_set():
                     await run(session.driver, self._registrar.confirm())
             except Exception as error:
-                # Any error may pass, so try again later.
-                self._trouble = str(error) or repr(error)
-                self._tell()
+                # Any error may be transient, so try again later.
+                self._last_error = str(error) or repr(error)
+                self._notify()
                 await self._loop.sleep(RETRY_S)
 
-    def _wake(self) -> None:
-        self._news.set()
-        self._news = self._loop.event()
-        self._tell()
+    def _request_reconcile(self) -> None:
+        self._desired_changed.set()
+        self._desired_changed = self._loop.event()
+        self._notify()
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         self._changed.set()
         self._changed = self._loop.event()

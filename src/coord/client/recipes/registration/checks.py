@@ -1,4 +1,4 @@
-"""Health checks: what they ask, how to judge the answer, and when to withdraw an instance. Pure."""
+"""Health checks: how they are written and run, and when their results deregister an instance."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class TcpCheck:
     port: int
 
     def __str__(self) -> str:
-        return f"tcp://{_authority(self.host, self.port)}"
+        return f"tcp://{_host_and_port(self.host, self.port)}"
 
 
 @frozen
@@ -39,21 +39,21 @@ class HttpCheck:
     """Path and query."""
 
     def __str__(self) -> str:
-        return f"http://{_authority(self.host, self.port)}{self.target}"
+        return f"http://{_host_and_port(self.host, self.port)}{self.target}"
 
     @property
     def request(self) -> bytes:
         """The request to send."""
         lines = (
             f"GET {self.target} HTTP/1.1",
-            f"Host: {_authority(self.host, self.port)}",
+            f"Host: {_host_and_port(self.host, self.port)}",
             "User-Agent: coord",
             "Accept: */*",
             "Connection: close",
         )
         return "\r\n".join((*lines, "", "")).encode()
 
-    def judge(self, head: bytes) -> str:
+    def failure_in(self, head: bytes) -> str:
         """Return why the answer means that the instance is not healthy; empty if it is healthy.
 
         Only the first line is needed.
@@ -70,8 +70,8 @@ Check: TypeAlias = TcpCheck | HttpCheck | Callable[[], object]
 
 
 @frozen
-class Checking:
-    """A health check, how often it is done, and how long it may take."""
+class CheckSchedule:
+    """A health check, how often it runs, and how long it may take."""
 
     check: Check
     interval_s: float
@@ -82,27 +82,27 @@ class Checking:
             raise ValueError("check_interval and check_timeout must be more than 0 s")
 
 
-def checking_of(check: str | Callable[[], object], interval_s: float, timeout_s: float | None) -> Checking:
+def schedule_of(check: str | Callable[[], object], interval_s: float, timeout_s: float | None) -> CheckSchedule:
     """Return the check that `register` asks for. The default timeout is the interval. Raises `ValueError`."""
     what = parse_check(check) if isinstance(check, str) else check
-    return Checking(what, interval_s, interval_s if timeout_s is None else timeout_s)
+    return CheckSchedule(what, interval_s, interval_s if timeout_s is None else timeout_s)
 
 
-def shown(check: Check) -> str:
+def _name_of(check: Check) -> str:
     """Return the name of a check, for messages."""
     if isinstance(check, TcpCheck | HttpCheck):
         return str(check)
     return getattr(check, "__name__", type(check).__name__)
 
 
-def judge_found(check: Check, found: object) -> str:
+def _failure_of(check: Check, result: object) -> str:
     """Return why the result or the error of a function means that the instance is not healthy; empty if it is."""
-    if isinstance(found, BaseException):
+    if isinstance(result, BaseException):
         try:
-            return f"{shown(check)}: {type(found).__name__}: {found}"
+            return f"{_name_of(check)}: {type(result).__name__}: {result}"
         except Exception:
-            return f"{shown(check)}: {type(found).__name__}"
-    return f"{shown(check)}: False" if found is False else ""
+            return f"{_name_of(check)}: {type(result).__name__}"
+    return f"{_name_of(check)}: False" if result is False else ""
 
 
 def parse_check(text: str) -> TcpCheck | HttpCheck:
@@ -129,7 +129,7 @@ def parse_check(text: str) -> TcpCheck | HttpCheck:
     return TcpCheck(host, port)
 
 
-def _authority(host: str, port: int) -> str:
+def _host_and_port(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
@@ -138,7 +138,7 @@ class Health:
     """Whether an instance counts as healthy, after the results of its checks.
 
     The first check decides alone. After that, `fail_after` failures in a row make the instance unhealthy, so that one
-    lost packet does not withdraw a server. `pass_after` passes in a row make it healthy again.
+    lost packet does not deregister a server. `pass_after` passes in a row make it healthy again.
     """
 
     fail_after: int
@@ -147,27 +147,27 @@ class Health:
     why_not: str = field(default="it has not been checked yet", init=False)
     """The result of the last check if it failed; empty if it passed."""
     _is_decided: bool = field(default=False, init=False)
-    _against: int = field(default=0, init=False)
+    _contrary_results: int = field(default=0, init=False)
 
     def __attrs_post_init__(self) -> None:
         if self.fail_after < 1 or self.pass_after < 1:
             raise ValueError("fail_after and pass_after must be 1 or more")
 
-    def again(self) -> Health:
-        """Return a new one with the same limits, and without results."""
+    def clone(self) -> Health:
+        """Return a copy with the same limits, and without results."""
         return Health(self.fail_after, self.pass_after)
 
-    def note(self, why_not: str) -> bool:
-        """Take the result of a check, which is empty for a pass. Return whether `is_healthy` has changed."""
+    def record(self, why_not: str) -> bool:
+        """Record the result of a check, which is empty for a pass. Return whether `is_healthy` has changed."""
         self.why_not = why_not
         passed = not why_not
         if passed is self.is_healthy:
-            self._against, self._is_decided = 0, True
+            self._contrary_results, self._is_decided = 0, True
             return False
-        self._against += 1
-        if self._is_decided and self._against < (self.pass_after if passed else self.fail_after):
+        self._contrary_results += 1
+        if self._is_decided and self._contrary_results < (self.pass_after if passed else self.fail_after):
             return False
-        self._against, self._is_decided, self.is_healthy = 0, True, passed
+        self._contrary_results, self._is_decided, self.is_healthy = 0, True, passed
         return True
 
 
@@ -176,7 +176,7 @@ CheckFunction: TypeAlias = Callable[[], object] | Callable[[], Awaitable[object]
 """
 
 
-async def ask_health(check: Check, timeout: float) -> str:
+async def run_check(check: Check, timeout: float) -> str:
     """Run a check within `timeout` seconds. Return why the instance is not healthy; empty if it is."""
     try:
         with current_loop().within(timeout):
@@ -185,13 +185,13 @@ async def ask_health(check: Check, timeout: float) -> str:
                 return ""
             if isinstance(check, HttpCheck):
                 with await connect(check.host, check.port) as sock:
-                    return check.judge(await _first_line(sock, check))
+                    return check.failure_in(await _first_line(sock, check))
             return await _call(check)
-        return f"{shown(check)}: no answer within {timeout:g} s"
+        return f"{_name_of(check)}: no answer within {timeout:g} s"
     except (BrokenPipeError, ConnectionResetError):
-        return f"{shown(check)}: the connection was closed"
+        return f"{_name_of(check)}: the connection was closed"
     except OSError as error:
-        return f"{shown(check)}: {error.strerror or error}"
+        return f"{_name_of(check)}: {error.strerror or error}"
 
 
 async def _first_line(sock: socket.socket, check: HttpCheck) -> bytes:
@@ -211,13 +211,13 @@ async def _first_line(sock: socket.socket, check: HttpCheck) -> bytes:
 
 async def _call(check: CheckFunction) -> str:
     try:
-        found = check()
-        if inspect.isawaitable(found):
-            found = await found
+        result = check()
+        if inspect.isawaitable(result):
+            result = await result
     except (Exception, SystemExit) as error:
         # An error is the result of the check, and must not end the program.
-        return judge_found(check, error)
-    return judge_found(check, found)
+        return _failure_of(check, error)
+    return _failure_of(check, result)
 
 
 async def watch_health(
@@ -226,6 +226,6 @@ async def watch_health(
     """Run a check every `interval` seconds, and call `on_change` when `health` changes."""
     while True:
         due = current_loop().now() + interval
-        if health.note(await ask_health(check, timeout)):
+        if health.record(await run_check(check, timeout)):
             on_change()
         await current_loop().sleep_until(due)

@@ -1,4 +1,4 @@
-"""The entry of an instance in the registry: what it should be, and the steps to get there. Pure."""
+"""The key of a registered instance: its desired state, and the steps that reconcile the cluster with it. Pure."""
 
 from __future__ import annotations
 
@@ -23,48 +23,48 @@ PASS_AFTER: Final = 1
 
 
 @frozen
-class Place:
+class InstanceClaim:
     """The key of an instance under the session that it was registered with."""
 
     key: bytes
     lease: int
     name: str
-    remedy: ClassVar[str] = "a session registers one instance of a service, so use a session for each task"
+    advice: ClassVar[str] = "a session registers one instance of a service, so use a session for each task"
 
     def leave(self) -> Steps[None]:
         """Remove the key."""
         yield from remove_key(self.key, self.lease)
 
 
-def place_of(service: Key, lease: int) -> Place:
-    """Return the place of an instance of `service` under a lease."""
+def instance_claim(service: Key, lease: int) -> InstanceClaim:
+    """Return the claim of an instance of `service` under a lease."""
     shown = key_bytes(service).decode(errors="backslashreplace")
-    return Place(instance_key(service, lease), lease, f"registration of {shown}")
+    return InstanceClaim(instance_key(service, lease), lease, f"registration of {shown}")
 
 
 @define(eq=False)
 class Registrar:
-    """An instance of a service, under one lease after another. It is withdrawn while it is not healthy.
+    """An instance of a service, under one lease after another. It is deregistered while it is not healthy.
 
-    This describes a wanted state, not an ownership (S28). `settle` may run at any time, and does what is missing.
+    This describes a desired state, not an ownership (S28). `reconcile` may run at any time.
     """
 
     service: Key
     address: str
     metadata: Mapping[str, Any] | None = None
     is_healthy: bool = True
-    """If False, the instance is withdrawn."""
+    """If False, the instance is deregistered."""
     lease: int = 0
     """The lease of the key; `move_to` sets it."""
     _document: bytes = b""
-    _standing: bytes | None = field(default=None, init=False)
+    _actual: bytes | None = field(default=None, init=False)
     """The value of the key; None if the key is absent."""
     _is_certain: bool = field(default=True, init=False)
-    """True if `_standing` is right, and no write under way can change it."""
+    """True if `_actual` is right, and no write in flight can change it."""
 
     def __attrs_post_init__(self) -> None:
         instance_key(self.service, 0)
-        self.describe(self.metadata)
+        self.set_metadata(self.metadata)
 
     @property
     def key(self) -> bytes:
@@ -73,37 +73,37 @@ class Registrar:
 
     @property
     def is_registered(self) -> bool:
-        """True if the instance is in the registry as wanted."""
-        return self.is_healthy and self.is_settled
+        """True if the instance is in the registry as desired."""
+        return self.is_healthy and self.is_reconciled
 
     @property
-    def is_settled(self) -> bool:
-        """True if the instance is in the registry as wanted, or is withdrawn because it is not healthy."""
-        return self._is_certain and self._standing == self._wanted and self.lease > 0
+    def is_reconciled(self) -> bool:
+        """True if the instance is in the registry as desired, or is deregistered because it is not healthy."""
+        return self._is_certain and self._actual == self._desired and self.lease > 0
 
     @property
-    def _wanted(self) -> bytes | None:
+    def _desired(self) -> bytes | None:
         return self._document if self.is_healthy else None
 
-    def describe(self, metadata: Mapping[str, Any] | None) -> None:
-        """Set other metadata. Raises `TypeError` or `ValueError` if it is wrong."""
+    def set_metadata(self, metadata: Mapping[str, Any] | None) -> None:
+        """Replace the metadata. Raises `TypeError` or `ValueError` if it is invalid."""
         self._document = encode_document(self.address, metadata)
         self.metadata = metadata
 
     def move_to(self, lease: int) -> None:
         """Change to another lease, or to 0 while there is none. The old key disappears with the old lease."""
         self.lease = lease
-        self._standing, self._is_certain = None, True
+        self._actual, self._is_certain = None, True
 
-    def settle(self) -> Steps[None]:
-        """Bring the registry to the wanted state, with changes that come meanwhile."""
-        while not self.is_settled:
-            wanted, self._is_certain = self._wanted, False
-            if wanted is None:
+    def reconcile(self) -> Steps[None]:
+        """Bring the registry to the desired state, with changes that come meanwhile."""
+        while not self.is_reconciled:
+            desired, self._is_certain = self._desired, False
+            if desired is None:
                 yield from call(requests.delete(self.key, False, None, False))
             else:
-                yield from call(requests.put(self.key, wanted, self.lease, False, False, False))
-            self._standing, self._is_certain = wanted, True
+                yield from call(requests.put(self.key, desired, self.lease, False, False, False))
+            self._actual, self._is_certain = desired, True
 
     def confirm(self) -> Steps[None]:
         """Check whether the key is still there.
@@ -112,7 +112,7 @@ class Registrar:
         """
         reply = yield from call(requests.range_(self.key, {}, 0))
         kvs = reply.answer.kvs
-        self._standing = kvs[0].value if kvs and kvs[0].lease == self.lease else None
+        self._actual = kvs[0].value if kvs and kvs[0].lease == self.lease else None
 
 
 class RegistrationState(ABC):
@@ -120,12 +120,12 @@ class RegistrationState(ABC):
 
     def __init__(self, registrar: Registrar, lease: int) -> None:
         self._registrar = registrar
-        self._place = place_of(registrar.service, lease)
+        self._claim = instance_claim(registrar.service, lease)
         self._is_entered = False
 
     def __repr__(self) -> str:
         state = "registered" if self.is_registered else f"not registered: {self.why_not}"
-        return f"<{self._place.name} at {self._registrar.address}, {state}>"
+        return f"<{self._claim.name} at {self._registrar.address}, {state}>"
 
     @property
     def instance(self) -> Instance:

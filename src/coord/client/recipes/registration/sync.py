@@ -1,4 +1,4 @@
-"""Registering an instance of a service, for the blocking client."""
+"""Registers an instance of a service, for the blocking client."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from coord.client.recipes.lease.aio import LeaseHolder
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.lease.sync import BlockingLeaseHolder, keepalive_of
 from coord.client.recipes.registration.aio import Registration
-from coord.client.recipes.registration.checks import Checking, Health
-from coord.client.recipes.registration.steps import Registrar, RegistrationState, place_of
+from coord.client.recipes.registration.checks import CheckSchedule, Health
+from coord.client.recipes.registration.steps import Registrar, RegistrationState, instance_claim
 from coord.client.recipes.runner.steps import CLEANUP_TIMEOUT_S
 from coord.client.sync import threads
 from coord.errors import ClientClosed
@@ -33,21 +33,21 @@ class BlockingRegistration(RegistrationState, AbstractContextManager["BlockingRe
         with session.register("api", "10.0.0.5:80", check="tcp://10.0.0.5:80") as registration:
             serve()
 
-    No trouble of the cluster or of the session ends the block (S28). After the session is lost, the client registers
+    No failure of the cluster or of the session ends the block (S28). After the session is lost, the client registers
     the instance again under a new lease, as soon as it can reach the cluster.
 
     It may be entered again after its block.
     """
 
     def __init__(
-        self, session: BlockingLeaseHolder, registrar: Registrar, health: Health, checking: Checking | None
+        self, session: BlockingLeaseHolder, registrar: Registrar, health: Health, schedule: CheckSchedule | None
     ) -> None:
         super().__init__(registrar, session.lease)
         self._session = session
-        self._on_loop = _OnLoop(session)
-        if checking is not None and callable(checking.check):
-            checking = evolve(checking, check=self._on_loop.in_thread(checking.check))
-        self._inner = Registration(self._on_loop, registrar, health, checking)
+        self._session_on_loop = _SessionOnLoop(session)
+        if schedule is not None and callable(schedule.check):
+            schedule = evolve(schedule, check=self._session_on_loop.in_thread(schedule.check))
+        self._inner = Registration(self._session_on_loop, registrar, health, schedule)
         """The registration itself, which the client's thread keeps."""
         self._is_inherited = False
         forks.register(self)
@@ -61,17 +61,17 @@ class BlockingRegistration(RegistrationState, AbstractContextManager["BlockingRe
         session = self._session
         threads.require_threads()
         session.check()
-        place = place_of(self._registrar.service, session.lease)
+        claim = instance_claim(self._registrar.service, session.lease)
         try:
-            session.claims.take(place, place)
-            self._place = place
-            session.calls.run(_enter, self._inner)
+            session.claims.claim(claim, claim)
+            self._claim = claim
+            session.driver.run(_enter, self._inner)
             self._is_entered = True
         except BaseException as error:
             # If the key was refused, this object may still be registered by another block.
-            if self._place is place:
-                session.calls.post(self._inner.stop)
-            session.claims.leave(place)
+            if self._claim is claim:
+                session.driver.post(self._inner.stop)
+            session.claims.leave(claim)
             if isinstance(error, Failed):
                 raise error.error from error.error.__cause__
             raise
@@ -82,17 +82,17 @@ class BlockingRegistration(RegistrationState, AbstractContextManager["BlockingRe
     ) -> None:
         if not self._is_entered:
             return
-        calls = self._session.calls
+        driver = self._session.driver
         try:
-            if not sys.is_finalizing() and not calls.is_closed:
+            if not sys.is_finalizing() and not driver.is_closed:
                 # The last write of the client's thread must come before the removal of the key.
-                calls.run(_leave, self._inner)
-            self._session.claims.leave(self._place)
+                driver.run(_leave, self._inner)
+            self._session.claims.leave(self._claim)
             self._is_entered = False
         except BaseException:
             # S26: finish in the background what Ctrl-C interrupted.
-            calls.post(self._inner.stop)
-            self._session.claims.left(self._place, False)
+            driver.post(self._inner.stop)
+            self._session.claims.finish_leaving(self._claim, False)
             raise
 
     @property
@@ -101,9 +101,9 @@ class BlockingRegistration(RegistrationState, AbstractContextManager["BlockingRe
         return "it belongs to the process that this one was forked from" if self._is_inherited else self._inner.why_not
 
     def update(self, metadata: Mapping[str, Any] | None, *, timeout: float | None = None) -> None:
-        """Replace the metadata. Returns once the registry has it, or the instance is withdrawn.
+        """Replace the metadata. Returns once the registry has it, or the instance is deregistered.
 
-        Raises `TimeoutError` after `timeout` seconds; None waits for ever. The change is still made as soon as the
+        Raises `TimeoutError` after `timeout` seconds; None waits forever. The change is still made as soon as the
         cluster can be reached.
         """
         self._wait(lambda: self._inner.update(metadata), timeout)
@@ -111,22 +111,22 @@ class BlockingRegistration(RegistrationState, AbstractContextManager["BlockingRe
     def wait_registered(self, timeout: float | None = None) -> None:
         """Return once the instance is registered: its checks pass, and the cluster has accepted it.
 
-        Raises `TimeoutError` after `timeout` seconds; None waits for ever.
+        Raises `TimeoutError` after `timeout` seconds; None waits forever.
         """
         self._wait(self._inner.wait_registered, timeout)
 
     def _wait(self, work: Callable[[], Awaitable[None]], timeout: float | None) -> None:
         ends_at(timeout)  # raises if this is no number
         if self._is_inherited or not self._is_entered:
-            trouble = f": {self.why_not}" if self._is_inherited else ""
-            raise ClientClosed(f"the {self._place.name} has ended{trouble}")
+            reason = f": {self.why_not}" if self._is_inherited else ""
+            raise ClientClosed(f"the {self._claim.name} has ended{reason}")
         threads.require_threads()
         try:
-            is_done = self._session.calls.run(_within, work, timeout)
+            is_done = self._session.driver.run(_within, work, timeout)
         except Failed as failed:
             raise failed.error from failed.error.__cause__
         if not is_done:
-            raise TimeoutError(f"{self._place.name} took longer than {timeout:g} s: {self.why_not}")
+            raise TimeoutError(f"{self._claim.name} took longer than {timeout:g} s: {self.why_not}")
 
 
 async def _enter(_: Driver, registration: Registration) -> None:
@@ -148,11 +148,11 @@ async def _within(driver: Driver, work: Callable[[], Awaitable[None]], timeout: 
     return False
 
 
-class _OnLoop:
-    """A session of the blocking client, as its thread sees it: the `SessionPort` of a registration."""
+class _SessionOnLoop:
+    """A session of the blocking client, as the client's thread sees it: the `SessionPort` of a registration."""
 
     def __init__(self, session: BlockingLeaseHolder) -> None:
-        portal = session.calls.portal
+        portal = session.driver.portal
         self.driver = portal.driver
         self.nursery: Nursery = portal.nursery
         self._session = session
@@ -163,8 +163,8 @@ class _OnLoop:
         return self._session.lease_deadline
 
     @property
-    def was_ended(self) -> bool:
-        return self._session.was_ended
+    def was_closed(self) -> bool:
+        return self._session.was_closed
 
     async def claim(self, _: object, __: object) -> None:
         """Do nothing: the program's thread has claimed the key."""
@@ -181,17 +181,17 @@ class _OnLoop:
             self._session.dependents.discard(self)
 
     def end(self, _: str) -> None:
-        self._session.calls.post(self._lost.set)
+        self._session.driver.post(self._lost.set)
 
     def clone(self) -> LeaseHolder:
-        calls = self._session.calls
-        return LeaseHolder(self.driver, self.nursery, keepalive_of(calls), calls.clock, self._session.ttl_s)
+        driver = self._session.driver
+        return LeaseHolder(self.driver, self.nursery, keepalive_of(driver), driver.clock, self._session.ttl_s)
 
     def in_thread(self, check: Callable[[], object]) -> Callable[[], Awaitable[object]]:
         """Return a check that calls a function in a thread of its own. The function is not interrupted."""
 
         @wraps(check)
-        async def ask() -> object:
+        async def run_in_thread() -> object:
             found: list[object] = []
             has_ended = self.driver.loop.event()
 
@@ -200,7 +200,7 @@ class _OnLoop:
                     found.append(check())
                 except BaseException as error:
                     found.append(error)
-                self._session.calls.post(has_ended.set)
+                self._session.driver.post(has_ended.set)
 
             threads.start(work, name=f"coord check {check}")
             await has_ended.wait()
@@ -208,4 +208,4 @@ class _OnLoop:
                 raise found[0]
             return found[0]
 
-        return ask
+        return run_in_thread

@@ -21,18 +21,18 @@ async def run(
 ) -> Outcome:
     """Run a recipe to its end, and return its outcome. Raises what the recipe raises.
 
-    With `shielded_s`, its calls go on even if the caller is cancelled, for this many seconds in all. Then `StepsTimeout` is
-    raised. This costs less than a cancel scope, and is only for steps that wait for no change. `when_sent` is called
-    after the first call was sent, before the wait for its answer.
+    With `shielded_s`, its calls go on even if the caller is cancelled, for this many seconds in all. Then
+    `StepsTimeout` is raised. This costs less than a cancel scope, and is only for steps that wait for no change.
+    `when_sent` is called after the first call was sent, before the wait for its answer.
     """
     deadline = shielded_s if shielded_s == math.inf else driver.loop.now() + shielded_s
     try:
         step = next(steps)
         while True:
             try:
-                brought = None
+                result = None
                 if isinstance(step, CallCluster):
-                    brought = await _ask(driver, step, deadline, when_sent)
+                    result = await _call(driver, step, deadline, when_sent)
                     when_sent = None
                 else:
                     await _await_change(driver, step)
@@ -41,7 +41,7 @@ async def run(
                     raise StepsTimeout from error
                 step = steps.throw(error)
             else:
-                step = steps.send(brought)
+                step = steps.send(result)
     except StopIteration as end:
         outcome: Outcome = end.value
         return outcome
@@ -49,7 +49,7 @@ async def run(
         steps.close()
 
 
-async def _ask(
+async def _call(
     driver: Driver, step: CallCluster, deadline: float, when_sent: Callable[[], object] | None
 ) -> Reply[object]:
     request, timeout = step.request, step.timeout
@@ -74,11 +74,11 @@ async def _await_change(driver: Driver, step: AwaitChange) -> None:
     state = WatchState(0, step.key, step.range_end, step.since, no_put=step.only_deletes)
     subscription = Subscription(state)
     # If the watch cannot be created, or its start is compacted, the recipe goes on with a read. That read waits for the
-    # cluster, and raises any lasting error.
+    # cluster, and raises any permanent error.
     with suppress(ApiError, ConnectionFailed):
         await driver.subscribe(subscription, None)
         try:
-            # A second creation is news too, because the connection broke in between.
+            # A watch that is created again ends the wait too, because the connection broke in between.
             if not subscription.batches and subscription.error is None:
                 await driver.wait_update(subscription)
         finally:

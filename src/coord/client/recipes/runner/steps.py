@@ -1,4 +1,4 @@
-"""The steps of a recipe: what to ask the cluster, and what to wait for. Pure.
+"""The steps of a recipe: which requests to send, and what to wait for. Pure.
 
 A recipe is a generator. It yields steps, receives their results, and returns its outcome. Each client has its own way
 to run steps, so a recipe is written once, and can be tested without a client.
@@ -38,9 +38,9 @@ class CallCluster:
 
 @frozen
 class AwaitChange:
-    """Wait until a key or an interval changes, from revision `since` on.
+    """Wait until a key or a key range changes, from revision `since` on.
 
-    It may also end without a change, for example after a lost connection. So read the present state afterwards.
+    It may also end without a change, for example after a lost connection. So read the current state afterwards.
     """
 
     key: bytes
@@ -55,7 +55,7 @@ class Reply(Generic[Answer]):
 
     answer: Answer
     was_sent_once: bool
-    """S20: if False, the answer may be a recorded one, which tells of the past."""
+    """S20: if False, the answer may be a recorded one, which describes the past."""
 
 
 Steps = Generator[CallCluster | AwaitChange, Any, Outcome]
@@ -68,7 +68,7 @@ def call(request: Request[Answer], timeout: float | None = None) -> Steps[Reply[
 
 
 def read_with_retry(request: Request[Answer], check: Callable[[], None] = lambda: None) -> Steps[Answer]:
-    """Read, and try again until the cluster can be reached. `check` is called before each try, and may raise."""
+    """Read, and retry until the cluster can be reached. `check` is called before each try, and may raise."""
     while True:
         check()
         with suppress(Unavailable, DeadlineExceeded, ConnectionFailed):

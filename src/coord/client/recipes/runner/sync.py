@@ -16,33 +16,33 @@ from coord.client.recipes.runner.steps import Outcome, Steps, StepsTimeout
 from coord.client.sync.driver import BlockingDriver
 
 POLL_S: Final = 1.0
-"""A thread cannot be cancelled. So while it waits, it looks this often whether it should go on."""
+"""A thread cannot be cancelled. So while it waits, it checks this often whether it should go on."""
 
 
 @frozen
 class Runner:
-    """Runs steps with the calls of a client. It stops once `is_over` returns True."""
+    """Runs steps on the client's thread while the caller waits. It gives up once `should_stop` returns True."""
 
-    calls: BlockingDriver
-    is_over: Callable[[], bool] = lambda: False
+    driver: BlockingDriver
+    should_stop: Callable[[], bool] = lambda: False
 
     def run(self, steps: Steps[Outcome], until: float = math.inf) -> Outcome:
         """Run a recipe to its end, and return its outcome.
 
-        Raises what the recipe raises. Raises `StepsTimeout` at `until` on the monotonic clock, or at most `POLL_S` after
-        `is_over`.
+        Raises what the recipe raises. Raises `StepsTimeout` at `until` on the monotonic clock, or at most `POLL_S`
+        after `should_stop` has become true.
         """
-        self._go_on()
+        self._raise_if_stopped()
         if time.monotonic() >= until:
             raise StepsTimeout
         try:
-            outcome: Outcome = self.calls.run(_run, steps, until, poll=self._go_on)
+            outcome: Outcome = self.driver.run(_run, steps, until, poll=self._raise_if_stopped)
             return outcome
         except Failed as failed:
             raise failed.error from failed.error.__cause__
 
-    def _go_on(self) -> None:
-        if self.is_over():
+    def _raise_if_stopped(self) -> None:
+        if self.should_stop():
             raise StepsTimeout
 
 

@@ -1,4 +1,4 @@
-"""A session: a lease that its client keeps alive, and what depends on it."""
+"""The session of the async client, with a method for each recipe that needs a lease."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from coord.client.recipes.barrier.steps import party_of
 from coord.client.recipes.election.aio import Leadership
 from coord.client.recipes.lease.aio import LeaseHolder
 from coord.client.recipes.lease.keepalive import KeepAlive
-from coord.client.recipes.lock.aio import KeyWatchers, Lock, Owning
+from coord.client.recipes.lock.aio import KeyWatchers, Lock, LockContext
 from coord.client.recipes.lock.steps import election_of, lock_of, read_lock_of, semaphore_of, write_lock_of
 from coord.client.recipes.registration.aio import Registration
-from coord.client.recipes.registration.checks import CheckFunction, Health, checking_of
+from coord.client.recipes.registration.checks import CheckFunction, Health, schedule_of
 from coord.client.recipes.registration.steps import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER, Registrar
 from coord.client.txn import Key
 from coord.runtime.loop import Nursery
@@ -29,7 +29,7 @@ class Session(LeaseHolder):
             async with session.lock("jobs/nightly", wait=30) as lock:
                 await client.put("jobs/last", b"...", fence=lock)
 
-    Any number of tasks may share a session. The client renews the lease three times per TTL, also through fail-over and
+    Any number of tasks may share a session. The client renews the lease three times per TTL, also through failover and
     reconnects. The end of the block revokes the lease, which deletes all keys attached to it.
 
     If no renewal is acknowledged in time, or the cluster has ended the lease, the session is lost for good. Blocks that
@@ -54,9 +54,9 @@ class Session(LeaseHolder):
     def lock(self, name: Key, *, wait: float | None = None, value: bytes = b"") -> AbstractAsyncContextManager[Lock]:
         """Hold the lock `name` while the block runs: `async with session.lock("jobs/nightly", wait=30) as lock: ...`.
 
-        - `wait`: how many seconds to wait for earlier contenders before `LockTimeout` is raised. None waits for ever, 0
+        - `wait`: how many seconds to wait for earlier contenders before `LockTimeout` is raised. None waits forever, 0
           tries once.
-        - `value`: text for people and programs that look at the contenders, which are the keys below `name/`.
+        - `value`: text for people and programs that list the contenders, which are the keys below `name/`.
 
         If the lock is lost, the block is cancelled, and raises `LockLost`.
 
@@ -64,7 +64,7 @@ class Session(LeaseHolder):
         objects for one name of one session, the second task gets `ValueError`. Entering raises `SessionLost` if the
         session is lost.
         """
-        return Owning(self, self._key_watchers, Lock, lock_of(self.lease_deadline, name, value), wait)
+        return LockContext(self, self._key_watchers, Lock, lock_of(self.lease_deadline, name, value), wait)
 
     def read_lock(
         self, name: Key, *, wait: float | None = None, value: bytes = b""
@@ -74,13 +74,13 @@ class Session(LeaseHolder):
         Contenders are served in the order of their arrival: a reader waits only for the writers before it. A reader's
         fence is higher than that of every earlier writer. Readers at the same time are not ordered by their fences.
         """
-        return Owning(self, self._key_watchers, Lock, read_lock_of(self.lease_deadline, name, value), wait)
+        return LockContext(self, self._key_watchers, Lock, read_lock_of(self.lease_deadline, name, value), wait)
 
     def write_lock(
         self, name: Key, *, wait: float | None = None, value: bytes = b""
     ) -> AbstractAsyncContextManager[Lock]:
         """Hold the read-write lock `name` alone while the block runs; otherwise as `lock`."""
-        return Owning(self, self._key_watchers, Lock, write_lock_of(self.lease_deadline, name, value), wait)
+        return LockContext(self, self._key_watchers, Lock, write_lock_of(self.lease_deadline, name, value), wait)
 
     def semaphore(
         self, name: Key, permits: int, *, wait: float | None = None, value: bytes = b""
@@ -90,7 +90,9 @@ class Session(LeaseHolder):
         All users of the name must give the same number, because each client counts for itself. Holders at the same time
         are not ordered by their fences.
         """
-        return Owning(self, self._key_watchers, Lock, semaphore_of(self.lease_deadline, name, permits, value), wait)
+        return LockContext(
+            self, self._key_watchers, Lock, semaphore_of(self.lease_deadline, name, permits, value), wait
+        )
 
     # -- elections
 
@@ -104,7 +106,7 @@ class Session(LeaseHolder):
 
         If the leadership is lost, the block is cancelled, and raises `LeadershipLost`.
         """
-        return Owning(self, self._key_watchers, Leadership, election_of(self.lease_deadline, name, value), wait)
+        return LockContext(self, self._key_watchers, Leadership, election_of(self.lease_deadline, name, value), wait)
 
     def double_barrier(self, name: Key, parties: int) -> DoubleBarrier:
         """Enter and leave a block together with others: `async with session.double_barrier("step-1", 3): ...`.
@@ -117,7 +119,7 @@ class Session(LeaseHolder):
         """
         return DoubleBarrier(self, party_of(self.lease_deadline, name, parties))
 
-    # -- the registry
+    # -- service discovery
 
     def register(
         self,
@@ -140,8 +142,8 @@ class Session(LeaseHolder):
           raise or return False.
         - `check_interval`: seconds from one check to the next.
         - `check_timeout`: seconds after which a check fails; by default `check_interval`.
-        - `fail_after`: this many failures in a row withdraw the instance. The first check decides alone.
-        - `pass_after`: this many passes in a row restore it.
+        - `fail_after`: this many failures in a row deregister the instance. The first check decides alone.
+        - `pass_after`: this many passes in a row register it again.
 
         A check function may be async. A plain one runs on the event loop, and must not block.
 
@@ -153,5 +155,5 @@ class Session(LeaseHolder):
         raises `SessionLost` if the session was lost before.
         """
         registrar = Registrar(service, address, metadata, is_healthy=check is None)
-        checking = None if check is None else checking_of(check, check_interval, check_timeout)
-        return Registration(self, registrar, Health(fail_after, pass_after), checking)
+        schedule = None if check is None else schedule_of(check, check_interval, check_timeout)
+        return Registration(self, registrar, Health(fail_after, pass_after), schedule)

@@ -1,4 +1,4 @@
-"""A session of the blocking client: a lease that is kept alive, and what depends on it."""
+"""The session of the blocking client, with a method for each recipe that needs a lease."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from coord.client.recipes.barrier.sync import BlockingDoubleBarrier
 from coord.client.recipes.election.sync import BlockingLeadership
 from coord.client.recipes.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.lock.steps import election_of, lock_of, read_lock_of, semaphore_of, write_lock_of
-from coord.client.recipes.lock.sync import BlockingLock, Owning
-from coord.client.recipes.registration.checks import Health, checking_of
+from coord.client.recipes.lock.sync import BlockingLock, BlockingLockContext
+from coord.client.recipes.registration.checks import Health, schedule_of
 from coord.client.recipes.registration.steps import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER, Registrar
 from coord.client.recipes.registration.sync import BlockingRegistration
 from coord.client.txn import Key
@@ -25,7 +25,7 @@ class BlockingSession(BlockingLeaseHolder):
             with session.lock("jobs/nightly", wait=30) as lock:
                 client.put("jobs/last", b"...", fence=lock)
 
-    Any number of threads may share a session. The client renews the lease three times per TTL, also through fail-over
+    Any number of threads may share a session. The client renews the lease three times per TTL, also through failover
     and reconnects. The end of the block revokes the lease, which deletes all keys attached to it.
 
     If no renewal is acknowledged in time, or the cluster has ended the lease, the session is lost for good. Then `lost`
@@ -38,9 +38,9 @@ class BlockingSession(BlockingLeaseHolder):
     def lock(self, name: Key, *, wait: float | None = None, value: bytes = b"") -> AbstractContextManager[BlockingLock]:
         """Hold the lock `name` while the block runs: `with session.lock("jobs/nightly", wait=30) as lock: ...`.
 
-        - `wait`: how many seconds to wait for earlier contenders before `LockTimeout` is raised. None waits for ever, 0
+        - `wait`: how many seconds to wait for earlier contenders before `LockTimeout` is raised. None waits forever, 0
           tries once.
-        - `value`: text for people and programs that look at the contenders, which are the keys below `name/`.
+        - `value`: text for people and programs that list the contenders, which are the keys below `name/`.
 
         If the lock is lost, `lock.lost` is set. Calls that depend on the lock raise `LockLost`, and so does the end of
         the block.
@@ -49,7 +49,7 @@ class BlockingSession(BlockingLeaseHolder):
         objects for one name of one session, the second thread gets `ValueError`. Entering raises `SessionLost` if the
         session is lost.
         """
-        return Owning(self, BlockingLock, lock_of(self.lease_deadline, name, value), wait)
+        return BlockingLockContext(self, BlockingLock, lock_of(self.lease_deadline, name, value), wait)
 
     def read_lock(
         self, name: Key, *, wait: float | None = None, value: bytes = b""
@@ -59,13 +59,13 @@ class BlockingSession(BlockingLeaseHolder):
         Contenders are served in the order of their arrival: a reader waits only for the writers before it. A reader's
         fence is higher than that of every earlier writer. Readers at the same time are not ordered by their fences.
         """
-        return Owning(self, BlockingLock, read_lock_of(self.lease_deadline, name, value), wait)
+        return BlockingLockContext(self, BlockingLock, read_lock_of(self.lease_deadline, name, value), wait)
 
     def write_lock(
         self, name: Key, *, wait: float | None = None, value: bytes = b""
     ) -> AbstractContextManager[BlockingLock]:
         """Hold the read-write lock `name` alone while the block runs; otherwise as `lock`."""
-        return Owning(self, BlockingLock, write_lock_of(self.lease_deadline, name, value), wait)
+        return BlockingLockContext(self, BlockingLock, write_lock_of(self.lease_deadline, name, value), wait)
 
     def semaphore(
         self, name: Key, permits: int, *, wait: float | None = None, value: bytes = b""
@@ -75,7 +75,7 @@ class BlockingSession(BlockingLeaseHolder):
         All users of the name must give the same number, because each client counts for itself. Holders at the same time
         are not ordered by their fences.
         """
-        return Owning(self, BlockingLock, semaphore_of(self.lease_deadline, name, permits, value), wait)
+        return BlockingLockContext(self, BlockingLock, semaphore_of(self.lease_deadline, name, permits, value), wait)
 
     def double_barrier(self, name: Key, parties: int) -> BlockingDoubleBarrier:
         """Enter and leave a block together with others: `with session.double_barrier("step-1", 3): ...`.
@@ -101,9 +101,9 @@ class BlockingSession(BlockingLeaseHolder):
         If the leadership is lost, `leadership.lost` is set. Calls that depend on it raise `LeadershipLost`, and so does
         the end of the block.
         """
-        return Owning(self, BlockingLeadership, election_of(self.lease_deadline, name, value), wait)
+        return BlockingLockContext(self, BlockingLeadership, election_of(self.lease_deadline, name, value), wait)
 
-    # -- the registry
+    # -- service discovery
 
     def register(
         self,
@@ -126,8 +126,8 @@ class BlockingSession(BlockingLeaseHolder):
           raise or return False.
         - `check_interval`: seconds from one check to the next.
         - `check_timeout`: seconds after which a check fails; by default `check_interval`.
-        - `fail_after`: this many failures in a row withdraw the instance. The first check decides alone.
-        - `pass_after`: this many passes in a row restore it.
+        - `fail_after`: this many failures in a row deregister the instance. The first check decides alone.
+        - `pass_after`: this many passes in a row register it again.
 
         A check function runs in a thread of its own, and is not interrupted.
 
@@ -139,5 +139,5 @@ class BlockingSession(BlockingLeaseHolder):
         raises `SessionLost` if the session was lost before.
         """
         registrar = Registrar(service, address, metadata, is_healthy=check is None)
-        checking = None if check is None else checking_of(check, check_interval, check_timeout)
-        return BlockingRegistration(self, registrar, Health(fail_after, pass_after), checking)
+        schedule = None if check is None else schedule_of(check, check_interval, check_timeout)
+        return BlockingRegistration(self, registrar, Health(fail_after, pass_after), schedule)

@@ -25,8 +25,8 @@ class Settings(SettingsView[Model], AbstractAsyncContextManager["Settings[Model]
             print(settings.current.rate)
             limits = await settings.changed()
 
-    Entering reads the settings, and raises `ValueError` if they are wrong. After that, they follow the cluster by
-    themselves. Wrong ones change nothing, and are told once to the log `coord.client`. During an outage the settings
+    Entering reads the settings, and raises `ValueError` if they are invalid. After that, they follow the cluster by
+    themselves. Invalid ones change nothing, and are logged once to `coord.client`. During an outage the settings
     stay as they are.
 
     Any number of tasks may use them, but they can be entered only once.
@@ -41,7 +41,7 @@ class Settings(SettingsView[Model], AbstractAsyncContextManager["Settings[Model]
         self._require_new()
         cache = await self._informer.cache.__aenter__()
         try:
-            self._begin(cache.kvs)
+            self._load_first(cache.kvs)
         except BaseException:
             await cache.__aexit__(None, None, None)
             raise
@@ -57,7 +57,7 @@ class Settings(SettingsView[Model], AbstractAsyncContextManager["Settings[Model]
     async def changed(self, known: Model | None = None) -> Model:
         """Wait until the settings have changed, and return them; several changes may come as one.
 
-        If the settings are others than `known`, it returns at once. So this loop misses no change, however long its
+        If the settings differ from `known`, it returns at once. So this loop misses no change, however long its
         work takes:
 
             limits = settings.current

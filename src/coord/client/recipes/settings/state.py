@@ -1,6 +1,6 @@
-"""Makes objects of a program's own classes from what was read as JSON. Pure.
+"""Builds a program's settings from the keys below a prefix, as an object of its own class. Pure.
 
-attrs classes and dataclasses do not check the types that they declare, so this does. Models of pydantic check
+attrs classes and dataclasses do not check the types that they declare, so `convert` does. Models of pydantic validate
 themselves.
 """
 
@@ -21,17 +21,17 @@ from coord.client.txn import Key, key_bytes
 from coord.types import KeyValue
 
 Model = TypeVar("Model")
-_OF_PYDANTIC: Final = "model_validate"
+_PYDANTIC_METHOD: Final = "model_validate"
 """Only models of pydantic have this method. To import pydantic would make it a dependency."""
 _CONCRETE: Final[dict[Any, type]] = {Sequence: tuple, Mapping: dict, Set: frozenset}
 
 
-class Form(Generic[Model]):
+class Schema(Generic[Model]):
     """The arguments that a class takes, each with its type in `hints`."""
 
     def __init__(self, kind: type[Model]) -> None:
         self._kind = kind
-        self._checks_itself = hasattr(kind, _OF_PYDANTIC)
+        self._validates_itself = hasattr(kind, _PYDANTIC_METHOD)
         self._parameters = {
             name: one
             for name, one in signature(kind).parameters.items()
@@ -40,33 +40,33 @@ class Form(Generic[Model]):
         if not self._parameters:
             raise TypeError(f"{kind.__name__} takes no arguments: make it a dataclass, or a class of attrs or pydantic")
         # The constructors that attrs makes do not know the names of the class's module.
-        known = {} if self._checks_itself else get_type_hints(kind.__init__, vars(sys.modules[kind.__module__]))
+        known = {} if self._validates_itself else get_type_hints(kind.__init__, vars(sys.modules[kind.__module__]))
         self.hints = {name: known.get(name, one.annotation) for name, one in self._parameters.items()}
 
-    def fill(self, found: Mapping[str, Any]) -> Model:
+    def build(self, found: Mapping[str, Any]) -> Model:
         """Return an object of the class. Raises `ValueError`, which names the argument.
 
-        Further names in `found` do not matter: they may be for another release of the program.
+        Other names in `found` do not matter: they may be for another release of the program.
         """
         given = {name: found[name] for name in self._parameters if name in found}
-        if not self._checks_itself:
+        if not self._validates_itself:
             for name, one in self._parameters.items():
                 if name not in given and one.default is one.empty:
                     raise ValueError(f"{name} is missing")
-            given = {name: self._fitted(name, value) for name, value in given.items()}
+            given = {name: self._converted(name, value) for name, value in given.items()}
         try:
             return self._kind(**given)
         except Exception as error:
             raise ValueError(_reason(error)) from error
 
-    def _fitted(self, name: str, value: Any) -> Any:
+    def _converted(self, name: str, value: Any) -> Any:
         try:
-            return fit(value, self.hints[name])
+            return convert(value, self.hints[name])
         except ValueError as error:
             raise ValueError(f"{name}: {error}") from None
 
 
-def fit(found: Any, kind: Any) -> Any:
+def convert(found: Any, kind: Any) -> Any:
     """Return what was read from JSON as an object of the declared type. Raises `ValueError`."""
     kind = getattr(kind, "__supertype__", kind)  # of a `NewType`
     origin, inner = get_origin(kind) or kind, get_args(kind)
@@ -79,7 +79,7 @@ def fit(found: Any, kind: Any) -> Any:
             return found
         for one in inner:
             with suppress(ValueError):
-                return fit(found, one)
+                return convert(found, one)
     elif isinstance(origin, type):
         with suppress(TypeError, ArithmeticError, AttributeError):
             return _as_class(found, _CONCRETE.get(origin, origin), inner)
@@ -89,23 +89,23 @@ def fit(found: Any, kind: Any) -> Any:
 def _as_class(found: Any, kind: type, inner: tuple[Any, ...]) -> Any:
     """Return `found` as an object of a class. Raises `ValueError`, or another error if it does not fit at all."""
     if isinstance(found, list) and kind in (list, tuple, set, frozenset):
-        is_even = kind is not tuple or ... in inner or not inner
-        kinds = (inner or (Any,))[:1] * len(found) if is_even else inner
+        is_homogeneous = kind is not tuple or ... in inner or not inner
+        kinds = (inner or (Any,))[:1] * len(found) if is_homogeneous else inner
         if len(kinds) != len(found):
             raise TypeError
-        return kind(map(fit, found, kinds))
+        return kind(map(convert, found, kinds))
     if isinstance(found, dict) and kind is dict:
         key_kind, value_kind = inner or (Any, Any)
-        return {fit(key, key_kind): fit(value, value_kind) for key, value in found.items()}
+        return {convert(key, key_kind): convert(value, value_kind) for key, value in found.items()}
     if kind is float and type(found) is int:
         return float(found)
     if kind.__module__ == "builtins":
         # Do not call it: `bool("no")` is True.
         raise TypeError
-    if has(kind) or is_dataclass(kind) or hasattr(kind, _OF_PYDANTIC):
+    if has(kind) or is_dataclass(kind) or hasattr(kind, _PYDANTIC_METHOD):
         if not isinstance(found, dict):
             raise TypeError
-        return Form(kind).fill(found)
+        return Schema(kind).build(found)
     return getattr(kind, "fromisoformat", kind)(found)
 
 
@@ -119,17 +119,17 @@ def _reason(error: Exception) -> str:
 
 
 class SettingsView(Generic[Model]):
-    """The newest valid settings below `name/`."""
+    """The newest valid settings below `name/`. The settings of both clients inherit from it."""
 
     _current: Model
 
     def __init__(self, name: Key, kind: type[Model], how_to_enter: str) -> None:
         self._prefix = key_bytes(name).rstrip(b"/") + b"/"
-        self._form = Form(kind)
+        self._schema = Schema(kind)
         self._how_to_enter = how_to_enter
         """How to enter the view, if nobody has: it knows no settings then. Empty afterwards."""
-        self._complaint = ""
-        """Why the keys make no valid settings, as it was told; empty if they do."""
+        self._why_invalid = ""
+        """Why the keys make no valid settings, as it was logged; empty if they do."""
 
     @property
     def current(self) -> Model:
@@ -146,35 +146,37 @@ class SettingsView(Generic[Model]):
         if not self._how_to_enter:
             raise ValueError("settings are entered only once: make others with client.settings()")
 
-    def _begin(self, kvs: Mapping[bytes, KeyValue]) -> None:
-        """Take the first settings. Raises `ValueError`: there are no others to go on with."""
+    def _load_first(self, kvs: Mapping[bytes, KeyValue]) -> None:
+        """Load the first settings. Raises `ValueError` if they are invalid, because there are none to fall back on."""
         try:
             self._current = self._read(kvs)
         except ValueError as error:
-            raise ValueError(f"there are no valid settings below {self._shown}: {error}") from error.__cause__
+            raise ValueError(f"there are no valid settings below {self._prefix_text}: {error}") from error.__cause__
         self._how_to_enter = ""
 
     def _update(self, kvs: Mapping[bytes, KeyValue]) -> bool:
-        """Take the settings if they are valid, and return whether they have changed."""
+        """Adopt the settings if they are valid, and return whether they have changed."""
         try:
-            found, complaint = self._read(kvs), ""
+            found, why_invalid = self._read(kvs), ""
         except ValueError as error:
-            found, complaint = self._current, str(error)
-            if complaint != self._complaint:
-                LOG.warning("the settings below %s stay as they were: %s", self._shown, complaint)
-        self._complaint = complaint
+            found, why_invalid = self._current, str(error)
+            if why_invalid != self._why_invalid:
+                LOG.warning("the settings below %s stay as they were: %s", self._prefix_text, why_invalid)
+        self._why_invalid = why_invalid
         is_changed = bool(found != self._current)
         if is_changed:
             self._current = found
         return is_changed
 
     @property
-    def _shown(self) -> str:
+    def _prefix_text(self) -> str:
         return self._prefix.decode(errors="backslashreplace")
 
     def _read(self, kvs: Mapping[bytes, KeyValue]) -> Model:
-        pairs = {name: kvs.get(self._prefix + name.encode()) for name in self._form.hints}
-        return self._form.fill({name: _value(pair, self._form.hints[name]) for name, pair in pairs.items() if pair})
+        pairs = {name: kvs.get(self._prefix + name.encode()) for name in self._schema.hints}
+        return self._schema.build(
+            {name: _value(pair, self._schema.hints[name]) for name, pair in pairs.items() if pair}
+        )
 
 
 def _value(pair: KeyValue, hint: Any) -> Any:

@@ -24,8 +24,8 @@ class BlockingSettings(SettingsView[Model], AbstractContextManager["BlockingSett
             print(settings.current.rate)
             limits = settings.changed()
 
-    Entering reads the settings, and raises `ValueError` if they are wrong. After that, they follow the cluster by
-    themselves. Wrong ones change nothing, and are told once to the log `coord.client`. During an outage the settings
+    Entering reads the settings, and raises `ValueError` if they are invalid. After that, they follow the cluster by
+    themselves. Invalid ones change nothing, and are logged once to `coord.client`. During an outage the settings
     stay as they are.
 
     Any number of threads may use them, but they can be entered only once.
@@ -33,13 +33,15 @@ class BlockingSettings(SettingsView[Model], AbstractContextManager["BlockingSett
 
     def __init__(self, driver: BlockingDriver, name: Key, kind: type[Model], timeout: float | None) -> None:
         super().__init__(name, kind, "with client.settings(…) as settings:")
-        self._informer = BlockingInformer(driver, self._prefix, timeout, f"coord settings {self._shown}", self._refresh)
+        self._informer = BlockingInformer(
+            driver, self._prefix, timeout, f"coord settings {self._prefix_text}", self._refresh
+        )
 
     def __enter__(self) -> Self:
         self._require_new()
         cache = self._informer.cache.__enter__()
         try:
-            self._begin(cache.kvs)
+            self._load_first(cache.kvs)
         except BaseException:
             cache.__exit__(None, None, None)
             raise
@@ -54,7 +56,7 @@ class BlockingSettings(SettingsView[Model], AbstractContextManager["BlockingSett
     def changed(self, known: Model | None = None, *, timeout: float | None = None) -> Model:
         """Wait until the settings have changed, and return them; several changes may come as one.
 
-        If the settings are others than `known`, it returns at once. So this loop misses no change, however long its
+        If the settings differ from `known`, it returns at once. So this loop misses no change, however long its
         work takes:
 
             limits = settings.current
@@ -63,11 +65,11 @@ class BlockingSettings(SettingsView[Model], AbstractContextManager["BlockingSett
 
         Raises `ClientClosed` if the settings are left meanwhile.
 
-        Raises `TimeoutError` after `timeout` seconds; None waits for ever.
+        Raises `TimeoutError` after `timeout` seconds; None waits forever.
         """
         current = self.current
         known = current if known is None else known
-        timeout_text = f"the settings below {self._shown} have not changed"
+        timeout_text = f"the settings below {self._prefix_text} have not changed"
         self._informer.start()
         self._informer.wait(lambda: self._current != known, timeout, timeout_text, "the settings were closed")
         return self._current
