@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from coord.codec import encode
 from coord.errors import DamageError, DataDirError
-from coord.wal.archive.file import MAGIC, ArchiveFile, EntryChunk, Origin, _chunk, encode_chunk, encode_head
+from coord.wal.archive.file import MAGIC, ArchiveFile, EntryChunk, Origin, _frame, encode_chunk, encode_head
 
 ORIGIN = Origin(2**64 - 1, 7)
 FIRST = EntryChunk(1_700_000_000_000, 5, (2, 0), [(7, 3, b"one"), (8, 3, b""), (9, 4, b"three" * 100)])
@@ -84,7 +84,7 @@ def test_earlier_entries_behind_later_ones_are_damage() -> None:
     ],
 )
 def test_a_wrong_chunk_with_a_right_checksum_is_damage(payload: bytes) -> None:
-    assert f"from offset {len(HEAD)} on: what is there is malformed" in read(HEAD + _chunk(payload))[2]
+    assert f"from offset {len(HEAD)} on: what is there is malformed" in read(HEAD + _frame(payload))[2]
 
 
 def test_foreign_files_and_later_formats_get_different_errors() -> None:
@@ -92,8 +92,8 @@ def test_foreign_files_and_later_formats_get_different_errors() -> None:
         with pytest.raises(DamageError, match=f"a.archive {why}"):
             read(data)
     with pytest.raises(DataDirError, match=r"a.archive has archive format 2, but this release only knows 1: upgrade"):
-        read(MAGIC + _chunk(encode(["head", 2, 1, 1, "new"])))
+        read(MAGIC + _frame(encode(["head", 2, 1, 1, "new"])))
     with pytest.raises(DamageError, match=r"offset 15 on: what is there is no head"):
-        read(MAGIC + _chunk(encode(["tail", 1, 1, 1])))
+        read(MAGIC + _frame(encode(["tail", 1, 1, 1])))
     with pytest.raises(DamageError, match=r"offset 15 on: what is there is no head"):
         read(MAGIC)
