@@ -222,6 +222,18 @@ def test_a_script_that_only_puts_and_gets_loads_no_recipes() -> None:
     assert not [name for name in loaded if name.startswith("coord.client.recipes.")]
 
 
+def test_the_engines_of_commands_print_nothing() -> None:
+    """They report to a callback, so that the command decides on the format and the stream."""
+    wrong = [
+        module.at(node)
+        for module in MODULES
+        if module.package == "tools"
+        for node in ast.walk(module.tree)
+        if isinstance(node, ast.Name | ast.Attribute) and ast.unparse(node) in {"print", "sys.stdout", "sys.stderr"}
+    ]
+    assert not wrong, "\n".join(wrong)
+
+
 def test_only_the_plugin_knows_pytest() -> None:
     """pytest is no dependency of coord: the simulators also work without it."""
     assert [module.name for module in MODULES for _, name in imports(module) if name.partition(".")[0] == "pytest"] == [

@@ -65,7 +65,7 @@ def environ_of(node: runners.Server) -> dict[str, str]:
     return clean_environ(PYTHONPATH=str(runners.SOURCE), COORD_ENDPOINTS=node.endpoint)
 
 
-def test_every_command_is_found_and_told() -> None:
+def test_every_command_loads_and_is_listed() -> None:
     for name, (place, short) in COMMANDS.items():
         module, attribute = place.split(":")
         command = getattr(import_module(module), attribute)
@@ -260,7 +260,7 @@ def test_check_perf_refuses_a_prefix_with_keys(node: runners.Server) -> None:
     assert stderr.startswith(b'Error: prefix "p/" has keys. Delete with coord del --prefix p/ first\n')
 
 
-def test_check_perf_pushes_and_cleans_up(node: runners.Server) -> None:
+def test_check_perf_writes_and_cleans_up(node: runners.Server) -> None:
     environ = environ_of(node)
     status, stdout, _ = run_here(["check", "perf", "--duration=500ms", "--auto-compact"], environ)
     text = stdout.decode()

@@ -194,7 +194,7 @@ def test_backquotes_and_octal() -> None:
     assert unquote(r'"\101\u00e9"') == "Aé".encode()
 
 
-def test_a_duration_without_a_unit_is_told_which_to_write() -> None:
+def test_a_duration_without_a_unit_gets_a_hint() -> None:
     wait = Flag("wait", "", 1.0, duration_value, "DURATION")
     with pytest.raises(CommandError) as caught:
         parse(["--wait=1.5"], [wait])
@@ -213,7 +213,7 @@ def test_a_duration_without_a_unit_is_told_which_to_write() -> None:
         ("a b world --prefix", GET_FLAGS, parse_get),
     ],
 )
-def test_surplus_words_are_not_passed_over(words: str, flags: Sequence[Flag], take: Callable[[Parsed], object]) -> None:
+def test_extra_arguments_are_not_ignored(words: str, flags: Sequence[Flag], take: Callable[[Parsed], object]) -> None:
     """Otherwise `coord put greeting hello world` would silently put "hello"."""
     with pytest.raises(CommandError, match='too many arguments: nothing is done with "world"') as caught:
         take(parse(words.split(), flags))

@@ -37,14 +37,14 @@ def expected(row: Row, told: list[tuple[str, Outcome]]) -> Outcome:
 def test_coord_does_as_etcdctl(chapter: str, tmp_path: Path) -> None:
     told = golden.read(chapter)
     with runners.node(tmp_path / "node") as server:
-        judge(chapter, told, runners.coord(server.endpoint))
+        check(chapter, told, runners.coord(server.endpoint))
 
 
 def test_what_cannot_be_reached() -> None:
-    judge("unreachable", golden.read("unreachable"), runners.coord(f"127.0.0.1:{runners.free_port()}"))
+    check("unreachable", golden.read("unreachable"), runners.coord(f"127.0.0.1:{runners.free_port()}"))
 
 
-def judge(chapter: str, told: list[tuple[str, Outcome]], player: runners.Player) -> None:
+def check(chapter: str, told: list[tuple[str, Outcome]], player: runners.Player) -> None:
     wrong = []
     for number, row in enumerate(CHAPTERS[chapter]):
         wanted = expected(row, told)

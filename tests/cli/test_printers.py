@@ -157,7 +157,7 @@ ANONYMOUS = Member(2, "", ("http://10.0.0.5:7380",), (), True)
 ADDED = r.MemberAddResponse(HEADER, JOINING, [JOINING, ANONYMOUS, *MEMBERS.members])
 
 
-def test_a_new_member_is_told_how_to_start() -> None:
+def test_member_add_prints_the_settings_of_the_new_member() -> None:
     # A member that never started has no known name, so it is left out.
     assert SimplePrinter().member_add('n"4', ADDED).decode() == (
         "Member                1 added to cluster  48276a8f75b6a87\n"

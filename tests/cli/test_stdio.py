@@ -71,7 +71,7 @@ def test_it_ends_as_it_should(node: runners.Server, line: str, expected: tuple[i
         assert errors == expected[2]
 
 
-def test_what_is_read_by_nobody_holds_no_message_up(node: runners.Server) -> None:
+def test_an_unread_stderr_does_not_block_a_command(node: runners.Server) -> None:
     reader, writer = os.pipe()
     fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, 4096)
     os.write(writer, bytes(4096))
@@ -94,7 +94,7 @@ def test_a_shared_pipe_that_does_not_block_loses_nothing(node: runners.Server, t
     assert (status, errors) == (0, "")
 
 
-def test_no_file_of_a_node_gets_the_number_of_a_closed_one(tmp_path: Path) -> None:
+def test_no_file_of_a_node_gets_the_descriptor_of_a_closed_stream(tmp_path: Path) -> None:
     """Otherwise, output of a library or of Python itself would be written into the log or the store."""
     environ = runners.clean_environ(PYTHONPATH=str(runners.SOURCE))
     urls = [f"--listen-{who}-urls=http://127.0.0.1:{runners.free_port()}" for who in ("client", "peer")]

@@ -14,24 +14,24 @@ import coord
 
 
 class Files:
-    """An authority, and certificates that it has signed, in a directory."""
+    """A CA, and certificates that it has signed, in a directory."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.authority = trustme.CA()
+        self.issuer = trustme.CA()
         self.ca = directory / "ca.crt"
-        self.authority.cert_pem.write_to_path(self.ca)
+        self.issuer.cert_pem.write_to_path(self.ca)
 
     def issue(
         self,
         name: str,
         *hosts: str,
-        authority: trustme.CA | None = None,
+        issuer: trustme.CA | None = None,
         ends: datetime | None = None,
         common_name: str | None = None,
     ) -> tuple[Path, Path]:
         """Write a certificate for some hosts, and its key."""
-        made = (authority or self.authority).issue_cert(*hosts, not_after=ends, common_name=common_name)
+        made = (issuer or self.issuer).issue_cert(*hosts, not_after=ends, common_name=common_name)
         certificate, key = self.directory / f"{name}.crt", self.directory / f"{name}.key"
         certificate.write_bytes(b"".join(part.bytes() for part in made.cert_chain_pems))
         made.private_key_pem.write_to_path(key)
@@ -62,7 +62,7 @@ class Files:
         key.write_bytes(new.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()))
 
     def _key(self) -> ec.EllipticCurvePrivateKey:
-        key = serialization.load_pem_private_key(self.authority.private_key_pem.bytes(), None)
+        key = serialization.load_pem_private_key(self.issuer.private_key_pem.bytes(), None)
         assert isinstance(key, ec.EllipticCurvePrivateKey)
         return key
 
@@ -75,10 +75,10 @@ class Files:
         )  # fmt: skip
 
     def revoking(self, *certificates: Path, days: float = 2) -> bytes:
-        """Return the authority's list of revoked certificates."""
-        authority = x509.load_pem_x509_certificate(self.authority.cert_pem.bytes())
+        """Return the CA's list of revoked certificates."""
+        issuer = x509.load_pem_x509_certificate(self.issuer.cert_pem.bytes())
         now = datetime.now(UTC)
-        made = x509.CertificateRevocationListBuilder(authority.subject, now, now + timedelta(days=days))
+        made = x509.CertificateRevocationListBuilder(issuer.subject, now, now + timedelta(days=days))
         for path in certificates:
             serial = x509.load_pem_x509_certificate(path.read_bytes()).serial_number
             made = made.add_revoked_certificate(x509.RevokedCertificateBuilder(serial, now).build())

@@ -82,7 +82,7 @@ class NodeProcess:
     wrapper: tuple[str, ...] = ()
     """Words before the command, such as a program that runs it."""
     ca_file: str = ""
-    """The authority of its certificate, if it takes only TLS from clients."""
+    """The CA of its certificate, if it takes only TLS from clients."""
     lives: int = 0
     process: subprocess.Popen[bytes] | None = None
 

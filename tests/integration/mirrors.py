@@ -76,7 +76,7 @@ Two = tuple[Side, Side]
 
 
 def emptied(two: Two) -> Two:
-    """Delete all keys of two clusters, and with them the marks of mirrors."""
+    """Delete all keys of two clusters, and with them the checkpoints of mirrors."""
     for side in two:
         side.delete("")
     return two

@@ -45,7 +45,7 @@ class ProcessCluster:
     access: dict[str, Any] = field(factory=dict)
     """What `coord.connect_sync` needs besides the endpoints."""
     credentials: tuple[str, ...] = ()
-    """What other programs need: the authority, a client's certificate and its key, a user and a password."""
+    """What other programs need: the CA, a client's certificate and its key, a user and a password."""
     nodes: dict[str, NodeProcess] = field(factory=dict)
     proxies: FaultProxies = field(init=False)
 

@@ -19,7 +19,7 @@ USER, PASSWORD = "root", "top"
 
 @define(eq=False)
 class SecuredCluster(ProcessCluster):
-    """A cluster that takes only TLS, and lets in only users with a certificate."""
+    """A cluster that takes only TLS, and requires a user and a certificate."""
 
     has_tls: ClassVar[bool] = True
 
@@ -46,7 +46,7 @@ class SecuredCluster(ProcessCluster):
         self.credentials = ca, certificate, key, USER, PASSWORD
 
     def start(self, environ: Mapping[str, str] | None = None) -> None:
-        """See `ProcessCluster`. The first start switches users on."""
+        """See `ProcessCluster`. The first start enables authentication."""
         is_new = not any(node.lives for node in self.nodes.values())
         super().start(environ)
         if is_new:

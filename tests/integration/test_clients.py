@@ -89,7 +89,7 @@ def test_a_lease_of_five_seconds_survives_the_silence_of_a_node(shared: ProcessC
     shared.resume(name)
 
 
-def test_a_node_without_a_cluster_says_how_it_stands_and_serves_once_it_has_one(make_cluster: MakeCluster) -> None:
+def test_a_node_without_a_cluster_reports_its_status_and_serves_once_it_has_one(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
     cluster["n1"].spawn()
     cluster["n1"].wait_for_event("node.service.ready")

@@ -44,7 +44,7 @@ def test_kill_under_load_loses_nothing_acknowledged(node: NodeProcess) -> None:
     assert node.terminate() == 0
 
 
-def test_sigterm_under_load_ends_in_time_and_in_order(node: NodeProcess) -> None:
+def test_sigterm_under_load_shuts_down_gracefully_and_in_time(node: NodeProcess) -> None:
     load = Load(node.endpoint)
     node.start()
     statuses: list[int] = []
@@ -71,7 +71,7 @@ def test_sigterm_under_load_ends_in_time_and_in_order(node: NodeProcess) -> None
     assert loaded["applied"] == recovered["last_index"], "an orderly end leaves nothing to replay"
 
 
-def test_a_second_signal_cuts_the_end_short_and_loses_nothing(node: NodeProcess) -> None:
+def test_a_second_signal_cuts_the_shutdown_short_and_loses_nothing(node: NodeProcess) -> None:
     load = Load(node.endpoint)
     node.start()
 

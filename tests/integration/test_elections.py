@@ -83,7 +83,7 @@ def expect(process: subprocess.Popen[str], word: str) -> None:
     assert process.stdout.readline() == f"{word}\n"
 
 
-def test_who_leads_is_replaced_when_it_stops_and_all_see_it(shared: ProcessCluster) -> None:
+def test_an_elected_leader_is_replaced_when_it_stops_and_observers_see_it(shared: ProcessCluster) -> None:
     async def main() -> None:
         seen: list[coord.Owner | None] = []
 
@@ -122,7 +122,7 @@ def test_who_leads_is_replaced_when_it_stops_and_all_see_it(shared: ProcessClust
             expect(second, "leads")
 
 
-def test_three_meet_step_by_step(shared: ProcessCluster) -> None:
+def test_three_processes_pass_a_barrier_step_by_step(shared: ProcessCluster) -> None:
     with coord.connect_sync(shared.endpoints) as client:
         assert client.barrier("start").hold()
         with program(shared, PARTY, "a") as a, program(shared, PARTY, "b") as b, program(shared, PARTY, "c") as c:

@@ -271,7 +271,7 @@ def check_order(cluster: ProcessCluster, links: list[ClientConnection]) -> None:
     assert type(ApiError.from_wire(error)) is SequenceClosed
 
 
-def test_a_client_that_was_evicted_registers_anew(cluster: ProcessCluster) -> None:
+def test_an_evicted_client_registers_again(cluster: ProcessCluster) -> None:
     with coord.connect_sync(cluster.endpoints, timeout=TIMEOUT_S) as client:
         client.put("evicted", b"1")
         frame = encode([2, 0, 0, [[1, 60_000]], encode([[0, int(Op.REGISTER), None, []]])])
@@ -295,7 +295,7 @@ def test_a_client_that_was_evicted_registers_anew(cluster: ProcessCluster) -> No
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")  # the children only make calls, and end
-def test_forked_processes_number_their_writes_apart(cluster: ProcessCluster) -> None:
+def test_forked_processes_have_their_own_sequence_numbers(cluster: ProcessCluster) -> None:
     key = f"forked/{time.monotonic_ns()}"
     with coord.connect_sync(cluster.endpoints, timeout=TIMEOUT_S) as client:
         client.put(key, b"0")
@@ -319,7 +319,7 @@ def test_forked_processes_number_their_writes_apart(cluster: ProcessCluster) -> 
         assert pair.version == 1 + 4 * 20
 
 
-def test_without_a_quorum_the_outcome_is_unknown_and_later_settled(cluster: ProcessCluster) -> None:
+def test_without_a_quorum_the_outcome_is_unknown_and_later_decided(cluster: ProcessCluster) -> None:
     """The client reports an unknown outcome as such. Once a later write is applied, the earlier ones never will be."""
     leader = cluster.leader()
     key = f"unknown/{time.monotonic_ns()}"

@@ -27,7 +27,7 @@ def test_any_of_several_endpoints_will_do(shared: ProcessCluster) -> None:
             assert pair.value == b"some_value"
 
 
-def test_the_key_is_below_the_name_and_tells_its_session(shared: ProcessCluster) -> None:
+def test_the_key_is_below_the_name_and_names_its_session(shared: ProcessCluster) -> None:
     with (
         coord.connect_sync(shared.endpoints) as client,
         client.session(ttl=TTL_S) as session,

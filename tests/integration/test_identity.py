@@ -37,7 +37,7 @@ def test_a_restart_is_the_same_member(cluster: ProcessCluster) -> None:
     cluster.check_agreement()
 
 
-def test_a_wiped_directory_is_refused_and_told_the_remedy_which_works(cluster: ProcessCluster) -> None:
+def test_a_wiped_directory_is_refused_with_a_remedy_that_works(cluster: ProcessCluster) -> None:
     """The node could vote again, or contradict what it acknowledged and has forgotten.
 
     The remedy is to remove the member, empty its directory, and add it again. Then it is a member like the others,
@@ -77,8 +77,8 @@ def back_up(node: NodeProcess, backup: Path) -> None:
     shutil.copytree(node.data, backup, ignore=shutil.ignore_patterns("lock", "*.part"))
 
 
-def put_back(node: NodeProcess, backup: Path) -> None:
-    """Put a member's disk back to an older copy, as a hypervisor does with a snapshot."""
+def roll_back(node: NodeProcess, backup: Path) -> None:
+    """Roll a member's disk back to an older copy, as a hypervisor does with a snapshot."""
     node.kill()
     shutil.rmtree(node.data)
     shutil.copytree(backup, node.data)
@@ -90,26 +90,26 @@ def lead(cluster: ProcessCluster, name: str) -> None:
         client.move_leader(next(member.id for member in client.member_list().members if member.name == name))
 
 
-def test_a_member_whose_disk_was_put_back_comes_back_by_itself(cluster: ProcessCluster, tmp_path: Path) -> None:
+def test_a_member_with_a_rolled_back_disk_rejoins_by_itself(cluster: ProcessCluster, tmp_path: Path) -> None:
     lead(cluster, "n1")
     back_up(cluster["n3"], tmp_path / "backup")
     for number in range(5):
         cluster.put(f"since/{number}")
-    put_back(cluster["n3"], tmp_path / "backup")
+    roll_back(cluster["n3"], tmp_path / "backup")
     cluster["n3"].spawn()
     cluster["n3"].wait_for_event("node.past.lost")
     cluster["n3"].wait_for_event("node.past.regained")
     cluster.check_agreement()
 
 
-def test_a_member_whose_disk_was_put_back_helps_nobody_to_lead(cluster: ProcessCluster, tmp_path: Path) -> None:
+def test_a_member_with_a_rolled_back_disk_does_not_vote(cluster: ProcessCluster, tmp_path: Path) -> None:
     """One member is away while two others acknowledge writes. One of the two forgets them, and the other dies."""
     lead(cluster, "n2")
     back_up(cluster["n3"], tmp_path / "backup")
     cluster["n1"].kill()
     for number in range(5):
         cluster.put(f"acknowledged/{number}")
-    put_back(cluster["n3"], tmp_path / "backup")
+    roll_back(cluster["n3"], tmp_path / "backup")
     cluster["n3"].spawn()
     cluster["n3"].wait_for_event("node.past.lost")
     cluster["n2"].kill()
@@ -217,7 +217,7 @@ def test_copies_of_running_members_at_other_addresses_are_refused(cluster: Proce
     cluster.check_agreement()
 
 
-def test_a_copy_of_a_lone_node_is_refused(make_cluster: Callable[..., ProcessCluster], copy_of: CopyOf) -> None:
+def test_a_copy_of_a_single_node_is_refused(make_cluster: Callable[..., ProcessCluster], copy_of: CopyOf) -> None:
     """No other member can reject it, and clients would write to either of the two."""
     cluster = make_cluster(size=1)
     cluster.start()

@@ -28,7 +28,7 @@ ROOT = Path(__file__).parents[2]
 
 
 def fill(etcd: Side) -> list[int]:
-    """Give an etcd keys, users and roles, and let only users in. Return a lease with a key, and one without."""
+    """Give an etcd keys, users and roles, and enable authentication. Return a lease with a key, and one without."""
     leases = [int(etcd.call("lease/grant", TTL="600")["ID"]) for _ in range(2)]
     etcd.put("app/leased", lease=str(leases[0]))
     etcd.put("app/old")
@@ -257,7 +257,7 @@ def test_a_first_copy_begins_again_if_the_source_compacts_its_moment(tmp_path: P
         assert "kvs" not in then, "nothing of the first try was ever there"
 
 
-def test_a_follower_waits_for_room_in_a_full_target(tmp_path: Path) -> None:
+def test_a_follower_waits_for_space_in_a_full_target(tmp_path: Path) -> None:
     with sides(tmp_path, "coord", "coord") as (etcd, ours):
         put_many(etcd)
         alarm = {"alarm": "NOSPACE", "memberID": ours.call("maintenance/status")["header"]["member_id"]}

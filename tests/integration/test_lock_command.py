@@ -229,7 +229,7 @@ def test_without_a_command_it_is_held_until_a_signal(node: NodeProcess, client: 
             assert contenders(client, "held") == []
 
 
-def test_who_is_interrupted_while_waiting_leaves_no_key(node: NodeProcess, client: BlockingClient) -> None:
+def test_an_interrupted_waiter_leaves_no_key(node: NodeProcess, client: BlockingClient) -> None:
     with client.session() as session, session.lock("busy") as lock:
         with Running(node, "busy", *command("echo never")) as running:
             until(lambda: len(contenders(client, "busy")) == 2, WAIT_S, "it waits")
@@ -239,7 +239,7 @@ def test_who_is_interrupted_while_waiting_leaves_no_key(node: NodeProcess, clien
             assert contenders(client, "busy") == [lock.key]
 
 
-def test_who_waits_for_nobody_is_told_who_has_it(node: NodeProcess, client: BlockingClient) -> None:
+def test_without_waiting_the_error_names_the_holder(node: NodeProcess, client: BlockingClient) -> None:
     with client.session() as session, session.lock("taken", value=b"host 7"):
         with Running(node, "taken", "--wait=0", *command("echo never")) as running:
             status, said = running.ended()
@@ -274,7 +274,7 @@ os.execv(sys.executable, [sys.executable, "-m", "coord", *sys.argv[1:]])
 """
 
 
-def test_as_a_containers_first_process_it_gathers_no_orphans_and_ends_with_its_command(
+def test_as_a_containers_first_process_it_leaves_no_zombies_and_ends_with_its_command(
     node: NodeProcess, client: BlockingClient
 ) -> None:
     script = "for i in 1 2 3; do (true & true) & wait; done; (sleep 0.1 &); setsid sleep 0.1 & echo $$; sleep 1; exit 7"

@@ -40,7 +40,7 @@ def roles(cluster: ProcessCluster) -> tuple[str, str, str]:
     return leader, first, second
 
 
-def test_the_story_of_a_failed_election(cluster: ProcessCluster) -> None:
+def test_the_log_events_of_a_failed_election(cluster: ProcessCluster) -> None:
     """A member that does not hear the living leader asks for votes in vain, and the refusals say why."""
     ids = member_ids(cluster)
     leader, deaf, other = roles(cluster)
@@ -61,7 +61,7 @@ def test_the_story_of_a_failed_election(cluster: ProcessCluster) -> None:
     assert not cluster[leader].events("raft.quorum.lost")
 
 
-def test_the_story_of_a_won_election_and_of_a_lost_and_regained_peer(cluster: ProcessCluster) -> None:
+def test_the_log_events_of_a_won_election_and_of_a_lost_and_regained_peer(cluster: ProcessCluster) -> None:
     ids = member_ids(cluster)
     dead, *others = roles(cluster)
     cluster[dead].kill()
@@ -92,7 +92,7 @@ def test_the_story_of_a_won_election_and_of_a_lost_and_regained_peer(cluster: Pr
     cluster[dead].wait_for_event("raft.leader.found", leader=ids[won])
 
 
-def test_the_story_of_a_snapshot(cluster: ProcessCluster) -> None:
+def test_the_log_events_of_a_snapshot(cluster: ProcessCluster) -> None:
     ids = member_ids(cluster)
     leader, away, _ = roles(cluster)
     cluster[away].kill()
@@ -154,7 +154,7 @@ def configured(node: NodeProcess) -> tuple[set[str], set[str]]:
     return set(last["voters"]), set(last["learners"])
 
 
-def test_the_story_of_a_change_of_members(cluster: ProcessCluster) -> None:
+def test_the_log_events_of_a_membership_change(cluster: ProcessCluster) -> None:
     """A learner is added, catches up, is promoted and is removed from the command line. Check what each node logs."""
     ids = set(member_ids(cluster).values())
     leader, old = cluster[cluster.leader()], list(cluster.nodes.values())

@@ -49,11 +49,15 @@ def test_it_goes_on_after_each_side_was_down(two: Two, tmp_path: Path) -> None:
             node.kill()
             if side is target:
                 source.delete("a")
-            until(lambda: "cannot be reached" in (tmp_path / "told").read_text(), TIMEOUT_S, "word of the failure")
+            until(
+                lambda: "cannot be reached" in (tmp_path / "told").read_text(), TIMEOUT_S, "the report of the failure"
+            )
             node.start()
             source.put("b", node.log_path.name)
             wait_equal(source, target)
-            until(lambda: "both sides answer again" in (tmp_path / "told").read_text(), TIMEOUT_S, "word of its end")
+            until(
+                lambda: "both sides answer again" in (tmp_path / "told").read_text(), TIMEOUT_S, "the report of its end"
+            )
             told.truncate(0)
 
 
@@ -184,7 +188,7 @@ def test_a_lost_answer_doubles_nothing(two: Two, make: Make, monkeypatch: pytest
     assert versions[0] == versions[1]
 
 
-def test_a_mirror_that_was_overtaken_writes_nothing(two: Two, make: Make) -> None:
+def test_a_mirror_that_was_taken_over_writes_nothing(two: Two, make: Make) -> None:
     old, new = make("old"), make("new")
     begin(old)
     begin(new)

@@ -1,4 +1,4 @@
-"""`coord mirror` with TLS, users and few rights on either side."""
+"""`coord mirror` with TLS, users and few permissions on either side."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ def admin(node: NodeProcess, *lines: str, tls: tuple[str, ...] = ()) -> None:
 
 
 def user(name: str, *grants: str) -> list[str]:
-    """Return commands that add a user with these rights, and let only users in."""
+    """Return commands that add a user with these permissions, and enable authentication."""
     lines = ["user add root:top", f"user add {name}:secret", f"role add {name}", f"user grant-role {name} {name}"]
     return [*lines, *(f"role grant-permission {name} {grant}" for grant in grants), "auth enable"]
 
 
-def test_each_side_has_its_own_tls_and_user_who_needs_few_rights(tmp_path: Path) -> None:
+def test_each_side_has_its_own_tls_and_user_who_needs_few_permissions(tmp_path: Path) -> None:
     files, nodes = {}, {}
     for name in ("source", "target"):
         (tmp_path / name).mkdir()

@@ -206,7 +206,7 @@ def test_a_half_open_handshake_and_garbage_end_alone(node: NodeProcess) -> None:
 
 
 @pytest.mark.parametrize("level", ["debug", "warn"])
-def test_the_log_of_a_whole_life(node: NodeProcess, level: str) -> None:
+def test_the_log_from_start_to_shutdown(node: NodeProcess, level: str) -> None:
     """The log tells who the node is, what it found, how it became the leader and how it ended."""
     node.start(f"--log-level={level}")
     with coord.connect_sync(node.endpoint) as client:

@@ -28,7 +28,7 @@ def crowd(stack: ExitStack, endpoint: str) -> int:
     raise AssertionError("nobody was turned away")
 
 
-def test_clients_cannot_take_the_files_of_the_log(node: NodeProcess) -> None:
+def test_clients_cannot_take_the_file_descriptors_of_the_log(node: NodeProcess) -> None:
     node.wrapper = FEW_FILES
     node.start()
     with coord.connect_sync(node.endpoint, timeout=20) as client, ExitStack() as stack:

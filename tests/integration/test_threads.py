@@ -101,7 +101,7 @@ with coord.connect_sync(sys.argv[1], timeout=10) as client, client.session(ttl=2
 """
 
 
-def test_a_process_that_stood_still_finds_its_lock_lost_and_has_written_nothing(shared: ProcessCluster) -> None:
+def test_a_paused_process_finds_its_lock_lost_and_has_written_nothing(shared: ProcessCluster) -> None:
     with subprocess.Popen(
         [sys.executable, "-c", HOLDER, shared.endpoints], stdout=subprocess.PIPE, text=True, env=dict(os.environ)
     ) as holder:

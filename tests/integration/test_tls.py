@@ -168,7 +168,7 @@ def test_each_wrong_certificate_is_named_with_its_remedy(node: NodeProcess, file
         "--client-cert-allowed-hostname=alice.example",
     )
     certificate, key = files.issue("alice", "alice.example")
-    stranger = files.issue("stranger", "alice.example", authority=trustme.CA())
+    stranger = files.issue("stranger", "alice.example", issuer=trustme.CA())
     ca = str(files.ca)
 
     def why_not(tls: coord.Tls | None) -> str:
@@ -207,7 +207,7 @@ def test_a_client_that_was_refused_at_first_goes_on_with_new_files(node: NodePro
 
     async def connect() -> None:
         async with coord.connect(node.endpoint, tls=tls, timeout=30):
-            pytest.fail("the client took a certificate of another authority")
+            pytest.fail("the client took a certificate of another CA")
 
     with pytest.raises(ConnectionFailed, match=r"^no endpoint reached: .*trusted here"):
         trio.run(connect)
@@ -219,8 +219,8 @@ def test_a_client_that_was_refused_at_first_goes_on_with_new_files(node: NodePro
         assert client.put("k", b"v") == 2
 
 
-def test_other_machines_are_let_in_without_tls_only_by_a_word_and_with_a_warning(node: NodeProcess) -> None:
-    """A configuration of the first release that does this has the word already."""
+def test_remote_clients_without_tls_need_an_explicit_setting_and_cause_a_warning(node: NodeProcess) -> None:
+    """A configuration of the first release that does this has the setting already."""
     urls = f"http://0.0.0.0:{node.client_port}", f"http://0.0.0.0:{node.peer_port}"
     flags = f"--listen-client-urls={urls[0]}", f"--listen-peer-urls={urls[1]}"
     command = [sys.executable, "-m", "coord", "serve", f"--data-dir={node.data}", *flags]
@@ -231,7 +231,7 @@ def test_other_machines_are_let_in_without_tls_only_by_a_word_and_with_a_warning
     assert [told["url"] for told in node.events("config.bind.exposed")] == list(urls)
 
 
-def test_health_checks_need_no_certificate_and_open_no_way_to_keys(node: NodeProcess, files: Files) -> None:
+def test_health_checks_need_no_certificate_and_cannot_reach_keys(node: NodeProcess, files: Files) -> None:
     secured(node, files, f"--trusted-ca-file={files.ca}", "--client-cert-auth")
     trust = ssl.create_default_context(cafile=str(files.ca))
     check = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
@@ -274,10 +274,10 @@ def test_new_files_are_used_without_a_restart_and_wrong_ones_change_nothing(node
         coord.connect_sync(node.endpoint, tls=files.tls).put("k", b"2")
         until(lambda: is_wrong(node) == "1", 15, "a metric shows it")
         assert "new files of certificates for clients are not used" in open_before.status().errors[0]
-        files.authority = trustme.CA()
-        files.authority.cert_pem.write_to_path(files.ca)
+        files.issuer = trustme.CA()
+        files.issuer.cert_pem.write_to_path(files.ca)
         files.issue("n1", "127.0.0.1")
-        # Its old certificate would not pass for this client, which trusts only the new authority.
+        # Its old certificate would not pass for this client, which trusts only the new CA.
         coord.connect_sync(node.endpoint, tls=files.tls).put("k", b"3")
         until(lambda: is_wrong(node) == "0", 15, "the metric shows that all is well")
         assert open_before.status().errors == []
@@ -294,7 +294,7 @@ def test_a_new_certificate_that_has_expired_is_not_used(node: NodeProcess, files
 
 
 def test_members_may_call_with_a_second_certificate(make_cluster: MakeCluster, files: Files) -> None:
-    """Public authorities sign certificates for servers only."""
+    """Public CAs sign certificates for servers only."""
     cluster, soon = make_cluster(2), datetime.now(UTC) + timedelta(days=6.5)
     serving = files.issue_for(ExtendedKeyUsageOID.SERVER_AUTH, "serving", soon + timedelta(days=90))
     calling = files.issue_for(ExtendedKeyUsageOID.CLIENT_AUTH, "calling", soon)
@@ -340,7 +340,7 @@ def test_a_revoked_certificate_ends_open_connections_and_resumes_no_session(node
     secured(node, files, f"--trusted-ca-file={files.ca}", f"--client-crl-file={revoked}")
     hers, his = client_of(files, "alice"), client_of(files, "bob")
     old = ssl.create_default_context(cafile=str(files.ca))
-    old.maximum_version = ssl.TLSVersion.TLSv1_2  # its sessions are resumed without a look at the certificate
+    old.maximum_version = ssl.TLSVersion.TLSv1_2  # its sessions are resumed without a check of the certificate
     old.load_cert_chain(hers.cert_file, hers.key_file)
 
     def resume(session: ssl.SSLSession | None) -> ssl.SSLSession | None:
@@ -370,13 +370,13 @@ def test_a_revoked_certificate_ends_open_connections_and_resumes_no_session(node
     assert len(node.events("client.connection.dropped")) == 1, "bob's connection goes on"
 
 
-def test_clients_of_a_withdrawn_authority_are_gone_and_others_come_back(node: NodeProcess, files: Files) -> None:
+def test_clients_of_a_removed_ca_are_disconnected_and_others_reconnect(node: NodeProcess, files: Files) -> None:
     old, new = files.directory / "old.crt", trustme.CA()
     new.cert_pem.write_to_path(old)
     trusted = files.directory / "trusted.crt"
     trusted.write_bytes(files.ca.read_bytes() + old.read_bytes())
     secured(node, files, f"--trusted-ca-file={trusted}", "--client-cert-auth")
-    certificate, key = files.issue("alice", "alice.example", authority=new)
+    certificate, key = files.issue("alice", "alice.example", issuer=new)
     hers = coord.Tls(ca_file=str(files.ca), cert_file=str(certificate), key_file=str(key))
     with (
         coord.connect_sync(node.endpoint, tls=hers, timeout=2) as alice,
@@ -391,7 +391,7 @@ def test_clients_of_a_withdrawn_authority_are_gone_and_others_come_back(node: No
         bob.put("k", b"4")
 
 
-def test_the_end_of_a_certificate_is_announced(node: NodeProcess, files: Files) -> None:
+def test_the_expiry_of_a_certificate_is_announced(node: NodeProcess, files: Files) -> None:
     soon = datetime.now(UTC) + timedelta(days=6.5)
     certificate, key = files.issue("short", "127.0.0.1", ends=soon)
     node.ca_file = str(files.ca)
@@ -404,11 +404,11 @@ def test_the_end_of_a_certificate_is_announced(node: NodeProcess, files: Files) 
     assert f'coord_server_certificate_ends_at_seconds{{used_for="clients"}} {int(soon.timestamp())}' in page
 
 
-def test_the_end_of_an_authority_is_announced(node: NodeProcess, files: Files) -> None:
+def test_the_expiry_of_a_ca_is_announced(node: NodeProcess, files: Files) -> None:
     """All certificates that it has signed end with it."""
-    authority = make_ca(datetime.now(UTC) - timedelta(hours=12), 7)
+    issuer = make_ca(datetime.now(UTC) - timedelta(hours=12), 7)
     short = files.directory / "short.crt"
-    short.write_bytes(authority.certificate.public_bytes(Encoding.PEM))
+    short.write_bytes(issuer.certificate.public_bytes(Encoding.PEM))
     node.start(*files.flags(node.name), f"--trusted-ca-file={short}")
     told = node.wait_for_event("tls.certificate.ending", used_for="authority of clients")
     assert (told["file"], told["days"]) == (str(short), 6)
@@ -417,9 +417,7 @@ def test_the_end_of_an_authority_is_announced(node: NodeProcess, files: Files) -
     assert 'coord_server_certificate_ends_at_seconds{used_for="authority of members"}' in node.http("/metrics")[1]
 
 
-def test_the_end_of_a_list_of_revocations_is_announced_and_sighup_reads_a_new_one(
-    node: NodeProcess, files: Files
-) -> None:
+def test_the_expiry_of_a_crl_is_announced_and_sighup_reads_a_new_one(node: NodeProcess, files: Files) -> None:
     """An outdated list refuses everybody."""
     revoked = files.directory / "revoked.crl"
     revoked.write_bytes(files.revoking(days=0.5))
@@ -464,7 +462,7 @@ def greet(node: NodeProcess, files: Files, pair: tuple[Path, Path], purpose: Pur
 
 
 def test_the_certificate_of_a_client_does_not_pass_for_a_new_member(node: NodeProcess, files: Files) -> None:
-    """One authority often signs both kinds, and each client is told the id of the cluster."""
+    """One CA often signs both kinds, and each client is told the id of the cluster."""
     node.start(*files.flags(node.name))
     for purpose in (Purpose.MESSAGES, Purpose.SNAPSHOT, Purpose.PROBE):
         answer = greet(node, files, files.issue("alice", "alice@example.org", common_name="alice"), purpose)
@@ -495,7 +493,7 @@ def test_only_allowed_names_pass_for_members(node: NodeProcess, files: Files, fl
         assert answer.status == 200
 
 
-def test_an_authority_for_clients_is_enough_to_keep_strangers_out(node: NodeProcess, files: Files) -> None:
+def test_a_client_ca_is_enough_to_require_client_certificates(node: NodeProcess, files: Files) -> None:
     """It is so with etcd. As there, the name in a certificate is a user only with --client-cert-auth."""
     secured(node, files, f"--trusted-ca-file={files.ca}", "--audit")
     with pytest.raises(ConnectionFailed, match="this node wants a certificate from each client"):
@@ -514,7 +512,7 @@ def test_a_certificate_that_is_not_allowed_names_no_user_where_tls_is_optional(n
 
 
 def test_nodes_make_their_own_certificates(make_cluster: MakeCluster) -> None:
-    """Clients that trust the authority of a node go on when its certificate was made anew."""
+    """Clients that trust the CA of a node go on when its certificate is renewed."""
     cluster = make_cluster()
     for node in cluster.nodes.values():
         node.ca_file = str(node.data / "certificates" / "ca.crt")

@@ -1,4 +1,4 @@
-"""Operators secure a cluster while fifty clients of all three protocols write. coord's own clients feel nothing."""
+"""Operators secure a cluster while fifty clients of all three protocols write. coord's own clients notice nothing."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ class Crowd:
     def _by_grpc(self, name: str, endpoint: str) -> None:
         with grpc.secure_channel(endpoint, grpc.ssl_channel_credentials(self.files.ca.read_bytes())) as channel:
             token = ""
-            with suppress(grpc.RpcError):  # users may not count yet
+            with suppress(grpc.RpcError):  # authentication may not be enabled yet
                 _, token = call(channel, "Auth/Authenticate", USER, PASSWORD, gives="AuthenticateResponse")
             self.write(name, lambda key: call(channel, "KV/Put", key, gives="PutResponse", token=token))
 
@@ -127,7 +127,9 @@ def shown_by(endpoint: str, files: Files) -> bytes | None:
         return secured.getpeercert(binary_form=True)
 
 
-def test_users_certificates_restarts_and_a_backup_are_unfelt(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_clients_do_not_notice_authentication_new_certificates_restarts_or_a_backup(
+    make_cluster: MakeCluster, tmp_path: Path
+) -> None:
     cluster, files = make_cluster(), Files(tmp_path)
     for node in cluster.nodes.values():
         node.ca_file = str(files.ca)

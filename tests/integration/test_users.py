@@ -33,7 +33,7 @@ DENIED = "etcdserver: permission denied"
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    """A node on which only users are let in. alice may read and write `app/`."""
+    """A node with authentication enabled. alice may read and write `app/`."""
     node = NodeProcess(tmp_path_factory.mktemp("node"), flags=("--audit",))
     try:
         node.start()
@@ -60,7 +60,7 @@ def run(node: NodeProcess, line: str, stdin: bytes = b"") -> tuple[int, str]:
     return status, (stdout + stderr).decode()
 
 
-def test_the_command_line_says_who_you_are_and_what_you_lack(node: NodeProcess) -> None:
+def test_the_command_line_logs_in_and_names_a_missing_permission(node: NodeProcess) -> None:
     assert run(node, "--user=alice:secret get app/1") == (0, "app/1\none\n")
     status, told = run(node, "get app/1")
     assert (status, told.splitlines()[0]) == (1, "Error: etcdserver: user name is empty")
@@ -108,7 +108,7 @@ def test_both_clients_log_in_and_hold_locks(node: NodeProcess) -> None:
     trio.run(main)
 
 
-def test_a_new_password_ends_the_old_one_and_the_same_one_again_is_unfelt(node: NodeProcess) -> None:
+def test_a_new_password_ends_logins_and_the_same_one_again_does_not(node: NodeProcess) -> None:
     with (
         coord.connect_sync(node.endpoint, user="root", password="top") as root,
         coord.connect_sync(node.endpoint, user="bob", password="old") as bob,
@@ -173,7 +173,7 @@ def test_json_takes_the_token_too(node: NodeProcess) -> None:
     assert ask(node, "kv/range", {"key": "c2VjcmV0"}, token)[0] == 403
 
 
-def test_each_call_of_etcd_is_judged(node: NodeProcess) -> None:
+def test_each_call_of_etcd_checks_permissions(node: NodeProcess) -> None:
     """JSON and gRPC share the code behind these calls."""
     token, secret = token_of_alice(node), "c2VjcmV0"
     with coord.connect_sync(node.endpoint, user="root", password="top") as root:
@@ -200,7 +200,7 @@ def test_each_call_of_etcd_is_judged(node: NodeProcess) -> None:
         assert "user name is empty" in str(ask(node, path, body)[1]), path
 
 
-def test_a_watch_ends_with_the_right_to_it(node: NodeProcess) -> None:
+def test_a_watch_ends_when_its_permission_is_revoked(node: NodeProcess) -> None:
     with (
         coord.connect_sync(node.endpoint, user="root", password="top") as root,
         coord.connect_sync(node.endpoint, **ALICE) as alice,
@@ -241,7 +241,7 @@ def test_a_password_changes_without_a_gap(node: NodeProcess) -> None:
     assert run(node, "--user=carol:new get app/1")[0] == 0
 
 
-def test_a_lost_root_password_has_a_way_back_on_the_host(node: NodeProcess) -> None:
+def test_a_lost_root_password_is_reset_on_the_host(node: NodeProcess) -> None:
     with coord.connect_sync(node.endpoint, user="root", password="top") as root:
         root.get("secret")
         reset = f"auth reset-root --data-dir={node.data} --interactive=false"
@@ -353,7 +353,7 @@ def test_a_strict_audit_refuses_writes_while_nobody_reads_the_log(tmp_path: Path
 
 
 @pytest.mark.limit(90)
-def test_each_recipe_without_the_right_is_refused_every_time(node: NodeProcess) -> None:
+def test_each_recipe_without_permission_is_refused_every_time(node: NodeProcess) -> None:
     """The removal of its key is refused too. The next try must not wait for that."""
     with coord.connect_sync(node.endpoint, **ALICE) as client, client.session() as session:
         with session.lead("app/chief"), session.register("app/api", "a:80"), client.discover("app/api") as api:
@@ -366,10 +366,10 @@ def test_each_recipe_without_the_right_is_refused_every_time(node: NodeProcess) 
             lambda: client.discover("api"),
         ]:
             with pytest.raises(PermissionDenied, match="user 'alice'"), begin():
-                pytest.fail("alice has no right to this name")
+                pytest.fail("alice has no permission for this name")
 
 
-def test_a_lock_that_could_not_be_released_is_free_when_the_right_is_back(node: NodeProcess) -> None:
+def test_a_lock_that_could_not_be_released_is_free_when_the_permission_is_back(node: NodeProcess) -> None:
     with (
         coord.connect_sync(node.endpoint, user="root", password="top") as root,
         coord.connect_sync(node.endpoint, **ALICE) as client,
@@ -387,7 +387,7 @@ def test_the_name_in_a_certificate_is_a_user(tmp_path: Path) -> None:
     files = Files(tmp_path)
 
     def tls(name: str) -> coord.Tls:
-        made = files.authority.issue_cert(f"{name}.example", common_name=name)
+        made = files.issuer.issue_cert(f"{name}.example", common_name=name)
         certificate, key = tmp_path / f"{name}.crt", tmp_path / f"{name}.key"
         certificate.write_bytes(made.cert_chain_pems[0].bytes())
         made.private_key_pem.write_to_path(key)

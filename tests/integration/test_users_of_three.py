@@ -20,7 +20,7 @@ CROWD = 2_000
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
-    """Three nodes on which only users are let in."""
+    """Three nodes with authentication enabled."""
     with clusters(tmp_path_factory.mktemp("users")) as make:
         cluster = make(3)
         cluster.start()

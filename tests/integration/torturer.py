@@ -78,7 +78,7 @@ class Torturer:
 
     def stop(self) -> str:
         victim = self.victim()
-        stop_in_order(victim)
+        shut_down_gracefully(victim)
         self.last()
         victim.start()
         return f"stop {victim.name}"
@@ -123,7 +123,7 @@ class Torturer:
         return "reset in mid-frame"
 
     def old_disk(self) -> str:
-        """Put a node's data directory back to a copy: a new one, or the one from the last time."""
+        """Roll a node's data directory back to a copy: a new one, or the one from the last time."""
         victim = self.victim()
         copy = victim.directory / OLD_DISK
         if not copy.exists() or self.chance.random() < 0.5:
@@ -143,7 +143,7 @@ class Torturer:
         return [(source, target) for source in names for target in names if source != target]
 
 
-def stop_in_order(node: NodeProcess) -> None:
+def shut_down_gracefully(node: NodeProcess) -> None:
     """On a starved machine, a node may give up waiting for its disk. It then says so."""
     assert node.terminate() == 0 or "node.shutdown.forced" in node.log_path.read_text(), node.log_path
 

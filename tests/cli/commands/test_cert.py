@@ -179,14 +179,14 @@ def test_a_name_that_another_command_takes_meanwhile_is_not_replaced(
         ("client CA", "CA is the name of the CA's files"),
     ],
 )
-def test_wrong_arguments_are_told_and_write_nothing(directory: Path, line: str, told: str) -> None:
+def test_wrong_arguments_are_refused_and_write_nothing(directory: Path, line: str, told: str) -> None:
     status, stdout, stderr = coord(line)
     assert (status, stdout) == (128, "")
     assert told in stderr
     assert not directory.exists()
 
 
-def test_a_ca_that_cannot_sign_is_told(directory: Path) -> None:
+def test_a_ca_that_cannot_sign_is_reported(directory: Path) -> None:
     def told() -> str:
         status, _, stderr = coord("node n1")
         assert status == 1
@@ -209,13 +209,13 @@ def test_a_ca_that_cannot_sign_is_told(directory: Path) -> None:
     assert "certs/ca.crt is not a CA certificate" in told()
 
 
-def test_a_certificate_ends_with_its_ca() -> None:
+def test_a_certificate_expires_no_later_than_its_ca() -> None:
     make("ca --days 5", "node n1 --days 90")
     assert "expires   " in coord("show")[1]
     assert coord("show certs/n1.crt")[1].count(", in 5 days: renew it") == 1
 
 
-def test_show_tells_what_a_certificate_is() -> None:
+def test_show_describes_a_certificate() -> None:
     make("ca", "node n1 10.0.0.5", "client alice")
     status, stdout, stderr = coord("show certs/n1.crt certs/alice.crt")
     assert (status, stderr) == (0, "")
@@ -239,7 +239,7 @@ def wrongs(line: str) -> list[str]:
     return found
 
 
-def test_show_tells_what_is_wrong(directory: Path) -> None:
+def test_show_reports_what_is_wrong(directory: Path) -> None:
     make("ca", "node n1", "node n2")
     now = datetime.now(UTC)
     ca = read_ca(directory, now)
@@ -280,7 +280,7 @@ def test_a_ca_of_trustme_can_sign(directory: Path) -> None:
 
 
 @pytest.mark.parametrize("found", [None, SimpleNamespace(__version__="41.0.7")])
-def test_without_cryptography_its_installation_is_told(monkeypatch: pytest.MonkeyPatch, found: object) -> None:
+def test_without_cryptography_the_error_says_how_to_install_it(monkeypatch: pytest.MonkeyPatch, found: object) -> None:
     [needed] = tomllib.loads((SOURCE.parent / "pyproject.toml").read_text())["project"]["optional-dependencies"]["tls"]
     for name in [name for name in sys.modules if name.startswith("coord.tools.certs")]:
         monkeypatch.delitem(sys.modules, name)

@@ -61,7 +61,7 @@ def test_it_renews_three_times_a_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
     assert renew(monkeypatch, ALIVE, ALIVE, lease_not_found()).slept == [3, 3]
 
 
-def test_trouble_is_tried_again_while_the_lease_can_live(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_renewal_is_retried_until_the_lease_expires(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = renew(monkeypatch, ALIVE, no_leader(), ConnectionFailed("gone"), ALIVE, lease_not_found())
     assert clock.slept[0] == clock.slept[-1] == 3
     assert len(clock.slept) == 4

@@ -116,7 +116,9 @@ def test_the_best_of_several_directories_is_named(
     assert f"{broken} is no data directory" in said.err
 
 
-def test_it_asks_and_tells_what_may_be_missing(made: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_it_lists_possible_losses_and_asks_for_confirmation(
+    made: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
     path = tmp_path / "n1"
     shutil.copytree(made, path)
     directory = open_data_directory(RealDisk(), path, member=OWN.id, token=TOKEN, random64=random64)

@@ -57,7 +57,7 @@ def said(server: Server, *words: str) -> tuple[int, str, str]:
     return status, stdout.decode(), stderr.decode()
 
 
-def test_who_registers_is_found_until_it_ends(server: Server) -> None:
+def test_an_instance_is_discovered_until_register_ends(server: Server) -> None:
     with running(server, "register", "api", "10.0.0.5:80", "--metadata", "zone=a,version=2") as process:
         words = line(process).split()
         assert words[:3] == ["registered", "10.0.0.5:80", "as"]
@@ -77,7 +77,7 @@ def test_who_registers_is_found_until_it_ends(server: Server) -> None:
     assert said(server, "discover", "api") == (0, "", "")
 
 
-def test_who_watches_sees_who_comes_and_goes(server: Server) -> None:
+def test_discover_watch_shows_instances_that_come_and_go(server: Server) -> None:
     watch = ("discover", "web", "--watch")
     with running(server, *watch) as plain, running(server, *watch, "-w", "jsonl") as lines:
         for address in ("10.0.0.1:80", "10.0.0.2:80"):
@@ -93,7 +93,7 @@ def test_who_watches_sees_who_comes_and_goes(server: Server) -> None:
         assert ended(plain) == (0, "")
 
 
-def test_a_check_that_fails_withdraws_the_instance(server: Server) -> None:
+def test_a_failed_health_check_deregisters_the_instance(server: Server) -> None:
     with socket.create_server(("127.0.0.1", 0)) as checked:
         where = f"127.0.0.1:{checked.getsockname()[1]}"
         flags = ("--check-tcp", where, "--check-interval=50ms")
@@ -133,11 +133,11 @@ def test_a_check_over_http(server: Server) -> None:
         (["elect", "a", "b", "--ttl=-1"], 128, "a TTL of -1 seconds"),
     ],
 )
-def test_what_cannot_be_asked(server: Server, words: list[str], status: int, error: str) -> None:
+def test_wrong_arguments_are_refused(server: Server, words: list[str], status: int, error: str) -> None:
     got, stdout, stderr = said(server, *words)
     assert (got, stdout) == (status, "")
     assert error in stderr
 
 
-def test_nobody_is_found_where_nobody_serves(server: Server) -> None:
+def test_a_service_without_instances_is_empty(server: Server) -> None:
     assert said(server, "discover", "nobody", "-w", "json") == (0, '{"instances":[]}\n', "")

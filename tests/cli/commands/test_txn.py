@@ -96,7 +96,7 @@ def test_nothing_may_follow_a_compare(rest: str) -> None:
 
 
 @pytest.mark.parametrize("line", ['del "a', "del 'a", 'del "a"z', "del 'a''z'", 'put a "b c', "del a -h"])
-def test_no_character_of_an_operation_is_passed_over(line: str) -> None:
+def test_no_character_of_an_operation_is_ignored(line: str) -> None:
     with pytest.raises(CommandError) as caught:
         parse_operation(line)
     assert caught.value.status == 3

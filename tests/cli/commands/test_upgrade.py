@@ -220,7 +220,7 @@ def test_check_names_the_member_and_what_to_do(
 @pytest.mark.parametrize(
     ("alarm", "told"), [(NOSPACE, "n2, has the alarm NOSPACE, "), (CORRUPT, "n2, has the alarm COR")]
 )
-def test_check_tells_alarms_once(trial: Trial, alarm: int, told: str) -> None:
+def test_check_reports_alarms_once(trial: Trial, alarm: int, told: str) -> None:
     for node in trial.nodes.values():
         node.alarms, node.errors = (
             [[LEADER + 1, alarm]],
@@ -278,7 +278,7 @@ def test_a_release_that_is_not_known_gets_one_sentence(trial: Trial, release: st
         )
 
 
-def test_a_refusal_is_told_with_the_nodes_reason(trial: Trial, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_refusal_shows_the_nodes_reason(trial: Trial, monkeypatch: pytest.MonkeyPatch) -> None:
     why = "coord: cluster version 2 is not possible now: n2 (8) cannot be reached"
     answers: list[ApiError] = [OutcomeUnknown("etcdserver: the change may still happen"), FailedPrecondition(why)]
 
@@ -326,7 +326,7 @@ def test_nothing_is_changed_while_a_member_is_down(trial: Trial, monkeypatch: py
     assert stderr.startswith(f"Error: n2 does not answer at {trial.listeners[1].endpoint} (")
 
 
-def test_a_member_whose_disk_takes_no_note_of_the_cluster_version_is_named(trial: Trial) -> None:
+def test_a_member_that_cannot_record_the_cluster_version_is_named(trial: Trial) -> None:
     for version, noted, flags in ((2, 1, ""), (1, 2, "--to 0.1")):
         trial.set_version(version)
         lose(trial, "n2", versions=[version, 2, noted, -1])

@@ -1,4 +1,4 @@
-"""Three ways to a cluster, with the same methods: coord's client, gRPC by grpcio, and JSON by `http.client`.
+"""Three APIs of a cluster, with the same methods: coord's client, gRPC by grpcio, and JSON by `http.client`.
 
 Requests and results have the form of coord.cddl, which the checkers read. An `ApiError` says that nothing was done,
 unless it is an `OutcomeUnknown`.
@@ -38,7 +38,7 @@ UNAUTHENTICATED = 16
 Message = list[Any]
 
 
-class OwnDoor:
+class NativeApi:
     """coord's client. It repeats calls, and resumes watches, by itself."""
 
     name = "coord"
@@ -74,7 +74,7 @@ class OwnDoor:
         self.client.close()
 
 
-class EtcdDoor:
+class EtcdApi:
     """A client of etcd. It repeats nothing, and goes to any node after a failure."""
 
     name: str
@@ -91,7 +91,7 @@ class EtcdDoor:
         self._endpoint = self._chance.choice(self._endpoints)
 
     def ask(self, code: int, arguments: Message) -> tuple[int, Any]:
-        """See `OwnDoor.ask`."""
+        """See `NativeApi.ask`."""
         if code == Method.LEASE_KEEP_ALIVE:
             header, *renewed = self.call("etcdserverpb.Lease/LeaseKeepAlive", "LeaseKeepAlive", *arguments[0])
             return header[2], [renewed]
@@ -105,7 +105,7 @@ class EtcdDoor:
             return self._unary(f"/{method}", name, list(fields), timeout_s)
 
     def watch(self, record: WatchRecord, is_over: Callable[[], bool]) -> None:
-        """See `OwnDoor.watch`."""
+        """See `NativeApi.watch`."""
         request = [[record.key, record.range_end, record.asked, False, [], True]]
         with self._calling(), closing(self._stream("/etcdserverpb.Watch/Watch", "Watch", request)) as answers:
             for answer in answers:
@@ -155,7 +155,7 @@ def _error(status: int, text: str) -> ApiError:
     return ApiError(text, code=CODES[status]) if status in CODES else OutcomeUnknown(text)
 
 
-class GrpcDoor(EtcdDoor):
+class GrpcApi(EtcdApi):
     name = "grpc"
 
     def _channel(self) -> grpc.Channel:
@@ -194,7 +194,7 @@ class GrpcDoor(EtcdDoor):
             ended.set()
 
 
-class JsonDoor(EtcdDoor):
+class JsonApi(EtcdApi):
     name = "json"
 
     def _unary(self, path: str, name: str, fields: Message, timeout_s: float) -> Message:
@@ -271,5 +271,5 @@ def _from_json(kind: str, value: Any) -> Any:
     return {"string": value or "", "bool": bool(value)}[kind] if kind in ("string", "bool") else int(value or 0)
 
 
-Door = OwnDoor | EtcdDoor
-DOORS = (OwnDoor, GrpcDoor, JsonDoor)
+Api = NativeApi | EtcdApi
+APIS = (NativeApi, GrpcApi, JsonApi)

@@ -1,4 +1,4 @@
-"""Judges the history of each round with the checkers of the simulators.
+"""Checks the history of each round with the checkers of the simulators.
 
 They need the ledger, which is every committed entry. It comes from the archives that the members write. Only the
 model goes from one round to the next, so memory and time do not grow with the length of a soak.
@@ -28,31 +28,31 @@ from simulators.checks.locks import check_fences, check_locks
 from simulators.checks.watches import check_watches
 from tests.integration.processes import until
 
-from .clients import PATIENCE_S, Round
+from .clients import WAIT_TIMEOUT_S, Round
 
 DRIFT = 0.05
 """The nodes count a TTL by one clock, and tell the time by another."""
 
 
 @define(eq=False)
-class Judge:
+class RoundChecker:
     """Follows the archives in one directory."""
 
     archive: Path
     model: ReplayModel = field(factory=ReplayModel)
     undecided: int = 0
-    """Keys with too many open calls for the search of an order. The other checkers judge them still."""
+    """Keys with too many open calls for the search of an order. The other checkers still cover them."""
     _next_index: int = 1
-    """0 in a restored cluster that was not judged yet."""
+    """0 in a restored cluster that was not checked yet."""
     _ledger: Ledger = field(factory=Ledger)
     """The entries of the last round stay, because a member that was behind archives them later."""
     _read_bytes: dict[Path, int] = field(factory=dict)
 
-    def judge(self, round_: Round, last_index: int) -> list[str]:
+    def check(self, round_: Round, last_index: int) -> list[str]:
         """Return all that is wrong in a round. Its clients have ended before `last_index` was committed."""
         until(
             lambda: self._has(last_index) or time.sleep(0.3),
-            PATIENCE_S,
+            WAIT_TIMEOUT_S,
             f"all entries up to {last_index} in the archives",
         )
         ledger = self._take(last_index)
@@ -120,7 +120,7 @@ def _proposed_at(data: bytes) -> float:
 
 
 def _without_numbers(writes: list[Judged]) -> list[Judged]:
-    """coord's client does not tell the numbers of its writes. So they are found by value, and each number once."""
+    """coord's client hides its sequence numbers. So writes are found by value, and each number once."""
     first = {(one.client, one.number) if one.client else id(one): one for one in reversed(writes)}
     return [evolve(one, client=0) for one in sorted(first.values(), key=lambda one: one.index)]
 

@@ -24,9 +24,9 @@ from coord.types import PermissionType
 from simulators.checks.locks import Holding
 from tests.integration.processes import ProcessCluster, until
 
-from .apis import DOORS, Door, EtcdDoor, OwnDoor
+from .apis import APIS, Api, EtcdApi, NativeApi
 
-PATIENCE_S = 300.0
+WAIT_TIMEOUT_S = 300.0
 """For what must happen on a cluster without faults. A starved machine needs most of it."""
 PAUSE_S = 0.7
 """Between two calls of a client, on average."""
@@ -48,7 +48,7 @@ class Round:
     history: History = field(factory=History)
     holdings: list[Holding] = field(factory=list)
     done: Counter[tuple[str, str]] = field(factory=Counter)
-    """What has succeeded, by door and kind."""
+    """What has succeeded, by API and kind."""
     mutex: threading.Lock = field(factory=threading.Lock)
     stopping: threading.Event = field(factory=threading.Event)
     last_revision: float = float("inf")
@@ -66,27 +66,27 @@ class Round:
 
     def wait(self, is_so: Callable[[], object], what: str) -> None:
         """Wait for something. Raises what a client has raised."""
-        until(lambda: self.failures or is_so(), PATIENCE_S, what)
+        until(lambda: self.failures or is_so(), WAIT_TIMEOUT_S, what)
         if self.failures:
             raise self.failures[0]
 
     def wait_for_writes(self, count: int) -> None:
-        """Wait until each door has made so many more writes."""
-        wanted = {(door.name, "writes"): self.done[door.name, "writes"] + count for door in DOORS}
-        self.wait(lambda: all(self.done[key] >= least for key, least in wanted.items()), "writes by every door")
+        """Wait until each API has made so many more writes."""
+        wanted = {(api.name, "writes"): self.done[api.name, "writes"] + count for api in APIS}
+        self.wait(lambda: all(self.done[key] >= least for key, least in wanted.items()), "writes by every API")
 
     @contextmanager
     def running(self) -> Iterator[None]:
         """Run all clients during the block. After it, each watcher must get a last write."""
-        workers = [self._start(work, door, "app") for work in (use_keys, use_keys, contend) for door in DOORS]
-        workers += [self._start(hold_leases, door, "app") for door in DOORS]
-        workers += [self._start(change_permissions, OwnDoor, "root")]
-        watchers = [self._start(watch, door, "app") for door in DOORS]
+        workers = [self._start(work, api, "app") for work in (use_keys, use_keys, contend) for api in APIS]
+        workers += [self._start(hold_leases, api, "app") for api in APIS]
+        workers += [self._start(change_permissions, NativeApi, "root")]
+        watchers = [self._start(watch, api, "app") for api in APIS]
         try:
             yield
             self.stopping.set()
             self.wait(lambda: not any(thread.is_alive() for thread in workers), "the end of all calls")
-            self.last_revision = self.cluster.put(f"{self.prefix.decode()}last", b"%d" % time.time_ns(), PATIENCE_S)
+            self.last_revision = self.cluster.put(f"{self.prefix.decode()}last", b"%d" % time.time_ns(), WAIT_TIMEOUT_S)
             self.wait(lambda: not any(thread.is_alive() for thread in watchers), "the last event at every watcher")
         finally:
             self.stopping.set()
@@ -94,13 +94,13 @@ class Round:
             for thread in workers + watchers:
                 thread.join(30)
 
-    def _start(self, work: Callable[[Client], None], door: type[Door], user: str) -> threading.Thread:
+    def _start(self, work: Callable[[Client], None], api: type[Api], user: str) -> threading.Thread:
         chance = random.Random(self.chance.random())
-        name = f"{door.name}-{work.__name__}-{chance.getrandbits(32):08x}"
+        name = f"{api.name}-{work.__name__}-{chance.getrandbits(32):08x}"
 
         def run() -> None:
             try:
-                with closing(door(self.cluster, user, chance)) as opened:
+                with closing(api(self.cluster, user, chance)) as opened:
                     work(Client(name, self, opened, chance))
             except BaseException as failure:
                 self.failures.append(failure)
@@ -112,11 +112,11 @@ class Round:
 
 @define(eq=False)
 class Client:
-    """Makes calls by one door."""
+    """Makes calls by one API."""
 
     name: str
     round: Round
-    door: Door
+    api: Api
     chance: random.Random
     seen: int = 0
     _tags: Iterator[int] = field(factory=itertools.count)
@@ -130,7 +130,7 @@ class Client:
 
     def count(self, kind: str, number: int = 1) -> None:
         with self.round.mutex:
-            self.round.done[self.door.name, kind] += number
+            self.round.done[self.api.name, kind] += number
 
     def write(self, op: int, *arguments: Any) -> Operation:
         kind = {PUT: "writes", DELETE: "writes", TXN: "transactions"}.get(op, "")
@@ -156,7 +156,7 @@ class Client:
         with mutex:
             operation = history.call(self.name, kind, request, time.time())
         try:
-            revision, result = self.door.ask(code, arguments)
+            revision, result = self.api.ask(code, arguments)
         except ApiError as error:
             with mutex:
                 history.failed(operation, error, time.time())
@@ -188,7 +188,7 @@ def use_keys(client: Client) -> None:
                 both = [[PUT, [prefix + b"both/%c" % one, client.tag()]] for one in chance.sample(b"abc", 2)]
                 client.write(TXN, [], both, [])
             case 7:
-                is_local = isinstance(client.door, OwnDoor) and chance.random() < 0.5
+                is_local = isinstance(client.api, NativeApi) and chance.random() < 0.5
                 client.read(prefix + b"both/", prefix + b"m", is_local=is_local)
             case _:
                 client.read(key)
@@ -213,7 +213,7 @@ def watch(client: Client) -> None:
         record = WatchRecord(client.name, *round_.everything, following, 0, prev_kv=True)
         round_.history.watch(record)
         with suppress(CoordError):
-            client.door.watch(record, lambda record=record: _reached(record) >= round_.last_revision)
+            client.api.watch(record, lambda record=record: _reached(record) >= round_.last_revision)
         following = record.next_revision
         client.count("events", len(record.told))
         time.sleep(PAUSE_S)
@@ -224,27 +224,27 @@ def _reached(record: WatchRecord) -> int:
 
 
 def contend(client: Client) -> None:
-    """Take a lock, or be elected. All doors contend for the same two names."""
+    """Take a lock, or be elected. All APIs contend for the same two names."""
     for is_election in itertools.cycle((False, True)):
         if not client.goes_on(2.0):
             return
         name = client.round.prefix + (b"election" if is_election else b"lock")
-        if isinstance(client.door, OwnDoor):
-            _contend_by_recipe(client, client.door, name, is_election)
+        if isinstance(client.api, NativeApi):
+            _contend_by_recipe(client, client.api, name, is_election)
         elif lease := client.grant():
-            _contend_by_service(client, client.door, name, is_election, lease)
+            _contend_by_service(client, client.api, name, is_election, lease)
             client.write(Op.LEASE_REVOKE, lease)
 
 
-def _contend_by_recipe(client: Client, door: OwnDoor, name: bytes, is_election: bool) -> None:
+def _contend_by_recipe(client: Client, api: NativeApi, name: bytes, is_election: bool) -> None:
     called_at = time.time()
-    with suppress(ApiError, ClientError), door.client.session(TTL_S) as session:
+    with suppress(ApiError, ClientError), api.client.session(TTL_S) as session:
         contending = session.lead(name, client.tag(), wait=TTL_S) if is_election else session.lock(name, wait=TTL_S)
         with contending as owned:
             _hold(client, Holding(client.name, owned.key, called_at, 0, owned.fence), is_election, owned.check)
 
 
-def _contend_by_service(client: Client, door: EtcdDoor, name: bytes, is_election: bool, lease: int) -> None:
+def _contend_by_service(client: Client, api: EtcdApi, name: bytes, is_election: bool, lease: int) -> None:
     """Give up early, and call again with the same lease, as etcd's clients do after a timeout (S37)."""
     called_at = time.time()
     # A member of 0.2 lets two in after such a retry.
@@ -252,11 +252,11 @@ def _contend_by_service(client: Client, door: EtcdDoor, name: bytes, is_election
         timeout_s = client.chance.choice((0.02, 0.2, 1.0))
         try:
             if is_election:
-                _, leader = door.call("v3electionpb.Election/Campaign", "Campaign", name, lease, timeout_s=timeout_s)
+                _, leader = api.call("v3electionpb.Election/Campaign", "Campaign", name, lease, timeout_s=timeout_s)
                 _hold(client, Holding(client.name, leader[1], called_at, 0, leader[2]), is_election)
                 release = "v3electionpb.Election/Resign", "Resign", leader
             else:
-                _, key = door.call("v3lockpb.Lock/Lock", "Lock", name, lease, timeout_s=timeout_s)
+                _, key = api.call("v3lockpb.Lock/Lock", "Lock", name, lease, timeout_s=timeout_s)
                 _hold(client, Holding(client.name, key, called_at, 0), is_election)
                 release = "v3lockpb.Lock/Unlock", "Unlock", key
         except ApiError as error:
@@ -265,7 +265,7 @@ def _contend_by_service(client: Client, door: EtcdDoor, name: bytes, is_election
                 return
             continue
         with suppress(ApiError):
-            door.call(*release)
+            api.call(*release)
         return
 
 
@@ -285,12 +285,10 @@ def _hold(client: Client, holding: Holding, is_election: bool, check: Callable[[
 
 
 def change_permissions(root: Client) -> None:
-    """Grant a guest a key and revoke it again, by every door in turn. Import some keys in between."""
-    doors = [door(root.round.cluster, "guest", root.chance) for door in DOORS]
+    """Grant a guest a key and revoke it again, by every API in turn. Import some keys in between."""
+    apis = [api(root.round.cluster, "guest", root.chance) for api in APIS]
     try:
-        for guest in itertools.cycle(
-            [Client(f"{root.name}-{one.name}", root.round, one, root.chance) for one in doors]
-        ):
+        for guest in itertools.cycle([Client(f"{root.name}-{one.name}", root.round, one, root.chance) for one in apis]):
             if not root.goes_on(2.0):
                 return
             key = root.round.prefix + b"secret/" + root.tag()
@@ -298,15 +296,15 @@ def change_permissions(root: Client) -> None:
                 _try_key(guest, key, is_allowed=True)
                 if root.write(Op.ROLE_REVOKE, "guest", key).is_done:
                     _try_key(guest, key, is_allowed=False)
-            if guest.door is doors[0]:
+            if guest.api is apis[0]:
                 _import(root)
     finally:
-        for door in doors:
-            door.close()
+        for api in apis:
+            api.close()
 
 
 def _try_key(guest: Client, key: bytes, *, is_allowed: bool) -> None:
-    """The model judges the write. It knows nothing of the read."""
+    """The model checks the write. It knows nothing of the read."""
     for operation in (guest.read(key), guest.write(PUT, key, guest.tag())):
         assert is_allowed or not operation.is_done, f"done after the right was revoked: {operation}"
         guest.count("grants", operation.is_done)

@@ -1,6 +1,6 @@
 """A soak: three nodes begin with the last release, and are upgraded. Then they meet all faults, round after round.
 
-A round has its own clients and keys, and is judged when it ends. Once, the cluster is restored from a backup.
+A round has its own clients and keys, and is checked when it ends. Once, the cluster is restored from a backup.
 """
 
 from __future__ import annotations
@@ -25,22 +25,22 @@ from coord.store.snapshot.contents import inspect
 from tests.integration.processes import until
 from tests.integration.releases import SECOND, TODAY, unpack
 from tests.integration.secured import SecuredCluster
-from tests.integration.torturer import OLD_DISK, Torturer, stop_in_order
+from tests.integration.torturer import OLD_DISK, Torturer, shut_down_gracefully
 
-from .apis import DOORS, PASSWORD
-from .check import Judge
-from .clients import PATIENCE_S, Round
+from .apis import APIS, PASSWORD
+from .check import RoundChecker
+from .clients import WAIT_TIMEOUT_S, Round
 
 FAULTS_PER_ROUND = 5
 REST_S = 5.0
-"""After each fault, besides the time until every door has written again."""
+"""After each fault, besides the time until every API has written again."""
 MINUTES_PER_FAULT = 10
 """Each kind of fault must have an effect this often, and at least once."""
 LEAST_PER_MINUTE = {
     "writes": 6, "transactions": 3, "reads": 10, "events": 30, "renewals": 2, "locks": 0.3, "elections": 0.3,
     "grants": 0.1, "denials": 0.1,
 }  # fmt: skip
-"""What must succeed by each door, and at least once. An idle machine does ten times as much."""
+"""What must succeed by each API, and at least once. An idle machine does ten times as much."""
 LEAST_OF_ONE_DOOR = {("coord", "imports"): 0.1, ("grpc", "retries"): 0.2, ("json", "retries"): 0.2}
 
 
@@ -57,7 +57,7 @@ class SoakCluster(SecuredCluster):
             )  # fmt: skip
 
     def root(self) -> coord.BlockingClient:
-        return coord.connect_sync(self.endpoints, timeout=PATIENCE_S, **self.access)
+        return coord.connect_sync(self.endpoints, timeout=WAIT_TIMEOUT_S, **self.access)
 
     def add_users(self) -> None:
         with self.root() as root:
@@ -72,7 +72,9 @@ class SoakCluster(SecuredCluster):
         flags = map("--{}={}".format, ("cacert", "cert", "key", "user", "password"), self.credentials)
         command = [sys.executable, "-m", "coord", *words, f"--endpoints={self.endpoints}", *flags]
         patience = ["--command-timeout=60s", "--dial-timeout=60s"]
-        return subprocess.run([*command, *patience], capture_output=True, text=True, check=False, timeout=PATIENCE_S)
+        return subprocess.run(
+            [*command, *patience], capture_output=True, text=True, check=False, timeout=WAIT_TIMEOUT_S
+        )
 
 
 @define(eq=False)
@@ -82,7 +84,7 @@ class Soak:
     cluster: SoakCluster
     seed: int
     torturer: Torturer
-    judge: Judge
+    checker: RoundChecker
     began: float = field(factory=time.monotonic)
     rounds: int = 0
     done: Counter[tuple[str, str]] = field(factory=Counter)
@@ -127,7 +129,7 @@ class Soak:
         if self.torturer.chance.random() < 0.5:
             node.kill()
         else:
-            stop_in_order(node)
+            shut_down_gracefully(node)
         TODAY.put_on(node)
         node.start()
         return f"upgrade {name}"
@@ -136,14 +138,16 @@ class Soak:
         with self.cluster.root() as root:
             assert root.status().cluster_version == NEWEST - 1
             until(
-                lambda: self.cluster.command("upgrade", "finish").returncode == 0, PATIENCE_S, "the end of the upgrade"
+                lambda: self.cluster.command("upgrade", "finish").returncode == 0,
+                WAIT_TIMEOUT_S,
+                "the end of the upgrade",
             )
-            until(lambda: root.status().cluster_version == NEWEST, PATIENCE_S, "the new cluster version")
+            until(lambda: root.status().cluster_version == NEWEST, WAIT_TIMEOUT_S, "the new cluster version")
         self.torturer.fired["upgrade"] += 1
         return "finish the upgrade"
 
     def play(self, steps: Sequence[Callable[[], str]], *, has_old_members: bool = False) -> None:
-        """Run a round with these faults, and judge it."""
+        """Run a round with these faults, and check it."""
         self.rounds += 1
         chance = random.Random(f"{self.seed} {self.rounds}")
         with self.cluster.root() as root:
@@ -171,7 +175,7 @@ class Soak:
         with ThreadPoolExecutor(1) as thread:
             saving = thread.submit(self.save)
             yield
-        revision, keys = saving.result() or until(self.save, PATIENCE_S, "a backup")
+        revision, keys = saving.result() or until(self.save, WAIT_TIMEOUT_S, "a backup")
         assert revision >= seen, f"a backup has revision {revision}, after a client saw {seen}"
         self.backups.append((revision, keys))
 
@@ -189,12 +193,12 @@ class Soak:
     def check(self, round_: Round) -> None:
         self.cluster.check_agreement()
         with self.cluster.root() as root:
-            until(lambda: not root.leases() or time.sleep(0.5), PATIENCE_S, "the end of all leases")
+            until(lambda: not root.leases() or time.sleep(0.5), WAIT_TIMEOUT_S, "the end of all leases")
             assert not root.alarms().alarms
             last_index = root.status().raft_applied_index
-        found = self.judge.judge(round_, last_index)
+        found = self.checker.check(round_, last_index)
         for revision, keys in self.backups:
-            if keys != len(self.judge.model.past[revision]):
+            if keys != len(self.checker.model.past[revision]):
                 found.append(f"a backup has {keys} keys at revision {revision}, unlike the model")
         for path in self.cluster.directory.glob("n*/*.log"):
             if "Traceback" in path.read_text():
@@ -213,22 +217,22 @@ class Soak:
 
     def restore(self) -> bool:
         """Go on with a cluster that is restored from a backup. Return False if a late write has come in between."""
-        if until(self.save, PATIENCE_S, "a backup")[0] != self.judge.model.revision:
+        if until(self.save, WAIT_TIMEOUT_S, "a backup")[0] != self.checker.model.revision:
             return False
         first, *others = self.cluster.nodes.values()
         for node in (first, *others):
             node.kill()
             shutil.rmtree(node.data)
             shutil.rmtree(node.directory / OLD_DISK, ignore_errors=True)
-        self.judge.restore()
+        self.checker.restore()
         flags = (f"--name={first.name}", f"--data-dir={first.data}", f"--initial-advertise-peer-urls={first.peer_url}")
         restored = self.cluster.command("snapshot", "restore", str(self.backup_file), *flags, first.flags[0])
         assert restored.returncode == 0, restored.stderr
         first.start()
         self.cluster.start()
         with self.cluster.root() as root:
-            until(lambda: not any(one.is_learner for one in root.member_list().members), PATIENCE_S, "three voters")
-            assert [list(pair) for pair in root.range("", prefix=True)] == sorted(self.judge.model.now.values())
+            until(lambda: not any(one.is_learner for one in root.member_list().members), WAIT_TIMEOUT_S, "three voters")
+            assert [list(pair) for pair in root.range("", prefix=True)] == sorted(self.checker.model.now.values())
         self.torturer.fired["restore"] += 1
         self.say("restore")
         return True
@@ -237,16 +241,14 @@ class Soak:
         """A soak in which little has happened shows nothing."""
         fired = self.torturer.fired
         self.say("faults: " + ", ".join(f"{count} {kind}" for kind, count in sorted(fired.items())))
-        for door in DOORS:
-            done = [
-                f"{count} {kind}" for (name, kind), count in sorted(self.done.items()) if name == door.name and kind
-            ]
-            self.say(f"{door.name}: {', '.join(done)}")
-        self.say(f"the search for an order gave up on {self.judge.undecided} keys")
+        for api in APIS:
+            done = [f"{count} {kind}" for (name, kind), count in sorted(self.done.items()) if name == api.name and kind]
+            self.say(f"{api.name}: {', '.join(done)}")
+        self.say(f"the search for an order gave up on {self.checker.undecided} keys")
         kinds = ("backup", *(harm.__name__ for harm in self.torturer.harms))
         few = [kind for kind in kinds if fired[kind] < max(1, minutes // MINUTES_PER_FAULT)]
         assert not few, f"too few faults had an effect: {few}"
-        wanted = {(door.name, kind): least for door in DOORS for kind, least in LEAST_PER_MINUTE.items()}
+        wanted = {(api.name, kind): least for api in APIS for kind, least in LEAST_PER_MINUTE.items()}
         rare = [key for key, least in (wanted | LEAST_OF_ONE_DOOR).items() if self.done[key] < max(1, least * minutes)]
         assert not rare, f"too few operations have succeeded: {rare}"
 
@@ -260,7 +262,7 @@ def soak(directory: Path, seed: int, minutes: float) -> None:
             before.put_on(node)
         cluster.start()
         cluster.add_users()
-        Soak(cluster, seed, Torturer(cluster, random.Random(seed)), Judge(directory / "archive")).run(minutes)
+        Soak(cluster, seed, Torturer(cluster, random.Random(seed)), RoundChecker(directory / "archive")).run(minutes)
     except BaseException as failure:
         failure.add_note(f"SEED={seed}. The nodes' logs, data and archives are in {directory}")
         raise

@@ -27,12 +27,12 @@ def record(event: str, **fields: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("event", TEMPLATES)
-def test_words_are_of_events_that_exist_and_of_their_fields(event: str) -> None:
+def test_templates_name_only_existing_events_and_fields(event: str) -> None:
     named = {name for _, name, _, _ in Formatter().parse(TEMPLATES[event]) if name}
     assert named <= CATALOGUE[event].fields.keys()
 
 
-def test_an_event_is_told_in_words_with_names_for_ids_and_its_other_fields() -> None:
+def test_an_event_is_shown_as_a_sentence_with_names_for_ids_and_its_other_fields() -> None:
     line = format_event(
         record("raft.election.started", pre=False, reason="the leader is silent", voters=["a", "b"], last_index=7),
         "36",
@@ -46,7 +46,7 @@ def test_an_event_is_told_in_words_with_names_for_ids_and_its_other_fields() -> 
     assert granted == "03:04:05.678 n2  gives n1 its pre-vote  raft.vote.granted term=4"
 
 
-def test_an_event_without_words_is_told_by_its_name() -> None:
+def test_an_event_without_a_template_is_shown_by_its_name() -> None:
     line = format_event(record("wal.segment.rolled", segment=3, index=5), "36", {}, is_colored=False)
     assert line == "03:04:05.678 n2  wal.segment.rolled  term=4 segment=3 index=5"
 
@@ -103,7 +103,7 @@ def test_keys_without_meaning_do_nothing_and_help_helps(board: Board) -> None:
     assert (board.shows_all, board.notice) == (True, "all log events")
 
 
-def test_the_status_line_tells_who_leads_and_who_is_down(board: Board) -> None:
+def test_the_status_line_shows_who_leads_and_who_is_down(board: Board) -> None:
     assert " no leader term 0 │ ▸n1 silent │ n2 silent" in board.status_line(200, False)
     board.update("n1", term=3, leader_id=0xB, revision=12)
     board.update("n2", term=3, leader_id=0xB, revision=13)
@@ -124,7 +124,7 @@ def test_of_two_leaders_the_one_of_the_higher_term_leads(board: Board) -> None:
     assert board.leader is board.nodes[0]
 
 
-def test_a_cluster_is_whole_once_all_follow_one_leader(board: Board) -> None:
+def test_a_cluster_is_stable_once_all_follow_one_leader(board: Board) -> None:
     """Before that, killing a node may not show an election: the others may still wait for the third node."""
     board.update("n1", term=1, leader_id=0xA, revision=1)
     board.update("n2", term=1, leader_id=0xA, revision=1)

@@ -20,7 +20,7 @@ NAMES = {N1: "n1", N2: "n2"}
 HEAD = b"GET / HTTP/1.1\r\nHost: n3\r\nUpgrade: websocket\r\n\r\n"
 STEP_TIMEOUT_S = 20.0
 DIALLED: list[trio.SocketStream] = []
-"""Connections that are closed at the end of each scene."""
+"""Connections that are closed at the end of each scenario."""
 
 
 def hello(url: str) -> bytes:
@@ -125,17 +125,17 @@ async def ends(stream: trio.SocketStream) -> bool:
     return False
 
 
-def played(scene: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], None]:
-    """Return a test that runs the scene."""
+def played(scenario: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], None]:
+    """Return a test that runs the scenario."""
 
     async def play() -> None:
         try:
-            await scene()
+            await scenario()
         finally:
             while DIALLED:
                 DIALLED.pop().socket.close()
 
-    @wraps(scene)
+    @wraps(scenario)
     def test() -> None:
         trio.run(play)
 
@@ -172,7 +172,7 @@ async def test_a_cut_resets_the_links_of_one_dialer_only() -> None:
 
 
 @played
-async def test_a_silent_link_stands_and_brings_everything_later() -> None:
+async def test_a_silent_link_stays_open_and_delivers_everything_later() -> None:
     async with relayed() as (relay, node):
         stream = await dial(relay, N1)
         await node.wait(lambda: bool(node.received) and node.received[0].endswith(frame(hello(N1))))

@@ -22,7 +22,7 @@ from coord.types import LeaseId
 TTL_S = 6
 
 
-def test_a_signal_while_the_command_is_being_started_leaves_it_no_life_beyond_the_lock(
+def test_a_command_that_starts_during_a_signal_does_not_outlive_the_lock(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     started: list[subprocess.Popen[bytes]] = []
@@ -33,10 +33,10 @@ def test_a_signal_while_the_command_is_being_started_leaves_it_no_life_beyond_th
         return started[0]
 
     monkeypatch.setattr(launcher, "subprocess", SimpleNamespace(Popen=start, DEVNULL=subprocess.DEVNULL))
-    tenure = LeaseDeadline(boot_time, LeaseId(7))
-    tenure.acknowledged(boot_time(), TTL_S)
+    deadline = LeaseDeadline(boot_time, LeaseId(7))
+    deadline.acknowledged(boot_time(), TTL_S)
     lock: Any = SimpleNamespace(key=b"a/7", fence=9, lost=threading.Event())
-    session: Any = SimpleNamespace(tenure=tenure)
+    session: Any = SimpleNamespace(lease_deadline=deadline)
     with interruptible(), pytest.raises(CommandError) as failure:
         _run(["sleep", "30"], session, lock)
     lock.lost.set()

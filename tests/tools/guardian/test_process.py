@@ -23,7 +23,7 @@ STUBBORN = "trap '' TERM; echo ready; while :; do sleep 0.02; done"
 POLITE = "trap 'echo ended; exit 3' TERM; echo ready; while :; do sleep 0.02; done"
 
 
-class Care:
+class RunningGuardian:
     """A guardian with its command; a context manager that leaves no process behind."""
 
     def __init__(
@@ -41,7 +41,7 @@ class Care:
         self.received = b""
         self.group = 0
 
-    def __enter__(self) -> Care:
+    def __enter__(self) -> RunningGuardian:
         self.group = self.line("began")[0]
         return self
 
@@ -58,7 +58,7 @@ class Care:
             if number >= 0:
                 os.close(number)
 
-    def tell(self, line: str) -> None:
+    def send(self, line: str) -> None:
         os.write(self.control, line.encode() + b"\n")
 
     def hang_up(self) -> None:
@@ -96,84 +96,84 @@ def is_there(group: int) -> bool:
     return True
 
 
-def test_it_tells_how_the_command_ended() -> None:
+def test_it_reports_how_the_command_ended() -> None:
     for script, code in (("exit 0", 0), ("exit 7", 7), ("kill -9 $$", -9)):
-        with Care("sh", "-c", script) as care:
-            assert care.ended() == (code, False)
+        with RunningGuardian("sh", "-c", script) as running:
+            assert running.ended() == (code, False)
 
 
-def test_it_tells_what_cannot_be_run() -> None:
-    care = Care("/nonexistent/command")
-    assert care.line("failed") == [2]
-    assert care.process.wait(WAIT_S) == 0
-    care.__exit__(None, None, None)
+def test_it_reports_a_command_that_cannot_be_run() -> None:
+    running = RunningGuardian("/nonexistent/command")
+    assert running.line("failed") == [2]
+    assert running.process.wait(WAIT_S) == 0
+    running.__exit__(None, None, None)
 
 
 def test_the_command_is_terminated_at_the_deadline() -> None:
     began = boot_time()
-    with Care("sh", "-c", POLITE, deadline_s=0.8, grace_s=30) as care:
-        care.said("ready")
-        care.said("ended")
-        assert care.ended() == (3, True)
+    with RunningGuardian("sh", "-c", POLITE, deadline_s=0.8, grace_s=30) as running:
+        running.said("ready")
+        running.said("ended")
+        assert running.ended() == (3, True)
         assert 0.8 <= boot_time() - began < 0.8 + 2
 
 
 def test_what_ignores_that_is_killed_after_the_grace() -> None:
     began = boot_time()
-    with Care("sh", "-c", STUBBORN, deadline_s=0.8, grace_s=0.4) as care:
-        care.said("ready")
-        assert care.ended() == (-signal.SIGKILL, True)
+    with RunningGuardian("sh", "-c", STUBBORN, deadline_s=0.8, grace_s=0.4) as running:
+        running.said("ready")
+        assert running.ended() == (-signal.SIGKILL, True)
         assert 1.2 <= boot_time() - began < 1.2 + 2
 
 
 def test_a_renewal_moves_the_deadline() -> None:
-    with Care("sh", "-c", POLITE, deadline_s=0.5) as care:
-        care.said("ready")
+    with RunningGuardian("sh", "-c", POLITE, deadline_s=0.5) as running:
+        running.said("ready")
         # A pipe may deliver a line in pieces.
-        os.write(care.control, b"unt")
-        os.write(care.control, f"il {boot_time() + 60}\nsig".encode())
+        os.write(running.control, b"unt")
+        os.write(running.control, f"il {boot_time() + 60}\nsig".encode())
         time.sleep(0.7)
-        assert is_there(care.group)
-        os.write(care.control, b"nal 15\n")
-        care.said("ended")
-        assert care.ended() == (3, False)
+        assert is_there(running.group)
+        os.write(running.control, b"nal 15\n")
+        running.said("ended")
+        assert running.ended() == (3, False)
 
 
 @pytest.mark.parametrize("how", ["lost", "gone"])
 def test_the_command_is_terminated_when_the_lock_is_lost_and_when_nobody_is_at_the_pipe(how: str) -> None:
-    with Care("sh", "-c", STUBBORN, grace_s=0.2) as care:
-        care.said("ready")
+    with RunningGuardian("sh", "-c", STUBBORN, grace_s=0.2) as running:
+        running.said("ready")
         if how == "lost":
-            care.tell("lost")
+            running.send("lost")
         else:
-            care.hang_up()
-        assert care.ended() == (-signal.SIGKILL, True)
+            running.hang_up()
+        assert running.ended() == (-signal.SIGKILL, True)
 
 
 def test_what_is_stopped_is_terminated_too() -> None:
-    with Care("sh", "-c", POLITE, grace_s=30) as care:
-        care.said("ready")
-        os.killpg(care.group, signal.SIGSTOP)
-        care.hang_up()
-        care.said("ended")
-        assert care.ended() == (3, True)
+    with RunningGuardian("sh", "-c", POLITE, grace_s=30) as running:
+        running.said("ready")
+        os.killpg(running.group, signal.SIGSTOP)
+        running.hang_up()
+        running.said("ended")
+        assert running.ended() == (3, True)
 
 
-def test_what_is_left_of_the_group_is_gone_before_the_end_is_told() -> None:
-    with Care("sh", "-c", f'sh -c "{STUBBORN}" & exit 5', grace_s=0.2) as care:
-        assert care.ended() == (5, False)
+def test_the_whole_group_is_gone_before_the_end_is_reported() -> None:
+    with RunningGuardian("sh", "-c", f'sh -c "{STUBBORN}" & exit 5', grace_s=0.2) as running:
+        assert running.ended() == (5, False)
         # The killed processes may still be zombies, until their new parent reaps them.
-        assert set(guardian._states_of(care.group)) <= {b"Z"}
+        assert set(guardian._states_of(running.group)) <= {b"Z"}
 
 
 def test_nobody_ends_the_guardian_by_the_signals_of_a_terminal() -> None:
-    with Care("sh", "-c", POLITE) as care:
-        care.said("ready")
+    with RunningGuardian("sh", "-c", POLITE) as running:
+        running.said("ready")
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP):
-            care.process.send_signal(number)
-        assert os.getpgid(care.process.pid) != care.group
-        care.tell("signal 15")
-        assert care.ended() == (3, False)
+            running.process.send_signal(number)
+        assert os.getpgid(running.process.pid) != running.group
+        running.send("signal 15")
+        assert running.ended() == (3, False)
 
 
 def test_the_command_begins_as_a_shell_would_run_it() -> None:
@@ -187,10 +187,10 @@ def test_the_command_begins_as_a_shell_would_run_it() -> None:
         "    except OSError: continue\n"
         "    raise AssertionError(number)\n"
     )
-    with Care(sys.executable, "-c", script) as care:
-        assert care.ended() == (0, False)
-    with Care("sh", "-c", "kill -PIPE $$; exit 9") as care:
-        assert care.ended() == (-signal.SIGPIPE, False)
+    with RunningGuardian(sys.executable, "-c", script) as running:
+        assert running.ended() == (0, False)
+    with RunningGuardian("sh", "-c", "kill -PIPE $$; exit 9") as running:
+        assert running.ended() == (-signal.SIGPIPE, False)
 
 
 def imports(path: str) -> Iterator[str]:
@@ -212,8 +212,8 @@ sys.exit(subprocess.run(sys.argv[1:], close_fds=False).returncode)
 """
 
 
-def test_an_orphan_whose_new_parent_takes_no_note_of_its_end_is_not_waited_for() -> None:
+def test_an_orphan_that_nobody_reaps_is_not_waited_for() -> None:
     """In a container, the first process may be a program that never reaps orphans."""
     script = "(exec sleep 0.1) & (exec sleep 30) & exit 6"
-    with Care("sh", "-c", script, grace_s=30, under=[sys.executable, "-c", NEVER_WAITS]) as care:
-        assert care.ended() == (6, False)
+    with RunningGuardian("sh", "-c", script, grace_s=30, under=[sys.executable, "-c", NEVER_WAITS]) as running:
+        assert running.ended() == (6, False)

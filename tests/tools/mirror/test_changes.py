@@ -1,4 +1,4 @@
-"""What a mirror writes: revisions stay whole, nothing is written twice, and nothing is left out."""
+"""What a mirror writes: revisions stay whole, nothing is written twice, and only skipped keys are left out."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_batches_keep_revisions_whole_where_they_fit(history: list[list[bytes]],
 
 
 @given(HISTORY, st.integers(1, 6), st.data())
-def test_a_new_process_goes_on_behind_the_mark(history: list[list[bytes]], ops: int, data: st.DataObject) -> None:
+def test_a_new_process_resumes_after_the_checkpoint(history: list[list[bytes]], ops: int, data: st.DataObject) -> None:
     """The watch begins anew with the revision that is missing in part."""
     whole = steps(history)
     backlog = Backlog(TxnLimits(ops, 10_000))
@@ -106,7 +106,7 @@ def test_a_name_that_a_copy_cannot_have_is_refused(target: bytes, key: bytes) ->
         KeyMapping(b"cfg", target).target_key(key)
 
 
-def test_a_foreign_value_is_no_mark() -> None:
+def test_a_foreign_value_is_no_checkpoint() -> None:
     for value in (b"", b"[]", b"{}", b'{"source":"x"}'):
         with pytest.raises(ValueError, match="a key below 'coord/mirror/' is not from a mirror"):
             Checkpoint.from_value(value)

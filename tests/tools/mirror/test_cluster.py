@@ -23,7 +23,7 @@ def test_no_compaction_hides_a_delete() -> None:
         try_compactions(random.Random(seed))
 
 
-def test_pages_stay_small_and_shrink_when_they_are_late() -> None:
+def test_pages_stay_small_and_shrink_after_a_timeout() -> None:
     for seed in range(6):
         try_pages(random.Random(seed))
 

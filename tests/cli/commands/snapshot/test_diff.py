@@ -47,7 +47,7 @@ def test_files_of_etcd_are_compared_too(tmp_path: Path, capfdbinary: Printed) ->
     assert capfdbinary.readouterr().out == b"0 added, 0 removed, 0 changed, 503 same\n"
 
 
-def test_trouble_has_a_status_of_its_own(tmp_path: Path, capfdbinary: Printed) -> None:
+def test_an_error_has_its_own_exit_status(tmp_path: Path, capfdbinary: Printed) -> None:
     assert diff(str(tmp_path / "missing")) == 2
     assert b"missing: No such file" in capfdbinary.readouterr().err
     assert diff() == 2

@@ -40,7 +40,7 @@ def test_a_file_is_whole_and_for_its_owner_only(data: bytes, tmp_path: Path) -> 
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_what_is_not_whole_gets_no_name(data: bytes, tmp_path: Path) -> None:
+def test_an_incomplete_backup_does_not_replace_the_file(data: bytes, tmp_path: Path) -> None:
     def broken() -> Iterator[bytes]:
         yield data[:100]
         raise CommandError("the node has gone")
@@ -100,23 +100,23 @@ def test_a_pipe_gets_the_same_bytes_and_a_cut_one_fails(data: bytes) -> None:
 
 
 @frozen
-class Patient:
+class SlowNode:
     """Stands for the settings of a command, and for its client. The node needs an hour to write the file."""
 
     data: bytes
     endpoints: tuple[str, ...] = ("n1",)
-    looks: list[float] = field(factory=list)
+    polls: list[float] = field(factory=list)
 
     @contextmanager
-    def client(self) -> Iterator[Patient]:
+    def client(self) -> Iterator[SlowNode]:
         yield self
 
     def snapshot(self, backup: int = 0, offset: int = 0, **_: object) -> SnapshotResponse:
-        size = len(self.data) if len(self.looks) > 36_000 else 0
+        size = len(self.data) if len(self.polls) > 36_000 else 0
         return SnapshotResponse(Header(1, 1, 1, 1), 7, size, self.data[offset : offset + 100] if size else b"")
 
 
-def test_no_time_limit_ends_a_backup(data: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    patient = Patient(data)
-    monkeypatch.setattr(time, "sleep", patient.looks.append)
-    assert b"".join(fetch(cast(Settings, patient), serializable=False)) == data
+def test_a_backup_has_no_overall_timeout(data: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = SlowNode(data)
+    monkeypatch.setattr(time, "sleep", node.polls.append)
+    assert b"".join(fetch(cast(Settings, node), serializable=False)) == data

@@ -1,4 +1,4 @@
-"""Files that are no snapshots are told by what they are, and by who takes them."""
+"""A file that is no snapshot is refused with what it is, and with the command that takes it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`coord snapshot restore --archive --at`: what a wrong line is told, and what a killed one leaves."""
+"""`coord snapshot restore --archive --at`: its errors for wrong flags, and what a killed one leaves."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_any_other_moment_is_refused(text: str) -> None:
         parse([f"--at={text}"], REPLAY_FLAGS)
 
 
-def test_a_wrong_line_is_told_before_the_work_begins(made: tuple[Path, Path, History], tmp_path: Path) -> None:
+def test_wrong_flags_are_refused_before_the_replay(made: tuple[Path, Path, History], tmp_path: Path) -> None:
     file, files, _ = made
     with pytest.raises(CommandError, match="--at needs an archive of the log"):
         restore(file, tmp_path / "data", "--at=17")
