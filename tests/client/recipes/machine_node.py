@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import Any
 
+from coord.client.fence import guard_of
 from coord.client.recipes.runner.steps import AwaitChange, CallCluster, Reply
 from coord.client.responses import Header
 from coord.codec import decode, encode
@@ -117,7 +118,7 @@ class Walker:
         request, node = step.request, self.node
         try:
             if request.is_write:
-                result = node.guarded(request.guard, request.code, request.arguments)
+                result = node.guarded(guard_of(request.fence), request.code, request.arguments)
             else:
                 result = node.ask(request.code, request.arguments)
         except ApiError as error:
