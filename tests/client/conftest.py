@@ -21,7 +21,7 @@ ON_ALL = {
 
 OF_TRIO = {
     "test_one_task_step_for_all",
-    "test_a_scope_of_the_program_that_is_still_open_is_told_after_the_release",
+    "test_a_scope_of_the_program_that_is_still_open_is_reported_after_the_release",
 }
 """These tests look at Trio itself, so they run on Trio alone."""
 

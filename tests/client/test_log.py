@@ -9,7 +9,9 @@ import pytest
 import trio
 
 import coord
-from tests.client.recipes.lock.test_locks import ONE, MachineNode, Network, told
+from tests.client.recipes.async_rig import ONE, run_scenario
+from tests.client.recipes.machine_node import MachineNode
+from tests.client.trio_fakes import Network
 
 from .trio_fakes import Client, a_client, a_network, run
 
@@ -58,13 +60,13 @@ def test_a_call_that_is_sent_again_is_told_with_its_reason(caplog: pytest.LogCap
 
 
 def test_a_session_in_danger_and_its_loss_are_told(caplog: pytest.LogCaptureFixture) -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session(ttl=9):
             network.cut(ONE)
             await trio.sleep(10)
 
     with caplog.at_level(logging.WARNING, "coord.client"):
-        told(story)
+        run_scenario(scenario)
     told_lines = [record.getMessage() for record in caplog.records]
     assert any("is in danger: lost in" in line for line in told_lines)
     assert sum("is lost: no renewal" in line for line in told_lines) == 1

@@ -8,7 +8,8 @@ import trio
 from coord.client.core.counters import Counters
 from coord.errors import no_leader
 from coord.protocol.ops import Notification
-from tests.client.recipes.lock.test_locks import ONE, MachineNode, told
+from tests.client.recipes.async_rig import ONE, run_scenario
+from tests.client.recipes.machine_node import MachineNode
 from tests.client.trio_fakes import Client, Network, a_client, a_network, run, settle
 
 NAMES = ("n1:1", "n2:2")
@@ -88,7 +89,7 @@ def test_calls_that_time_out() -> None:
 
 
 def test_sessions_in_danger_and_lost() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         client = opened[0]
         async with client.session(ttl=9):
             assert (client.counters.sessions_in_danger, client.counters.sessions_lost) == (0, 0)
@@ -97,4 +98,4 @@ def test_sessions_in_danger_and_lost() -> None:
             assert client.counters.sessions_in_danger > 0
             assert client.counters.sessions_lost == 1
 
-    told(story)
+    run_scenario(scenario)

@@ -95,7 +95,7 @@ class Walker:
 
     @property
     def is_blocked(self) -> bool:
-        """Tell whether it waits for a change that has not come yet."""
+        """Return whether it waits for a change that has not come yet."""
         step = self.step
         if not isinstance(step, AwaitChange):
             return False

@@ -11,7 +11,7 @@ from coord.errors import SessionLost
 from tests.client.recipes.blocking_rig import HandClock, a_client, ended, in_thread, served, wait_until
 
 
-def test_a_barrier_holds_up_who_waits() -> None:
+def test_a_barrier_blocks_waiting_threads() -> None:
     with served() as (_, listener), a_client(listener) as client, a_client(listener, seed=2) as other:
         barrier, their = client.barrier("maintenance"), other.barrier("maintenance")
         their.wait(0.1)
@@ -112,7 +112,7 @@ def test_threads_that_share_a_queue_take_in_turn() -> None:
 
 
 def is_taken(lock: threading.RLock) -> bool:
-    """Tell whether another thread holds the lock."""
+    """Return whether another thread holds the lock."""
     if not lock.acquire(blocking=False):
         return True
     lock.release()

@@ -61,17 +61,17 @@ class Interrupter:
                 raise KeyboardInterrupt
 
 
-def interrupted_everywhere(story: Callable[[BlockingClient], None], *, others: int = 0) -> None:
-    """Run a story repeatedly, interrupted a little later each time. Other clients have `others` keys below `a/`."""
+def interrupted_everywhere(scenario: Callable[[BlockingClient], None], *, others: int = 0) -> None:
+    """Run a scenario repeatedly, interrupted a little later each time. Other clients have `others` keys below `a/`."""
     wrong = []
     with served() as (node, listener), a_client(listener) as client, a_client(listener, seed=2) as other:
         with other.session() as holding, other.session() as nobody:
             with holding.lock("a") if others else nullcontext():
-                story(client)
+                scenario(client)
                 for at in range(1, 100_000):
                     interrupter = Interrupter(at)
                     with suppress(KeyboardInterrupt, LockTimeout), interrupter:
-                        story(client)
+                        scenario(client)
                     if not interrupter.where:
                         break
                     leases = 3 if interrupter.where.startswith(PYTHONS) else 2
@@ -84,7 +84,7 @@ def interrupted_everywhere(story: Callable[[BlockingClient], None], *, others: i
                         with listener.lock:
                             node.expire(lease)
                 # After all these interrupts, the client's internal locks are free, and its connection works.
-                story(client)
+                scenario(client)
     assert at > 100
     assert wrong == []
 
@@ -132,7 +132,7 @@ USES: dict[str, Use] = {
 
 
 @pytest.mark.parametrize("use", USES.values(), ids=USES)
-def test_what_belongs_to_a_session_that_lives_on(use: Use) -> None:
+def test_recipes_of_a_session_that_lives_on(use: Use) -> None:
     """The session stays open, so the end of the block itself must remove the keys."""
     with served() as (node, listener), a_client(listener) as client:
         for at in range(1, 100_000):

@@ -58,14 +58,14 @@ NEEDS = "the program is ending: no thread runs any more"
 
 
 @pytest.mark.parametrize("when", ["atexit", "thread", "destructor"])
-def test_nothing_waits_for_ever_while_a_program_ends(when: str) -> None:
+def test_nothing_waits_forever_while_a_program_ends(when: str) -> None:
     with served() as (_, listener):
         program = [sys.executable, "-c", PROGRAM, listener.endpoint, when]
         ended = subprocess.run(program, check=True, timeout=30, capture_output=True, text=True)
-    told = dict(line.split(" ", 1) for line in ended.stdout.splitlines())
+    results = dict(line.split(" ", 1) for line in ended.stdout.splitlines())
     assert ended.stderr == ""
     if when == "destructor":
-        assert told == {name: "works" if name in WITHOUT_THREADS else NEEDS for name in told}
+        assert results == {name: "works" if name in WITHOUT_THREADS else NEEDS for name in results}
     else:
-        assert set(told.values()) == {"works"}
-    assert len(told) == 10
+        assert set(results.values()) == {"works"}
+    assert len(results) == 10

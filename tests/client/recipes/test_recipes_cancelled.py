@@ -9,7 +9,7 @@ import trio
 
 from coord.client.client import Client
 from coord.client.recipes.session.aio import Session
-from tests.client.recipes.lock.test_locks import told
+from tests.client.recipes.async_rig import run_scenario
 from tests.client.recipes.lock.test_locks_cancelled import assert_clean
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.test_cancelling import cancelled_at
@@ -90,7 +90,7 @@ USES: list[Use] = [
 
 @pytest.mark.parametrize("use", USES, ids=lambda use: use.__name__)
 def test_cancelling_at_every_await(use: Use) -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         client = opened[0]
         async with client.session(ttl=9) as session:
             async with session.lock("first"):
@@ -109,11 +109,11 @@ def test_cancelling_at_every_await(use: Use) -> None:
                     return
         raise AssertionError("never ended")
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_cancelling_a_registration_that_goes_on_after_its_session_leaves_no_lease() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         client = opened[0]
 
         async def go_on() -> None:
@@ -135,13 +135,13 @@ def test_cancelling_a_registration_that_goes_on_after_its_session_leaves_no_leas
                 return
         raise AssertionError("never ended")
 
-    told(story)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("step", range(20))
 def test_cancelling_a_registration_while_it_gets_a_new_lease_leaves_none(step: int) -> None:
     # `cancelled_at` counts only the awaits of its own body. Here another task does the work.
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         client = opened[0]
         async with trio.open_nursery() as nursery:
 
@@ -162,11 +162,11 @@ def test_cancelling_a_registration_while_it_gets_a_new_lease_leaves_none(step: i
         assert node.rig.keys() == []
         assert node.leases_left == []
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_cancelling_a_queue_at_every_await() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         client = opened[0]
         jobs = client.queue("jobs")
         tasks = len(client._nursery.child_tasks)
@@ -190,4 +190,4 @@ def test_cancelling_a_queue_at_every_await() -> None:
                 return
         raise AssertionError("never ended")
 
-    told(story)
+    run_scenario(scenario)

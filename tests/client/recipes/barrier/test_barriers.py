@@ -17,7 +17,7 @@ from coord.client.recipes.session.aio import Session
 from coord.errors import SessionLost
 from coord.protocol.ops import Op
 from coord.types import LeaseId
-from tests.client.recipes.lock.test_locks import ONE, told
+from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode, Walker
 from tests.client.trio_fakes import Network, settle
 
@@ -28,8 +28,8 @@ def watches(node: MachineNode) -> int:
     return sum(len(session.watches) for session in node.sessions)
 
 
-def test_a_barrier_holds_up_all_until_it_is_released() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_a_barrier_blocks_all_waiters_until_it_is_released() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         passed: list[float] = []
 
         async def wait(client: Client) -> None:
@@ -59,11 +59,11 @@ def test_a_barrier_holds_up_all_until_it_is_released() -> None:
         await settle()
         assert watches(node) == 0
 
-    told(story, 2)
+    run_scenario(scenario, 2)
 
 
 def test_a_barrier_with_a_lease_comes_down_with_its_session() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         barrier = opened[0].barrier("maintenance")
         async with trio.open_nursery() as nursery:
             async with opened[0].session() as session:
@@ -73,11 +73,11 @@ def test_a_barrier_with_a_lease_comes_down_with_its_session() -> None:
             with trio.fail_after(1):
                 await barrier.wait()
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_parties_enter_and_leave_together_round_after_round() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         entered: list[int] = []
         left: list[int] = []
 
@@ -102,11 +102,11 @@ def test_parties_enter_and_leave_together_round_after_round() -> None:
         assert node.rig.keys() == []
         assert watches(node) == 0
 
-    told(story, 2)
+    run_scenario(scenario, 2)
 
 
-def test_who_comes_beyond_the_number_makes_the_next_round() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_extra_parties_form_the_next_round() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         inside: set[int] = set()
         most = 0
 
@@ -126,11 +126,11 @@ def test_who_comes_beyond_the_number_makes_the_next_round() -> None:
         assert most == 2
         assert node.rig.keys() == []
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_who_fails_holds_up_nobody() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_a_party_that_fails_blocks_nobody() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         left: list[str] = []
 
         async def stay(name: str) -> None:
@@ -166,11 +166,11 @@ def test_who_fails_holds_up_nobody() -> None:
         assert len(left) == 2
         assert node.rig.keys() == []
 
-    told(story, 2)
+    run_scenario(scenario, 2)
 
 
-def test_what_a_round_left_behind_holds_up_nobody() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_a_stale_round_key_blocks_nobody() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async def take_part() -> None:
             async with opened[0].session() as session, session.double_barrier(NAME, 2):
                 pass
@@ -182,11 +182,11 @@ def test_what_a_round_left_behind_holds_up_nobody() -> None:
                 nursery.start_soon(take_part)
             assert node.rig.keys() == []
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_losing_the_session_while_waiting_to_enter_is_told() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_losing_the_session_while_waiting_to_enter_raises() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         client = opened[0]
 
         async def enter(how: str) -> None:
@@ -196,11 +196,11 @@ def test_losing_the_session_while_waiting_to_enter_is_told() -> None:
                     async with session.double_barrier(how, 2):
                         raise AssertionError("it is alone")
 
-                async def wait_in_vain() -> None:
+                async def wait_until_timeout() -> None:
                     with pytest.raises(SessionLost):
                         await wait()
 
-                nursery.start_soon(wait_in_vain)
+                nursery.start_soon(wait_until_timeout)
                 await trio.sleep(1)
                 with pytest.raises(ValueError, match="use a session for each task"):
                     await wait()
@@ -227,12 +227,12 @@ def test_losing_the_session_while_waiting_to_enter_is_told() -> None:
         with pytest.raises(ValueError, match="1 to 10000 parties, not 0"):
             client.session().double_barrier(NAME, 0)
 
-    told(story)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("steps", range(1, 40))
 def test_cancelling_at_any_step_leaves_nothing(steps: int) -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async def take_part(seconds: float) -> None:
             async with opened[0].session() as session:
                 for _ in range(2):
@@ -253,7 +253,7 @@ def test_cancelling_at_any_step_leaves_nothing(steps: int) -> None:
         assert node.leases_left == []
         assert watches(node) == 0
 
-    told(story)
+    run_scenario(scenario)
 
 
 def a_party(node: MachineNode, number: int, size: int) -> Party:
@@ -278,7 +278,7 @@ def test_a_round_that_is_written_late_does_not_end_another() -> None:
     while not begins_round(second.step.request if isinstance(second.step, CallCluster) else second.asked[-1]):
         second.go()
     late = second.step.request
-    # The second party is cancelled while this write is under way. Meanwhile others meet.
+    # The second party is cancelled while this write is in flight. Meanwhile others meet.
     Walker(node, two.leave()).go_on()
     third = Walker(node, three.enter())
     third.go_on()
@@ -346,7 +346,7 @@ def test_in_every_order_nobody_enters_alone_and_nobody_is_forgotten(seed: int) -
 
 
 def test_nobody_enters_with_a_lease_that_has_ended() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session() as session:
             # The session has not learned yet that its lease has ended.
             node.expire(session.lease)
@@ -354,4 +354,4 @@ def test_nobody_enters_with_a_lease_that_has_ended() -> None:
                 async with session.double_barrier(NAME, 1):
                     raise AssertionError("entered")
 
-    told(story)
+    run_scenario(scenario)

@@ -25,7 +25,7 @@ def register(client: BlockingClient, address: str, **metadata: str) -> int:
     return lease
 
 
-def test_a_view_follows_who_comes_and_goes() -> None:
+def test_a_view_follows_added_and_removed_instances() -> None:
     with served() as (_, listener), a_client(listener) as client, a_client(listener, seed=2) as other:
         lease = register(client, "10.0.0.1:80", zone="a")
         with other.discover("api") as api:
@@ -45,7 +45,7 @@ def test_a_view_follows_who_comes_and_goes() -> None:
             assert not api.is_stale
 
 
-def test_it_serves_the_last_list_while_the_cluster_is_away_and_says_so() -> None:
+def test_a_view_keeps_the_last_list_and_is_stale_during_an_outage() -> None:
     with served() as (node, listener), a_client(listener) as client:
         register(client, "10.0.0.1:80")
         with client.discover("api") as api:
@@ -119,10 +119,10 @@ def test_the_view_of_a_forked_process_goes_on_by_itself() -> None:
                 known = api.version
                 os.write(write, b"ready")
                 try:
-                    told = len(api.changed(known, timeout=5))
+                    seen = len(api.changed(known, timeout=5))
                 except TimeoutError:
-                    told = 0
-                os.write(write, b"%d" % told)
+                    seen = 0
+                os.write(write, b"%d" % seen)
                 os._exit(0)
             assert os.read(read, 5) == b"ready"
             register(client, "10.0.0.2:80")
@@ -133,7 +133,7 @@ def test_the_view_of_a_forked_process_goes_on_by_itself() -> None:
             wait_until(lambda: len(api) == 2)
 
 
-def test_entering_tells_what_is_wrong() -> None:
+def test_entering_raises_for_no_connection_or_an_invalid_name() -> None:
     with coord.connect_sync("127.0.0.1:1", timeout=0.2) as client:
         with pytest.raises(ConnectionFailed), client.discover("api"):
             raise AssertionError

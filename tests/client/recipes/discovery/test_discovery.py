@@ -52,7 +52,7 @@ def addresses(api: Discovery) -> list[str]:
     return [instance.address for instance in api]
 
 
-def test_a_view_follows_who_comes_and_goes() -> None:
+def test_a_view_follows_added_and_removed_instances() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         node = network.nodes[ONE]
@@ -122,7 +122,7 @@ def test_nothing_is_missed_between_the_read_and_the_watch() -> None:
     run(test)
 
 
-def test_a_copy_never_goes_back() -> None:
+def test_the_cache_ignores_older_reads_and_events() -> None:
     def pair(key: bytes, revision: int) -> KeyValue:
         return KeyValue(key, Revision(revision), Revision(revision), 1, LeaseId(0), b"")
 
@@ -177,7 +177,7 @@ def test_a_view_survives_a_broken_connection_and_compaction(is_compacted: bool) 
     run(test)
 
 
-def test_an_outage_of_the_cluster_stays_the_clusters() -> None:
+def test_an_outage_only_makes_the_view_stale() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network, node = one_state(nursery)
         register(node, 7, "a:1")
@@ -211,7 +211,7 @@ def test_an_outage_of_the_cluster_stays_the_clusters() -> None:
     run(test)
 
 
-def test_it_is_stale_while_reading_anew_fails() -> None:
+def test_a_view_is_stale_while_the_relist_fails() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         node = network.nodes[ONE]
@@ -257,7 +257,7 @@ def test_entering_raises_what_reading_raises_and_leaves_nothing() -> None:
     run(test)
 
 
-def test_what_the_body_raises_leaves_it_as_it_is() -> None:
+def test_an_exception_of_the_block_propagates_unchanged() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network) as client:
@@ -277,7 +277,7 @@ def test_what_the_body_raises_leaves_it_as_it_is() -> None:
     run(test)
 
 
-def test_those_who_wait_are_told_when_the_view_is_left() -> None:
+def test_waiters_get_an_error_when_the_view_is_left() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
 

@@ -61,12 +61,12 @@ def test_an_instance_reads_as_it_was_written() -> None:
 
 
 @pytest.mark.parametrize("service", ["", "/", "/api", "api/", "a" * 1025])
-def test_what_cannot_name_a_service_is_refused(service: str) -> None:
+def test_invalid_service_names_are_refused(service: str) -> None:
     with pytest.raises(ValueError, match="cannot name a service"):
         service_prefix(service)
 
 
-def test_what_can_be_no_address_and_no_metadata_is_refused() -> None:
+def test_invalid_addresses_and_metadata_are_refused() -> None:
     for address in ("", "a b", "a\nb", "a\0", "x" * 1025, "\ud800"):
         with pytest.raises(ValueError, match="address"):
             encode_document(address, None)
@@ -108,14 +108,14 @@ def test_what_can_be_no_address_and_no_metadata_is_refused() -> None:
     ],
     ids=lambda kv: f"{kv.key[:20]!r} {kv.value[:24]!r}",
 )
-def test_what_is_no_instance_is_left_out(kv: KeyValue) -> None:
+def test_keys_that_are_no_instances_are_ignored(kv: KeyValue) -> None:
     assert decode_instance(b"api/instance/", kv) is None
     view = View()
     view.show(kv, an_instance(9, "b"))
     assert view.addresses == ["b"]
 
 
-def test_what_later_releases_add_is_ignored() -> None:
+def test_unknown_fields_of_an_instance_are_ignored() -> None:
     assert decode_instance(b"api/instance/", pair(7, b'{"address":"a","metadata":null,"more":[1]}')) == Instance("a")
 
 
@@ -139,7 +139,7 @@ def test_an_address_is_shown_once_as_its_newest_registration_has_it() -> None:
     assert view.instances[0].metadata == {"zone": "newer"}
 
 
-def test_round_robin_takes_all_in_turn_whoever_comes_or_goes() -> None:
+def test_round_robin_skips_no_instance_when_the_list_changes() -> None:
     view = View()
     view.show(*(an_instance(number, address) for number, address in enumerate("aceg", 1)))
     turn = [view.pick().address for _ in range(8)]
@@ -178,7 +178,7 @@ def test_random_and_least_used() -> None:
         view.pick("fastest")  # type: ignore[arg-type]
 
 
-def test_only_what_suits_is_picked_and_none_is_a_clear_error() -> None:
+def test_where_filters_the_instances_and_no_match_is_a_clear_error() -> None:
     view = View()
     with pytest.raises(NoInstance, match="no instance of api is registered"):
         view.pick()

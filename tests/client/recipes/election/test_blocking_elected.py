@@ -39,7 +39,7 @@ def test_one_process_runs_the_function_again_after_a_loss_and_then_the_next_one(
         assert [name for name, _ in begun] == ["a", "a", "b"]
 
 
-def test_an_error_of_the_function_comes_out() -> None:
+def test_an_error_of_the_function_propagates() -> None:
     @coord.elected("cleaner")
     def clean(client: BlockingClient, leadership: BlockingLeadership) -> None:
         raise KeyError("of its own")

@@ -33,7 +33,7 @@ def test_candidates_are_elected_in_the_order_in_which_they_came() -> None:
     assert led == [b"n1", b"n2", b"n3"]
 
 
-def test_observers_are_told_of_owners_and_of_what_they_proclaim() -> None:
+def test_observers_see_each_owner_and_each_proclaimed_value() -> None:
     with served() as (_, listener), a_client(listener) as client, a_client(listener, seed=2) as other:
         with other.observe("e") as owners, client.session() as session:
             assert owners.next(5) is None
@@ -55,7 +55,7 @@ def test_observers_are_told_of_owners_and_of_what_they_proclaim() -> None:
             assert owners.next(5) is None
 
 
-def test_who_resigns_leads_no_more_and_its_block_ends_in_peace() -> None:
+def test_resigning_ends_the_leadership_and_the_block_raises_nothing() -> None:
     with served() as (node, listener), a_client(listener) as client, a_client(listener, seed=2) as other:
         with client.session() as session, other.session() as next_session:
             with session.lead("e", b"one") as leadership:
@@ -82,13 +82,13 @@ def test_a_leadership_that_was_lost_proclaims_nothing() -> None:
         assert node.keys_below(b"e/") == []
 
 
-def test_who_does_not_want_to_wait_is_told_who_leads() -> None:
+def test_a_candidate_that_does_not_wait_learns_who_leads() -> None:
     with served() as (_, listener), a_client(listener) as client, client.session() as session:
         with session.lead("e", b"host 7"), client.session() as late, pytest.raises(LockTimeout, match="host 7"):
             late.lead("e", b"two", wait=0).__enter__()
 
 
-def test_the_end_of_a_block_is_told_to_threads_that_wait() -> None:
+def test_the_end_of_a_block_wakes_waiting_threads() -> None:
     with served() as (_, listener), a_client(listener) as client, client.session() as session:
         with session.lead("e") as leadership:
             lost = leadership.lost

@@ -10,13 +10,13 @@ from coord.client.client import Client
 from coord.client.recipes.election.aio import Leadership
 from coord.errors import NotFound, OutOfRange, Unavailable
 from coord.protocol.ops import Op
-from tests.client.recipes.lock.test_locks import ONE, told
+from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.trio_fakes import Network, settle
 
 
 def test_one_process_runs_the_function_and_the_next_one_after_it() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         running: list[str] = []
 
         @coord.elected("cleaner", b"n")
@@ -42,11 +42,11 @@ def test_one_process_runs_the_function_and_the_next_one_after_it() -> None:
         assert sorted(fences, key=lambda name: fences[name]) == ["a", "b", "c"]
         assert node.keys_below(b"cleaner/") == []
 
-    told(story, 3)
+    run_scenario(scenario, 3)
 
 
 def test_after_a_loss_or_an_outage_the_function_begins_again() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         leaderships: list[Leadership] = []
 
         @coord.elected("cleaner")
@@ -78,12 +78,12 @@ def test_after_a_loss_or_an_outage_the_function_begins_again() -> None:
             assert await clean(opened[0]) == "done"
         assert len(leaderships) == 5
 
-    told(story)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("kind", [NotFound, KeyError])
-def test_an_error_of_the_function_comes_out(kind: type[Exception]) -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_an_error_of_the_function_propagates(kind: type[Exception]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         @coord.elected("cleaner")
         async def clean(client: Client, leadership: Leadership) -> None:
             raise kind("of its own")
@@ -91,11 +91,11 @@ def test_an_error_of_the_function_comes_out(kind: type[Exception]) -> None:
         with pytest.raises(kind, match="of its own"):
             await clean(opened[0])
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_what_cannot_pass_is_not_tried_again() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_a_permanent_error_is_not_retried() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         @coord.elected("cleaner", ttl=10**11)
         async def clean(client: Client, leadership: Leadership) -> None:
             raise AssertionError
@@ -103,4 +103,4 @@ def test_what_cannot_pass_is_not_tried_again() -> None:
         with pytest.raises(OutOfRange, match="TTL"):
             await clean(opened[0])
 
-    told(story)
+    run_scenario(scenario)

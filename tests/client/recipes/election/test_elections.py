@@ -12,7 +12,7 @@ from coord.client.recipes.observer.state import Owner, owner_among
 from coord.errors import ClientClosed, FenceLost, LeadershipLost, LockTimeout, SessionLost
 from coord.protocol.ops import Op
 from coord.types import KeyValue, LeaseId, Revision
-from tests.client.recipes.lock.test_locks import ONE, told
+from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.trio_fakes import Network, settle
 
@@ -35,7 +35,7 @@ def watches(node: MachineNode) -> int:
 
 
 def test_candidates_lead_in_the_order_in_which_they_came_and_everybody_sees_it() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         led: list[tuple[bytes, int]] = []
 
         async def lead(client: Client, value: bytes) -> None:
@@ -60,11 +60,11 @@ def test_candidates_lead_in_the_order_in_which_they_came_and_everybody_sees_it()
         assert node.keys_below(b"db/") == []
         assert watches(node) == 0
 
-    told(story, 3)
+    run_scenario(scenario, 3)
 
 
-def test_who_leads_may_be_registered_and_meet_others_under_the_same_name() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_an_election_a_service_and_a_barrier_may_share_a_name() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with (
             opened[0].session() as session,
             opened[0].session() as other,
@@ -83,11 +83,11 @@ def test_who_leads_may_be_registered_and_meet_others_under_the_same_name() -> No
             assert await opened[0].queue("db").get() == b"item"
         assert node.rig.keys() == []
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_an_owner_proclaims_and_stays_the_owner() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         client, other = opened
         async with client.observe(NAME) as owners, client.session() as session, other.session() as waiting:
             async with session.lead(NAME, b"starting") as leadership, trio.open_nursery() as nursery:
@@ -112,12 +112,12 @@ def test_an_owner_proclaims_and_stays_the_owner() -> None:
                 await leadership.proclaim(b"too late")
             assert node.keys_below(b"db/") == []
 
-    told(story, 2)
+    run_scenario(scenario, 2)
 
 
-def test_the_past_cannot_proclaim() -> None:
+def test_a_former_leader_cannot_proclaim() -> None:
     # The key is gone, and the old leader does not know it yet. An unguarded put would create the key again.
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session() as session:
 
             async def lead() -> None:
@@ -132,11 +132,11 @@ def test_the_past_cannot_proclaim() -> None:
                 await lead()
             assert not session.is_lost
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_losing_the_session_ends_the_leaders_block() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         client, other = opened
         leaderships: list[Leadership] = []
         async with client.session() as session:
@@ -161,11 +161,11 @@ def test_losing_the_session_ends_the_leaders_block() -> None:
             with pytest.raises(SessionLost):
                 await session.lead(NAME).__aenter__()
 
-    told(story, 2)
+    run_scenario(scenario, 2)
 
 
 def test_resigning_ends_the_block_and_only_then_another_leads() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         client, other = opened
         steps: list[str] = []
 
@@ -206,11 +206,11 @@ def test_resigning_ends_the_block_and_only_then_another_leads() -> None:
         assert sorted(steps[1:4]) == ["has resigned", "left without an error", "the next one leads"]
         assert steps[4:] == ["leads again"]
 
-    told(story, 2)
+    run_scenario(scenario, 2)
 
 
 def test_resigning_from_inside_goes_to_the_end_of_the_block() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session() as session:
             async with session.lead(NAME) as leadership:
                 await leadership.resign()
@@ -228,10 +228,10 @@ def test_resigning_from_inside_goes_to_the_end_of_the_block() -> None:
                 await stumble()
             assert node.keys_below(b"db/") == []
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_the_owner_is_the_first_contender_that_stands() -> None:
+def test_the_owner_is_the_oldest_remaining_contender() -> None:
     def pair(key: bytes, lease: int, created: int) -> KeyValue:
         return KeyValue(key, Revision(created), Revision(created + 1), 2, LeaseId(lease), b"v")
 
@@ -241,8 +241,8 @@ def test_the_owner_is_the_first_contender_that_stands() -> None:
 
 
 @pytest.mark.parametrize("is_compacted", [False, True])
-def test_observing_goes_on_after_an_outage_with_what_is_so_then(is_compacted: bool) -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_observing_resumes_after_an_outage_with_the_current_owner(is_compacted: bool) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].observe(NAME) as owners:
             assert await next_of(owners) is None
             assert not owners.is_stale
@@ -271,11 +271,11 @@ def test_observing_goes_on_after_an_outage_with_what_is_so_then(is_compacted: bo
         await settle()
         assert watches(node) == 0
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_slow_observers_are_told_the_newest() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_a_slow_observer_gets_the_newest_owner() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].observe(NAME) as owners:
             for lease in range(1, 50):
                 node.guarded(None, Op.LEASE_GRANT, [10, lease])
@@ -288,11 +288,11 @@ def test_slow_observers_are_told_the_newest() -> None:
             assert owner.key == b"db/primary/31"
             await assert_nothing_comes(owners)
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_observers_read_no_more_than_the_contenders() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         for key in ("db/primary/users/1", "db/primary/read/1", "db/primary/0"):
             await opened[0].put(key, b"v")
         async with opened[0].observe(NAME) as owners:
@@ -301,15 +301,15 @@ def test_observers_read_no_more_than_the_contenders() -> None:
             await assert_nothing_comes(owners)
             assert owners._cache.kvs == {}
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_observing_ends_with_the_client() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].observe(NAME) as owners:
             await next_of(owners)
             opened[0]._driver.close()
             with pytest.raises(ClientClosed):
                 await next_of(owners)
 
-    told(story)
+    run_scenario(scenario)

@@ -73,7 +73,7 @@ def lives(node: MachineNode, work: Callable[[Client], Any]) -> None:
 
 
 @pytest.mark.parametrize("spoil", [*SPOILED.values(), None], ids=[*SPOILED, "a header that is none"])
-def test_a_bad_answer_costs_nothing(spoil: Callable[[Any], Any] | None) -> None:
+def test_the_session_survives_a_malformed_answer(spoil: Callable[[Any], Any] | None) -> None:
     node = SpoilingNode(spoil or str)
     if spoil is None:
         node.spoil = spoil_the_header(node)
@@ -125,7 +125,7 @@ FAILURES = [MemoryError("no room"), RuntimeError("can't start new thread"), OSEr
 
 
 @pytest.mark.parametrize("error", FAILURES, ids=lambda error: type(error).__name__)
-def test_a_renewal_that_fails_here_costs_nothing(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
+def test_the_session_survives_a_local_error_in_a_renewal(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
     async def work(client: Client) -> None:
         async with client.session(ttl=9) as session:
             for owner, name in ((requests, "lease_keep_alives"), (client._keepalive._renewals, "pop_due")):
@@ -184,7 +184,7 @@ class Mute(Exception):
 
 
 @pytest.mark.parametrize("error", [SystemExit(3), ValueError(), MemoryError(), Mute()], ids=lambda e: type(e).__name__)
-def test_a_check_that_raises_anything_has_failed_and_is_done_again(error: BaseException) -> None:
+def test_a_check_that_raises_anything_fails_and_runs_again(error: BaseException) -> None:
     check = Check(error)
 
     async def work(client: Client) -> None:

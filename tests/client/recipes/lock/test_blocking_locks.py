@@ -55,7 +55,7 @@ def test_sessions_of_one_client_share_renewals() -> None:
             assert slow.lease in node.leases_left
 
 
-def test_a_long_call_of_the_client_holds_up_no_renewal() -> None:
+def test_a_long_call_of_the_client_delays_no_renewal() -> None:
     clock = HandClock()
     with served() as (node, listener), a_client(listener, clock=clock) as client:
         with client.session(ttl=9) as session, client.watch("never") as watch:
@@ -90,7 +90,7 @@ def test_a_session_that_is_not_renewed_in_time_is_lost() -> None:
             assert node.keys_below(b"k") == node.keys_below(b"b/") == []
 
 
-def test_a_write_that_waited_for_its_turn_is_not_sent_once_the_lock_is_lost() -> None:
+def test_a_queued_write_is_not_sent_once_the_lock_is_lost() -> None:
     """S24: the lock is checked again directly before the write is sent."""
     clock = HandClock()
     with served() as (node, listener), a_client(listener, clock=clock) as client, client.session(ttl=9) as session:
@@ -106,25 +106,25 @@ def test_a_write_that_waited_for_its_turn_is_not_sent_once_the_lock_is_lost() ->
             assert [kind for kind, _ in node.frames[frames:] if kind == "writes"] == []
 
 
-def test_the_loss_of_one_session_is_told_in_time_though_a_renewal_is_not_answered() -> None:
+def test_a_lost_session_is_reported_in_time_though_a_renewal_is_not_answered() -> None:
     with served() as (node, listener):
         with a_client(listener, clock=boot_time) as client, client.session(ttl=60), client.session(ttl=1) as short:
-            told = short.lost
+            seen = short.lost
             node.is_silent = True
-            assert told.wait(3)
+            assert seen.wait(3)
             node.is_silent = False
 
 
-def test_threads_that_wait_are_told_of_the_loss() -> None:
+def test_a_loss_wakes_waiting_threads() -> None:
     clock = HandClock()
     with served() as (node, listener), a_client(listener, clock=clock) as client:
         with pytest.raises(LockLost, match="ended its lease"), client.session(ttl=9) as session:
             with session.lock("a") as lock:
-                told = lock.lost
+                seen = lock.lost
                 with listener.lock:
                     node.expire(session.lease)
                 clock.advance(client, 3)
-                assert told.wait(5)
+                assert seen.wait(5)
                 assert session.lost.is_set()
 
 
@@ -229,7 +229,7 @@ def test_a_waiter_whose_lease_has_gone_never_gets_the_lock() -> None:
             assert node.keys_below(b"a/") == []
 
 
-def test_what_a_resource_was_given_before_is_refused_after_the_lock_changed_hands() -> None:
+def test_an_old_fence_is_refused_after_the_lock_changed_hands() -> None:
     with served() as (node, listener), a_client(listener) as client, a_client(listener, seed=2) as other:
         with client.session() as session:
             with session.lock("a") as lock:
@@ -249,8 +249,8 @@ def test_after_fork_inherited_sessions_and_locks_are_lost_and_the_parents_live()
             read, write = os.pipe()
             child = os.fork()
             if not child:
-                told = child_story(session, lock, client)
-                os.write(write, told.encode())
+                seen = child_scenario(session, lock, client)
+                os.write(write, seen.encode())
                 os._exit(0)
             os.waitpid(child, 0)
             assert os.read(read, 4096).decode() == "LockLost SessionLost True True a b/1 closed"
@@ -277,24 +277,24 @@ def test_a_fork_leaves_the_child_no_lock_of_a_thread_that_it_does_not_have() -> 
             assert len(node.keys_below(b"a/")) == 1
 
 
-def child_story(session: BlockingSession, lock: coord.BlockingLock, client: BlockingClient) -> str:
-    told = []
+def child_scenario(session: BlockingSession, lock: coord.BlockingLock, client: BlockingClient) -> str:
+    seen = []
     for owned in (lock, session):
         try:
             owned.check()
         except (LockLost, SessionLost) as error:
-            told.append(type(error).__name__)
-    told += [str(lock.lost.wait(1)), str(session.lost.wait(1))]
+            seen.append(type(error).__name__)
+    seen += [str(lock.lost.wait(1)), str(session.lost.wait(1))]
     kv = client.get(lock.key)
-    told.append("a" if kv is not None else "gone")
+    seen.append("a" if kv is not None else "gone")
     # A new session of the child is kept alive by a thread of the child.
     with client.session() as own, own.lock("b") as other:
         wait_until(lambda: getattr(client._driver._portal.keepalive, "_is_running", False))
-        told.append("b/1")
+        seen.append("b/1")
         other.check()
     session.close()
     client.close()
-    return " ".join([*told, "closed"])
+    return " ".join([*seen, "closed"])
 
 
 def test_a_closed_client_ends_its_sessions() -> None:
@@ -308,7 +308,7 @@ def test_a_closed_client_ends_its_sessions() -> None:
         session.close()
 
 
-def test_a_renewal_that_is_not_answered_does_not_hold_up_the_end_of_its_client() -> None:
+def test_an_unanswered_renewal_does_not_delay_closing_the_client() -> None:
     clock = HandClock()
     with served() as (node, listener):
         client = a_client(listener, clock=clock)

@@ -83,7 +83,7 @@ def test_threads_that_share_an_object_have_it_one_after_the_other(make: Make) ->
         assert len(fences) == 10
 
 
-def test_who_waits_for_another_thread_waits_as_long_as_it_said() -> None:
+def test_the_timeout_also_limits_the_wait_for_another_thread() -> None:
     with a_session() as (_, _, session):
         for wait_s in (0.0, 0.2):
             shared = session.lock("a", wait=wait_s)
@@ -96,7 +96,7 @@ def test_who_waits_for_another_thread_waits_as_long_as_it_said() -> None:
                 assert "others of this session" in str(raised[0])
 
 
-def test_the_end_of_the_session_ends_all_who_wait() -> None:
+def test_the_end_of_the_session_ends_all_waits() -> None:
     with served() as (_, listener), a_client(listener) as client:
         with client.session() as session:
             shared = session.lock("a")
@@ -111,7 +111,7 @@ def test_the_end_of_the_session_ends_all_who_wait() -> None:
 
 
 @everything
-def test_entering_inside_of_the_own_block_is_refused_and_costs_nothing(make: Make) -> None:
+def test_reentering_is_refused_and_the_lock_stays_held(make: Make) -> None:
     with a_session() as (node, _, session):
         shared = make(session)
         for inner in (shared, make(session)):
@@ -131,7 +131,7 @@ def test_another_object_of_the_session_is_refused_to_another_thread(make: Make) 
 
 
 @everything
-def test_leaving_what_was_not_entered_or_twice_does_nothing(make: Make) -> None:
+def test_leaving_without_entering_or_twice_does_nothing(make: Make) -> None:
     with a_session() as (node, _, session):
         shared = make(session)
         shared.__exit__(None, None, None)
@@ -143,7 +143,7 @@ def test_leaving_what_was_not_entered_or_twice_does_nothing(make: Make) -> None:
 
 
 @everything
-def test_what_one_thread_has_entered_another_one_may_leave(make: Make) -> None:
+def test_a_thread_may_leave_a_block_that_another_entered(make: Make) -> None:
     """An asynchronous program that uses a pool of threads does this."""
     with a_session() as (node, _, session):
         shared = make(session)
@@ -156,7 +156,7 @@ def test_what_one_thread_has_entered_another_one_may_leave(make: Make) -> None:
 
 
 @ownings
-def test_who_has_not_entered_it_does_not_end_the_block_of_another_thread(make: Make) -> None:
+def test_a_thread_does_not_end_the_running_block_of_another(make: Make) -> None:
     """For example, a thread whose attempt to enter failed calls `__exit__` all the same, or a thread calls it twice."""
     with a_session() as (_, _, session):
         shared: Any = make(session)
@@ -179,7 +179,7 @@ def test_who_has_not_entered_it_does_not_end_the_block_of_another_thread(make: M
         assert raised == []
 
 
-def test_who_has_resigned_does_not_leave_the_block_of_the_next_one() -> None:
+def test_a_resigned_leader_does_not_leave_the_block_of_its_successor() -> None:
     with a_session() as (_, _, session):
         shared: Any = session.lead("a", b"me")
         leaders: list[Any] = []
@@ -217,7 +217,7 @@ def test_locks_are_left_in_any_order() -> None:
         before.__exit__(None, None, None)
 
 
-def test_a_loss_is_told_to_its_holder_alone() -> None:
+def test_a_loss_is_reported_only_to_the_holder() -> None:
     with a_session() as (_, client, session):
         shared: Any = session.lock("a")
         with pytest.raises(LockLost, match="deleted"), shared as first:
@@ -228,7 +228,7 @@ def test_a_loss_is_told_to_its_holder_alone() -> None:
             assert not second.lost.is_set()
 
 
-def test_what_all_share_is_no_fence() -> None:
+def test_the_shared_lock_object_is_no_fence() -> None:
     with a_session() as (_, client, session):
         shared: Any = session.lock("a")
         with shared, pytest.raises(AttributeError, match="fence=held"):

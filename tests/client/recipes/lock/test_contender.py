@@ -34,7 +34,7 @@ class Clock:
         return self.now
 
 
-def a_tenure(node: MachineNode, lease: int, clock: Clock | None = None) -> LeaseDeadline:
+def a_lease_deadline(node: MachineNode, lease: int, clock: Clock | None = None) -> LeaseDeadline:
     clock = clock or Clock()
     node.guarded(None, Op.LEASE_GRANT, [10, lease])
     lease_deadline = LeaseDeadline(clock, LeaseId(lease))
@@ -43,7 +43,7 @@ def a_tenure(node: MachineNode, lease: int, clock: Clock | None = None) -> Lease
 
 
 def a_lock(node: MachineNode, lease: int, name: str = "a") -> Contender:
-    return lock_of(a_tenure(node, lease), name)
+    return lock_of(a_lease_deadline(node, lease), name)
 
 
 def entering(node: MachineNode, contender: Contender, **how: bool) -> Walker:
@@ -68,7 +68,7 @@ def test_the_key_is_the_name_and_the_lease_in_hex() -> None:
         left(node, contender)
 
 
-def test_nobody_there_costs_one_write_and_nothing_else() -> None:
+def test_an_uncontended_lock_takes_one_write() -> None:
     node = MachineNode()
     contender = a_lock(node, 5)
     walker = entering(node, contender)
@@ -100,7 +100,7 @@ def test_each_waits_for_the_one_before_it_and_for_nobody_else() -> None:
     assert walkers[1].outcome is True
 
 
-def test_who_gives_up_is_passed_over() -> None:
+def test_a_contender_that_gives_up_is_skipped() -> None:
     node = MachineNode()
     contenders = [a_lock(node, 10 + place) for place in range(4)]
     walkers = [entering(node, contender) for contender in contenders]
@@ -129,11 +129,11 @@ def test_an_event_between_the_answer_and_the_watch_is_not_missed(was_sent_once: 
 @pytest.mark.parametrize(
     "make", [lock_of, write_lock_of, lambda lease_deadline, name: semaphore_of(lease_deadline, name, 2)]
 )
-def test_who_comes_later_learns_with_one_write_what_to_wait_for(
+def test_a_later_contender_learns_its_predecessor_with_one_write(
     make: Callable[[LeaseDeadline, str], Contender],
 ) -> None:
     node = MachineNode()
-    contenders = [make(a_tenure(node, 10 + place), "a") for place in range(5)]
+    contenders = [make(a_lease_deadline(node, 10 + place), "a") for place in range(5)]
     for contender in contenders[:4]:
         entering(node, contender)
     walker = entering(node, contenders[4])
@@ -141,7 +141,7 @@ def test_who_comes_later_learns_with_one_write_what_to_wait_for(
     assert walker.step.key == contenders[3].key
 
 
-def test_a_key_left_behind_waits_for_who_was_before_it_only() -> None:
+def test_a_leftover_key_waits_only_for_older_contenders() -> None:
     node = MachineNode()
     contenders = [a_lock(node, 10 + place) for place in range(3)]
     for contender in contenders:
@@ -212,9 +212,9 @@ def test_an_answer_that_was_too_large_to_keep_is_read_again() -> None:
 @pytest.mark.parametrize(
     "make", [lock_of, write_lock_of, lambda lease_deadline, name: semaphore_of(lease_deadline, name, 1)]
 )
-def test_whose_key_has_gone_never_gets_it(make: Callable[[LeaseDeadline, str], Contender]) -> None:
+def test_a_contender_whose_key_was_deleted_never_gets_the_lock(make: Callable[[LeaseDeadline, str], Contender]) -> None:
     node = MachineNode()
-    first, second = make(a_tenure(node, 5), "a"), make(a_tenure(node, 6), "a")
+    first, second = make(a_lease_deadline(node, 5), "a"), make(a_lease_deadline(node, 6), "a")
     entering(node, first)
     walker = entering(node, second)
     node.expire(6)
@@ -223,7 +223,7 @@ def test_whose_key_has_gone_never_gets_it(make: Callable[[LeaseDeadline, str], C
     assert isinstance(walker.error, LockLost)
 
 
-def test_whose_key_was_made_anew_never_gets_it() -> None:
+def test_a_contender_whose_key_was_recreated_never_gets_the_lock() -> None:
     node = MachineNode()
     first, second = a_lock(node, 5), a_lock(node, 6)
     entering(node, first)
@@ -235,12 +235,12 @@ def test_whose_key_was_made_anew_never_gets_it() -> None:
     assert isinstance(walker.error, LockLost)
 
 
-def test_what_comes_after_the_deadline_gives_no_ownership() -> None:
+def test_an_answer_after_the_lease_deadline_gives_no_ownership() -> None:
     """S20, S24: this holds for the answer to the write itself, and for the answer to a read."""
     node = MachineNode()
     for asks in (1, 2):
         clock = Clock()
-        first, second = a_lock(node, 10 * asks), lock_of(a_tenure(node, 10 * asks + 1, clock), "a")
+        first, second = a_lock(node, 10 * asks), lock_of(a_lease_deadline(node, 10 * asks + 1, clock), "a")
         if asks == 2:
             entering(node, first)
         walker = Walker(node, second.enter())
@@ -257,7 +257,7 @@ def test_what_comes_after_the_deadline_gives_no_ownership() -> None:
 def test_nothing_is_sent_after_the_deadline() -> None:
     node = MachineNode()
     clock = Clock()
-    contender = lock_of(a_tenure(node, 5, clock), "a")
+    contender = lock_of(a_lease_deadline(node, 5, clock), "a")
     clock.now += 9
     walker = Walker(node, contender.enter())
     assert walker.asked == []
@@ -280,7 +280,7 @@ def test_trying_once_does_not_wait() -> None:
     assert walker.outcome is False
 
 
-def test_watching_over_an_owners_key() -> None:
+def test_watching_an_owners_key_ends_when_it_is_deleted() -> None:
     node = MachineNode()
     contender = a_lock(node, 5)
     entering(node, contender)
@@ -301,7 +301,7 @@ def test_readers_share_and_writers_do_not() -> None:
     node = MachineNode()
     kinds = "rrwrrwr"
     makes = {"r": read_lock_of, "w": write_lock_of}
-    contenders = [makes[kind](a_tenure(node, 10 + place), "a") for place, kind in enumerate(kinds)]
+    contenders = [makes[kind](a_lease_deadline(node, 10 + place), "a") for place, kind in enumerate(kinds)]
     walkers = [entering(node, contender) for contender in contenders]
 
     def owners() -> str:
@@ -310,20 +310,20 @@ def test_readers_share_and_writers_do_not() -> None:
         return "".join(str(place) for place, walker in enumerate(walkers) if walker.outcome and place not in gone)
 
     gone: set[int] = set()
-    story = [owners()]
+    scenario = [owners()]
     for place in (1, 0, 2, 3, 4, 5, 6):
         left(node, contenders[place])
         gone.add(place)
-        story.append(owners())
-    assert story == ["01", "0", "2", "34", "4", "5", "6", ""]
+        scenario.append(owners())
+    assert scenario == ["01", "0", "2", "34", "4", "5", "6", ""]
 
 
 def test_a_writer_waits_for_one_key_though_many_are_ahead() -> None:
     node = MachineNode()
-    readers = [read_lock_of(a_tenure(node, 10 + place), "a") for place in range(3)]
+    readers = [read_lock_of(a_lease_deadline(node, 10 + place), "a") for place in range(3)]
     for reader in readers:
         entering(node, reader)
-    walker = entering(node, write_lock_of(a_tenure(node, 20), "a"))
+    walker = entering(node, write_lock_of(a_lease_deadline(node, 20), "a"))
     assert walker.step.key == readers[2].key
     left(node, readers[0])
     assert walker.is_blocked
@@ -334,7 +334,7 @@ def test_a_writer_waits_for_one_key_though_many_are_ahead() -> None:
 
 def test_a_permit_that_comes_free_goes_to_the_first_waiter_and_wakes_no_other() -> None:
     node = MachineNode()
-    contenders = [semaphore_of(a_tenure(node, 10 + place), "s", 3) for place in range(8)]
+    contenders = [semaphore_of(a_lease_deadline(node, 10 + place), "s", 3) for place in range(8)]
     walkers = [entering(node, contender) for contender in contenders]
     assert [walker.outcome for walker in walkers] == [True] * 3 + [None] * 5
     # Whichever owner leaves, only the next one in line wakes.
@@ -351,7 +351,7 @@ def test_a_permit_that_comes_free_goes_to_the_first_waiter_and_wakes_no_other() 
 
 def test_the_owner_is_the_first_contender_with_its_value() -> None:
     node = MachineNode()
-    entering(node, lock_of(a_tenure(node, 0xF), "a", b"me"))
+    entering(node, lock_of(a_lease_deadline(node, 0xF), "a", b"me"))
     second = a_lock(node, 1)
     entering(node, second)
     walker = Walker(node, second.find_owner())
@@ -388,7 +388,7 @@ def ahead_of(contender: Contender, held: dict[bytes, list[Any]]) -> list[bytes]:
 
 @pytest.mark.parametrize("mix", MIXES)
 @pytest.mark.parametrize("seed", range(40))
-def test_in_any_order_nobody_shares_what_is_not_shared_and_everybody_gets_on(mix: str, seed: int) -> None:
+def test_mutual_exclusion_and_progress_hold_in_any_order(mix: str, seed: int) -> None:
     """Steps, leaves and expired leases in random order: there are never too many owners, and never a deadlock."""
     chance = random.Random(f"{mix} {seed}")
     node = MachineNode()
@@ -412,7 +412,7 @@ def test_in_any_order_nobody_shares_what_is_not_shared_and_everybody_gets_on(mix
         what = chance.random()
         if begun < 40 and (what < 0.2 or not walkers):
             begun += 1
-            contender = MIXES[mix](chance, a_tenure(node, begun + 1))
+            contender = MIXES[mix](chance, a_lease_deadline(node, begun + 1))
             walkers[Walker(node, contender.enter())] = contender
         elif free and what < 0.8:
             walker = chance.choice(free)

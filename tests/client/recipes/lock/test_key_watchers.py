@@ -10,7 +10,7 @@ from coord.client.recipes.lock.aio import KeyWatchers
 from coord.client.recipes.session.aio import Session
 from coord.errors import LockLost
 from coord.runtime.current import current_loop
-from tests.client.recipes.lock.test_locks import told
+from tests.client.recipes.async_rig import run_scenario
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.trio_fakes import Network, run, settle
 
@@ -26,7 +26,7 @@ class Owned:
         self.is_watched = True
 
 
-def test_all_that_lasts_is_watched_by_whichever_turn_it_came() -> None:
+def test_each_lock_that_is_still_held_is_watched() -> None:
     async def test(nursery: trio.Nursery) -> None:
         key_watchers = KeyWatchers(current_loop(), nursery)
         for _ in range(3):
@@ -40,7 +40,7 @@ def test_all_that_lasts_is_watched_by_whichever_turn_it_came() -> None:
     run(test)
 
 
-def test_what_is_got_while_the_client_ends_wakes_nobody() -> None:
+def test_a_lock_acquired_while_the_client_closes_wakes_no_task() -> None:
     async def test(nursery: trio.Nursery) -> None:
         async with trio.open_nursery() as ending:
             key_watchers, owned = KeyWatchers(current_loop(), ending), Owned()
@@ -56,8 +56,8 @@ def test_what_is_got_while_the_client_ends_wakes_nobody() -> None:
     run(test)
 
 
-def test_each_of_several_locks_in_turn_is_watched_over() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_each_of_several_locks_in_a_row_is_watched() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async def lose_a_lock(session: Session) -> None:
             async with session.lock("a") as lock:
                 await opened[1].delete(lock.key)
@@ -68,21 +68,21 @@ def test_each_of_several_locks_in_turn_is_watched_over() -> None:
                 with pytest.raises(LockLost, match="deleted"):
                     await lose_a_lock(session)
 
-    told(story, count=2)
+    run_scenario(scenario, count=2)
 
 
-def test_what_is_over_before_its_watching_begins_is_not_watched() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_a_lock_released_before_its_watch_begins_is_not_watched() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session(ttl=9) as session, session.lock("a") as lock:
             pass
         with trio.fail_after(1):
             await lock.watch_key()
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_a_block_of_a_few_turns_leaves_no_watch() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_a_short_block_leaves_no_watch() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         client = opened[0]
         async with client.session(ttl=9) as session:
             async with session.lock("a"):
@@ -97,4 +97,4 @@ def test_a_block_of_a_few_turns_leaves_no_watch() -> None:
                 assert client._nursery.child_tasks == tasks
                 assert not node.sessions[0].watches
 
-    told(story)
+    run_scenario(scenario)

@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
-from random import Random
-
 import pytest
 import trio
 
@@ -13,47 +9,13 @@ from coord.client.client import Client, connect
 from coord.client.recipes.lock.aio import Lock
 from coord.client.recipes.session.aio import Session
 from coord.errors import DeadlineExceeded, FenceLost, LockLost, LockTimeout, OutcomeUnknown, SessionLost
+from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.trio_fakes import Network, run, settle
 
-ONE, TWO = "n1:1", "n2:2"
-
-
-@asynccontextmanager
-async def clients(nursery: trio.Nursery, count: int = 1) -> AsyncIterator[tuple[MachineNode, Network, list[Client]]]:
-    """Yield `count` clients of one node."""
-    node = MachineNode()
-    network = Network(nursery, {ONE: node})
-    async with trio.open_nursery() as opening:
-        opened: list[Client] = []
-
-        async def one(number: int, task_status: trio.TaskStatus[None]) -> None:
-            async with connect([ONE], random=Random(number), dial=network.dial, clock=trio.current_time) as client:
-                opened.append(client)
-                task_status.started()
-                await trio.sleep_forever()
-
-        for number in range(count):
-            await opening.start(one, number)
-        yield node, network, opened
-        opening.cancel_scope.cancel()
-
-
-Story = Callable[[MachineNode, Network, list[Client]], Awaitable[None]]
-
-
-def told(story: Story, count: int = 1) -> None:
-    """Run a story in virtual time."""
-
-    async def test(nursery: trio.Nursery) -> None:
-        async with clients(nursery, count) as (node, network, opened):
-            await story(node, network, opened)
-
-    run(test)
-
 
 def test_a_session_is_a_lease_that_lives_as_long_as_its_block() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session(ttl=9) as session:
             assert node.leases_left == [session.lease]
             assert session.ttl_s == 9
@@ -69,11 +31,11 @@ def test_a_session_is_a_lease_that_lives_as_long_as_its_block() -> None:
         with pytest.raises(SessionLost, match="closed"):
             session.check()
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_a_lock_is_held_by_one_and_handed_on() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         fences = []
 
         async def work(client: Client) -> None:
@@ -92,11 +54,11 @@ def test_a_lock_is_held_by_one_and_handed_on() -> None:
         assert len(fences) == 3
         assert node.keys_below(b"jobs/") == []
 
-    told(story, 3)
+    run_scenario(scenario, 3)
 
 
 def test_the_body_is_cancelled_when_the_key_is_deleted() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session() as session:
 
             async def hold() -> None:
@@ -116,11 +78,11 @@ def test_the_body_is_cancelled_when_the_key_is_deleted() -> None:
             async with session.lock("a", wait=0) as again:
                 assert again.fence > locks[0].fence
 
-    told(story, 2)
+    run_scenario(scenario, 2)
 
 
-def test_the_cluster_refuses_what_the_holder_does_not_know_yet() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_the_cluster_refuses_a_fenced_write_before_the_holder_notices_the_loss() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session() as session:
 
             async def hold() -> None:
@@ -134,11 +96,11 @@ def test_the_cluster_refuses_what_the_holder_does_not_know_yet() -> None:
                 await hold()
         assert node.keys_below(b"k") == []
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_a_refusal_of_its_fence_that_the_block_lets_out_is_the_loss_of_the_lock() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_an_uncaught_refusal_of_the_fence_becomes_lock_lost() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async def put_with(lock: Lock) -> None:
             # The write follows the end of the lease at once, so only the cluster can know that the lock is lost.
             node.expire(int(lock.key.rpartition(b"/")[2], 16))
@@ -160,11 +122,11 @@ def test_a_refusal_of_its_fence_that_the_block_lets_out_is_the_loss_of_the_lock(
             with pytest.raises(LockLost, match="lock 'a' is lost"):
                 await hold_another(session, other)
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_what_the_loss_does_to_a_call_of_the_block_is_not_what_its_user_sees() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_a_call_that_fails_because_of_the_loss_becomes_lock_lost() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async def hold(session: Session) -> None:
             async with session.lock("a"):
                 network.stop(ONE)
@@ -186,11 +148,11 @@ def test_what_the_loss_does_to_a_call_of_the_block_is_not_what_its_user_sees() -
                     await block(session)
                 assert type(caught.value.__cause__) is (cause or type(None))
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_who_is_cut_off_is_told_before_the_lease_ends() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_a_partitioned_holder_is_cancelled_before_the_lease_expires() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session(ttl=9) as session:
 
             async def hold() -> None:
@@ -210,7 +172,7 @@ def test_who_is_cut_off_is_told_before_the_lease_ends() -> None:
             with pytest.raises(SessionLost):
                 session.check()
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_a_machine_that_slept_finds_its_locks_lost() -> None:
@@ -245,8 +207,8 @@ def test_a_machine_that_slept_finds_its_locks_lost() -> None:
     run(test)
 
 
-def test_what_the_block_raises_comes_out_as_it_is() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_an_exception_of_the_block_propagates_unchanged() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async def fail() -> None:
             async with opened[0].session() as session, session.lock("a"), session.semaphore("b", 2):
                 raise ZeroDivisionError
@@ -255,11 +217,11 @@ def test_what_the_block_raises_comes_out_as_it_is() -> None:
             await fail()
         assert node.leases_left == []
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_a_loss_that_several_tasks_of_the_block_meet_is_one_loss() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async def write(lock: Lock, key: str) -> None:
             await opened[0].put(key, b"v", fence=lock)
 
@@ -282,11 +244,11 @@ def test_a_loss_that_several_tasks_of_the_block_meet_is_one_loss() -> None:
                 await hold(session, ZeroDivisionError)
             assert caught.group_contains(ZeroDivisionError)
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_a_client_that_is_closed_around_a_session_takes_its_locks_along() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_closing_the_client_before_its_session_loses_the_locks() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         ended: list[str] = []
 
         async def hold(client: Client) -> None:
@@ -303,11 +265,11 @@ def test_a_client_that_is_closed_around_a_session_takes_its_locks_along() -> Non
             await settle()
             assert ended == ["lock 'a' is lost: the client was closed"]
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_closing_takes_a_second_at_most_and_ends_what_other_tasks_own() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         ended: list[str] = []
 
         async def hold(session: Session) -> None:
@@ -345,11 +307,11 @@ def test_closing_takes_a_second_at_most_and_ends_what_other_tasks_own() -> None:
         # A nursery can hide a cancellation that nobody asked for, so check that both blocks ended.
         assert len(ended) == 2
 
-    told(story, 2)
+    run_scenario(scenario, 2)
 
 
 def test_a_wait_ends_and_leaves_no_key() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         holder, other = opened
         async with holder.session() as first, other.session() as second, first.lock("a", value=b"me") as lock:
             for wait in (0, 0.5, 30):
@@ -365,11 +327,11 @@ def test_a_wait_ends_and_leaves_no_key() -> None:
             assert scope.cancelled_caught
             assert node.keys_below(b"a/") == [lock.key]
 
-    told(story, 2)
+    run_scenario(scenario, 2)
 
 
 def test_a_wait_ends_in_time_though_nobody_answers() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session(ttl=60) as session:
             network.stop(ONE)
             began = trio.current_time()
@@ -387,21 +349,21 @@ def test_a_wait_ends_in_time_though_nobody_answers() -> None:
             async with session.lock("a", wait=5), session.lock("b", wait=5):
                 assert len(node.keys_below(b"a/")) == len(node.keys_below(b"b/")) == 1
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_one_task_of_a_session_holds_or_waits_at_a_time() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session() as session, session.lock("a"), session.lock("b"):
             with pytest.raises(ValueError, match="holds or awaits lock 'a'"):
                 async with session.lock("a", wait=0):
                     raise AssertionError
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_renewals_that_are_due_together_share_a_request() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with trio.open_nursery() as nursery:
 
             async def keep(delay: float) -> None:
@@ -414,11 +376,11 @@ def test_renewals_that_are_due_together_share_a_request() -> None:
         assert len(node.renewals) <= 12
         assert max(map(len, node.renewals)) == 20
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_a_block_that_ends_while_nothing_can_be_asked_any_more_leaves_its_scope() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_a_block_leaves_its_scope_even_if_no_request_can_be_sent() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         with trio.CancelScope() as outer:
             async with opened[0].session(ttl=9) as session:
                 lock = session.lock("a")
@@ -432,11 +394,11 @@ def test_a_block_that_ends_while_nothing_can_be_asked_any_more_leaves_its_scope(
             await trio.sleep(1)
         assert outer.cancelled_caught
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_what_else_goes_wrong_in_the_block_of_a_lost_lock_is_told_without_its_cancellation() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_other_errors_in_the_block_of_a_lost_lock_propagate_without_the_cancellation() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async def fail() -> None:
             try:
                 await trio.sleep_forever()
@@ -455,11 +417,11 @@ def test_what_else_goes_wrong_in_the_block_of_a_lost_lock_is_told_without_its_ca
                 await hold(session)
             assert [str(error) for error in caught.value.exceptions] == ["cleaning up failed"]
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_a_mutex_of_etcds_clients_keeps_others_out_and_waits_for_them() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         lease = await opened[0].lease_grant(60, lease=0xABC)
         # Go's `concurrency.Mutex` puts this key: the name, a slash and the lease in hexadecimal.
         mutex = f"a/{lease.id:x}"
@@ -473,4 +435,4 @@ def test_a_mutex_of_etcds_clients_keeps_others_out_and_waits_for_them() -> None:
                 # Go's mutex waits for all older keys below the name, so the lock's key must be one of them.
                 assert [pair.key async for pair in opened[0].range("a/", prefix=True)] == [lock.key]
 
-    told(story)
+    run_scenario(scenario)

@@ -10,7 +10,7 @@ import trio
 from coord.client.client import Client
 from coord.client.recipes.session.aio import Session
 from coord.errors import LockTimeout
-from tests.client.recipes.lock.test_locks import ONE, told
+from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.test_cancelling import cancelled_at
 from tests.client.trio_fakes import Network, settle
@@ -35,7 +35,7 @@ async def wait_for_a_lock(session: Session, client: Client) -> None:
         await trio.sleep(1)
 
 
-async def wait_in_vain(session: Session, client: Client) -> None:
+async def wait_until_timeout(session: Session, client: Client) -> None:
     with pytest.raises(LockTimeout):
         async with session.lock("held", wait=1):
             raise AssertionError
@@ -57,7 +57,7 @@ async def write(session: Session, client: Client) -> None:
         await trio.sleep(1)
 
 
-USES: list[Use] = [lock, wait_for_a_lock, wait_in_vain, try_once, read, write]
+USES: list[Use] = [lock, wait_for_a_lock, wait_until_timeout, try_once, read, write]
 
 
 def assert_clean(node: MachineNode, client: Client, leases: int, tasks: int, watches: int) -> None:
@@ -71,7 +71,7 @@ def assert_clean(node: MachineNode, client: Client, leases: int, tasks: int, wat
 
 
 def test_cancelling_a_session_at_every_await() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         client = opened[0]
         tasks = len(client._nursery.child_tasks)
         for step in range(1, 100):
@@ -84,12 +84,12 @@ def test_cancelling_a_session_at_every_await() -> None:
                 return
         raise AssertionError("never ended")
 
-    told(story)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("use", USES, ids=lambda use: use.__name__)
 def test_cancelling_a_lock_at_every_await(use: Use) -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         mine, others = opened
         async with mine.session(ttl=9) as session, others.session(ttl=9) as theirs, trio.open_nursery() as nursery:
 
@@ -117,13 +117,13 @@ def test_cancelling_a_lock_at_every_await(use: Use) -> None:
                     return
         raise AssertionError("never ended")
 
-    told(story, 2)
+    run_scenario(scenario, 2)
 
 
-def test_cancelling_while_the_node_is_silent_takes_a_second_and_leaves_a_debt() -> None:
+def test_cancelling_while_the_node_is_silent_takes_a_second_and_leaves_a_pending_delete() -> None:
     """S26: the session does not queue for the name again until the key that may exist is gone."""
 
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session(ttl=60) as session:
             network.stop(ONE)
             began = trio.current_time()
@@ -143,4 +143,4 @@ def test_cancelling_while_the_node_is_silent_takes_a_second_and_leaves_a_debt() 
             assert node.keys_below(b"a/") == []
             assert not session._claims
 
-    told(story)
+    run_scenario(scenario)

@@ -12,7 +12,7 @@ import trio
 from coord.client.client import Client
 from coord.client.recipes.session.aio import Session
 from coord.errors import ClientClosed, LockLost, LockTimeout, OwnershipLost, SessionLost
-from tests.client.recipes.lock.test_locks import told
+from tests.client.recipes.async_rig import run_scenario
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.trio_fakes import Network, settle
 
@@ -34,10 +34,10 @@ EVERYTHING: dict[str, Make] = {
 everything = pytest.mark.parametrize("make", EVERYTHING.values(), ids=EVERYTHING)
 
 
-def a_story(work: Callable[[MachineNode, Session, Client], Any]) -> None:
+def a_scenario(work: Callable[[MachineNode, Session, Client], Any]) -> None:
     """Run `work` beside another task, which must stay unaffected, and check that nothing is left behind."""
 
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         client = opened[0]
         async with trio.open_nursery() as nursery, client.session() as session:
             other_tasks = trio.CancelScope()
@@ -59,7 +59,7 @@ def a_story(work: Callable[[MachineNode, Session, Client], Any]) -> None:
             await client.put("alive", b"")
             other_tasks.cancel()
 
-    told(story)
+    run_scenario(scenario)
 
 
 @everything
@@ -72,7 +72,7 @@ def test_an_object_is_entered_again_after_its_block(make: Make) -> None:
                 assert node.keys_below(b"a/")
             assert node.keys_below(b"a/") == []
 
-    a_story(work)
+    a_scenario(work)
 
 
 @ownings
@@ -100,10 +100,10 @@ def test_tasks_that_share_an_object_have_it_one_after_the_other(make: Make) -> N
         assert fences == sorted(set(fences))
         assert len(fences) == 5
 
-    a_story(work)
+    a_scenario(work)
 
 
-def test_who_waits_for_another_task_waits_as_long_as_it_said() -> None:
+def test_the_timeout_also_limits_the_wait_for_another_task() -> None:
     async def work(node: MachineNode, session: Session, client: Client) -> None:
         for wait_s in (0, 2):
             shared = session.lock("a", wait=wait_s)
@@ -118,10 +118,10 @@ def test_who_waits_for_another_task_waits_as_long_as_it_said() -> None:
                 nursery.start_soon(late)
                 nursery.start_soon(late)
 
-    a_story(work)
+    a_scenario(work)
 
 
-def test_who_is_cancelled_while_it_waits_is_passed_over() -> None:
+def test_a_cancelled_waiter_is_skipped() -> None:
     async def work(node: MachineNode, session: Session, client: Client) -> None:
         shared, got = session.lock("a"), []
 
@@ -140,7 +140,7 @@ def test_who_is_cancelled_while_it_waits_is_passed_over() -> None:
             await settle()
         assert got == ["b", "d"]
 
-    a_story(work)
+    a_scenario(work)
 
 
 def test_a_loss_ends_the_block_of_its_holder_and_the_next_one_goes_on() -> None:
@@ -169,11 +169,11 @@ def test_a_loss_ends_the_block_of_its_holder_and_the_next_one_goes_on() -> None:
             nursery.start_soon(second)
         assert ended == ["first", "second"]
 
-    a_story(work)
+    a_scenario(work)
 
 
-def test_the_end_of_the_session_ends_all_who_wait() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_the_end_of_the_session_ends_all_waits() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         ended: list[str] = []
 
         async def one(shared: Any) -> None:
@@ -192,11 +192,11 @@ def test_the_end_of_the_session_ends_all_who_wait() -> None:
         with pytest.raises(SessionLost, match="closed"):
             await shared.__aenter__()
 
-    told(story)
+    run_scenario(scenario)
 
 
 @everything
-def test_entering_inside_of_the_own_block_is_refused_and_costs_nothing(make: Make) -> None:
+def test_reentering_is_refused_and_the_lock_stays_held(make: Make) -> None:
     async def work(node: MachineNode, session: Session, client: Client) -> None:
         shared = make(session)
         for inner in (shared, make(session)):
@@ -206,7 +206,7 @@ def test_entering_inside_of_the_own_block_is_refused_and_costs_nothing(make: Mak
                 await settle()
                 assert node.keys_below(b"a/")
 
-    a_story(work)
+    a_scenario(work)
 
 
 @everything
@@ -219,11 +219,11 @@ def test_another_object_of_the_session_is_refused_to_another_task(make: Make) ->
         async with make(session), trio.open_nursery() as nursery:
             nursery.start_soon(other)
 
-    a_story(work)
+    a_scenario(work)
 
 
 @everything
-def test_leaving_what_was_not_entered_or_twice_does_nothing(make: Make) -> None:
+def test_leaving_without_entering_or_twice_does_nothing(make: Make) -> None:
     async def work(node: MachineNode, session: Session, client: Client) -> None:
         shared = make(session)
         with trio.fail_after(5):
@@ -235,7 +235,7 @@ def test_leaving_what_was_not_entered_or_twice_does_nothing(make: Make) -> None:
                 await settle()
                 assert node.keys_below(b"a/")
 
-    a_story(work)
+    a_scenario(work)
 
 
 @ownings
@@ -252,10 +252,10 @@ def test_a_task_does_not_leave_the_block_of_another(make: Make) -> None:
             await settle()
             held.check()
 
-    a_story(work)
+    a_scenario(work)
 
 
-def test_what_a_task_has_left_behind_another_one_may_leave() -> None:
+def test_a_task_may_leave_the_block_of_a_task_that_has_ended() -> None:
     async def work(node: MachineNode, session: Session, client: Client) -> None:
         shared = session.lock("a")
         async with trio.open_nursery() as nursery:
@@ -263,7 +263,7 @@ def test_what_a_task_has_left_behind_another_one_may_leave() -> None:
         assert node.keys_below(b"a/")
         await shared.__aexit__(None, None, None)
 
-    a_story(work)
+    a_scenario(work)
 
 
 def test_locks_are_left_in_any_order() -> None:
@@ -288,10 +288,10 @@ def test_locks_are_left_in_any_order() -> None:
                 await before.__aexit__(type(error), error, error.__traceback__)
         await trio.sleep(1)
 
-    a_story(work)
+    a_scenario(work)
 
 
-def test_a_scope_of_the_program_that_is_still_open_is_told_after_the_release() -> None:
+def test_a_scope_of_the_program_that_is_still_open_is_reported_after_the_release() -> None:
     async def work(node: MachineNode, session: Session, client: Client) -> None:
         shared = session.lock("a")
         await shared.__aenter__()
@@ -303,11 +303,11 @@ def test_a_scope_of_the_program_that_is_still_open_is_told_after_the_release() -
             scope.__exit__(None, None, None)
         await trio.sleep(1)
 
-    a_story(work)
+    a_scenario(work)
 
 
 def test_a_lock_that_was_made_before_its_session_was_entered() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         session = opened[0].session()
         shared = session.lock("a")
         with pytest.raises(SessionLost, match="not entered"):
@@ -315,10 +315,10 @@ def test_a_lock_that_was_made_before_its_session_was_entered() -> None:
         async with session, shared as held:
             assert held.key == b"a/%x" % session.lease
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_what_all_share_is_no_fence() -> None:
+def test_the_shared_lock_object_is_no_fence() -> None:
     """With a shared fence, a task that lost the lock could write as the next holder."""
 
     async def work(node: MachineNode, session: Session, client: Client) -> None:
@@ -332,10 +332,10 @@ def test_what_all_share_is_no_fence() -> None:
         with pytest.raises(AttributeError, match="no attribute 'acquire'"):
             shared.acquire()
 
-    a_story(work)
+    a_scenario(work)
 
 
-def test_a_proclaimed_value_is_that_of_one_tenure() -> None:
+def test_a_proclaimed_value_lasts_for_one_leadership() -> None:
     async def work(node: MachineNode, session: Session, client: Client) -> None:
         shared = session.lead("a", b"candidate")
         async with shared as leadership:
@@ -343,7 +343,7 @@ def test_a_proclaimed_value_is_that_of_one_tenure() -> None:
         async with shared as leadership:
             assert leadership.value == b"candidate"
 
-    a_story(work)
+    a_scenario(work)
 
 
 def test_a_view_of_a_service_is_entered_by_many_and_again() -> None:
@@ -364,10 +364,10 @@ def test_a_view_of_a_service_is_entered_by_many_and_again() -> None:
                 assert api.is_stale
                 await api.__aexit__(None, None, None)
 
-    a_story(work)
+    a_scenario(work)
 
 
-def test_a_watch_and_an_observation_tell_one_task_at_a_time_and_begin_anew() -> None:
+def test_a_watch_and_an_observation_serve_one_task_at_a_time_and_can_be_reentered() -> None:
     async def work(node: MachineNode, session: Session, client: Client) -> None:
         watch, owners = client.watch("k"), client.observe("a")
         for number in range(3):
@@ -385,4 +385,4 @@ def test_a_watch_and_an_observation_tell_one_task_at_a_time_and_begin_anew() -> 
         await settle()
         assert node.sessions[0].watches == {}
 
-    a_story(work)
+    a_scenario(work)

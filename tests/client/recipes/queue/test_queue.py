@@ -12,7 +12,7 @@ from coord.client.core.retry import TIMEOUT_DEFAULT_S
 from coord.client.recipes.queue.aio import Queue
 from coord.errors import OutcomeUnknown, no_leader
 from coord.protocol.ops import Op
-from tests.client.recipes.lock.test_locks import ONE, told
+from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.trio_fakes import Network, settle
 
@@ -22,7 +22,7 @@ def watches(node: MachineNode) -> int:
 
 
 def test_items_come_in_the_order_in_which_they_were_put() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         jobs = opened[0].queue("jobs")
         for number in range(30):
             await opened[number % 2].queue(b"jobs").put(b"%d" % number)
@@ -32,11 +32,11 @@ def test_items_come_in_the_order_in_which_they_were_put() -> None:
         with pytest.raises(TypeError):
             await jobs.put("text")  # type: ignore[arg-type]
 
-    told(story, 2)
+    run_scenario(scenario, 2)
 
 
-def test_who_waits_gets_what_is_put_and_in_turn() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_waiting_consumers_get_new_items_in_order() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         jobs = opened[0].queue("jobs")
         got: list[tuple[int, bytes]] = []
 
@@ -54,11 +54,11 @@ def test_who_waits_gets_what_is_put_and_in_turn() -> None:
                 assert len(got) == number + 1
         assert got == [(number, b"%d" % number) for number in range(5)]
 
-    told(story, 2)
+    run_scenario(scenario, 2)
 
 
-def test_many_takers_share_all_items_and_none_is_doubled_over_outages() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_many_consumers_get_each_item_once_despite_outages() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         got: list[bytes] = []
 
         async def take(client: Client) -> None:
@@ -91,11 +91,11 @@ def test_many_takers_share_all_items_and_none_is_doubled_over_outages() -> None:
         assert node.rig.keys() == []
         assert watches(node) == 0
 
-    told(story, 5)
+    run_scenario(scenario, 5)
 
 
 def test_keys_that_are_no_items_are_left_alone() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         node.guarded(None, Op.LEASE_GRANT, [10, 7])
         for number in range(100):
             node.guarded(None, Op.PUT, [b"jobs/%x" % (number + 1), b"foreign"])
@@ -108,7 +108,7 @@ def test_keys_that_are_no_items_are_left_alone() -> None:
         assert await jobs.get() == b"mine"
         assert len(node.rig.keys()) == 101
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_two_items_never_share_a_key() -> None:
@@ -120,17 +120,17 @@ def test_two_items_never_share_a_key() -> None:
             assert bits == 64
             return self.drawn.pop(0)
 
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         jobs = Queue(opened[0]._driver, "jobs", Stuck())  # type: ignore[arg-type]
         await jobs.put(b"1")
         await jobs.put(b"2")
         assert node.rig.keys() == [b"jobs/%016x" % 1, b"jobs/%016x" % 2]
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_an_outage_is_waited_out_and_what_is_unknown_is_told() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_an_outage_is_waited_out_and_an_unknown_outcome_is_raised() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         jobs = opened[0].queue("jobs")
         network.cut(ONE)
         async with trio.open_nursery() as nursery:
@@ -155,11 +155,11 @@ def test_an_outage_is_waited_out_and_what_is_unknown_is_told() -> None:
             await jobs.get()
         assert node.keys_below(b"jobs/") == []
 
-    told(story, 2)
+    run_scenario(scenario, 2)
 
 
-def test_what_the_cluster_refuses_to_hand_out_is_not_passed_over() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_an_item_that_cannot_be_taken_is_not_skipped() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         jobs = opened[0].queue("jobs")
         for number in range(3):
             await jobs.put(b"%d" % number)
@@ -177,12 +177,12 @@ def test_what_the_cluster_refuses_to_hand_out_is_not_passed_over() -> None:
         assert [await jobs.get() for _ in range(3)] == [b"0", b"1", b"2"]
         assert refused
 
-    told(story)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("steps", range(1, 30))
 def test_a_cancelled_get_has_taken_nothing_or_returns_it(steps: int) -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         jobs = opened[0].queue("jobs")
         await jobs.put(b"1")
         got: list[bytes] = []
@@ -203,4 +203,4 @@ def test_a_cancelled_get_has_taken_nothing_or_returns_it(steps: int) -> None:
         with trio.fail_after(1):
             await jobs.get()
 
-    told(story)
+    run_scenario(scenario)

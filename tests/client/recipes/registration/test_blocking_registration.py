@@ -1,4 +1,4 @@
-"""Registrations of the blocking client: they outlive lost leases, and health checks withdraw and restore them."""
+"""Registrations of the blocking client: they outlive lost leases, and follow their health checks."""
 
 # ruff: noqa: SIM117  # nested blocks, as programs write them
 
@@ -17,7 +17,7 @@ from tests.client.recipes.blocking_rig import HandClock, a_client, served, wait_
 ADDRESS = "10.0.0.5:80"
 
 
-def test_an_instance_stands_while_the_block_runs() -> None:
+def test_an_instance_is_registered_while_the_block_runs() -> None:
     with served() as (node, listener), a_client(listener) as client, client.session() as session:
         with session.register("api", ADDRESS, metadata={"zone": "a"}) as registration:
             assert node.keys_below(b"api/") == [b"api/instance/%x" % session.lease]
@@ -61,7 +61,7 @@ def test_it_is_registered_again_after_its_session_is_lost_and_its_block_goes_on(
             session.register("api", ADDRESS).__enter__()
 
 
-def test_what_was_deleted_by_mistake_stands_again() -> None:
+def test_a_key_that_was_deleted_by_mistake_comes_back() -> None:
     with served() as (node, listener), a_client(listener) as client, client.session(ttl=1) as session:
         with session.register("api", ADDRESS):
             client.delete("api/", prefix=True)
@@ -87,7 +87,7 @@ def test_entering_and_leaving_do_not_fail_for_an_outage() -> None:
         wait_until(lambda: node.keys_below(b"api/") == [])
 
 
-def test_a_check_withdraws_it_and_puts_it_back() -> None:
+def test_a_check_deregisters_the_instance_and_registers_it_again() -> None:
     health = {"is": False}
 
     def check() -> bool:
@@ -107,7 +107,7 @@ def test_a_check_withdraws_it_and_puts_it_back() -> None:
         assert node.keys_below(b"api/") == []
 
 
-def test_a_forked_process_withdraws_nothing() -> None:
+def test_a_forked_process_deregisters_nothing() -> None:
     """S21."""
     with served() as (node, listener), a_client(listener) as client, client.session() as session:
         with session.register("api", ADDRESS) as registration:

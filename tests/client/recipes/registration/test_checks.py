@@ -51,12 +51,12 @@ def test_checks_are_written_as_urls() -> None:
         ("http://wéb/", "in ASCII"),
     ],
 )
-def test_what_is_no_check_is_refused(text: str, why: str) -> None:
+def test_an_invalid_check_is_refused(text: str, why: str) -> None:
     with pytest.raises(ValueError, match=why):
         parse_check(text)
 
 
-def test_an_answer_is_judged_by_its_status() -> None:
+def test_the_http_status_decides_a_check() -> None:
     check = HttpCheck("web", 80, "/healthz")
     assert check.request == (
         b"GET /healthz HTTP/1.1\r\nHost: web:80\r\nUser-Agent: coord\r\nAccept: */*\r\nConnection: close\r\n\r\n"
@@ -69,7 +69,7 @@ def test_an_answer_is_judged_by_its_status() -> None:
         assert check.failure_in(head) == "http://web:80/healthz: the answer is not HTTP"
 
 
-def test_one_failure_is_no_news_and_several_in_a_row_are() -> None:
+def test_only_several_failures_in_a_row_change_the_health() -> None:
     health = Health(3, 2)
     assert (health.is_healthy, health.why_not) == (False, "it has not been checked yet")
     verdicts = [("", True), ("x", False), ("x", False), ("", False), ("x", False), ("y", False), ("z", True)]
@@ -122,12 +122,12 @@ async def hang(stream: trio.SocketStream) -> None:
     await trio.sleep_forever()
 
 
-def test_a_tcp_check_asks_whether_connections_are_taken() -> None:
+def test_a_tcp_check_passes_if_a_connection_is_accepted() -> None:
     assert against(hang, None) == ""
     assert against(None, None).startswith("tcp://127.0.0.1:PORT: Connection refused")
 
 
-def test_an_http_check_asks_for_a_status() -> None:
+def test_an_http_check_reads_the_status() -> None:
     assert against(answering(b"HT", b"TP/1.1 200 ", b"OK\r\n", b"Content-Length: 1000000\r\n"), "/healthz") == ""
     assert against(answering(b"HTTP/1.1 500 No\r\n\r\n"), "/healthz") == "http://127.0.0.1:PORT/healthz: status 500"
     assert "not HTTP" in against(answering(bytes(HEAD_BYTES_MAX + 1)), "/healthz")
@@ -155,7 +155,7 @@ def test_a_function_is_healthy_unless_it_says_otherwise() -> None:
     assert trio.run(run_check, trio.sleep_forever, 0.01) == "sleep_forever: no answer within 0.01 s"
 
 
-def test_a_socket_that_seems_readable_too_early_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_socket_that_seems_readable_too_early_is_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
     async def at_once(_: int) -> None:
         await trio.lowlevel.checkpoint()
 

@@ -12,7 +12,7 @@ from coord.client.recipes.registration.aio import Registration
 from coord.client.recipes.registration.steps import RETRY_S, Registrar
 from coord.errors import ClientClosed, FailedPrecondition, SessionLost, Unavailable
 from coord.protocol.ops import Op
-from tests.client.recipes.lock.test_locks import ONE, told
+from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode, Walker
 from tests.client.trio_fakes import Network, settle
 
@@ -25,8 +25,8 @@ def registered(node: MachineNode, service: bytes = b"api") -> list[tuple[bytes, 
     return [(kv[0], json.loads(kv[5])["address"]) for kv in found]
 
 
-def test_an_instance_is_there_as_long_as_its_block() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_an_instance_is_registered_while_the_block_runs() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         client = opened[0]
         async with client.session() as session, client.discover("api") as api:
             async with session.register("api", ADDRESS, metadata={"zone": "a"}) as registration:
@@ -53,12 +53,12 @@ def test_an_instance_is_there_as_long_as_its_block() -> None:
             async with session.register(b"api", ADDRESS):
                 assert len(registered(node)) == 1
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_after_its_session_is_lost_it_is_registered_again() -> None:
     # S28: an outage of the cluster must not take down every service that is registered in it.
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         client = opened[0]
         async with client.session() as session, session.register("api", ADDRESS) as registration:
             leases = [session.lease]
@@ -82,11 +82,11 @@ def test_after_its_session_is_lost_it_is_registered_again() -> None:
         with pytest.raises(SessionLost):
             await session.register("api", ADDRESS).__aenter__()
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_an_outage_ends_no_block_and_is_made_up_for() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_an_outage_ends_no_block_and_the_instance_is_registered_afterwards() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         client = opened[0]
         async with client.session() as session:
             network.cut(ONE)
@@ -110,11 +110,11 @@ def test_an_outage_ends_no_block_and_is_made_up_for() -> None:
                 assert json.loads(node.rig.range(b"api/", b"api0")[0][0][5])["metadata"] == {"zone": "b"}
         assert node.leases_left == []
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_a_lost_session_makes_no_claim_to_be_registered() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_an_instance_of_a_lost_session_is_not_reported_as_registered() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session() as session, session.register("api", ADDRESS) as registration:
             network.cut(ONE)
             await trio.sleep(5)
@@ -124,16 +124,16 @@ def test_a_lost_session_makes_no_claim_to_be_registered() -> None:
             assert not registration.is_registered
             assert registration.instance.lease == 0
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_what_became_of_a_write_is_found_out_before_it_counts() -> None:
+def test_a_write_with_an_unknown_outcome_does_not_count_as_registered() -> None:
     node = MachineNode()
     lease = node.guarded(None, Op.LEASE_GRANT, [10, 77])[0]
     registrar = Registrar("api", ADDRESS)
     registrar.move_to(lease)
     settling = Walker(node, registrar.reconcile())
-    # The put was cancelled while it was under way, so it may or may not be written.
+    # The put was cancelled while it was in flight, so it may or may not be written.
     settling.steps.close()
     assert not registrar.is_registered
     registrar.is_healthy = False
@@ -152,8 +152,8 @@ def test_what_became_of_a_write_is_found_out_before_it_counts() -> None:
     assert len(settling.asked) == 2
 
 
-def test_what_time_does_not_mend_is_raised_at_once() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_a_permanent_error_is_raised_at_once() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session() as session:
             for _ in range(2):
                 node.refusals = [FailedPrecondition("no")]
@@ -168,11 +168,11 @@ def test_what_time_does_not_mend_is_raised_at_once() -> None:
                 async with session.register("web", ADDRESS):
                     assert len(registered(node, b"web")) == 1
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_what_cannot_be_registered_is_refused_before_anything_is_asked() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_invalid_arguments_are_refused_before_any_request() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session() as session:
             for arguments in (("", ADDRESS), ("api", ""), ("api/", ADDRESS)):
                 with pytest.raises(ValueError):
@@ -193,11 +193,11 @@ def test_what_cannot_be_registered_is_refused_before_anything_is_asked() -> None
                 assert registration.instance.metadata == {"a": 1}
                 assert registration.is_registered
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_a_key_that_was_deleted_by_mistake_comes_back() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         client = opened[0]
         async with client.session(ttl=10) as session, session.register("api", ADDRESS) as registration:
             await client.delete("api/", prefix=True)
@@ -211,11 +211,11 @@ def test_a_key_that_was_deleted_by_mistake_comes_back() -> None:
             assert (await client.get(registration.instance.key)).lease == session.lease  # type: ignore[union-attr]
         assert registered(node) == []
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_it_is_withdrawn_while_its_check_fails() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_an_instance_is_deregistered_while_its_check_fails() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         verdict: list[object] = [False]
         asked: list[float] = []
 
@@ -242,7 +242,7 @@ def test_it_is_withdrawn_while_its_check_fails() -> None:
                     ("hangs", "is_well: no answer within 1 s"),
                     (OSError("refused"), "is_well: OSError: refused"),
                 ):
-                    # Two passes restore the instance, and three failures withdraw it.
+                    # Two passes register the instance, and three failures deregister it.
                     verdict[0] = None
                     await trio.sleep(2)
                     assert registered(node) == []
@@ -264,11 +264,11 @@ def test_it_is_withdrawn_while_its_check_fails() -> None:
             await trio.sleep(10)
             assert trio.current_time() - asked[-1] >= 10, "nobody checks behind the block"
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_the_first_check_decides_at_once_and_checks_go_on_after_the_session_is_lost() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         is_well = True
         options = {"check_interval": 1, "fail_after": 1, "pass_after": 9}
         async with opened[0].session() as session:
@@ -285,11 +285,11 @@ def test_the_first_check_decides_at_once_and_checks_go_on_after_the_session_is_l
                 assert len(registered(node)) == 1
             assert node.leases_left == []
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_those_who_wait_are_told_when_the_block_ends() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_waiters_get_an_error_when_the_block_ends() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async def wait(registration: Registration) -> None:
             with pytest.raises(ClientClosed, match="has ended"):
                 await registration.wait_registered()
@@ -302,23 +302,23 @@ def test_those_who_wait_are_told_when_the_block_ends() -> None:
             nursery.start_soon(wait, registration)
             await settle()
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_what_the_body_raises_leaves_it_as_it_is() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_an_exception_of_the_block_propagates_unchanged() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session() as session:
             with pytest.raises(ZeroDivisionError):
                 async with session.register("api", ADDRESS):
                     raise ZeroDivisionError
             assert registered(node) == []
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_what_could_not_be_removed_in_time_is_removed_later() -> None:
+def test_a_key_that_could_not_be_removed_in_time_is_removed_later() -> None:
     # S26: an instance that has left must not stay visible for the rest of the session.
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session(ttl=60) as session:
             async with session.register("api", ADDRESS):
                 network.cut(ONE)
@@ -329,12 +329,12 @@ def test_what_could_not_be_removed_in_time_is_removed_later() -> None:
             assert not session.is_lost
             assert registered(node) == []
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_a_lease_that_has_ended_already_is_no_reason_not_to_serve() -> None:
     # S28: entering the block must not raise either, as that would keep the program from starting.
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session() as session:
             node.expire(session.lease)
             async with session.register("api", ADDRESS) as registration:
@@ -342,11 +342,11 @@ def test_a_lease_that_has_ended_already_is_no_reason_not_to_serve() -> None:
                     await registration.wait_registered()
                 assert registration.instance.lease != session.lease
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_closing_the_session_ends_what_it_has_registered() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_closing_the_session_ends_its_registrations() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         session = opened[0].session()
         async with session, session.register("api", ADDRESS) as registration:
             await session.close()
@@ -356,4 +356,4 @@ def test_closing_the_session_ends_what_it_has_registered() -> None:
             with pytest.raises(ClientClosed, match="has ended"):
                 await registration.wait_registered()
 
-    told(story)
+    run_scenario(scenario)

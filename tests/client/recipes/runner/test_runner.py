@@ -11,14 +11,14 @@ from coord.client import requests
 from coord.client.client import Client
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import Steps, StepsTimeout, call, read_with_retry
-from tests.client.recipes.lock.test_locks import ONE, told
+from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.trio_fakes import Network
 
 
 @pytest.mark.parametrize("how", ["silence", "refusals"])
-def test_what_tries_again_ends_in_time(how: str) -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_steps_that_retry_end_at_their_timeout(how: str) -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         await opened[0].put("k", b"v")
         if how == "silence":
             network.stop(ONE)
@@ -33,11 +33,11 @@ def test_what_tries_again_ends_in_time(how: str) -> None:
         reply = await run(opened[0]._driver, read_with_retry(requests.range_("k", {}, 0)), 9.0)
         assert reply.kvs[0].value == b"v"
 
-    told(story)
+    run_scenario(scenario)
 
 
-def test_what_can_be_done_meanwhile_is_done_once_the_first_thing_was_asked_for() -> None:
-    async def story(node: MachineNode, network: Network, opened: list[Client]) -> None:
+def test_when_sent_is_called_once_after_the_first_request() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         driver, sent = opened[0]._driver, []
         read = requests.range_("k", {}, 0)
 
@@ -65,4 +65,4 @@ def test_what_can_be_done_meanwhile_is_done_once_the_first_thing_was_asked_for()
         assert await run(driver, nothing(), when_sent=lambda: sent.append(True)) == 2
         assert not sent
 
-    told(story)
+    run_scenario(scenario)

@@ -53,10 +53,10 @@ def test_a_forked_process_follows_the_keys_by_itself() -> None:
             known = settings.current
             os.write(write, b"ready")
             try:
-                told = settings.changed(known, timeout=5).rate
+                seen = settings.changed(known, timeout=5).rate
             except TimeoutError:
-                told = 0
-            os.write(write, b"%d" % told)
+                seen = 0
+            os.write(write, b"%d" % seen)
             os._exit(0)
         assert os.read(read, 5) == b"ready"
         client.put("api/rate", b"7")

@@ -51,7 +51,7 @@ class OfPydantic(BaseModel):
 
 
 @pytest.mark.parametrize("kind", [OfAttrs, OfDataclasses, OfPydantic])
-def test_classes_of_three_libraries_are_filled_alike(kind: Any) -> None:
+def test_classes_of_three_libraries_are_built_alike(kind: Any) -> None:
     form = Schema(kind)
     assert form.build({"rate": 5, "database": {"host": "a"}, "of a later release": 1}) == kind(
         rate=5, database=Database("a", Port(5432))
@@ -90,7 +90,7 @@ def test_a_class_that_knows_no_settings_is_refused() -> None:
         ([1, {}], Any, [1, {}]),
     ],
 )
-def test_what_fits_gets_the_declared_type(found: Any, kind: Any, made: Any) -> None:
+def test_a_matching_value_gets_the_declared_type(found: Any, kind: Any, made: Any) -> None:
     fitted = convert(found, kind)
     assert (fitted, type(fitted)) == (made, type(made))
 
@@ -113,6 +113,6 @@ def test_what_fits_gets_the_declared_type(found: Any, kind: Any, made: Any) -> N
         (None, Database),
     ],
 )
-def test_what_does_not_fit_is_refused(found: Any, kind: Any) -> None:
+def test_a_value_of_another_type_is_refused(found: Any, kind: Any) -> None:
     with pytest.raises(ValueError, match=r"is no|is not a valid"):
         convert(found, kind)

@@ -60,7 +60,7 @@ def test_settings_follow_the_keys() -> None:
     run(test)
 
 
-def test_wrong_settings_change_nothing_and_are_told_once(caplog: pytest.LogCaptureFixture) -> None:
+def test_invalid_settings_change_nothing_and_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         node = network.nodes[ONE]
@@ -85,7 +85,7 @@ def test_wrong_settings_change_nothing_and_are_told_once(caplog: pytest.LogCaptu
     run(test)
 
 
-def test_wrong_settings_at_the_start_are_an_error() -> None:
+def test_invalid_settings_at_the_start_are_an_error() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         node = network.nodes[ONE]
