@@ -6,11 +6,9 @@ from collections.abc import Callable
 
 from attrs import define
 
-from coord.codec import encode
 from coord.mvcc.machine import StateMachine
 from coord.node.ports import Log
-from coord.protocol.entries import Member, encode_entry
-from coord.protocol.ops import EntryKind
+from coord.protocol.entries import Member, encode_cluster
 from coord.raft.core import Raft
 from coord.types import Role
 
@@ -99,6 +97,5 @@ class Leadership:
             return
         self._founded_term = self.raft.term
         members = self.founders()
-        body = encode([self.new_id(), self.client_records_max, [member.to_wire() for member in members]])
-        self.propose(encode_entry(EntryKind.CLUSTER, None, body))
+        self.propose(encode_cluster(self.new_id(), self.client_records_max, members))
         self.log("cluster.identity.created", members=[member.id for member in members])
