@@ -22,8 +22,8 @@ MUTANTS: Final = (
             "coord.mvcc.apply",
             "        elif client:\n            # S17",
             "        elif client and self.clients.register(client) is None:\n"
-            "            record = self.clients.use(client, 0, (current.applied.index, 0))\n"
-            "            known = record.recall(write)\n"
+            "            record = self.clients.use(client, 0, (context.applied.index, 0))\n"
+            "            known = record.lookup(write)\n"
             "        elif client:\n            # S17",
         ),
         setting="forgotten clients",
@@ -78,7 +78,7 @@ MUTANTS: Final = (
     _mutant(
         "apply a number again when its answer is asked for",
         "S18",
-        ("coord.mvcc.apply", "known = record.recall(write)", "known = None"),
+        ("coord.mvcc.apply", "known = record.lookup(write)", "known = None"),
     ),
     _mutant(
         "take a refusal of the second sending for final",

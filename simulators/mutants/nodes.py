@@ -211,8 +211,8 @@ MUTANTS: Final = (
         "S15",
         (
             "coord.mvcc.apply",
-            "lease, ttl_s = settled[1], settled[2]",
-            "lease, ttl_s = settled[1], max(arguments[0], 1)",
+            "lease, ttl_s = resolved[1], resolved[2]",
+            "lease, ttl_s = resolved[1], max(arguments[0], 1)",
         ),
     ),
     # etcd #18667: a member gives its own client another answer than the other members.
@@ -250,7 +250,7 @@ MUTANTS: Final = (
     _mutant(
         "forget the answers of numbers",
         "S18",
-        ("coord.mvcc.apply", "known = record.recall(write)", "known = None"),
+        ("coord.mvcc.apply", "known = record.lookup(write)", "known = None"),
     ),
     _mutant(
         "renew a lease without a round",

@@ -111,7 +111,7 @@ def test_planted_accepting_an_unknown_client_is_seen(monkeypatch: pytest.MonkeyP
 
 
 def test_planted_dedup_by_the_highest_number_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
-    honest = ClientRecord.recall
+    honest = ClientRecord.lookup
 
     def recall(self: ClientRecord, write: Any) -> Any:
         highest = max(self.answers, default=0)
@@ -121,7 +121,7 @@ def test_planted_dedup_by_the_highest_number_is_seen(monkeypatch: pytest.MonkeyP
             return kept.answer
         return honest(self, write)
 
-    monkeypatch.setattr(ClientRecord, "recall", recall)
+    monkeypatch.setattr(ClientRecord, "lookup", recall)
     monkeypatch.setattr(ClientRecord, "are_new", lambda self, first, end: False)
     with pytest.raises(AssertionError):
         late_arrival_is_applied()

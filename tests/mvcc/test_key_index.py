@@ -196,7 +196,7 @@ def test_what_is_dead_is_met_only_by_who_looks_back() -> None:
         index.replace(b"k%d" % number, made, (2 * number + 1, 0, 0, 0, 0))
     assert index.slice(b"", None, 5, 2001) == []
     assert len(index.slice(b"", None, 5000, 2000)) == 1000
-    index.order(2001)
+    index.finish_load(2001)
     assert index.slice(b"", None, 5, 2001) == []
     assert index.slice(b"", None, 2, 2000) == [b"k1", b"k10"]
     dead, gone = index.prune([b"k1", b"unknown"], 2001)

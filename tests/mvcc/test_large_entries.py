@@ -24,7 +24,7 @@ from coord.protocol.ops import EntryKind, Op
 
 from .drawn_logs import entry_of
 from .rig import ALL, COMPACT, DELETE, GRANT, PUT, RANGE, REVOKE, TXN, Rig, frame, opened, run
-from .test_auth import change, must
+from .auth.test_store import change, must
 
 KEYS = 3_000
 LEASE = 5

@@ -18,8 +18,7 @@ import pytest
 
 from coord.codec import decode
 from coord.limits import ANSWER_BYTES_KEPT, ENTRY_ANSWER_BYTES_MAX, REPLY_BYTES_MAX
-from coord.mvcc import leases, ranges, slicing, txn
-from coord.mvcc import writer as writes
+from coord.mvcc import leases, ranges, slicing, txn, writer
 from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.auth import rows as auth_rows
 from coord.mvcc.exactly_once import GONE_TEXT
@@ -92,11 +91,12 @@ def test_drawn_logs(
         monkeypatch.setattr(slicing, "SLICE_WORK", slice_work)
         for module, name in (
             (txn, "COMPARE_SLICE_KEYS"),
-            (writes, "DELETE_SLICE_KEYS"),
-            (writes, "_COMMIT_RECORDS"),
+            (writer, "DELETE_SLICE_KEYS"),
+            (writer, "_COMMIT_RECORDS"),
+            (writer, "_COPY_BYTES_KEPT"),
             (leases, "_RUN_KEYS"),
             (ranges, "RANGE_SLICE_KEYS"),
-            (auth_rows, "_LATE_ITEMS_MAX"),
+            (auth_rows, "_DEFERRED_ITEMS_MAX"),
         ):
             monkeypatch.setattr(module, name, 3)
         monkeypatch.setattr(auth_rows, "_FEW_ITEMS", 0)

@@ -78,7 +78,7 @@ def test_compaction_between_any_two_slices_of_a_sorted_range_fails_it(slices: in
 
 
 def test_planted_reading_on_after_compaction_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(RangeReader, "_check_floor", lambda self, revision: None)
+    monkeypatch.setattr(RangeReader, "_check_compacted", lambda self, revision: None)
     with pytest.raises(pytest.fail.Exception):
         compaction_fails_the_whole_range([])
 

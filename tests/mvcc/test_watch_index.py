@@ -80,7 +80,7 @@ def check(node: _Node | None) -> None:
     if node is None:
         return
     below = [child for child in (node.left, node.right) if child is not None]
-    assert node.most == max([node.end, *(child.most for child in below)])
+    assert node.max_end == max([node.end, *(child.max_end for child in below)])
     assert abs(depth(node.left) - depth(node.right)) <= 1
     for child in below:
         check(child)

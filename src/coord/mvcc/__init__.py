@@ -1,1 +1,1 @@
-"""The replicated state machine, without clock, chance or files. It keeps its state in a `backend.Backend`."""
+"""The replicated state machine, without clock, randomness or files. It keeps its state in a `backend.Backend`."""

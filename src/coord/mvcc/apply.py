@@ -1,9 +1,9 @@
-"""Applies writes one by one, each with its own revision. No write can end a node (S15).
+"""Applies writes one by one, each with its own revision. No write can crash a node (S15).
 
 An entry holds frames of many clients, and most frames hold a run of plain puts. Consecutive runs are applied together,
 which shares most of their cost.
 
-S39: an entry is applied in slices (`slicing.py`), and its results share one bound on memory (`results.py`).
+S39: an entry is applied in slices (`slicing.py`), and its results share one bound on memory.
 """
 
 from __future__ import annotations
@@ -22,12 +22,18 @@ from coord.mvcc.apply_result import Answer, ApplyResult
 from coord.mvcc.auth.store import SYSTEM, AuthStore
 from coord.mvcc.backend import Backend, Table
 from coord.mvcc.cluster import ID_KEY, ClusterState
-from coord.mvcc.exactly_once import ClientRecord, ClientTable, answer_gone, error_answer, expired, number_without_client
+from coord.mvcc.exactly_once import (
+    ClientRecord,
+    ClientTable,
+    answer_gone,
+    client_expired,
+    error_answer,
+    sequence_without_client,
+)
 from coord.mvcc.imports import Imports
 from coord.mvcc.ranges import RangeReader
-from coord.mvcc.results import Result, TooLarge
 from coord.mvcc.slicing import WRITE_WORK, Steps, run
-from coord.mvcc.txn import Transaction, delete_one, delete_range, has_put, is_of_one_key, put
+from coord.mvcc.txn import ResultBuffer, TooLarge, Transaction, delete_one, delete_range, has_put, is_single_key, put
 from coord.mvcc.writer import Writer
 from coord.protocol.bodies import check_body, is_run, writes_of
 from coord.protocol.check import check_write
@@ -43,18 +49,18 @@ _COMPACT: Final = int(Op.COMPACT)
 
 
 @define
-class Current:
-    """The entry that is being applied, what its proposer settled for the current write, and the puts that wait."""
+class EntryContext:
+    """The entry that is being applied, what its proposer resolved for the current write, and the puts that wait."""
 
     applied: ApplyResult
     max_txn_ops: int = 0
-    room: int = 0
+    free_bytes: int = 0
     """The bytes that are left for results above `ANSWER_BYTES_KEPT`. Only the member that answers has any."""
-    result_room: int = ANSWER_BYTES_KEPT
+    result_bytes_max: int = ANSWER_BYTES_KEPT
     """The size of the largest result that the next write can have."""
     position: int = 0
     """The number of answers so far."""
-    settled: tuple[Any, ...] | None = None
+    resolved: tuple[Any, ...] | None = None
     is_checked: bool = False
     user: str = SYSTEM.name
     """Who makes the current write."""
@@ -64,7 +70,7 @@ class Current:
     values: list[bytes] = field(factory=list)
     """The puts of consecutive runs, which will be applied together."""
     runs: list[tuple[ClientRecord | None, int, int]] = field(factory=list)
-    """The client's record, the number of the first put, and the number of puts, for each run."""
+    """The client's record, the first sequence number, and the count of puts, for each run."""
     clients: set[int] = field(factory=set)
     """The registered clients of these runs."""
 
@@ -82,7 +88,7 @@ class WriteApplier:
     imports: Imports
     applied_by_op: list[int] = field(factory=lambda: [0] * (max(Op) + 1))
     """How many writes of each op were applied since the start. This is for metrics only."""
-    _handlers: dict[int, Callable[[Current, Any], bytes | Steps[bytes | TooLarge]]] = field(init=False)
+    _handlers: dict[int, Callable[[EntryContext, Any], bytes | Steps[bytes | TooLarge]]] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._handlers = {
@@ -104,39 +110,39 @@ class WriteApplier:
 
         A run in which nothing can be refused waits, to be applied with the next runs.
         """
-        current = Current(applied, max_txn_ops)
+        context = EntryContext(applied, max_txn_ops)
         if applied.is_awaited:
-            current.room, current.result_room = ENTRY_ANSWER_BYTES_MAX, ANSWER_BYTES_MAX
+            context.free_bytes, context.result_bytes_max = ENTRY_ANSWER_BYTES_MAX, ANSWER_BYTES_MAX
         for place, frame in enumerate(frames):
             client, body = frame.client, frame.decoded
-            if client in current.clients:
+            if client in context.clients:
                 # S18: the client's record must have the earlier puts before this frame closes or repeats some.
-                self._apply_puts(current)
+                self._apply_puts(context)
             try:
                 count = check_body(body)
             except ApiError as error:
-                self._apply_puts(current)
+                self._apply_puts(context)
                 count = len(body) if type(body) is list else 0
                 applied.outcomes += [error_answer(self.writer.revision, error)] * count
-                current.position += count
+                context.position += count
                 continue
             record = self.clients.use(client, frame.low, (applied.index, place), frame.principal) if client else None
-            if is_run(body) and self._takes_all(frame, record, count):
-                current.keys += body[1::2]
-                current.values += body[2::2]
-                current.runs.append((record, body[0], count))
+            if is_run(body) and self._can_batch(frame, record, count):
+                context.keys += body[1::2]
+                context.values += body[2::2]
+                context.runs.append((record, body[0], count))
                 if client:
-                    current.clients.add(client)
+                    context.clients.add(client)
                 continue
-            self._apply_puts(current)
-            current.user = frame.principal
-            current.is_checked, current.is_large = frame.is_checked, len(frame.body) > ANSWER_BYTES_KEPT
+            self._apply_puts(context)
+            context.user = frame.principal
+            context.is_checked, context.is_large = frame.is_checked, len(frame.body) > ANSWER_BYTES_KEPT
             for position, write in enumerate(writes_of(body)):
-                current.settled = frame.resolved.get(position)
-                yield from self._apply_one(current, write, client, record)
-        self._apply_puts(current)
+                context.resolved = frame.resolved.get(position)
+                yield from self._apply_one(context, write, client, record)
+        self._apply_puts(context)
 
-    def _takes_all(self, frame: Frame, record: ClientRecord | None, count: int) -> bool:
+    def _can_batch(self, frame: Frame, record: ClientRecord | None, count: int) -> bool:
         """Return True if all puts of a run are new and certain to succeed.
 
         All other writes are checked one by one.
@@ -150,19 +156,19 @@ class WriteApplier:
             return not frame.client and not first
         return record.are_new(first, first + count)
 
-    def _apply_puts(self, current: Current) -> None:
+    def _apply_puts(self, context: EntryContext) -> None:
         """Apply the waiting puts."""
-        applied, keys, values, runs = current.applied, current.keys, current.values, current.runs
+        applied, keys, values, runs = context.applied, context.keys, context.values, context.runs
         if not runs:
             return
-        current.keys, current.values, current.runs = [], [], []
-        current.clients.clear()
+        context.keys, context.values, context.runs = [], [], []
+        context.clients.clear()
         puts = self.writer.put_each(keys, values)
         applied.outcomes.append(puts)
         applied.changes.append(puts)
         done = len(puts.records)
         self.applied_by_op[_PUT] += done
-        current.position += done
+        context.position += done
         start = 0
         for record, number, count in runs:
             end = start + count
@@ -171,51 +177,53 @@ class WriteApplier:
             # There is nothing left unless the state machine raised an error. Then each write from there on is applied
             # by itself.
             for place in range(max(start, done), end):
-                current.settled, current.user = None, SYSTEM.name  # judged already
+                context.resolved, context.user = None, SYSTEM.name  # its permission is checked already
                 write = [number and number + place - start, _PUT, None, [keys[place], values[place]]]
-                run(self._apply_one(current, write, 0, record))
+                run(self._apply_one(context, write, 0, record))
             start = end
 
-    def _apply_one(self, current: Current, write: list[Any], client: int, record: ClientRecord | None) -> Steps[None]:
-        """Apply a write and add its answer. A numbered write gets the answer that its number got before (S18)."""
+    def _apply_one(
+        self, context: EntryContext, write: list[Any], client: int, record: ClientRecord | None
+    ) -> Steps[None]:
+        """Apply a write and add its answer. A repeated sequence number gets its recorded answer (S18)."""
         known: Answer | ApiError | None
         if record is not None:
-            known = record.recall(write)
+            known = record.lookup(write)
         elif client:
             # S17: the record may have been evicted. If the write were applied, it could be applied twice.
-            known = expired()
+            known = client_expired()
         else:
-            known = number_without_client() if write[0] else None
+            known = sequence_without_client() if write[0] else None
         if known is None:
-            answer = yield from self._apply_write(current, write)
+            answer = yield from self._apply_write(context, write)
             if record is not None:
-                record.keep(write, answer, is_txn=write[1] == _TXN, is_large=current.is_large)
+                record.keep(write, answer, is_txn=write[1] == _TXN, is_large=context.is_large)
         elif isinstance(known, ApiError):
             answer = error_answer(self.writer.revision, known)
         else:
             answer = known
             if write[1] == _COMPACT and known[1] and _is_physical(write[3]):
                 # The records may not be gone yet, so the repeated request waits for them too.
-                current.applied.physical.append(current.position)
-        current.applied.outcomes.append(answer)
-        current.position += 1
+                context.applied.physical.append(context.position)
+        context.applied.outcomes.append(answer)
+        context.position += 1
         if self.writer.budget.should_yield(WRITE_WORK):
             yield
 
     def expire(self, applied: ApplyResult, seen_index: int, leases: list[int]) -> Steps[None]:
         """Revoke the leases of an expiry entry, each in its own revision. Leases that are gone are skipped.
 
-        S22: the proposer judged the state at `seen_index`. If the lease was revoked and granted again since, it is a
+        S22: the proposer saw the state at `seen_index`. If the lease was revoked and granted again since, it is a
         new lease with the same id.
         """
-        current = Current(applied)
+        context = EntryContext(applied)
         for lease in leases:
             if not self.writer.leases.existed_at(lease, seen_index):
                 continue
             if self.cluster.corrupt:
                 applied.leases_kept.append(lease)
             else:
-                yield from self._apply_write(current, [0, _REVOKE, None, [lease]])
+                yield from self._apply_write(context, [0, _REVOKE, None, [lease]])
 
     def checkpoint(self, applied: ApplyResult, seen_index: int, checkpoints: list[list[int]]) -> None:
         """Save the remaining time of leases, as `[lease, remaining_ms]`.
@@ -233,68 +241,68 @@ class WriteApplier:
 
     def import_step(self, applied: ApplyResult, lease: int, number: int) -> Steps[None]:
         """Apply the next part of a committed import. It waits while an alarm would refuse it."""
-        part = None if self.cluster.alarms else self.imports.take(lease, number)
+        part = None if self.cluster.alarms else self.imports.pop_due(lease, number)
         if part is None:
             return
         applied.importer, puts, others = part
-        current = Current(applied, is_checked=True)
+        context = EntryContext(applied, is_checked=True)
         for op, arguments in others:
-            yield from self._apply_write(current, [0, op, None, arguments])
+            yield from self._apply_write(context, [0, op, None, arguments])
             if self.writer.budget.should_yield(WRITE_WORK):
                 yield
         # If a lease has ended since an earlier part, these keys would have ended with it.
         leases = self.writer.leases
         writes = [[_PUT, one] if not one[2] or one[2] in leases else [int(Op.DELETE_RANGE), one[:1]] for one in puts]
-        yield from self._apply_write(current, [0, _TXN, None, [[], writes, []]])
+        yield from self._apply_write(context, [0, _TXN, None, [[], writes, []]])
 
     def _put_lease(self, lease: int) -> None:
         self.backend.put_row(Table.LEASES, ID_KEY.pack(lease), encode(self.writer.leases.row(lease)))
 
-    def _apply_write(self, current: Current, write: list[Any]) -> Steps[Answer]:
+    def _apply_write(self, context: EntryContext, write: list[Any]) -> Steps[Answer]:
         """Run a write in its own draft. Either all of it is applied, or nothing."""
         writer = self.writer
-        settled = current.settled
+        resolved = context.resolved
         try:
             # S15: what the proposer refused stays refused. The rest gets the same check as before it was proposed.
-            if settled is not None and settled[0] == Resolved.REFUSED:
-                raise ApiError.from_wire(settled[1])
+            if resolved is not None and resolved[0] == Resolved.REFUSED:
+                raise ApiError.from_wire(resolved[1])
             # The proposer does not repeat the check, which gives the same result on all members.
-            if not current.is_checked and (refusal := check_write(write, current.max_txn_ops)) is not None:
+            if not context.is_checked and (refusal := check_write(write, context.max_txn_ops)) is not None:
                 raise refusal
             _, op, guard, arguments = write
             if self.cluster.corrupt and op != _ALARM:
                 raise errors.corrupt()
             if self.auth.is_enabled:
-                if writer.leases.large:
-                    yield from self.auth.prepare(current.user, op, arguments)
-                self.auth.check(current.user, op, arguments, guard)
+                if writer.leases.large or context.user not in self.auth.merged:
+                    yield from self.auth.prepare(context.user, op, arguments, writer.budget)
+                self.auth.check(context.user, op, arguments, guard)
             if guard is not None:
                 self._check_guard(guard)
-            made = self._handlers[op](current, arguments)
+            made = self._handlers[op](context, arguments)
             result = made if isinstance(made, bytes) else (yield from made)
         except ApiError as error:
             yield from writer.rollback()
             if error.code is Code.PERMISSION_DENIED:
-                current.applied.is_denied = True
+                context.applied.is_denied = True
             return error_answer(writer.revision, error)
         except (NodeError, MemoryError):
             raise
         except Exception as error:
-            # S15: a bug raises the same error on all members, and must not end them all.
+            # S15: a bug raises the same error on all members, and must not crash them all.
             yield from writer.rollback()
-            return self._raised(current, type(error).__name__)
+            return self._internal_error(context, type(error).__name__)
         self.applied_by_op[op] += 1
         if writer.draft:
             while (changes := writer.commit()) is None:
                 yield
-            current.applied.changes.append(changes)
+            context.applied.changes.append(changes)
         if isinstance(result, bytes) and len(result) <= ANSWER_BYTES_KEPT:
             return writer.revision, True, result
-        return _large_answer(current, writer.revision, result)
+        return _large_answer(context, writer.revision, result)
 
-    def _raised(self, current: Current, error: str) -> Answer:
-        applied = current.applied
-        note = {"index": applied.index, "position": current.position, "error": error}
+    def _internal_error(self, context: EntryContext, error: str) -> Answer:
+        applied = context.applied
+        note = {"index": applied.index, "position": context.position, "error": error}
         applied.notes.append(("apply.write.raised", note))
         text = f"coord: applying this write raised {error}; nothing was changed"
         return error_answer(self.writer.revision, ApiError(text, code=Code.INTERNAL))
@@ -306,7 +314,7 @@ class WriteApplier:
         if state is None or state[2] != create:
             raise FenceLost(f"coord: fence lost: the key no longer has create revision {create}", key, create)
 
-    def _put(self, current: Current, arguments: list[Any]) -> bytes:
+    def _put(self, context: EntryContext, arguments: list[Any]) -> bytes:
         if self.cluster.no_space:
             raise errors.no_space()
         if len(arguments) == 2:
@@ -314,23 +322,23 @@ class WriteApplier:
             return NULL
         return put(self.writer, arguments)
 
-    def _delete(self, current: Current, arguments: list[Any]) -> bytes | Steps[bytes | TooLarge]:
-        if is_of_one_key(arguments):
+    def _delete(self, context: EntryContext, arguments: list[Any]) -> bytes | Steps[bytes | TooLarge]:
+        if is_single_key(arguments):
             return delete_one(self.writer, arguments)
-        return self._delete_range(current, arguments)
+        return self._delete_range(context, arguments)
 
-    def _delete_range(self, current: Current, arguments: list[Any]) -> Steps[bytes | TooLarge]:
-        result = Result(current.result_room)
+    def _delete_range(self, context: EntryContext, arguments: list[Any]) -> Steps[bytes | TooLarge]:
+        result = ResultBuffer(context.result_bytes_max)
         yield from delete_range(self.writer, arguments, result)
         return result.joined()
 
-    def _txn(self, current: Current, arguments: list[Any]) -> Steps[bytes | TooLarge]:
+    def _txn(self, context: EntryContext, arguments: list[Any]) -> Steps[bytes | TooLarge]:
         if self.cluster.no_space and has_put(arguments):
             raise errors.no_space()
-        transaction = Transaction(self.writer, self.ranges, self.cluster.floor, self.writer.revision)
-        return transaction.apply(arguments, current.result_room)
+        transaction = Transaction(self.writer, self.ranges, self.cluster.compacted, self.writer.revision)
+        return transaction.apply(arguments, context.result_bytes_max)
 
-    def _compact(self, current: Current, arguments: list[Any]) -> bytes:
+    def _compact(self, context: EntryContext, arguments: list[Any]) -> bytes:
         revision = arguments[0]
         cluster = self.cluster
         if revision <= cluster.compact_revision:
@@ -338,18 +346,18 @@ class WriteApplier:
         if revision > self.writer.revision:
             raise errors.future_revision()
         cluster.compact_revision = revision
-        applied = current.applied
+        applied = context.applied
         applied.compacted = revision
         if _is_physical(arguments):
-            applied.physical.append(current.position)
+            applied.physical.append(context.position)
         return NULL
 
-    def _grant(self, current: Current, arguments: list[Any]) -> bytes:
+    def _grant(self, context: EntryContext, arguments: list[Any]) -> bytes:
         if self.cluster.no_space:
             raise errors.no_space()
-        settled = current.settled
-        if settled is not None and settled[0] == Resolved.LEASE:
-            lease, ttl_s = settled[1], settled[2]
+        resolved = context.resolved
+        if resolved is not None and resolved[0] == Resolved.LEASE:
+            lease, ttl_s = resolved[1], resolved[2]
         else:
             ttl_s, lease = max(arguments[0], 1), arguments[1] if len(arguments) > 1 else 0
         leases = self.writer.leases
@@ -357,12 +365,12 @@ class WriteApplier:
             raise errors.lease_not_found()
         if lease in leases:
             raise errors.lease_exists()
-        leases.grant(lease, ttl_s, current.applied.index)
+        leases.grant(lease, ttl_s, context.applied.index)
         self._put_lease(lease)
-        current.applied.leases_granted.append((lease, ttl_s))
+        context.applied.leases_granted.append((lease, ttl_s))
         return encode([lease, ttl_s])
 
-    def _revoke(self, current: Current, arguments: list[Any]) -> Steps[bytes]:
+    def _revoke(self, context: EntryContext, arguments: list[Any]) -> Steps[bytes]:
         lease, budget = arguments[0], self.writer.budget
         if lease not in self.writer.leases:
             raise errors.lease_not_found()
@@ -373,15 +381,15 @@ class WriteApplier:
         self.writer.leases.revoke(lease)
         yield from self.imports.drop(lease, budget)
         self.backend.put_row(Table.LEASES, ID_KEY.pack(lease), None)
-        current.applied.leases_revoked.append(lease)
+        context.applied.leases_revoked.append(lease)
         return NULL
 
-    def _register(self, current: Current, arguments: list[Any]) -> bytes:
+    def _register(self, context: EntryContext, arguments: list[Any]) -> bytes:
         # S17: the index of the entry is an id that is never used again.
-        client = current.applied.index
-        if current.position:
+        client = context.applied.index
+        if context.position:
             raise errors.InvalidArgument("coord: register must be alone in its entry")
-        self.clients.register(client, current.user if self.auth.is_enabled else "")
+        self.clients.register(client, context.user if self.auth.is_enabled else "")
         return encode(client)
 
     def _check_feature(self, feature: Feature, op: int) -> None:
@@ -389,40 +397,40 @@ class WriteApplier:
             # S15: this is the answer of a release that does not know the feature.
             raise errors.Unimplemented(f"coord: this release knows no write with op {int(op)}")
 
-    def _change_auth(self, op: int, current: Current, arguments: list[Any]) -> Steps[bytes]:
+    def _change_auth(self, op: int, context: EntryContext, arguments: list[Any]) -> Steps[bytes]:
         self._check_feature(USERS, op)
-        settled = current.settled
-        yield from self.auth.change(op, arguments, settled[1] if settled is not None else b"")
-        current.applied.auth_changed = True
+        resolved = context.resolved
+        yield from self.auth.change(op, arguments, resolved[1] if resolved is not None else b"")
+        context.applied.auth_changed = True
         return NULL
 
-    def _import_part(self, current: Current, arguments: list[Any]) -> bytes:
+    def _import_part(self, context: EntryContext, arguments: list[Any]) -> bytes:
         self._check_import(Op.IMPORT_PART)
-        self.imports.add(current.user, *arguments)
+        self.imports.add(context.user, *arguments)
         return NULL
 
-    def _import_commit(self, current: Current, arguments: list[Any]) -> bytes:
+    def _import_commit(self, context: EntryContext, arguments: list[Any]) -> bytes:
         self._check_import(Op.IMPORT_COMMIT)
-        return encode(self.imports.commit(current.user, *arguments))
+        return encode(self.imports.commit(context.user, *arguments))
 
     def _check_import(self, op: int) -> None:
         self._check_feature(IMPORTS, op)
         if self.cluster.no_space:
             raise errors.no_space()
 
-    def _alarm(self, current: Current, arguments: list[Any]) -> bytes:
+    def _alarm(self, context: EntryContext, arguments: list[Any]) -> bytes:
         changed = self.cluster.change_alarm(self.backend, *arguments)
-        current.applied.alarms_changed = True
+        context.applied.alarms_changed = True
         return encode([list(alarm) for alarm in changed])
 
 
-def _large_answer(current: Current, revision: int, result: bytes | TooLarge) -> Answer:
-    """Return the answer for a result that a client's record would not keep, and take its room."""
-    if isinstance(result, bytes) and len(result) <= current.result_room:
-        current.room -= len(result)
-        current.result_room = max(ANSWER_BYTES_KEPT, min(current.room, ANSWER_BYTES_MAX))
+def _large_answer(context: EntryContext, revision: int, result: bytes | TooLarge) -> Answer:
+    """Return the answer for a result that a client's record would not keep, and count its size."""
+    if isinstance(result, bytes) and len(result) <= context.result_bytes_max:
+        context.free_bytes -= len(result)
+        context.result_bytes_max = max(ANSWER_BYTES_KEPT, min(context.free_bytes, ANSWER_BYTES_MAX))
         return revision, True, result
-    # S18: this is what the record keeps instead, so members with and without room keep the same.
+    # S18: this is what the record keeps instead, so all members record the same, whoever answers.
     return answer_gone(revision, succeeded=isinstance(result, bytes) or result.succeeded)
 
 

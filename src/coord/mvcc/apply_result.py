@@ -1,4 +1,4 @@
-"""The result of applying an entry: answers, events, and news for other actors."""
+"""The result of applying an entry: answers, events, and what other actors must learn."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ if the key existed."""
 class PutRun:
     """Plain puts that were applied together, each with its own revision, from `first` on.
 
-    Answers and events are made only when somebody asks for them. On most members nobody does.
+    Answers and events are made on demand. Most members never need them.
     """
 
     first: int
@@ -39,7 +39,7 @@ class PutRun:
     values: Sequence[bytes]
     """The values to put. There can be more than were applied."""
     records: list[bytes]
-    olds: list[bytes | None]
+    old_states: list[bytes | None]
     """What the index held for each key before."""
 
     def answers(self) -> list[Answer]:
@@ -48,7 +48,7 @@ class PutRun:
 
     def events(self) -> list[tuple[int, list[RawEvent]]]:
         """Return each put's revision and event."""
-        runs = zip(self.keys, self.records, map(_previous, self.olds), strict=False)
+        runs = zip(self.keys, self.records, map(_previous, self.old_states), strict=False)
         return [
             (revision, [(key, _PUT, record, previous)])
             for revision, (key, record, previous) in enumerate(runs, self.first)
@@ -56,10 +56,10 @@ class PutRun:
 
 
 class Changes(Sequence[RawEvent]):
-    """The events of one write, which share a revision. They too are made only when somebody asks for them.
+    """The events of one write, which share a revision. They too are made on demand.
 
     One write can delete millions of keys. So it has one flat list, and no tuple for each key: that would take three
-    times the memory, and the event loop would stand still while they are freed (S39).
+    times the memory, and the event loop would stall while they are freed (S39).
     """
 
     __slots__ = ("items", "revision")
@@ -67,7 +67,11 @@ class Changes(Sequence[RawEvent]):
     def __init__(self, revision: int, items: list[Any]) -> None:
         self.revision = revision
         self.items = items
-        """Four items for each change: key, type, record, and what the index held for the key before."""
+        """Four items for each change: key, type, record, and what the index held for the key before.
+
+        For a copied value, a function stands in for the record and reads it (`Writer.put_copy`). So take the events
+        before compaction removes their revision.
+        """
 
     def __len__(self) -> int:
         return len(self.items) >> 2
@@ -96,7 +100,7 @@ class Changes(Sequence[RawEvent]):
         if previous is not None and previous[0] == self.revision:
             # As in etcd, `prev_kv` is the pair before the revision, not before the change.
             previous = self._event(previous[1])[3]
-        return key, kind, record, previous
+        return key, kind, record if type(record) is bytes else record(), previous
 
 
 def _previous(old: bytes | None) -> Position | None:
@@ -113,7 +117,7 @@ class ApplyResult:
     index: int
     kind: int
     is_awaited: bool = True
-    """Somebody waits for the answers on this member."""
+    """A client of this member waits for the answers."""
     origin: int = 0
     number: int = 0
     """How the origin recognizes the entry."""
@@ -124,7 +128,7 @@ class ApplyResult:
     """`(lease, ttl_s)`."""
     leases_revoked: list[int] = field(factory=list)
     leases_kept: list[int] = field(factory=list)
-    """Leases that ran out, but stay while the CORRUPT alarm is on."""
+    """Leases that expired, but stay while the CORRUPT alarm is on."""
     leases_checkpointed: list[tuple[int, int]] = field(factory=list)
     """`(lease, remaining_ms)`, or 0 for a checkpoint that was cleared."""
     compacted: int = 0
@@ -134,13 +138,13 @@ class ApplyResult:
     alarms_changed: bool = False
     members_changed: bool = False
     auth_changed: bool = False
-    """Somebody may have lost a right, so open watches must be judged again."""
+    """A user may have lost a permission, so open watches must be checked again."""
     is_denied: bool = False
-    """A user has lacked the right to a write."""
+    """A write was refused for lack of a permission."""
     importer: str = ""
     """The user whose import has made these changes."""
     hash_request: HashRequest | None = None
-    """The leader asks all members to compare their state after this entry."""
+    """The leader asks all members to hash their state after this entry."""
     notes: list[tuple[str, dict[str, Any]]] = field(factory=list)
     """Log events, as `(name, fields)`."""
 

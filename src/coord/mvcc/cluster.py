@@ -25,7 +25,7 @@ _IDS_KEY: Final = ID_KEY.pack(0)
 
 @define
 class ClusterState:
-    """The state. Members and alarms are written when they change, and the rest with the meta row at a flush."""
+    """Members and alarms are written when they change, and the rest with the meta row at a flush."""
 
     cluster_id: int = 0
     version: int = 1
@@ -39,14 +39,14 @@ class ClusterState:
     corrupt: bool = False
     """A member has raised the CORRUPT alarm: only changes of alarms are applied."""
 
-    def floor(self) -> int:
+    def compacted(self) -> int:
         """Return the compacted revision."""
         return self.compact_revision
 
     def set_membership(self, membership: Membership, backend: Backend) -> None:
         """Replace all members."""
-        for gone in sorted(self.members.keys() - {member.id for member in membership.members}):
-            backend.put_row(Table.MEMBERS, ID_KEY.pack(gone), None)
+        for removed in sorted(self.members.keys() - {member.id for member in membership.members}):
+            backend.put_row(Table.MEMBERS, ID_KEY.pack(removed), None)
         self.members = {member.id: member for member in membership.members}
         self.outgoing, self.removed = membership.outgoing, membership.removed
         for key, row in membership_rows(membership):
@@ -69,7 +69,7 @@ class ClusterState:
             for cleared in changed:
                 self.alarms.discard(cleared)
                 backend.put_row(Table.ALARMS, _ALARM_KEY.pack(*cleared), None)
-        self._judge_alarms()
+        self._update_alarm_flags()
         return changed
 
     def load(self, backend: Backend) -> None:
@@ -80,9 +80,9 @@ class ClusterState:
             else:
                 self.members[ID_KEY.unpack(key)[0]] = Member.from_wire(decode_trusted(row))
         self.alarms = {_ALARM_KEY.unpack(key) for key, _ in backend.rows(Table.ALARMS)}
-        self._judge_alarms()
+        self._update_alarm_flags()
 
-    def _judge_alarms(self) -> None:
+    def _update_alarm_flags(self) -> None:
         kinds = {alarm for _, alarm in self.alarms}
         self.no_space = AlarmType.NOSPACE in kinds
         self.corrupt = AlarmType.CORRUPT in kinds

@@ -30,17 +30,17 @@ def dead_positions(index: KeyIndex, revision: int) -> Generator[Sequence[Positio
     Reads at or above `revision` see no difference, so entries can be applied between slices. The caller passes each
     slice to `Backend.remove`. If a node stops halfway, it runs this again at its next start.
 
-    The positions come in the order of the writes. A node can end, or a snapshot be taken, between any two flushes. If a
-    delete were removed before the put that it deleted, the key would be back for good.
+    The positions come in the order of the writes. A node can crash, or a snapshot be taken, between any two flushes. If
+    a delete were removed before the put that it deleted, the key would be back permanently.
     """
     found: dict[int, array[int]] = defaultdict(partial(array, "Q"))
     for keys in index.keys_with_history():
         for begin in range(0, len(keys), COMPACTION_SLICE_KEYS):
-            dead, gone = index.prune(keys[begin : begin + COMPACTION_SLICE_KEYS], revision)
+            dead, removed_keys = index.prune(keys[begin : begin + COMPACTION_SLICE_KEYS], revision)
             for mod, sub in POSITION.iter_unpack(dead):
                 found[mod >> _GROUP_BITS].append((mod & _GROUP_MAX - 1) << _SUB_BITS | sub & ~DELETED)
-            if gone:
-                index.forget(gone)
+            if removed_keys:
+                index.forget(removed_keys)
             yield []
     for group in sorted(found):
         base = group << _GROUP_BITS
@@ -66,7 +66,7 @@ def _in_order(numbers: array[int]) -> Iterator[Sequence[int]]:
 
 
 def hash_steps(
-    index: KeyIndex, backend: Backend, revision: int, floor: Callable[[], int], count: int = HASH_SLICE_RECORDS
+    index: KeyIndex, backend: Backend, revision: int, compacted: Callable[[], int], count: int = HASH_SLICE_RECORDS
 ) -> Generator[None, None, tuple[int, int]]:
     """Return `(hash, compact_revision)`: a CRC32C over the records up to `revision` that compaction keeps.
 
@@ -75,21 +75,21 @@ def hash_steps(
     `revision`.
     """
     while True:
-        compact_revision = floor()
+        compact_revision = compacted()
         if revision < compact_revision:
             raise errors.compacted(compact_revision)
         value = 0
         for found in slices(backend, 0, revision, count):
             for mod, sub, record in found:
-                if mod > compact_revision or _remains(index, record, (mod, sub), compact_revision):
+                if mod > compact_revision or _survives(index, record, (mod, sub), compact_revision):
                     value = crc32c(b"%d/%d/" % (mod, sub) + record, value)
             yield
-            if floor() != compact_revision:
+            if compacted() != compact_revision:
                 break
         else:
             return value, compact_revision
 
 
-def _remains(index: KeyIndex, record: bytes, position: Position, compact_revision: int) -> bool:
+def _survives(index: KeyIndex, record: bytes, position: Position, compact_revision: int) -> bool:
     newest, deleted = index.newest_at(decode_record(record)[0], compact_revision)
     return newest == position and (not deleted or position[0] == compact_revision)

@@ -1,7 +1,7 @@
-"""Recognizes repeated writes of registered clients (S17, S18). Only apply decides this.
+"""Exactly-once writes: recognizes repeated writes of registered clients (S17, S18; thesis §6.3).
 
-A client's record holds the highest `low` that the client has sent. For each number from there on, it holds a digest of
-the write and the answer. If a number comes again, the answer is repeated.
+Only apply decides whether a write is a repeat. A client's record holds the highest `low` that the client has sent. For
+each sequence number from there on, it holds a digest of the write and the answer. A repeat gets that answer again.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _HASHER: Final = blake2b(digest_size=8)
 _TRUE: Final = 0xF5
 _PUT: Final = int(Op.PUT)
 _DONE: Final = Struct(">QQ8s")
-"""Number, revision and digest of a write without a result, such as a put."""
+"""Sequence number, revision and digest of a write without a result, such as a put."""
 _PUT_HEAD: Final = b"\x83\x01\xf6\x82"
 """An array of op 1, no guard, and an array of two items."""
 
@@ -46,7 +46,7 @@ _PUT_HEAD: Final = b"\x83\x01\xf6\x82"
 def digest(op: int, guard: Any, arguments: Any) -> bytes:
     """Return a hash of a write as the client sent it: 8 bytes of its deterministic encoding.
 
-    It covers nothing that a node settled, so a retry through another node has the same digest (S18).
+    It covers nothing that the proposer resolved, so a retry through another node has the same digest (S18).
     """
     if op == _PUT and guard is None and type(op) is int and type(arguments) is list and len(arguments) == 2:
         key, value = arguments
@@ -74,7 +74,7 @@ def answer_gone(revision: int, *, succeeded: bool) -> Answer:
     return error_answer(revision, AnswerGone(GONE_TEXT, revision, succeeded))
 
 
-def expired() -> ApiError:
+def client_expired() -> ApiError:
     """Return the error for a client without a record (S17)."""
     return ClientExpired("coord: the client is not registered (any more); register anew")
 
@@ -84,7 +84,7 @@ class KeptPuts:
     """The kept answers of numbered puts that were applied together, possibly with those of other clients."""
 
     number: int
-    """The number that the first put of the run would have for this client."""
+    """The sequence number that the first put of the run would have for this client."""
     run: PutRun
 
     def kept(self, number: int) -> Kept:
@@ -115,9 +115,9 @@ class ClientRecord:
     used: tuple[int, int]
     low: int = 0
     answers: dict[int, Kept | KeptPuts | KeptWrite] = field(factory=dict)
-    """By number. Digests are made only when the record is stored, and most numbers are closed before that."""
+    """By sequence number. Digests are made only when the record is stored, and most numbers are closed before that."""
     owner: str = ""
-    """The user that registered the client, if users counted then. Nobody else gets its answers."""
+    """The user that registered the client, if authentication was enabled then. Nobody else gets its answers."""
 
     def close_below(self, low: int) -> None:
         """Raise `low`, and drop the answers below it. Nothing else drops them (S18)."""
@@ -132,7 +132,7 @@ class ClientRecord:
             for number in [number for number in answers if number < low]:
                 del answers[number]
 
-    def recall(self, write: Write) -> Answer | ApiError | None:
+    def lookup(self, write: Write) -> Answer | ApiError | None:
         """Return the recorded answer, a refusal that is not recorded, or None if the write is new."""
         number = write[0]
         if not number:
@@ -141,8 +141,8 @@ class ClientRecord:
             return SequenceClosed(f"coord: number {number} is below the client's low, {self.low}")
         kept = self.answers.get(number)
         if kept is not None:
-            fingerprint, answer = _kept(number, kept)
-            if fingerprint != digest(*write[1:]):
+            write_digest, answer = _kept(number, kept)
+            if write_digest != digest(*write[1:]):
                 return SequenceReused(f"coord: number {number} stands for another write")
             return answer
         if number >= self.low + CLIENT_WINDOW:
@@ -161,7 +161,7 @@ class ClientRecord:
         self.answers[write[0]] = (digest(*write[1:]), answer) if is_large else KeptWrite(write, answer)
 
     def are_new(self, first: int, end: int) -> bool:
-        """Return True if all numbers of `[first, end)` are new and may be used."""
+        """Return True if all sequence numbers of `[first, end)` are new and may be used."""
         is_open = first >= max(self.low, 1) and end <= self.low + CLIENT_WINDOW
         return is_open and self.answers.keys().isdisjoint(range(first, end))
 
@@ -178,12 +178,12 @@ class ClientRecord:
         answers, pack = self.answers, _DONE.pack
         done, others = [], []
         for number in sorted(answers):
-            answers[number] = fingerprint, answer = _kept(number, answers[number])
+            answers[number] = write_digest, answer = _kept(number, answers[number])
             revision, ok, payload = answer
             if ok and payload == NULL:
-                done.append(pack(number, revision, fingerprint))
+                done.append(pack(number, revision, write_digest))
             else:
-                others.append([number, fingerprint, *answer])
+                others.append([number, write_digest, *answer])
         row = [*self.used, self.low, others, b"".join(done)]
         # The first release, which knows no users, reads only the other items.
         return encode([*row, self.owner] if self.owner else row)
@@ -193,8 +193,8 @@ class ClientRecord:
         """Return the record that `to_row` stored."""
         index, position, low, others, done, *owner = decode_trusted(row)
         answers: dict[int, Kept | KeptPuts | KeptWrite] = {item[0]: (item[1], tuple(item[2:])) for item in others}
-        for number, revision, fingerprint in _DONE.iter_unpack(done):
-            answers[number] = (fingerprint, (revision, True, NULL))
+        for number, revision, write_digest in _DONE.iter_unpack(done):
+            answers[number] = (write_digest, (revision, True, NULL))
         return ClientRecord((index, position), low, answers, *owner)
 
 
@@ -226,8 +226,8 @@ class ClientTable:
             evicted, _ = self._records.popitem(last=False)
             self._dirty[evicted] = None
 
-    def disown(self) -> None:
-        """Forget whose the clients are, because a release without users is coming back."""
+    def clear_owners(self) -> None:
+        """Forget the owners of all clients, because a release without users is coming back."""
         for client, record in self._records.items():
             if record.owner:
                 record.owner = ""
@@ -274,6 +274,6 @@ class ClientTable:
         return rows
 
 
-def number_without_client() -> ApiError:
+def sequence_without_client() -> ApiError:
     """Return the error for a numbered write without a client id. Its sender expects that repeats are recognized."""
     return InvalidArgument("coord: a numbered write needs a client id")

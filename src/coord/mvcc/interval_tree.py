@@ -1,7 +1,7 @@
 """A balanced tree of key intervals. It finds those that hold a key.
 
 It is an AVL tree, sorted by start. Each node knows the highest end below it, so a search skips subtrees that end before
-the key. Clients choose the intervals, so the balance must not depend on chance or on their choice.
+the key. Clients choose the intervals, so the balance must not depend on luck or on their choice.
 """
 
 from __future__ import annotations
@@ -18,26 +18,26 @@ _INFINITE: Final = (1, b"")
 
 
 class _Node:
-    __slots__ = ("end", "height", "interval", "left", "most", "right")
+    __slots__ = ("end", "height", "interval", "left", "max_end", "right")
 
     def __init__(self, interval: tuple[bytes, bytes]) -> None:
         self.interval = interval
         self.end: End = _INFINITE if interval[1] == FROM_KEY else (0, interval[1])
-        self.most = self.end
+        self.max_end = self.end
         self.height = 1
         self.left: _Node | None = None
         self.right: _Node | None = None
 
-    def settle(self) -> None:
+    def update(self) -> None:
         """Compute the height and the highest end again from the children."""
         left, right = self.left, self.right
         self.height = 1 + max(left.height if left else 0, right.height if right else 0)
-        most = self.end
-        if left and left.most > most:
-            most = left.most
-        if right and right.most > most:
-            most = right.most
-        self.most = most
+        max_end = self.end
+        if left and left.max_end > max_end:
+            max_end = left.max_end
+        if right and right.max_end > max_end:
+            max_end = right.max_end
+        self.max_end = max_end
 
 
 class IntervalTree:
@@ -62,7 +62,7 @@ class IntervalTree:
         pending = [self._root]
         while pending:
             node = pending.pop()
-            if node is None or node.most <= place:
+            if node is None or node.max_end <= place:
                 continue
             pending.append(node.left)
             if node.interval[0] <= key:
@@ -102,22 +102,22 @@ def _delete(node: _Node | None, interval: tuple[bytes, bytes]) -> _Node | None:
 
 
 def _balance(node: _Node) -> _Node:
-    node.settle()
-    slant = _slant(node)
-    if slant > 1:
+    node.update()
+    factor = _balance_factor(node)
+    if factor > 1:
         assert node.left is not None
-        if _slant(node.left) < 0:
+        if _balance_factor(node.left) < 0:
             node.left = _rotate_left(node.left)
         return _rotate_right(node)
-    if slant < -1:
+    if factor < -1:
         assert node.right is not None
-        if _slant(node.right) > 0:
+        if _balance_factor(node.right) > 0:
             node.right = _rotate_right(node.right)
         return _rotate_left(node)
     return node
 
 
-def _slant(node: _Node) -> int:
+def _balance_factor(node: _Node) -> int:
     return (node.left.height if node.left else 0) - (node.right.height if node.right else 0)
 
 
@@ -125,8 +125,8 @@ def _rotate_right(node: _Node) -> _Node:
     top = node.left
     assert top is not None
     node.left, top.right = top.right, node
-    node.settle()
-    top.settle()
+    node.update()
+    top.update()
     return top
 
 
@@ -134,6 +134,6 @@ def _rotate_left(node: _Node) -> _Node:
     top = node.right
     assert top is not None
     node.right, top.left = top.left, node
-    node.settle()
-    top.settle()
+    node.update()
+    top.update()
     return top

@@ -13,26 +13,26 @@ from typing import Final
 
 from coord.mvcc.slicing import SliceBudget, Steps
 
-Mark = tuple[int, int]
-"""A moment in the life of a lease: the index of its grant, and how many keys were attached since."""
-NEVER: Final[Mark] = (0, 0)
+LeaseVersion = tuple[int, int]
+"""The index that granted a lease, and how many keys were attached since."""
+NEVER: Final[LeaseVersion] = (0, 0)
 _RUN_KEYS: Final = 4_096
 
 
 class LeaseTable:
     """All leases. The keys of a lease are found in the records, and not stored again."""
 
-    __slots__ = ("_granted", "_joined", "_keys", "_remaining", "_ttl", "large")
+    __slots__ = ("_attachments", "_granted", "_keys", "_remaining", "_ttl", "large")
 
     def __init__(self) -> None:
         self._granted: dict[int, int] = {}
         self._ttl: dict[int, int] = {}
         self._remaining: dict[int, int] = {}
         self._keys: dict[int, dict[bytes, None]] = {}
-        self._joined: dict[int, int] = {}
+        self._attachments: dict[int, int] = {}
         """How often a key was attached to a lease."""
         self.large: set[int] = set()
-        """Leases that have, or once had, too many keys to look at in one step. It can differ between members."""
+        """Leases that have, or once had, too many keys to check in one step. It can differ between members."""
 
     def __len__(self) -> int:
         return len(self._ttl)
@@ -113,15 +113,19 @@ class LeaseTable:
         """Return the attached keys in any order, which can differ between members."""
         return self._keys.get(lease, ())
 
-    def mark(self, lease: int) -> Mark:
-        """Return a mark of now. It stays the same until a key is attached."""
-        return self._granted.get(lease, 0), self._joined.get(lease, 0)
+    def version(self, lease: int) -> LeaseVersion:
+        """Return the version of a lease. It stays the same until a key is attached."""
+        return self._granted.get(lease, 0), self._attachments.get(lease, 0)
 
-    def joined(self, lease: int, since: Mark) -> Iterator[bytes]:
-        """Return at least the keys that were attached after a mark."""
-        granted, count = self.mark(lease)
-        new = count - since[1] if since[0] == granted else count
-        return islice(reversed(self._keys.get(lease, {})), new)
+    def count_since(self, lease: int, since: LeaseVersion) -> int:
+        """Return how many keys `attached_since` has."""
+        granted, count = self.version(lease)
+        return min(count - since[1] if since[0] == granted else count, len(self._keys.get(lease, ())))
+
+    def attached_since(self, lease: int, since: LeaseVersion) -> Iterator[bytes]:
+        """Return at least the keys that were attached after a version."""
+        granted, count = self.version(lease)
+        return islice(reversed(self._keys.get(lease, {})), count - since[1] if since[0] == granted else count)
 
     def move(self, key: bytes, old: int, new: int) -> None:
         """Move a key from the lease `old` to `new`. 0 is no lease."""
@@ -138,11 +142,11 @@ class LeaseTable:
             keys[key] = None
             if len(keys) > _RUN_KEYS:
                 self.large.add(new)
-            self._joined[new] = self._joined.get(new, 0) + 1
+            self._attachments[new] = self._attachments.get(new, 0) + 1
 
     def revoke(self, lease: int) -> None:
         """Remove a lease. Its keys must be deleted already."""
         del self._ttl[lease], self._granted[lease]
-        self._joined.pop(lease, None)
+        self._attachments.pop(lease, None)
         self.large.discard(lease)
         self._remaining.pop(lease, None)

@@ -42,14 +42,14 @@ def encode_range(result: RangeResult) -> bytes:
 
 
 class RangeReader:
-    """Reads ranges from an index. `floor` returns the compacted revision."""
+    """Reads ranges from an index. `compacted` returns the compacted revision."""
 
-    __slots__ = ("_floor", "_index", "_read")
+    __slots__ = ("_compacted", "_index", "_read")
 
-    def __init__(self, index: KeyIndex, read: Read, floor: Callable[[], int]) -> None:
+    def __init__(self, index: KeyIndex, read: Read, compacted: Callable[[], int]) -> None:
         self._index = index
         self._read = read
-        self._floor = floor
+        self._compacted = compacted
 
     def pin(self, request: RangeRequest, revision: int) -> int:
         """Return the revision to read at. `revision` is that of the store. Raises `compacted` and `future_revision`."""
@@ -58,13 +58,13 @@ class RangeReader:
             raise errors.future_revision()
         if wanted <= 0:
             wanted = revision
-        self._check_floor(wanted)
+        self._check_compacted(wanted)
         return wanted
 
     def slices(self, request: RangeRequest, revision: int) -> RangeSlices:
         """Read a range of any size at a fixed revision.
 
-        A step looks at up to `RANGE_SLICE_KEYS` keys, and stops at the record that passes `RANGE_SLICE_BYTES`. Entries
+        A step reads up to `RANGE_SLICE_KEYS` keys, and stops at the record that passes `RANGE_SLICE_BYTES`. Entries
         may be applied between steps without a change of the result. If compaction passes the revision, the range
         raises `compacted`, and never ends as if it were whole (S7).
         """
@@ -91,10 +91,9 @@ class RangeReader:
             if not batch:
                 yield
 
-    def _check_floor(self, revision: int) -> None:
-        floor = self._floor()
-        if revision < floor:
-            raise errors.compacted(floor)
+    def _check_compacted(self, revision: int) -> None:
+        if revision < self._compacted():
+            raise errors.compacted(self._compacted())
 
     def _keys(self, request: RangeRequest, revision: int) -> Iterator[list[bytes]]:
         if not request.range_end:
@@ -109,12 +108,12 @@ class RangeReader:
 
     def _found(self, keys: list[bytes], revision: int) -> list[Found]:
         """Return the keys that exist at the revision, with their positions. S7: each step checks for compaction."""
-        self._check_floor(revision)
+        self._check_compacted(revision)
         return self._index.found_at(keys, revision)
 
     def _positions(self, keys: list[bytes], revision: int) -> list[Position]:
         """Return only the positions of what `_found` finds."""
-        self._check_floor(revision)
+        self._check_compacted(revision)
         return self._index.positions_at(keys, revision)
 
     def _known_count(self, request: RangeRequest, revision: int) -> int | None:
@@ -144,16 +143,16 @@ class RangeReader:
             if request.has_filter and not more:
                 found = self._found(keys, revision)
                 count += len(found)
-                positions = [position for _, position, _, _ in (yield from self._passing(request, found, revision))]
+                positions = [position for _, position, _, _ in (yield from self._filtered(request, found, revision))]
             else:
                 positions = self._positions(keys, revision)
                 count += len(positions)
             if more:
                 continue
-            room = request.limit - taken if request.limit > 0 else len(positions)
-            more = room < len(positions)
-            taken += min(room, len(positions))
-            yield from self._records(positions[:room], revision, request.keys_only)
+            left = request.limit - taken if request.limit > 0 else len(positions)
+            more = left < len(positions)
+            taken += min(left, len(positions))
+            yield from self._records(positions[:left], revision, request.keys_only)
             if more and known_count is not None:
                 return more, known_count
         return more, count
@@ -171,7 +170,7 @@ class RangeReader:
             count += len(found)
             if cut_first and limit is not None:
                 found = found[: max(0, limit + 1 - passed)]
-            found = yield from self._passing(request, found, revision)
+            found = yield from self._filtered(request, found, revision)
             yield from self._add_runs(runs, request.sort_target, found, passed, revision)
             passed += len(found)
         for positions in runs.merged():
@@ -197,42 +196,42 @@ class RangeReader:
         elif target == SortTarget.MOD:
             runs.add_numbers([mod for mod, _ in positions], positions)
         else:
-            found = yield from self._completed(found, revision)
+            found = yield from self._with_versions(found, revision)
             runs.add_numbers([one[2] if target == SortTarget.CREATE else one[3] for one in found], positions)
 
     def _records(self, positions: Sequence[Position], revision: int, keys_only: bool = False) -> Iterator[list[bytes]]:
         """Yield the records at `positions`, with a pause after each `RANGE_SLICE_BYTES`."""
         begin, at_once = 0, _READ_RECORDS // 8
         while begin < len(positions):
-            self._check_floor(revision)
+            self._check_compacted(revision)
             batch: list[bytes] = []
-            room = RANGE_SLICE_BYTES
-            while room > 0 and begin < len(positions):
+            left = RANGE_SLICE_BYTES
+            while left > 0 and begin < len(positions):
                 read = self._read(positions[begin : begin + at_once])
                 size = sum(map(len, read))
                 at_once = max(1, min(_READ_RECORDS, RANGE_SLICE_BYTES * len(read) // size))
-                while size - len(read[-1]) >= room:
+                while size - len(read[-1]) >= left:
                     # These are read again, so that a client that reads slowly keeps little in memory.
                     size -= len(read.pop())
                 batch += read
                 begin += len(read)
-                room -= size
+                left -= size
             yield [encode_record(*decode_record(one)[:5], b"") for one in batch] if keys_only else batch
-            if room <= 0:
+            if left <= 0:
                 yield []
 
-    def _passing(self, request: RangeRequest, found: list[Found], revision: int) -> _Pauses[list[Found]]:
+    def _filtered(self, request: RangeRequest, found: list[Found], revision: int) -> _Pauses[list[Found]]:
         """Return what passes the request's filters."""
         low, high = request.min_mod_revision, request.max_mod_revision
         if low or high:
             found = [one for one in found if low <= one[1][0] and (not high or one[1][0] <= high)]
         low, high = request.min_create_revision, request.max_create_revision
         if low or high:
-            found = yield from self._completed(found, revision)
+            found = yield from self._with_versions(found, revision)
             found = [one for one in found if low <= one[2] and (not high or one[2] <= high)]
         return found
 
-    def _completed(self, found: list[Found], revision: int) -> _Pauses[list[Found]]:
+    def _with_versions(self, found: list[Found], revision: int) -> _Pauses[list[Found]]:
         """Return `found` with all create revisions and versions.
 
         They come from the index if possible. Each waiter for a lock filters by its create revision, and reading a queue
@@ -247,5 +246,5 @@ class RangeReader:
         return [one if one[2] else (one[0], one[1], *known[one[0]]) for one in found] if known else found
 
     def _value(self, position: Position, revision: int) -> bytes:
-        self._check_floor(revision)
+        self._check_compacted(revision)
         return decode_record(self._read((position,))[0])[5]

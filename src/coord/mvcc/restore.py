@@ -14,14 +14,14 @@ from coord.types import NEVER_COMPACTED
 JUMP: Final = 10**9
 """What a restore adds to the revision and the index.
 
-The old cluster went on after its backup. Its clients may have seen later revisions, and hold client ids and fencing
-tokens from them. In the new cluster, none of these can come again (S17, S27, S38).
+The old cluster kept running after its backup. Its clients may have seen later revisions, and hold client ids and
+fencing tokens from them. In the new cluster, none of these can come again (S17, S27, S38).
 """
 
 
 @frozen
 class Meta:
-    """The facts in the row of the state machine."""
+    """The fields of the row of the state machine."""
 
     revision: int
     cluster_id: int
@@ -30,7 +30,7 @@ class Meta:
 
 
 def read_meta(row: bytes) -> Meta:
-    """Return the facts in the row of the state machine."""
+    """Return the fields of the row of the state machine."""
     _, _, revision, compact_revision, cluster_id, version, *_ = decode_trusted(row)
     return Meta(revision, cluster_id, version, compact_revision)
 
@@ -40,13 +40,13 @@ def foreign_meta(meta: Meta) -> bytes:
     return encode([1, 1, meta.revision, meta.revision, meta.cluster_id, meta.cluster_version, CLIENT_RECORDS_MAX])
 
 
-def restored_meta(row: bytes, chance: int, jump: int = JUMP) -> bytes:
-    """Return the row for the new cluster, whose id follows from `chance`.
+def restored_meta(row: bytes, randomness: int, jump: int = JUMP) -> bytes:
+    """Return the row for the new cluster, whose id follows from `randomness`.
 
     S27: the revision goes ahead by `jump`, and all before it counts as compacted.
     """
     index, term, revision, _, cluster_id, *rest = decode_trusted(row)
-    return encode([index + JUMP, term, revision + jump, revision + jump, restored_id(cluster_id, chance), *rest])
+    return encode([index + JUMP, term, revision + jump, revision + jump, restored_id(cluster_id, randomness), *rest])
 
 
 def restored_lease(row: bytes) -> bytes:

@@ -1,4 +1,4 @@
-"""Divides the work of one entry into slices, so that the event loop can go on in between (S39).
+"""Divides the work of one entry into slices, so that the event loop can run in between (S39).
 
 Work is counted, not timed: the state machine has no clock. Where a slice ends changes no result.
 """
@@ -28,7 +28,7 @@ class SliceBudget:
         self.work = 0
 
     def should_yield(self, work: int = 0) -> bool:
-        """Count work. Return True if the slice is full: the caller must then yield."""
+        """Count work. Return True if the slice is full, and begin the next."""
         self.work += work
         if self.work < SLICE_WORK:
             return False

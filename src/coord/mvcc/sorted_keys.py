@@ -33,7 +33,7 @@ class SortedKeys:
         """Return a set of these keys, which must be sorted and distinct."""
         keys = cls()
         if names:
-            # Leave room in each block, so that the next puts do not split all of them.
+            # Leave free slots in each block, so that the next puts do not split all of them.
             starts = range(0, len(names), BLOCK_KEYS_MAX * 3 // 4)
             keys._firsts = [b"", *[names[start] for start in starts[1:]]]
             keys._blocks = [dict.fromkeys(names[start : start + starts.step]) for start in starts]
@@ -89,7 +89,7 @@ class SortedKeys:
                 block = self._blocks[number] = dict.fromkeys(sorted(block))
                 self._is_sorted[number] = True
             if number == first and block and next(reversed(block)) < start:
-                # Skip the block without reading its keys, which would mean waiting for memory.
+                # Skip the block without reading its keys, which would cost cache misses.
                 continue
             found += block
             if number == first:
@@ -104,14 +104,14 @@ class SortedKeys:
 
     def _split(self, number: int, added: bytes) -> None:
         keys = sorted(self._blocks[number])
-        # If keys come in order, leave a full block behind. Otherwise, leave room in both halves.
+        # If keys come in order, leave a full block behind. Otherwise, leave free slots in both halves.
         cut = len(keys) - 1 if added == keys[-1] else len(keys) // 2
         self._blocks[number : number + 1] = [dict.fromkeys(keys[:cut]), dict.fromkeys(keys[cut:])]
         self._is_sorted[number : number + 1] = [True, True]
         self._firsts.insert(number + 1, keys[cut])
 
     def _join(self, number: int) -> None:
-        """Merge a small block into the one before it, if that has room."""
+        """Merge a small block into the one before it, if both fit."""
         before, block = self._blocks[number - 1], self._blocks[number]
         if not block or len(before) + len(block) <= BLOCK_KEYS_MAX // 2:
             before.update(block)

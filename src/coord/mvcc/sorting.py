@@ -112,14 +112,14 @@ class _Value:  # noqa: PLW1641  # it is only in a heap
 
     def __eq__(self, other: object) -> bool:
         assert isinstance(other, _Value)
-        left, right = self._deciding(other)
+        left, right = self._operands(other)
         return left == right
 
     def __lt__(self, other: _Value) -> bool:
-        left, right = self._deciding(other)
+        left, right = self._operands(other)
         return right < left if self.runs.is_descending else left < right
 
-    def _deciding(self, other: _Value) -> tuple[bytes, bytes]:
+    def _operands(self, other: _Value) -> tuple[bytes, bytes]:
         if len(self.prefix) < _PREFIX_BYTES or self.prefix != other.prefix:
             return self.prefix, other.prefix
         return self.runs.value(self.position), self.runs.value(other.position)

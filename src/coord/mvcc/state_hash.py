@@ -1,7 +1,7 @@
 """Hashes of the replicated state besides the records: cluster, leases and client records.
 
-Members compare them at the same index, together with the hash of the records. A false alarm stops the whole cluster. So
-the hashes must depend neither on a member's history nor on its release. The hashed items are listed one by one. New
+The hash check compares them at one index, together with the hash of the records. A false alarm stops the whole cluster.
+So the hashes must depend neither on a member's history nor on its release. The hashed items are listed one by one. New
 state of a later release needs a hash of its own, after these.
 """
 
@@ -62,7 +62,7 @@ def copy_state(
         ]
         for _, member in sorted(cluster.members.items())
     ]
-    told = [
+    hashed = [
         revision,
         cluster.compact_revision,
         cluster.cluster_id,
@@ -72,7 +72,7 @@ def copy_state(
         sorted(cluster.outgoing),
         sorted(cluster.removed),
     ]
-    return StateCopy(encode(told), leases.copy(), clients.copy(), auth.stored())
+    return StateCopy(encode(hashed), leases.copy(), clients.copy(), auth.stored())
 
 
 def digest_steps(state: StateCopy) -> Generator[None, None, list[int]]:

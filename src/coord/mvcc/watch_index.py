@@ -1,4 +1,4 @@
-"""Finds the watchers of an event.
+"""The index of watchers by key interval. It finds the watchers of an event.
 
 Watchers of one key are in a dict. Watchers of a prefix are in one dict for each prefix length, so an event needs one
 lookup for each length in use. All other intervals are in a balanced tree.
@@ -17,7 +17,7 @@ K = TypeVar("K")
 T = TypeVar("T")
 
 
-class Group(dict[Hashable, T]):
+class _Bucket(dict[Hashable, T]):
     """Several watchers of the same interval, by name.
 
     A single watcher is stored without this dict, which takes 200 bytes.
@@ -36,9 +36,9 @@ class WatchIndex(Generic[T]):
 
     def __init__(self, name_of: Callable[[T], Hashable] = lambda watcher: watcher) -> None:
         self._name_of = name_of
-        self._keys: dict[bytes, T | Group[T]] = {}
-        self._prefixes: dict[int, dict[bytes, T | Group[T]]] = {}
-        self._intervals: dict[tuple[bytes, bytes], T | Group[T]] = {}
+        self._keys: dict[bytes, T | _Bucket[T]] = {}
+        self._prefixes: dict[int, dict[bytes, T | _Bucket[T]]] = {}
+        self._intervals: dict[tuple[bytes, bytes], T | _Bucket[T]] = {}
         self._tree = IntervalTree()
 
     def add(self, key: bytes, range_end: bytes, watcher: T) -> None:
@@ -67,14 +67,14 @@ class WatchIndex(Generic[T]):
 
     def find(self, key: bytes, range_end: bytes, name: Hashable) -> T | None:
         """Return the watcher with this interval and name, or None."""
-        found: T | Group[T] | None
+        found: T | _Bucket[T] | None
         if not range_end or range_end == key + b"\0":
             found = self._keys.get(key)
         elif range_end != FROM_KEY and range_end == prefix_end(key):
             found = self._prefixes.get(len(key), {}).get(key)
         else:
             found = self._intervals.get((key, range_end))
-        if isinstance(found, Group):
+        if isinstance(found, _Bucket):
             return found.get(name)
         return found if found is not None and self._name_of(found) == name else None
 
@@ -91,18 +91,18 @@ class WatchIndex(Generic[T]):
             for interval in self._tree.stab(key):
                 yield from _members(self._intervals[interval])
 
-    def _add(self, table: dict[K, T | Group[T]], place: K, watcher: T) -> None:
+    def _add(self, table: dict[K, T | _Bucket[T]], place: K, watcher: T) -> None:
         found = table.get(place)
         if found is None:
             table[place] = watcher
-        elif isinstance(found, Group):
+        elif isinstance(found, _Bucket):
             found[self._name_of(watcher)] = watcher
         else:
-            table[place] = Group({self._name_of(found): found, self._name_of(watcher): watcher})
+            table[place] = _Bucket({self._name_of(found): found, self._name_of(watcher): watcher})
 
-    def _remove(self, table: dict[K, T | Group[T]], place: K, watcher: T) -> None:
+    def _remove(self, table: dict[K, T | _Bucket[T]], place: K, watcher: T) -> None:
         found = table[place]
-        if isinstance(found, Group):
+        if isinstance(found, _Bucket):
             del found[self._name_of(watcher)]
             if not found:
                 del table[place]
@@ -112,8 +112,8 @@ class WatchIndex(Generic[T]):
             del table[place]
 
 
-def _members(found: T | Group[T]) -> Iterator[T]:
-    if isinstance(found, Group):
+def _members(found: T | _Bucket[T]) -> Iterator[T]:
+    if isinstance(found, _Bucket):
         yield from found.values()
     else:
         yield found

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Any
 
 from coord.errors import NodeError
@@ -10,7 +11,7 @@ from coord.mvcc.apply_result import Changes, PutRun
 from coord.mvcc.backend import Backend, Position
 from coord.mvcc.key_index import KeyIndex, unpack_state
 from coord.mvcc.leases import LeaseTable
-from coord.mvcc.records import encode_record, encode_tombstone
+from coord.mvcc.records import decode_record, encode_record, encode_tombstone
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.protocol.intervals import interval
 from coord.types import EventType
@@ -19,6 +20,8 @@ _PUT = int(EventType.PUT)
 _DELETE = int(EventType.DELETE)
 DELETE_SLICE_KEYS = 2_000
 _COMMIT_RECORDS = 8_000
+_COPY_BYTES_KEPT = 256
+"""A reference to a value takes about as much memory as a value of this size."""
 
 
 class Writer:
@@ -28,7 +31,7 @@ class Writer:
     `budget`, and the caller yields when a slice is full.
     """
 
-    __slots__ = ("_backend", "_stored", "draft", "index", "leases", "budget", "revision")
+    __slots__ = ("_backend", "_stored", "budget", "draft", "index", "leases", "revision")
 
     def __init__(self, backend: Backend, index: KeyIndex, leases: LeaseTable, budget: SliceBudget) -> None:
         self._backend = backend
@@ -44,8 +47,8 @@ class Writer:
     def read(self, revision: int, sub: int) -> bytes:
         """Return the record at a position, possibly from the open draft."""
         if revision > self.revision:
-            record: bytes = self.draft[4 * sub + 2]
-            return record
+            record = self.draft[4 * sub + 2]
+            return record if type(record) is bytes else bytes(record())
         return self._backend.read(revision, sub)
 
     def read_many(self, positions: Sequence[Position]) -> list[bytes]:
@@ -55,7 +58,7 @@ class Writer:
         return [self.read(*position) for position in positions]
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the newest record of a living key, including the draft, or None."""
+        """Return the newest record of a live key, including the draft, or None."""
         position = self.index.current(key)
         record = None if position is None else self.read(*position)
         self.budget.work += 1 + (len(record or b"") >> 10)
@@ -78,6 +81,21 @@ class Writer:
             self.leases.move(key, old_lease, lease)
         self.budget.work += 1 + (len(record) >> 10)
 
+    def put_copy(self, key: bytes, value: bytes, lease: int) -> None:
+        """Set a key to `value`, which it has already: a put with `ignore_value`.
+
+        S39: a request of a few bytes copies a whole value, and an entry can have thousands of them. So neither the
+        draft nor the events keep the record. It is made again from the old one when the draft is committed.
+        """
+        source = self.index.current(key)
+        self.put(key, value, lease)
+        if len(value) > _COPY_BYTES_KEPT:
+            self.draft[-2] = partial(self._copy_record, key, self.index.latest(key), source)
+
+    def _copy_record(self, key: bytes, state: Any, source: Any) -> bytes:
+        mod, _, create, version, lease = state
+        return encode_record(key, create, mod, version, lease, decode_record(self.read(*source))[5])
+
     def delete(self, key: bytes) -> bool:
         """Delete a key. Return whether it existed."""
         index, mod, sub = self.index, self.revision + 1, len(self.draft) >> 2
@@ -95,7 +113,7 @@ class Writer:
         return True
 
     def keys_in(self, key: bytes, range_end: bytes) -> Iterator[bytes]:
-        """Yield the living keys of an interval. The caller may delete each."""
+        """Yield the live keys of an interval. The caller may delete each."""
         self.budget.work += 4
         start, end = interval(key, range_end)
         while keys := self.index.keys.slice(start, end, DELETE_SLICE_KEYS):
@@ -112,14 +130,14 @@ class Writer:
         first = self.revision + 1
         key, mod, old = b"", first, None
         records: list[bytes] = []
-        olds: list[bytes | None] = []
+        old_states: list[bytes | None] = []
         try:
             for mod, (key, value) in enumerate(zip(keys, values, strict=True), first):
                 create, version, lease, old = put(key, mod)
                 if lease:
                     leases.move(key, lease, 0)
                 records.append(encode_record(key, create, mod, version, 0, value))
-                olds.append(old)
+                old_states.append(old)
         except (NodeError, MemoryError):
             raise
         except Exception:
@@ -128,19 +146,27 @@ class Writer:
         self._backend.extend(first, records)
         self.budget.work += len(records) >> 1
         self.revision = first + len(records) - 1
-        return PutRun(first, keys, values, records, olds)
+        return PutRun(first, keys, values, records, old_states)
 
     def commit(self) -> Changes | None:
         """Commit a draft that has changes, and return them. The revision rises.
 
-        Of a large draft, this stores only a slice, and returns None. Call it again after a pause.
+        Of a large draft, this stores only a slice, and returns None. Yield, and call it again.
         """
         draft, append, revision = self.draft, self._backend.append, self.revision + 1
         begin, end = self._stored, len(draft) >> 2
         if is_large := end - begin > _COMMIT_RECORDS:
             end = self._stored = begin + _COMMIT_RECORDS
         for sub in range(begin, end):
-            append(revision, sub, draft[4 * sub + 2])
+            record = draft[4 * sub + 2]
+            if type(record) is bytes:
+                append(revision, sub, record)
+                continue
+            append(revision, sub, record := record())
+            draft[4 * sub + 2] = partial(self._backend.read, revision, sub)
+            if self.budget.should_yield(len(record) >> 10):
+                self._stored = sub + 1
+                return None
         if is_large:
             return None
         self.revision, self.draft, self._stored = revision, [], 0

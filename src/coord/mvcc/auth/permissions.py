@@ -1,7 +1,7 @@
-"""What a user may do with keys and leases, from the permissions of all its roles.
+"""The permissions of all roles of one user, merged into intervals of keys.
 
-Each member judges each write, so the most frequent ones get their answer from a few comparisons. What these do not
-allow is judged interval by interval, which costs ten times as much, and tells what is missing.
+Each member checks each write, so the most frequent ones have a fast path of a few comparisons. What this does not allow
+is checked interval by interval, which costs ten times as much, and names the missing permission.
 """
 
 from __future__ import annotations
@@ -11,52 +11,50 @@ from typing import Any, Final
 
 from attrs import define, field
 
-from coord.mvcc.leases import NEVER, LeaseTable, Mark
+from coord.mvcc.leases import NEVER, LeaseTable, LeaseVersion
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.protocol.intervals import FROM_KEY, Interval, IntervalSet
 from coord.protocol.ops import Method, Op
 from coord.protocol.requests import Access
 from coord.types import PermissionType
 
-LEASES_KNOWN_MAX: Final = 10_000
+LEASES_CACHED_MAX: Final = 10_000
 _PUT: Final = int(Op.PUT)
 _DELETE: Final = int(Op.DELETE_RANGE)
 _RANGE: Final = int(Op.RANGE)
 _TXNS: Final = (int(Op.TXN), int(Method.TXN))
 _FEW: Final = 8
-"""In a longer branch, the puts are judged together."""
+"""In a longer branch, the puts are checked together."""
 EVERYTHING: Final[Interval] = (b"", None)
 NOTHING: Final[Interval] = (b"", b"")
 
 
 @define
 class MergedPermissions:
-    """The keys that a user may read and write. Call `settle` after the last permission is added."""
+    """The keys that a user may read and write. Call `finish` after the last `add`."""
 
     leases: LeaseTable
     reads: IntervalSet = field(factory=IntervalSet)
     writes: IntervalSet = field(factory=IntervalSet)
     is_root: bool = False
-    may_copy: bool = False
-    """The user may save the whole state."""
     gets: Interval = NOTHING
     puts: Interval = NOTHING
-    """The first interval of each. Most users have no other, and so one look is enough."""
-    _held: dict[int, Mark] = field(factory=dict)
-    """Leases of which the user may write all keys up to a mark."""
-    _barred: tuple[int, bytes] = (0, b"")
+    """The first interval of each. Most users have no other, so this is the fast path."""
+    _verified: dict[int, LeaseVersion] = field(factory=dict)
+    """Leases of which the user may write all keys up to a version."""
+    _denied: tuple[int, bytes] = (0, b"")
     """A lease, and a key that it had and that the user may not write. A repeated refusal then costs nothing."""
 
     def add(self, kind: int, start: bytes, end: bytes | None) -> None:
         """Add a permission."""
-        self._barred = (0, b"")
+        self._denied = (0, b"")
         if kind != PermissionType.WRITE:
             self.reads.add(start, end)
         if kind != PermissionType.READ:
             self.writes.add(start, end)
 
-    def settle(self) -> MergedPermissions:
-        """Get ready for questions."""
+    def finish(self) -> MergedPermissions:
+        """Set up the fast path."""
         self.gets, self.puts = (EVERYTHING, EVERYTHING) if self.is_root else (self.reads.first, self.writes.first)
         return self
 
@@ -74,41 +72,48 @@ class MergedPermissions:
         start, end = self.puts
         return start <= least and (end is None or most < end)
 
-    def may_hold(self, lease: int) -> bool:
-        """Return True if the user may write all keys of a lease. Only those that are new to it are looked at."""
-        known, mark = self._held.get(lease, NEVER), self.leases.mark(lease)
-        if known == mark:
+    def may_write_lease(self, lease: int) -> bool:
+        """Return True if the user may write all keys of a lease. Only those that are new to it are checked."""
+        verified, version = self._verified.get(lease, NEVER), self.leases.version(lease)
+        if verified == version:
             return True
-        if self._barred[0] == lease and self.leases.has(*self._barred):
+        if self._denied[0] == lease and self.leases.has(*self._denied):
             return False
-        for key in () if self.is_root else self.leases.joined(lease, known):
+        for key in () if self.is_root else self.leases.attached_since(lease, verified):
             if not self.may_put(key, key) and key not in self.writes:
-                self._barred = lease, key
+                self._denied = lease, key
                 return False
-        self._hold(lease)
+        self._remember(lease, version)
         return True
 
-    def look_at(self, lease: int, budget: SliceBudget) -> Steps[bool]:
-        """Return `may_hold` in slices, and remember the result for it. No key may be attached in between."""
-        for key in () if self.is_root else self.leases.joined(lease, self._held.get(lease, NEVER)):
-            if not self.may_put(key, key) and key not in self.writes:
-                self._barred = lease, key
+    def unverified_keys(self, lease: int) -> int:
+        """Return how many keys `may_write_lease` would have to check."""
+        if self.is_root or (self._denied[0] == lease and self.leases.has(*self._denied)):
+            return 0
+        return self.leases.count_since(lease, self._verified.get(lease, NEVER))
+
+    def verify_lease(self, lease: int, budget: SliceBudget) -> Steps[bool]:
+        """Do the work of `may_write_lease` in slices, and cache the result. The lease may change in between."""
+        version = self.leases.version(lease)
+        for key in list(self.leases.attached_since(lease, self._verified.get(lease, NEVER))):
+            if not self.may_put(key, key) and key not in self.writes and self.leases.has(lease, key):
+                self._denied = lease, key
                 return False
             if budget.should_yield(1):
                 yield
-        self._hold(lease)
+        self._remember(lease, version)
         return True
 
-    def _hold(self, lease: int) -> None:
-        if len(self._held) >= LEASES_KNOWN_MAX:
-            self._held.clear()
-        self._held[lease] = self.leases.mark(lease)
+    def _remember(self, lease: int, version: LeaseVersion) -> None:
+        if len(self._verified) >= LEASES_CACHED_MAX:
+            self._verified.clear()
+        self._verified[lease] = version
 
     def allows(self, op: int, arguments: Sequence[Any]) -> bool:
         """Return True if the user may certainly make this checked write or read."""
         count = len(arguments)
         if op == _PUT:
-            if count > 2 and arguments[2] and not self.may_hold(arguments[2]):
+            if count > 2 and arguments[2] and not self.may_write_lease(arguments[2]):
                 return False
             # `prev_kv` and `ignore_value` reveal the old value.
             if count > 3 and any(arguments[3:5]) and not self.may_get(arguments[0]):

@@ -19,7 +19,7 @@ _STATE: Final = b"state"
 _USER: Final = b"user/"
 _ROLE: Final = b"role/"
 _FEW_ITEMS: Final = 16
-_LATE_ITEMS_MAX: Final = 64_000
+_DEFERRED_ITEMS_MAX: Final = 64_000
 """A flush encodes this many permissions in about 80 ms."""
 
 
@@ -32,12 +32,12 @@ class User:
     """The hash, or empty for a user who can only log in by certificate."""
     roles: tuple[str, ...] = ()
     old_generation: int = 0
-    """That of the old password, which counts beside the new one; or 0 if there is none."""
+    """That of the old password, which is valid beside the new one; or 0 if there is none."""
     old_password: str = ""
 
     @property
     def passwords(self) -> dict[int, str]:
-        """The hashes that let the user in, by generation."""
+        """The valid hashes, by generation."""
         now = {self.generation: self.password}
         return {**now, self.old_generation: self.old_password} if self.old_generation else now
 
@@ -58,7 +58,7 @@ class StoredAuth:
         return not (self.is_enabled or self.users or self.roles)
 
     def load(self, rows: Iterable[Row]) -> None:
-        """Add what some rows hold."""
+        """Load stored rows."""
         for key, row in rows:
             value = decode_trusted(row)
             if key == _STATE:
@@ -97,19 +97,19 @@ class RowWriter:
 
     backend: Backend
     budget: SliceBudget
-    _late: dict[bytes, tuple[int, Callable[[], bytes]]] = field(factory=dict)
-    _late_items: int = 0
+    _deferred: dict[bytes, tuple[int, Callable[[], bytes]]] = field(factory=dict)
+    _deferred_items: int = 0
 
     def put(self, key: bytes, items: int, make: Callable[[], bytes]) -> None:
         """Set a row of so many items to what `make` returns, now or by the next `flush`."""
         self._cancel(key)
-        self._late[key] = items, make
-        self._late_items += items
+        self._deferred[key] = items, make
+        self._deferred_items += items
         self.budget.work += 1 + (items >> 7)
         if items <= _FEW_ITEMS:
             self._write(key)
-        while self._late_items > _LATE_ITEMS_MAX and len(self._late) > 1:
-            self._write(next(iter(self._late)))
+        while self._deferred_items > _DEFERRED_ITEMS_MAX and len(self._deferred) > 1:
+            self._write(next(iter(self._deferred)))
 
     def delete(self, key: bytes) -> None:
         """Delete a row."""
@@ -117,23 +117,23 @@ class RowWriter:
         self.backend.put_row(Table.AUTH, key, None)
 
     def flush(self) -> None:
-        """Write the rows that wait."""
-        for key in list(self._late):
+        """Write the deferred rows."""
+        for key in list(self._deferred):
             self._write(key)
 
     def _write(self, key: bytes) -> None:
-        items, make = self._late[key]
+        items, make = self._deferred[key]
         self._cancel(key)
         self.budget.work += items >> 2
         self.backend.put_row(Table.AUTH, key, make())
 
     def _cancel(self, key: bytes) -> None:
-        if key in self._late:
-            self._late_items -= self._late.pop(key)[0]
+        if key in self._deferred:
+            self._deferred_items -= self._deferred.pop(key)[0]
 
 
 def state_row(is_enabled: bool, revision: int, token_key: bytes) -> Row:
-    """Return the key and the row of what belongs to no user and no role."""
+    """Return the key and the row of the global auth state."""
     return _STATE, encode([is_enabled, revision, token_key])
 
 
@@ -164,7 +164,7 @@ def permission_list(role: Permissions) -> list[list[Any]]:
 
 
 def with_token_key(key: bytes, row: bytes, token_key: bytes) -> bytes:
-    """Return a stored row with another key for tokens. Users, roles and the switch stay as they are."""
+    """Return a stored row with another key for tokens. Users, roles and `is_enabled` stay as they are."""
     if key != _STATE:
         return row
     is_enabled, revision, _ = decode_trusted(row)

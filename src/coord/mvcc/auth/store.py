@@ -1,13 +1,14 @@
-"""Users, roles and rights. They are replicated rows, and every judgement depends on these alone (S15).
+"""The auth store: users, roles and permissions. They are replicated rows, and every check depends on these alone (S15).
 
-etcd's members judged from copies of their own, and so came to hold different keys. Here, the merged rights of a user
-are made from the rows when they are first needed, and follow each change that concerns the user.
+etcd's members once checked against caches of their own, and so came to hold different keys. Here, a user's permissions
+are merged from the rows when they are first needed, and follow each change that concerns the user.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from heapq import merge
 from typing import Any, Final
 
 from attrs import define, evolve, field, frozen
@@ -25,6 +26,7 @@ from coord.errors import (
 from coord.limits import PERMISSIONS_MAX, USERS_MAX
 from coord.mvcc.auth.permissions import MergedPermissions
 from coord.mvcc.auth.rows import (
+    Permissions,
     RowWriter,
     StoredAuth,
     User,
@@ -37,7 +39,7 @@ from coord.mvcc.auth.rows import (
 )
 from coord.mvcc.backend import Backend, Table
 from coord.mvcc.leases import LeaseTable
-from coord.mvcc.slicing import SliceBudget, Steps, slice_keys
+from coord.mvcc.slicing import SliceBudget, Steps, run, slice_keys
 from coord.protocol.intervals import interval
 from coord.protocol.ops import Method, OldPassword, Op
 from coord.protocol.requests import SHAPES, Access, Privilege, accessed, leased
@@ -50,7 +52,7 @@ BACKUP: Final = "backup"
 _HIGH_KEY: Final = b"\xff" * 8
 _KEY_BYTES_SHOWN: Final = 64
 _WIDENED_MAX: Final = 1_000
-"""A new permission is added to the merged rights of this many users. Those of more users are dropped instead."""
+"""A new permission is added to the merged permissions of this many users. Those of more users are dropped instead."""
 
 
 @frozen
@@ -75,7 +77,7 @@ def _failed(text: str) -> ApiError:
 
 
 def user_empty() -> ApiError:
-    """Users count, and nobody has logged in."""
+    """Return the error for an anonymous request while authentication is enabled."""
     return InvalidArgument("etcdserver: user name is empty")
 
 
@@ -85,13 +87,13 @@ def is_auth_error(error: ApiError) -> bool:
 
 
 def invalid_token() -> ApiError:
-    """The login has ended."""
+    """Return the error for a login that has ended."""
     return Unauthenticated("etcdserver: invalid auth token: log in again, with the present password")
 
 
 @define
 class AuthStore:
-    """All users and roles. With `is_enabled`, each request is judged."""
+    """All users and roles. With `is_enabled`, each request is checked."""
 
     backend: Backend
     leases: LeaseTable
@@ -102,14 +104,15 @@ class AuthStore:
     token_key: bytes = b""
     """Signs the tokens of logins. Each member can check them."""
     users: dict[str, User] = field(factory=dict)
-    roles: dict[str, dict[tuple[bytes, bytes], int]] = field(factory=dict)
-    """For each role, the type of permission by `(key, range_end)`."""
+    roles: dict[str, Permissions] = field(factory=dict)
     last_valid_login: Login | None = None
-    """The last login that `admit` has let pass. Requests come in frames, so most are of this one."""
+    """The last login that has passed `check_login`. Requests come in frames, so limit are of this one."""
     gets: dict[str, tuple[bytes, bytes]] = field(factory=dict)
     """By user, keys that it may certainly get, as `start <= key < end`. For other keys, `check` decides."""
     rows: RowWriter = field(init=False)
-    _rights: dict[str, MergedPermissions] = field(factory=dict)
+    merged: dict[str, MergedPermissions] = field(factory=dict)
+    """By user, a cache of its permissions."""
+    _merging: dict[str, Steps[None]] = field(factory=dict)
     _holders: dict[str, dict[str, None]] = field(factory=dict)
     """By role, the users that have it."""
 
@@ -139,10 +142,10 @@ class AuthStore:
         roles = {name: role.copy() for name, role in self.roles.items()}
         return StoredAuth(self.is_enabled, self.revision, self.token_key, self.users.copy(), roles)
 
-    # Judging.
+    # Checks.
 
     def check_login(self, login: Login) -> None:
-        """Check whether a login is still valid. Raises `ApiError`."""
+        """Check that a login is still valid. Raises `ApiError`."""
         user = self.users.get(login.name)
         if user is not None and user.generation == login.generation:
             self.last_valid_login = login
@@ -156,126 +159,152 @@ class AuthStore:
                 raise invalid_token()
 
     def check(self, name: str, code: int, arguments: list[Any], guard: list[Any] | None = None) -> None:
-        """Check whether a user may make a checked request or write. Raises `ApiError`, which names what is missing."""
-        known = self._rights.get(name)
+        """Check that a user may make a well-formed request or write. Raises `ApiError`, which names what is missing."""
+        known = self.merged.get(name)
         if known is not None and (guard is None or known.may_get(guard[0])) and known.allows(code, arguments):
             return
         shape = SHAPES.get(code)
-        # What nobody has thought of is for root.
-        right = Privilege.ROOT if shape is None else shape.privilege
-        if right is Privilege.ANYBODY:
+        # An unknown request is for root.
+        privilege = Privilege.ROOT if shape is None else shape.privilege
+        if privilege is Privilege.KEYS:
+            self._check_access(name, code, arguments, guard)
+        elif privilege is Privilege.ANYBODY or self._is_root(name):
             return
-        rights = self._rights_of(name)
-        if rights.is_root or right is Privilege.USER:
-            return
-        if right is Privilege.COPY:
-            if rights.may_copy:
-                return
+        elif privilege is Privilege.COPY and not self._has_builtin_backup(name):
             raise _denied(name, f"a {SHAPES[code].name} needs the role {BACKUP}")
-        if right is Privilege.ROOT:
+        elif privilege is Privilege.ROOT:
             what = f"request {code}" if shape is None else shape.name.replace("_", " ")
             raise _denied(name, f"{what} needs the role {ROOT}")
-        if right is Privilege.OWN:
+        elif privilege is Privilege.OWN:
             own = self.users[name].roles if code == Method.ROLE_GET else (name,)
             if not arguments or arguments[0] not in own:
                 raise _denied(name, f"others are shown to the role {ROOT} alone")
+
+    def _check_access(self, name: str, code: int, arguments: list[Any], guard: list[Any] | None) -> None:
+        permissions = self._permissions_of(name)
+        if permissions.is_root:
             return
         if guard is not None:
-            _check_keys(name, rights, Access.READ, *interval(guard[0], b""))
+            _check_keys(name, permissions, Access.READ, *interval(guard[0], b""))
         for access, (start, end) in accessed(code, arguments):
-            _check_keys(name, rights, access, start, end)
+            _check_keys(name, permissions, access, start, end)
         for access, lease in leased(code, arguments):
-            self.check_lease(name, access, lease)
+            if access is Access.WRITE:
+                is_allowed = permissions.may_write_lease(lease)
+            else:
+                is_allowed = all(key in permissions.reads for key in self.leases.attached(lease))
+            if not is_allowed:
+                raise _lease_denied(name, access, lease)
 
-    def prepare(self, name: str, code: int, arguments: list[Any]) -> Steps[None]:
-        """Look at the keys of large leases in slices, so that `check` of this write is quick (S39)."""
-        if name not in self.users:
-            return
-        for _, lease in leased(code, arguments):
-            if lease in self.leases.large and not (yield from self._rights_of(name).look_at(lease, self.budget)):
-                return
+    def prepare(self, name: str, code: int, arguments: list[Any], budget: SliceBudget) -> Steps[None]:
+        """Merge the user's permissions and verify the leases of a request in slices, so that `check` is quick (S39)."""
+        while not self.merge_slice(name):
+            yield
+        if (permissions := self.merged.get(name)) is not None:
+            for _, lease in leased(code, arguments):
+                if permissions.unverified_keys(lease) and not (yield from permissions.verify_lease(lease, budget)):
+                    return
+
+    def is_prepared(self, name: str, leases: Iterable[int]) -> bool:
+        """Return True if the `check` of a renewal takes no longer than a slice."""
+        permissions = self.merged.get(name)
+        return permissions is not None and sum(map(permissions.unverified_keys, leases)) <= slice_keys()
+
+    def merge_slice(self, name: str) -> bool:
+        """Merge one more slice of a user's permissions. Return True if nothing is left to merge.
+
+        S39: a user can have millions of permissions. `check` merges at once what is left.
+        """
+        if name in self.merged or name not in self.users:
+            return True
+        if name not in self._merging:
+            self._merging[name] = self._merge(name)
+        if next(self._merging[name], self) is not self:
+            return False
+        del self._merging[name]
+        return True
 
     def check_root(self, name: str, what: str) -> None:
-        """Check whether a user has the role `root`. Raises `ApiError`."""
-        if not self._rights_of(name).is_root:
+        """Check that a user has the role `root`. Raises `ApiError`."""
+        if not self._is_root(name):
             raise _denied(name, f"{what} needs the role {ROOT}")
 
-    def check_lease(self, name: str, access: Access, lease: int) -> None:
-        """Check whether a user may do this with all keys of a lease. Raises `PermissionDenied`."""
-        rights = self._rights_of(name)
-        if access is Access.WRITE:
-            may = rights.may_hold(lease)
-        else:
-            may = rights.is_root or all(key in rights.reads for key in self.leases.attached(lease))
-        if not may:
-            raise _lease_denied(name, access, lease)
-
     def check_reading(self, name: str, lease: int, keys: Sequence[bytes], budget: SliceBudget) -> Steps[None]:
-        """Check in slices whether a user may read `keys`, a copy of those of a lease. Raises `PermissionDenied`."""
-        rights, at_once = self._rights_of(name), slice_keys()
-        for begin in range(0, 0 if rights.is_root else len(keys), at_once):
+        """Check in slices that a user may read `keys`, a copy of those of a lease. Raises `PermissionDenied`."""
+        while not self.merge_slice(name):
+            yield
+        permissions, at_once = self._permissions_of(name), slice_keys()
+        for begin in range(0, 0 if permissions.is_root else len(keys), at_once):
             some = keys[begin : begin + at_once]
-            if not all(key in rights.reads for key in some):
+            if not all(key in permissions.reads for key in some):
                 raise _lease_denied(name, Access.READ, lease)
             if budget.should_yield(len(some) >> 1):
                 yield
         if budget.should_yield(1):
             yield
 
-    def may_put(self, name: str, run: Sequence[Any]) -> bool:
-        """Return True if a user may make all puts of a run (coord.cddl)."""
-        rights = self._rights.get(name)
-        if rights is None:
-            try:
-                rights = self._rights_of(name)
-            except ApiError:
-                return False
-        if len(run) == 3:
-            return rights.may_put(run[1], run[1]) or run[1] in rights.writes
-        keys = run[1::2]
-        return rights.may_put(min(keys), max(keys)) or all(key in rights.writes for key in keys)
+    def may_put(self, name: str, puts: Sequence[Any]) -> bool:
+        """Return True if a user may certainly make all puts of a run (coord.cddl). Otherwise, `check` each."""
+        permissions = self.merged.get(name)
+        if permissions is None:
+            return False
+        if len(puts) == 3:
+            return permissions.may_put(puts[1], puts[1]) or puts[1] in permissions.writes
+        keys = puts[1::2]
+        return permissions.may_put(min(keys), max(keys)) or all(key in permissions.writes for key in keys)
 
-    def _rights_of(self, name: str) -> MergedPermissions:
-        rights = self._rights.get(name)
-        if rights is None:
-            rights = self._merged(name)
-            self._keep(name, rights)
-        return rights
-
-    def _keep(self, name: str, rights: MergedPermissions) -> None:
-        self._rights[name] = rights
-        start, end = rights.gets
-        self.gets[name] = start or b"\0", _HIGH_KEY if end is None else end
-
-    def _judged(self, role: str) -> set[str]:
-        """Return the users with this role whose rights are merged."""
-        return self._holders.get(role, {}).keys() & self._rights.keys()
-
-    def _drop_rights(self, names: Iterable[str]) -> None:
-        for name in names:
-            self._rights.pop(name, None)
-            self.gets.pop(name, None)
-
-    def _merged(self, name: str) -> MergedPermissions:
+    def _is_root(self, name: str) -> bool:
+        """Return True if a user has the role `root`. Raises `ApiError` if there is no such user."""
         if name == SYSTEM.name:
-            return MergedPermissions(self.leases, is_root=True).settle()
+            return True
         if not name:
             raise user_empty()
-        user = self.users.get(name)
-        if user is None:
+        if name not in self.users:
             raise _denied(name, "there is no such user")
-        rights = MergedPermissions(self.leases, is_root=ROOT in user.roles)
-        if BACKUP in user.roles and BACKUP not in self.roles:
-            rights.may_copy = True
-            rights.reads.add(b"", None)
-        for role in () if rights.is_root else user.roles:
-            permissions = self.roles.get(role, {})
-            self.budget.work += len(permissions)
-            for (key, range_end), kind in permissions.items():
-                rights.add(kind, *interval(key, range_end))
-        return rights.settle()
+        return ROOT in self.users[name].roles
 
-    # Changing.
+    def _has_builtin_backup(self, name: str) -> bool:
+        return BACKUP not in self.roles and BACKUP in self.users[name].roles
+
+    def _permissions_of(self, name: str) -> MergedPermissions:
+        if name not in self.merged:
+            run(self._merging.pop(name, None) or self._merge(name))
+        return self.merged[name]
+
+    def _merge(self, name: str) -> Steps[None]:
+        """Merge the roles of a user. They are added in key order, because to insert would take quadratic time."""
+        permissions = MergedPermissions(self.leases, is_root=self._is_root(name))
+        if not permissions.is_root:
+            if self._has_builtin_backup(name):
+                permissions.reads.add(b"", None)
+            sorted_roles = []
+            for role in [self.roles[one] for one in self.users[name].roles if one in self.roles]:
+                intervals = sorted(role)
+                sorted_roles.append(zip(intervals, map(role.__getitem__, intervals), strict=True))
+                if self.budget.should_yield(1 + (len(role) >> 2)):
+                    yield
+            for (key, range_end), kind in merge(*sorted_roles):
+                permissions.add(kind, *interval(key, range_end))
+                if self.budget.should_yield(1):
+                    yield
+        self._cache(name, permissions)
+
+    def _cache(self, name: str, permissions: MergedPermissions) -> None:
+        self.merged[name] = permissions.finish()
+        start, end = permissions.gets
+        self.gets[name] = start or b"\0", _HIGH_KEY if end is None else end
+
+    def _cached_holders(self, role: str) -> set[str]:
+        """Return the users with this role whose permissions are merged, or are being merged."""
+        holders = self._holders.get(role, {}).keys()
+        return (holders & self.merged.keys()) | (holders & self._merging.keys())
+
+    def _invalidate(self, names: Iterable[str]) -> None:
+        for name in names:
+            for cache in (self.merged, self._merging, self.gets):
+                cache.pop(name, None)
+
+    # Changes.
 
     def change(self, op: int, arguments: list[Any], token_key: bytes = b"") -> Steps[None]:
         """Apply a write that has passed `check_write`. Raises `ApiError` if the state forbids it; nothing changes then.
@@ -296,7 +325,7 @@ class AuthStore:
         self.backend.put_row(Table.AUTH, *state_row(self.is_enabled, self.revision, self.token_key))
 
     def reset(self, revision: int) -> None:
-        """Replace what deleted users have left. Logins name a revision, so this one must be above all earlier ones."""
+        """Reset the state that deleted users have left. Logins name a revision, so this must be above all earlier."""
         self.revision, self.token_key = revision, b""
         self.backend.put_row(Table.AUTH, *state_row(self.is_enabled, self.revision, self.token_key))
 
@@ -314,17 +343,17 @@ class AuthStore:
     def _add_user(self, name: str, password: str) -> bool:
         if name in self.users:
             raise _failed("user name already exists")
-        _check_room(self.users, USERS_MAX, "users")
+        _check_limit(self.users, USERS_MAX, "users")
         self._set_user(name, User(self.revision + 1, password))
         return True
 
     def _delete_user(self, name: str) -> bool:
         user = self._user(name)
-        self._protect(name == ROOT)
+        self._protect_root(name == ROOT)
         for role in dict.fromkeys(user.roles):
-            self._release(name, role)
+            self._remove_holder(name, role)
         del self.users[name]
-        self._drop_rights([name])
+        self._invalidate([name])
         self.rows.delete(user_key(name))
         return True
 
@@ -337,13 +366,13 @@ class AuthStore:
             return True
         kept = (user.generation, user.password) if old == OldPassword.STAYS and user.password else (0, "")
         if kept[0] and user.old_generation:
-            # Nobody should lose the one that some programs still have.
+            # Some programs may still use the old password.
             remedy = f"end it with 'coord user passwd {name} --end-old'"
             raise FailedPrecondition(f"coord: user {name!r} has an old password already: {remedy}")
         self._set_user(name, User(self.revision + 1, password, user.roles, *kept))
         return True
 
-    def _grant(self, name: str, role: str) -> bool:
+    def _grant_role(self, name: str, role: str) -> bool:
         user = self._user(name)
         if role not in (ROOT, BACKUP):
             self._role(role)
@@ -353,19 +382,19 @@ class AuthStore:
         self._holders.setdefault(role, {})[name] = None
         return True
 
-    def _revoke(self, name: str, role: str) -> bool:
+    def _revoke_role(self, name: str, role: str) -> bool:
         user = self._user(name)
-        self._protect(name == role == ROOT)
+        self._protect_root(name == role == ROOT)
         if name not in self._holders.get(role, ()):
             raise _failed("role is not granted to the user")
-        self._take_role(name, user, role)
+        self._remove_role(name, user, role)
         return True
 
-    def _take_role(self, name: str, user: User, role: str) -> None:
+    def _remove_role(self, name: str, user: User, role: str) -> None:
         self._set_user(name, evolve(user, roles=tuple(one for one in user.roles if one != role)))
-        self._release(name, role)
+        self._remove_holder(name, role)
 
-    def _release(self, name: str, role: str) -> None:
+    def _remove_holder(self, name: str, role: str) -> None:
         del self._holders[role][name]
         if not self._holders[role]:
             del self._holders[role]
@@ -373,49 +402,49 @@ class AuthStore:
     def _add_role(self, name: str) -> bool:
         if name in self.roles:
             raise _failed("role name already exists")
-        _check_room(self.roles, USERS_MAX, "roles")
+        _check_limit(self.roles, USERS_MAX, "roles")
         self.roles[name] = {}
         self._save_role(name)
-        self._drop_rights(self._judged(name))  # it may replace the role `backup`
+        self._invalidate(self._cached_holders(name))  # it may replace the role `backup`
         return True
 
     def _delete_role(self, name: str) -> Steps[None]:
-        self._protect(name == ROOT)
+        self._protect_root(name == ROOT)
         self._role(name)
         # The users come first. Between two slices, those of a deleted role `backup` would have the built-in one.
         for holder in list(self._holders.get(name, ())):
-            self._take_role(holder, self.users[holder], name)
+            self._remove_role(holder, self.users[holder], name)
             if self.budget.should_yield(2):
                 yield
         del self.roles[name]
         self.rows.delete(role_key(name))
 
-    def _permit(self, name: str, kind: int, key: bytes, range_end: bytes = b"") -> bool:
+    def _grant_permission(self, name: str, kind: int, key: bytes, range_end: bytes = b"") -> bool:
         role = self._role(name)
         before = role.get((key, range_end))
         if before == kind:
             return False
         if before is None:
-            _check_room(role, PERMISSIONS_MAX, "permissions in a role")
+            _check_limit(role, PERMISSIONS_MAX, "permissions in a role")
         role[key, range_end] = kind
         self._save_role(name)
-        judged = self._judged(name)
-        self.budget.work += len(judged)
-        if before is not None or len(judged) > _WIDENED_MAX:
-            self._drop_rights(judged)
+        holders = self._cached_holders(name)
+        self.budget.work += len(holders)
+        if before is not None or len(holders) > _WIDENED_MAX or not holders.isdisjoint(self._merging):
+            self._invalidate(holders)
             return True
         # S39: to merge a large role again after each grant would take quadratic time.
-        for holder in judged:
-            rights = self._rights[holder]
-            rights.add(kind, *interval(key, range_end))
-            self._keep(holder, rights.settle())
+        for holder in holders:
+            permissions = self.merged[holder]
+            permissions.add(kind, *interval(key, range_end))
+            self._cache(holder, permissions)
         return True
 
-    def _forbid(self, name: str, key: bytes, range_end: bytes = b"") -> bool:
+    def _revoke_permission(self, name: str, key: bytes, range_end: bytes = b"") -> bool:
         if self._role(name).pop((key, range_end), None) is None:
             raise _failed("permission is not granted to the role")
         self._save_role(name)
-        self._drop_rights(self._judged(name))
+        self._invalidate(self._cached_holders(name))
         return True
 
     def _user(self, name: str) -> User:
@@ -423,18 +452,18 @@ class AuthStore:
             raise _failed("user name not found")
         return self.users[name]
 
-    def _role(self, name: str) -> dict[tuple[bytes, bytes], int]:
+    def _role(self, name: str) -> Permissions:
         if name not in self.roles:
             raise _failed("role name not found")
         return self.roles[name]
 
-    def _protect(self, is_of_root: bool) -> None:
-        if self.is_enabled and is_of_root:
+    def _protect_root(self, concerns_root: bool) -> None:
+        if self.is_enabled and concerns_root:
             raise InvalidArgument("etcdserver: invalid auth management")
 
     def _set_user(self, name: str, user: User) -> None:
         self.users[name] = user
-        self._drop_rights([name])
+        self._invalidate([name])
         self.rows.put(user_key(name), len(user.roles), partial(user_row, user))
 
     def _save_role(self, name: str) -> None:
@@ -459,28 +488,30 @@ _CHANGES: Final[dict[int, Callable[..., bool]]] = {
     Op.USER_ADD: AuthStore._add_user,
     Op.USER_DELETE: AuthStore._delete_user,
     Op.USER_PASSWORD: AuthStore._set_password,
-    Op.USER_GRANT: AuthStore._grant,
-    Op.USER_REVOKE: AuthStore._revoke,
+    Op.USER_GRANT: AuthStore._grant_role,
+    Op.USER_REVOKE: AuthStore._revoke_role,
     Op.ROLE_ADD: AuthStore._add_role,
-    Op.ROLE_GRANT: AuthStore._permit,
-    Op.ROLE_REVOKE: AuthStore._forbid,
+    Op.ROLE_GRANT: AuthStore._grant_permission,
+    Op.ROLE_REVOKE: AuthStore._revoke_permission,
 }
 """Each returns whether it changed anything."""
 
 
-def _check_room(rows: dict[Any, Any], most: int, what: str) -> None:
-    if len(rows) >= most:
-        raise ResourceExhausted(f"coord: there can be {most} {what}: delete some first")
+def _check_limit(rows: dict[Any, Any], limit: int, what: str) -> None:
+    if len(rows) >= limit:
+        raise ResourceExhausted(f"coord: there can be {limit} {what}: delete some first")
 
 
-def _check_keys(name: str, rights: MergedPermissions, access: Access, start: bytes, end: bytes | None) -> None:
-    if not rights.has(access, start, end):
-        keys = _shown(start) if end == start + b"\0" else f"all keys from {_shown(start)} to {_shown(end)}"
+def _check_keys(name: str, permissions: MergedPermissions, access: Access, start: bytes, end: bytes | None) -> None:
+    if not permissions.has(access, start, end):
+        keys = (
+            _format_key(start) if end == start + b"\0" else f"all keys from {_format_key(start)} to {_format_key(end)}"
+        )
         raise _denied(name, f"it may not {access.name.lower()} {keys}")
 
 
-def _denied(name: str, why: str) -> ApiError:
-    return PermissionDenied(f"etcdserver: permission denied: user {name!r}: {why}")
+def _denied(name: str, reason: str) -> ApiError:
+    return PermissionDenied(f"etcdserver: permission denied: user {name!r}: {reason}")
 
 
 def _lease_denied(name: str, access: Access, lease: int) -> ApiError:
@@ -488,5 +519,5 @@ def _lease_denied(name: str, access: Access, lease: int) -> ApiError:
     return _denied(name, f"lease {lease:x} has keys that this user may not {access.name.lower()}")
 
 
-def _shown(key: bytes | None) -> str:
+def _format_key(key: bytes | None) -> str:
     return "the end" if key is None else repr(key[:_KEY_BYTES_SHOWN].decode("utf-8", "backslashreplace"))
