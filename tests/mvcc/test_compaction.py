@@ -213,6 +213,6 @@ def test_hashes_below_the_compacted_revision_are_refused() -> None:
 
 
 def test_planted_hash_over_what_is_there_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(compaction, "_remains", lambda *_: True)
+    monkeypatch.setattr(compaction, "_survives", lambda *_: True)
     with pytest.raises(AssertionError):
         test_what_remains(9, [5, 8, 9])
