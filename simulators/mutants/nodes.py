@@ -66,8 +66,8 @@ MUTANTS: Final = (
         "I7",
         (
             "coord.node.writes.consensus",
-            "            outlets.to_log(ready.entries, self.raft.state_to_save(), ready.durable_messages)\n",
-            "            outlets.to_log(ready.entries, self.raft.state_to_save(), ready.durable_messages)\n"
+            "            handlers.to_log(ready.entries, self.raft.state_to_save(), ready.durable_messages)\n",
+            "            handlers.to_log(ready.entries, self.raft.state_to_save(), ready.durable_messages)\n"
             "            if ready.entries and self.raft.role is Role.LEADER:\n"
             "                index, term, _ = ready.entries[-1]\n"
             "                self.raft.persisted(term, index, self.raft.state_to_save())\n",

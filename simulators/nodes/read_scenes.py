@@ -82,14 +82,14 @@ async def a_member_is_called_but_cannot_call(cluster: Cluster) -> None:
         await cluster.advance(0.1)
         assert node.health()["linearizable_read"] is None, "an idle member is not ready"
     assert not any(isinstance(told, WatchEnd) for told in watch.told)
-    outlets = node.consensus.outlets
-    send, outlets.send = outlets.send, lambda messages: None
+    handlers = node.consensus.handlers
+    send, handlers.send = handlers.send, lambda messages: None
     await cluster.advance(2.1)
     assert node.health()["linearizable_read"] is not None, "a member that cannot call out is ready"
     await cluster.advance(1.1)
     assert node.leader_id
     assert watch.has_ended, "a watch stays on a member that cannot call out"
-    outlets.send = send
+    handlers.send = send
     await cluster.advance(1.0)
     assert node.health()["linearizable_read"] is None, "a member that can call out again is not ready"
 

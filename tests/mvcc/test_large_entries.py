@@ -22,9 +22,9 @@ from coord.protocol.entries import encode_entry, encode_import_step, encode_vers
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import EntryKind, Op
 
+from .auth.test_store import change, must
 from .drawn_logs import entry_of
 from .rig import ALL, COMPACT, DELETE, GRANT, PUT, RANGE, REVOKE, TXN, Rig, frame, opened, run
-from .auth.test_store import change, must
 
 KEYS = 3_000
 LEASE = 5

@@ -12,7 +12,7 @@ from coord.protocol.ops import EntryKind, Op, Resolved
 from simulators.stores.memory_backend import MemoryBackend
 
 
-class Reaping:
+class LessorRig:
     """A lessor with lease 7. The test sets its term, its read rounds and its time."""
 
     def __init__(self, ttl_s: int = 5) -> None:
@@ -20,7 +20,7 @@ class Reaping:
         self.now = 100.0
         self.rounds: list[Callable[[], None]] = []
         self.proposed: list[bytes] = []
-        self.has_room = True
+        self.has_capacity = True
         self.machine = StateMachine(MemoryBackend())
         self.lessor = Lessor(
             machine=self.machine,
@@ -34,9 +34,9 @@ class Reaping:
         self.grant(7, ttl_s)
 
     def propose(self, entry: bytes) -> bool:
-        if self.has_room:
+        if self.has_capacity:
             self.proposed.append(entry)
-        return self.has_room
+        return self.has_capacity
 
     def grant(self, first: int, ttl_s: int, count: int = 1) -> None:
         settled = {place: (int(Resolved.LEASE), first + place, ttl_s) for place in range(count)}

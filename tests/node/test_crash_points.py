@@ -74,14 +74,14 @@ class Recorder:
     answered_index: int = 0
 
     def follow(self, node: Node) -> None:
-        outlets = node.consensus.outlets
-        to_log = outlets.to_log
+        handlers = node.consensus.handlers
+        to_log = handlers.to_log
 
         def record(entries: Sequence[Entry], state: HardState, messages: Sequence[RaftMessage]) -> None:
             self.entries.update({entry[0]: entry for entry in entries})
             to_log(entries, state, messages)
 
-        outlets.to_log = record
+        handlers.to_log = record
         self.host.disk.observer = self.take
         self.host.store.engine = WatchedEngine(self.host.store.engine, self.take)
 

@@ -116,7 +116,7 @@ class Dispatcher:
                 auth.check_login(sink.login)
             handler(sink, request_id, self.clock() + timeout_s, arguments)
         except ApiError as error:
-            self.audit.refused(sink.login, method, error)
+            self.audit.log_denied(sink.login, method, error)
             self.outbox.reply(sink, reply_error(request_id, self.machine.revision, error))
 
     def _range(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
@@ -287,7 +287,7 @@ class Dispatcher:
             self.leader_proxy.cancel(sink, arguments[0])
 
     def _change(self, method: Method, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        self.audit.admin_request(sink.login, method, arguments)
+        self.audit.log_admin_request(sink.login, method, arguments)
         if self.leader_proxy.is_leader:
             if self.machine.auth.is_enabled:
                 self.machine.auth.check(sink.login.name, method, arguments)
@@ -338,7 +338,7 @@ class Dispatcher:
         if backup:
             self.backups.fetch(sink, request_id, backup, offset)
             return
-        self.audit.admin_request(sink.login, Method.SNAPSHOT, arguments)
+        self.audit.log_admin_request(sink.login, Method.SNAPSHOT, arguments)
         begin = partial(self.backups.begin, sink, is_for_etcd=is_for_etcd)
         read = Read(sink, request_id, deadline, begin, method=Method.SNAPSHOT)
         if is_serializable:

@@ -434,8 +434,8 @@ class Cluster:
 
     def _hook(self, name: str, node: Node) -> None:
         """Watch what a node commits."""
-        outlets = node.consensus.outlets
-        to_applier = outlets.to_applier
+        handlers = node.consensus.handlers
+        to_applier = handlers.to_applier
 
         def commit(entries: Sequence[Entry]) -> None:
             now = trio.current_time()
@@ -446,7 +446,7 @@ class Cluster:
                 self.ledger.commit(name, index, term, data, now, node.options.release.knows)
             to_applier(entries)
 
-        outlets.to_applier = commit
+        handlers.to_applier = commit
 
     def _sent(self, link: MemoryLink, message: bytes) -> None:
         member = self.members.get(link.name)

@@ -12,18 +12,18 @@ from coord.node.node import Node
 from coord.protocol.ops import Method, Op
 from coord.testing.sim.node import SimClient, SimHost
 from tests.node.conftest import play
-from tests.node.lease_rig import Reaping
+from tests.node.lease_rig import LessorRig
 
 
-def leading(ttl_s: int = 20, count: int = 1) -> Reaping:
+def leading(ttl_s: int = 20, count: int = 1) -> LessorRig:
     """Return the lessor of a new leader with leases 8, 9 …, and lease 7, which stays fresh throughout a test."""
-    rig = Reaping(ttl_s=10_000)
+    rig = LessorRig(ttl_s=10_000)
     rig.grant(8, ttl_s, count)
     rig.lessor.promote()
     return rig
 
 
-def next_leader(rig: Reaping) -> None:
+def next_leader(rig: LessorRig) -> None:
     """Make another member the leader. It has applied all committed entries; proposed entries are lost."""
     rig.proposed.clear()
     rig.lessor.demote()
@@ -31,7 +31,7 @@ def next_leader(rig: Reaping) -> None:
     rig.lessor.promote()
 
 
-def left_ms(rig: Reaping, lease: int) -> list[int]:
+def left_ms(rig: LessorRig, lease: int) -> list[int]:
     """Return the remaining times that the proposed checkpoints give for a lease."""
     return [left for entry in rig.checkpointed() for one, left in entry if one == lease]
 
@@ -147,17 +147,17 @@ def test_a_checkpoint_that_is_not_cleared_is_found_by_a_leader_that_leads_again(
 def test_a_full_queue_only_delays() -> None:
     rig = leading(ttl_s=20)
     rig.wait(9)
-    rig.has_room = False
+    rig.has_capacity = False
     rig.wait(2)
-    rig.has_room = True
+    rig.has_capacity = True
     rig.wait(0.1)
     assert [8800 < left < 9100 for left in left_ms(rig, 8)] == [True]
     rig.commit()
-    rig.has_room = False
+    rig.has_capacity = False
     rig.lessor.clear_checkpoints([8])
     rig.lessor.turn()
     assert rig.lessor.is_clearing(8)
-    rig.has_room = True
+    rig.has_capacity = True
     rig.lessor.turn()
     assert left_ms(rig, 8) == [0]
 
@@ -232,7 +232,7 @@ def test_sessions_that_renew_in_time_cost_no_entries() -> None:
     rig = leading(ttl_s=9, count=10_000)
     leases = list(range(8, 10_008))
     looks = 0
-    take = rig.lessor._looks.take
+    take = rig.lessor._timers.take
 
     class Counting:
         def __getattr__(self, name: str) -> object:
@@ -245,7 +245,7 @@ def test_sessions_that_renew_in_time_cost_no_entries() -> None:
             assert len(taken) <= LEASES_PER_TICK
             return taken
 
-    counted, rig.lessor._looks = rig.lessor._looks, Counting()  # type: ignore[assignment]
+    counted, rig.lessor._timers = rig.lessor._timers, Counting()  # type: ignore[assignment]
     for _ in range(30):
         rig.wait(3)
         assert rig.lessor.clear_checkpoints(leases) == 0

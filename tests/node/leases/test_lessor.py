@@ -17,7 +17,7 @@ from coord.testing.sim.node import SimClient, SimHost
 from coord.types import AlarmType
 from simulators.stores.memory_backend import MemoryBackend
 from tests.node.conftest import play
-from tests.node.lease_rig import Reaping
+from tests.node.lease_rig import LessorRig
 
 
 async def grant(client: SimClient, ttl_s: int) -> int:
@@ -175,7 +175,7 @@ def test_leases_that_come_and_go_leave_nothing_behind() -> None:
         for _ in range(40):
             await client.write_many([[0, int(Op.LEASE_GRANT), None, [86_400, lease]] for lease in range(1, 101)])
             await client.write_many([[0, int(Op.LEASE_REVOKE), None, [lease]] for lease in range(1, 101)])
-        assert len(node.leases._looks) == 1
+        assert len(node.leases._timers) == 1
         assert node.leases.active == 1
         await trio.sleep(6)
         assert await client.request(Method.LEASE_LEASES, []) == []
@@ -229,7 +229,7 @@ def test_a_node_that_starts_late_in_its_machines_life_tells_of_no_stall() -> Non
 
 def test_a_reaper_that_no_longer_leads_proposes_and_counts_nothing() -> None:
     """S9, S22: a read round of its former term that is confirmed late has no effect either."""
-    rig = Reaping()
+    rig = LessorRig()
     rig.lessor.promote()
     assert rig.lessor.is_leading
     rig.wait(5.2)
@@ -259,7 +259,7 @@ def test_a_reaper_that_no_longer_leads_proposes_and_counts_nothing() -> None:
 
 def test_a_lease_that_falls_due_during_a_round_waits_for_the_next() -> None:
     """S22: only a round that begins after the deadline shows that no keep-alive came in time."""
-    rig = Reaping()
+    rig = LessorRig()
     rig.lessor.promote()
     rig.wait(1)
     rig.grant(8, 5)
@@ -299,7 +299,7 @@ def test_a_keep_alive_whose_leader_was_deposed_before_it_was_served_is_asked_ane
 
 def test_a_lease_that_an_alarm_kept_from_ending_ends_behind_it() -> None:
     """Its expiry was proposed before the CORRUPT alarm was raised, and applied after it."""
-    rig = Reaping()
+    rig = LessorRig()
     rig.lessor.promote()
     rig.wait(6)
     rig.rounds.pop()()

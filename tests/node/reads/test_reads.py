@@ -33,10 +33,10 @@ def hold_rounds(node: Node) -> Callable[[], None]:
     """Hold back all read rounds until the returned function is called."""
     held: list[tuple[int, int]] = []
     confirm = node.reader.confirmed
-    node.consensus.outlets.to_reader = held.extend
+    node.consensus.handlers.to_reader = held.extend
 
     def release() -> None:
-        node.consensus.outlets.to_reader = confirm
+        node.consensus.handlers.to_reader = confirm
         confirm(held)
         node.loop.wake()
 

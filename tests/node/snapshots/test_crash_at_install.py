@@ -78,15 +78,15 @@ class Follower:
     term: int = 0
 
     def follow(self, host: SimHost, node: Node) -> None:
-        outlets, writer = node.consensus.outlets, node.log_writer
-        to_log = outlets.to_log
+        handlers, writer = node.consensus.handlers, node.log_writer
+        to_log = handlers.to_log
 
         def record(entries: Sequence[Entry], state: HardState, messages: Sequence[RaftMessage]) -> None:
             self.entries.update({entry[0]: entry for entry in entries})
             to_log(entries, state, messages)
 
-        outlets.to_log = record
-        outlets.send, writer.send = self._noting(outlets.send), self._noting(writer.send)
+        handlers.to_log = record
+        handlers.send, writer.send = self._noting(handlers.send), self._noting(writer.send)
         host.disk.observer = self.observe
         host.store.engine = WatchedEngine(host.store.engine, self.observe)
 
@@ -137,13 +137,13 @@ class Story:
     def _record(self, node: Node) -> None:
         log = node.raft.log
         self.entries.update({entry[0]: entry for entry in log.slice(log.base_index + 1, log.last_index)})
-        to_log = node.consensus.outlets.to_log
+        to_log = node.consensus.handlers.to_log
 
         def record(entries: Sequence[Entry], state: HardState, messages: Sequence[RaftMessage]) -> None:
             self.entries.update({entry[0]: entry for entry in entries})
             to_log(entries, state, messages)
 
-        node.consensus.outlets.to_log = record
+        node.consensus.handlers.to_log = record
 
     @staticmethod
     async def _write(trial: Trial, leader: str, numbers: range) -> None:

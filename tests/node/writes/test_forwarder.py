@@ -64,7 +64,7 @@ class Desk:
             send=self.sent.extend,
             is_linked=self.linked.__contains__,
             no_leader=lambda: errors.no_leader("n1 waits for n2"),
-            patience_s=0.2,
+            former_leader_timeout_s=0.2,
             retry_s=0.02,
             max_txn_ops=128,
             is_leaving=self.leaving.__contains__,

@@ -61,7 +61,7 @@ class Lessor:
     _stalls: Stalls = field(factory=Stalls)
     _stalls_before: dict[int, float] = field(factory=dict)
     """The total of stalls when each deadline was set."""
-    _looks: TimerWheel = field(init=False)
+    _timers: TimerWheel = field(init=False)
     _ended: dict[int, float] = field(factory=dict)
     """Leases that were past their deadline at their last look, with its time. A renewal still saves them."""
     _expiring: set[int] = field(factory=set)
@@ -78,7 +78,7 @@ class Lessor:
     _led_term: int = 0
 
     def __attrs_post_init__(self) -> None:
-        self._looks = TimerWheel(self.interval_s)
+        self._timers = TimerWheel(self.interval_s)
 
     def promote(self) -> None:
         """Begin to count, or begin again. Every lease gets its full TTL from now, or what its checkpoint left it (S23).
@@ -91,7 +91,7 @@ class Lessor:
         self._led_term = self.term()
         self._last_tick = self.clock()
         now = self.clock()
-        self._looks.begin(now)
+        self._timers.begin(now)
         for lease, ttl_s in self.machine.leases():
             if remaining_ms := self.machine.lease_remaining_ms(lease):
                 self._set(lease, now + remaining_ms / 1000)
@@ -106,7 +106,7 @@ class Lessor:
         self.is_leading = False
         self._deadlines.clear()
         self._stalls_before.clear()
-        self._looks.begin(0.0)
+        self._timers.begin(0.0)
         for leases in (self._ended, self._expiring, self._with_checkpoint, self._clearing, self._to_clear):
             leases.clear()
         self._confirming_until = 0.0
@@ -236,7 +236,7 @@ class Lessor:
     def _count(self, lease: int, deadline: float) -> None:
         """Begin to count a lease that has all of its time."""
         self._set(lease, deadline)
-        self._looks.set(lease, deadline - self.machine.lease_ttl(lease) / 2)
+        self._timers.set(lease, deadline - self.machine.lease_ttl(lease) / 2)
 
     def _extend(self, lease: int, deadline: float) -> None:
         # Only the next look finds the new deadline, so a renewal costs no more than this.
@@ -246,7 +246,7 @@ class Lessor:
             self._count(lease, deadline)
 
     def _forget(self, lease: int) -> None:
-        self._looks.discard(lease)
+        self._timers.discard(lease)
         for table in (self._deadlines, self._stalls_before, self._ended, self._clearing, self._to_clear):
             table.pop(lease, None)
         self._expiring.discard(lease)
@@ -257,13 +257,13 @@ class Lessor:
         now = self.clock()
         missed: list[int] = []
         ttl_s = self.machine.lease_ttl
-        for lease in self._looks.take(now, LEASES_PER_TICK):
+        for lease in self._timers.take(now, LEASES_PER_TICK):
             deadline = self._deadline(lease)
             half = deadline - ttl_s(lease) / 2
             if deadline <= now:
                 self._ended[lease] = now
             elif half >= now:
-                self._looks.set(lease, half)
+                self._timers.set(lease, half)
             elif lease in self._clearing:
                 self._look_again(lease, now)
             else:
@@ -283,12 +283,12 @@ class Lessor:
                 self._look_again(lease, now)
         else:
             for lease in leases:
-                self._looks.set(lease, now)
+                self._timers.set(lease, now)
 
     def _look_again(self, lease: int, now: float) -> None:
         """Look again at a lease that missed a renewal when it ends, or when its checkpoint is old."""
         again = now + max(self.machine.lease_ttl(lease) / 8, _CHECKPOINT_AGAIN_S)
-        self._looks.set(lease, min(self._deadline(lease), again))
+        self._timers.set(lease, min(self._deadline(lease), again))
 
     def _propose(self, kind: EntryKind, what: Iterable[object]) -> bool:
         # The term in which this member leads, not the newest that Raft knows: a late entry is void, whoever leads then.

@@ -49,7 +49,7 @@ class Audit:
     is_stuck: Callable[[], bool] | None = None
     """Tells whether the log loses lines. With None, writes go on then."""
 
-    def admits(self, sink: Sink, ids: Ids) -> bool:
+    def allows_writes(self, sink: Sink, ids: Ids) -> bool:
         """Return whether writes may be made. Refuse them if a strict audit could not log them."""
         if self.is_stuck is None or not self.is_stuck():
             return True
@@ -89,7 +89,7 @@ class Audit:
                 self.log("client.write.denied", peer=address, user=frame.principal, reason=error[1])
                 yield
 
-    def admin_request(self, login: Login, method: int, arguments: Sequence[Any]) -> None:
+    def log_admin_request(self, login: Login, method: int, arguments: Sequence[Any]) -> None:
         """Log an order that is no write of keys: to change the members, or to copy everything."""
         if self.is_full and login.address:
             told = [str(one) for one in arguments]
@@ -97,7 +97,7 @@ class Audit:
                 "client.order.given", user=login.name, peer=login.address, operation=SHAPES[method].name, asked=told
             )
 
-    def refused(self, login: Login, method: int, error: ApiError) -> None:
+    def log_denied(self, login: Login, method: int, error: ApiError) -> None:
         """Log that a request which is no write was refused, if that is because of its user."""
         # Without an address, another member has passed the request on, and logs this itself. So do `Logins`.
         if login.address and method != Method.AUTHENTICATE and is_auth_error(error):

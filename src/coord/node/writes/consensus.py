@@ -27,7 +27,7 @@ from coord.mvcc.txn import has_put
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error
 from coord.node.ports import Log, Sink
-from coord.node.writes.copies import Copied, Copies, divided
+from coord.node.writes.copy_limiter import Copied, CopyLimiter, divided
 from coord.node.writes.forwarder import Forwarder
 from coord.node.writes.waiters import Waiter, Waiters, Waiting
 from coord.protocol.bodies import is_run, writes_of
@@ -55,7 +55,7 @@ def _grows(write: list[Any]) -> bool:
 
 
 @define
-class Settings:
+class WriteSettings:
     """What the node needs to check its clients' writes and settle them (S15)."""
 
     first_number: int
@@ -67,7 +67,7 @@ class Settings:
 
 
 @define
-class Outlets:
+class ReadyHandlers:
     """Where the parts of Raft's `Ready` go."""
 
     send: Callable[[Sequence[PeerMessage]], None]
@@ -85,12 +85,12 @@ class Consensus:
     """The consensus actor. `clock` is monotonic, in seconds. `new_lease_id` draws from 1 … 2⁶³−1."""
 
     raft: Raft
-    settings: Settings
+    settings: WriteSettings
     clock: Callable[[], float]
     new_lease_id: Callable[[], int]
     log: Log
     wake: Callable[[], None]
-    outlets: Outlets
+    handlers: ReadyHandlers
     start_read_index: Callable[[], int]
     """Returns the id of a new round if reads wait for one, else 0."""
     has_space: Callable[[int], bool]
@@ -100,7 +100,7 @@ class Consensus:
     forwarder: Forwarder
     resolve_auth_change: Callable[[int, list[Any]], tuple[Any, ...] | None] = lambda op, arguments: None
     """Returns what is settled for a change of users, if anything."""
-    why_not: Callable[[Feature, str], ApiError | None] = lambda feature, what: None
+    check_feature: Callable[[Feature, str], ApiError | None] = lambda feature, what: None
     """Returns the refusal for writes that need a feature which is not on yet."""
     value_bytes: Callable[[bytes], int] = lambda key: 0
     """Returns about the size of a key's value."""
@@ -119,7 +119,9 @@ class Consensus:
 
     def __attrs_post_init__(self) -> None:
         self._last_number = self.settings.first_number
-        self._copies = Copies(self.value_bytes, self.has_space, self.forwarder.pending, self.settings.max_request_bytes)
+        self._copies = CopyLimiter(
+            self.value_bytes, self.has_space, self.forwarder.pending, self.settings.max_request_bytes
+        )
 
     @property
     def pending_count(self) -> int:
@@ -227,26 +229,26 @@ class Consensus:
         self.forwarder.forget(sink)
 
     def _hand_on(self, ready: Ready) -> None:
-        outlets = self.outlets
+        handlers = self.handlers
         for name, fields in ready.notes:
             self.log(name, **fields)
         if ready.messages:
             # Thesis §10.2.1: the leader's appends need not wait for its own disk.
-            outlets.send(ready.messages)
+            handlers.send(ready.messages)
         if ready.entries or ready.hard_state is not None:
             if self.raft.role is not Role.LEADER:
                 self.waiters.overwritten(ready.entries)
-            outlets.to_log(ready.entries, self.raft.state_to_save(), ready.durable_messages)
+            handlers.to_log(ready.entries, self.raft.state_to_save(), ready.durable_messages)
         elif ready.durable_messages:
-            outlets.hold(ready.durable_messages)
+            handlers.hold(ready.durable_messages)
         if ready.committed:
-            outlets.to_applier(ready.committed)
+            handlers.to_applier(ready.committed)
         if ready.reads:
-            outlets.to_reader(ready.reads)
+            handlers.to_reader(ready.reads)
         if ready.lost_reads:
-            outlets.lost_reads(ready.lost_reads)
+            handlers.lost_reads(ready.lost_reads)
         for member in ready.snapshots_wanted:
-            outlets.to_snapshotter(member)
+            handlers.to_snapshotter(member)
 
     def _drain_peers(self) -> bool:
         """Handle messages of the peers until the turn's time is up. Return True if none is left."""
@@ -341,7 +343,7 @@ class Consensus:
             if size_max is not None and len(encode(write)) > size_max:
                 error = errors.request_too_large()
             if error is None and write[1] in _NEEDING:
-                error = self.why_not(*_NEEDING[write[1]])
+                error = self.check_feature(*_NEEDING[write[1]])
             if error is None and _grows(write):
                 if has_space is None:
                     has_space = self.has_space(size + 256 * count)

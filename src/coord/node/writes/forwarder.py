@@ -54,12 +54,12 @@ class Forwarder:
     send: Callable[[Sequence[PeerMessage]], None]
     is_linked: Callable[[int], bool]
     no_leader: Callable[[], ApiError]
-    patience_s: float
+    former_leader_timeout_s: float
     """How long a former leader may take to say which entries it did not propose."""
     retry_s: float
     max_txn_ops: int
     """Part of every entry, so that all members apply the same limit (S15)."""
-    has_room: Callable[[], bool] = lambda: True
+    has_capacity: Callable[[], bool] = lambda: True
     """Tells whether the log has room for entries that other members forward. Until it has, they wait here."""
     is_leaving: Callable[[int], bool] = lambda member: False
     """Tells whether the entry that removes a member may be in the log. The member would not learn of later outcomes."""
@@ -165,7 +165,7 @@ class Forwarder:
     def _propose_held(self) -> None:
         # Law 4: the others can commit while this member's disk stands still. Their clients write on, so nothing else
         # would bound the log.
-        while self._held and (self.raft.role is not Role.LEADER or self.has_room()):
+        while self._held and (self.raft.role is not Role.LEADER or self.has_capacity()):
             self._propose(self._held.popleft())
 
     def _propose(self, message: Propose) -> None:
@@ -224,7 +224,7 @@ class Forwarder:
         now = self.clock()
         if self._waits_since is None:
             self._waits_since = now
-        return now < self._waits_since + self.patience_s
+        return now < self._waits_since + self.former_leader_timeout_s
 
     def _forward(self, leader: int) -> None:
         messages: list[PeerMessage] = []

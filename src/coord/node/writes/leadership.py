@@ -24,11 +24,11 @@ class Leadership:
     propose: Callable[[bytes], bool]
     new_id: Callable[[], int]
     founders: Callable[[], list[Member]]
-    on_lead: Callable[[], None]
-    on_unlead: Callable[[], None]
+    on_become_leader: Callable[[], None]
+    on_step_down: Callable[[], None]
     writing_for_s: Callable[[], float]
     """How long the current write to this member's disk has taken so far."""
-    patience_s: float
+    disk_timeout_s: float
     """A leader hands over if one write to its disk takes longer."""
     client_records_max: int
     """Goes into the first entry of a new cluster, so that all members forget the same clients (S17)."""
@@ -53,7 +53,7 @@ class Leadership:
             self._campaign()
         if self.is_leading and (raft.role is not Role.LEADER or raft.term != self._led_term):
             self.is_leading = False
-            self.on_unlead()
+            self.on_step_down()
         # An entry of this term is applied, and so is everything that former leaders committed.
         if raft.role is Role.LEADER and not self.is_leading and self.machine.applied_term == raft.term:
             self._begin()
@@ -68,9 +68,9 @@ class Leadership:
         would campaign.
         """
         took_s = self.writing_for_s()
-        if took_s < self.patience_s:
+        if took_s < self.disk_timeout_s:
             self._handed_over_at_s = 0.0
-        elif took_s >= self._handed_over_at_s + self.patience_s:
+        elif took_s >= self._handed_over_at_s + self.disk_timeout_s:
             self._handed_over_at_s = took_s
             self.log("raft.leader.stuck", ms=round(took_s * 1000, 1))
             self.raft.transfer()
@@ -89,7 +89,7 @@ class Leadership:
             return
         self._led_term = self.raft.term
         self.is_leading = True
-        self.on_lead()
+        self.on_become_leader()
 
     def _found(self) -> None:
         """Propose the first entry of a new cluster: its random id and its members (S1)."""

@@ -68,7 +68,7 @@ def test_the_frames_of_many_clients_are_not_merged_beyond_the_bound() -> None:
 
 
 def test_a_transaction_that_would_copy_too_much_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.node.writes.copies.ENTRY_COPIED_BYTES_MAX", 3 * 1_100)
+    monkeypatch.setattr("coord.node.writes.copy_limiter.ENTRY_COPIED_BYTES_MAX", 3 * 1_100)
 
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)

@@ -36,7 +36,7 @@ class Copied(NamedTuple):
 
 
 @define
-class Copies:
+class CopyLimiter:
     """Judges the frames of one turn. Call `begin` before each turn."""
 
     value_bytes: Callable[[bytes], int]
