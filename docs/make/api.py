@@ -1,4 +1,4 @@
-"""What Python code says of itself: signatures, properties, fields and docstrings, as text for its users."""
+"""Reads the Python API from the code: signatures, properties, fields and docstrings, as text for its users."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class _Bare(str):
 
 
 def _quoted(code: str) -> str:
-    """Return code of Python's making with the quotes that ruff gives it."""
+    """Return code from `repr` or `ast.unparse` with the quotes that ruff gives it."""
     return code if '"' in code else code.replace("'", '"')
 
 
@@ -71,8 +71,8 @@ def declaration(name: str, function: Any) -> str:
             default = _Bare(default.__name__)
         parts.append(str(parameter.replace(annotation=_Bare(type_text(parameter.annotation)), default=default)))
     begin = f"{'async ' if inspect.iscoroutinefunction(function) else ''}def {name}("
-    is_told = signature.return_annotation is not signature.empty and not inspect.isclass(function)
-    returned = f" -> {type_text(signature.return_annotation)}" if is_told else ""
+    has_return = signature.return_annotation is not signature.empty and not inspect.isclass(function)
+    returned = f" -> {type_text(signature.return_annotation)}" if has_return else ""
     line = f"{begin}{', '.join(parts)}){returned}"
     if len(line) > WIDTH:
         line = begin + "".join(f"\n    {part}," for part in parts) + f"\n){returned}"
@@ -106,8 +106,10 @@ def fields(kind: type) -> Iterator[tuple[str, str]]:
         else:
             continue
         if isinstance(target, ast.Name) and not target.id.startswith("_"):
-            told = below.value.value if isinstance(below, ast.Expr) and isinstance(below.value, ast.Constant) else ""
-            yield _quoted(ast.unparse(line)), inspect.cleandoc(str(told))
+            docstring = (
+                below.value.value if isinstance(below, ast.Expr) and isinstance(below.value, ast.Constant) else ""
+            )
+            yield _quoted(ast.unparse(line)), inspect.cleandoc(str(docstring))
 
 
 def _annotations(thing: Any) -> Iterator[tuple[str, Mapping[str, Any]]]:
@@ -145,7 +147,7 @@ def named_types(roots: Iterable[Any]) -> dict[str, Any]:
 
 
 def is_alias(value: Any) -> bool:
-    """Tell whether a type is another name of others."""
+    """Return whether a type is another name of others."""
     return isinstance(value, NewType) or not inspect.isclass(value)
 
 

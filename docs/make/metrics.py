@@ -1,4 +1,4 @@
-"""`metrics.md`: what a node tells Prometheus, from `coord.observe`."""
+"""`metrics.md`: the Prometheus metrics of a node, from `coord.observe`."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ SECTIONS: Final = {
     "Settings and JSON": ("Settings", "to_json"),
     "Service discovery": ("Registration", "Discovery", "Instance"),
 }
-"""Where each name stands. All other types come behind them; `Blocking…` stands with its twin."""
+"""The section of each name. All other types follow them; `Blocking…` is shown with its async twin."""
 
 OPENING: Final = """# Python API
 
@@ -67,11 +67,11 @@ TESTING: Final = """## Testing
 
 
 def _plain(text: str) -> str:
-    """Return a text with nothing in it that tells the async client's from the blocking client's."""
+    """Return a text without the words in which the async and the blocking client always differ."""
     return re.sub(r"\b(async|await) |Async|Blocking|[\s,]", "", text.replace("thread", "task"))
 
 
-def _beyond(ours: str, blocking: str) -> str:
+def _differences(ours: str, blocking: str) -> str:
     """Return the paragraphs of the blocking client's text that say something else than the async client's."""
     known = {_plain(paragraph) for paragraph in ours.split("\n\n")}
     return "\n\n".join(paragraph for paragraph in blocking.split("\n\n") if _plain(paragraph) not in known)
@@ -82,9 +82,9 @@ def _function(title: str, function: Any, blocking: Any = None, note: str = "") -
     name = title.rpartition(".")[2]
     code, text = declaration(name, function), note + text_of(function)
     if blocking:
-        if other := _beyond(code, declaration(name, blocking)):
+        if other := _differences(code, declaration(name, blocking)):
             code += f"\n\n# blocking client:\n{other}"
-        if other := _beyond(text, text_of(blocking)):
+        if other := _differences(text, text_of(blocking)):
             text += f"\n\n*Blocking client:* {other}"
     return f"{title}\n\n{fence(code, 'py')}\n\n{text}"
 
@@ -93,7 +93,7 @@ def _class(name: str, kind: type, blocking: type | None = None) -> str:
     """Return a class with all that is public in it, and with what differs in its blocking twin."""
     parts = [f"### {name}", text_of(kind)]
     if blocking:
-        parts.append(f"*`{blocking.__name__}`:* {_beyond(text_of(kind), text_of(blocking)) or 'the same.'}")
+        parts.append(f"*`{blocking.__name__}`:* {_differences(text_of(kind), text_of(blocking)) or 'the same.'}")
     if declared := ["".join(f"# {line}\n" for line in text.splitlines()) + code for code, text in fields(kind)]:
         parts.append(fence("\n".join(declared), "py"))
     ours, theirs = members(kind), members(blocking) if blocking else {}
@@ -102,8 +102,8 @@ def _class(name: str, kind: type, blocking: type | None = None) -> str:
     properties, methods = [], []
     for one, member in (ours | {one: theirs[one] for one in theirs if one not in ours}).items():
         if isinstance(member, property) and member.fget:
-            told = notes.get(one, "") + " ".join(text_of(member).split())
-            properties.append((f"`{one}: {type_text(inspect.signature(member.fget).return_annotation)}`", told))
+            meaning = notes.get(one, "") + " ".join(text_of(member).split())
+            properties.append((f"`{one}: {type_text(inspect.signature(member.fget).return_annotation)}`", meaning))
         else:
             methods.append(
                 "#### "
@@ -128,7 +128,7 @@ def _functions(module: Any) -> list[Any]:
     return [one for one in vars(module).values() if inspect.isfunction(one) and one.__module__ == module.__name__]
 
 
-def _anything(name: str, home: Any, types: dict[str, Any]) -> str:
+def _entry(name: str, home: Any, types: dict[str, Any]) -> str:
     """Return a name of `home`: a module, a function or a class."""
     found = getattr(home, name, None) or types[name]
     if inspect.ismodule(found):
@@ -140,18 +140,18 @@ def _anything(name: str, home: Any, types: dict[str, Any]) -> str:
 
 def page() -> str:
     """Return the text of the page."""
-    public = {name: getattr(coord, name) for name in coord.__all__}
+    public = {name: getattr(coord, name) for name in vars(coord)["__all__"]}
     types = public | named_types([*public.values(), *_functions(coord.op)])
     parts = []
     for title, names in SECTIONS.items():
         parts += [f"## {title}", *([INTRODUCTIONS[title]] if title in INTRODUCTIONS else [])]
-        parts += [_anything(name, coord, types) for name in names]
+        parts += [_entry(name, coord, types) for name in names]
     shown = {name for names in SECTIONS.values() for name in (*names, *(f"Blocking{name}" for name in names))}
     others = {name: types[name] for name in sorted(types.keys() - shown)}
     aliases = [(f"`{name}`", f"`{alias_text(one)}`") for name, one in others.items() if is_alias(one)]
     parts += ["## Other types", table(("type", "is"), aliases)]
     parts += [_class(name, one) for name, one in others.items() if not is_alias(one)]
     parts += [ERRORS, "\n".join(_errors(errors.CoordError)), _class("Code", errors.Code), TESTING]
-    parts += [_anything(name, testing, {}) for name in testing.__all__]
+    parts += [_entry(name, testing, {}) for name in testing.__all__]
     text = "\n\n".join(parts) + "\n"
     return f"{OPENING}\n{contents(text)}\n\n{text}"

@@ -13,7 +13,7 @@ from typing import Any
 
 from coord.protocol.ops import Op
 from coord.testing.checks.history import History, Kind, Operation, Outcome
-from coord.testing.checks.ledger import Judged, Replay
+from coord.testing.checks.ledger import Replay, ReplayedWrite
 from coord.testing.model.store import Answer
 
 Identity = tuple[Any, ...]
@@ -22,10 +22,10 @@ Identity = tuple[Any, ...]
 def check_history(history: History, played: Replay) -> list[str]:
     """Return all errors in a history."""
     found: list[str] = []
-    by_identity: dict[Identity, list[Judged]] = {}
+    by_identity: dict[Identity, list[ReplayedWrite]] = {}
     for judged in played.writes:
         by_identity.setdefault(_identity(judged.client, judged.number, judged.op, judged.arguments), []).append(judged)
-    effects: list[tuple[Operation, Judged]] = []
+    effects: list[tuple[Operation, ReplayedWrite]] = []
     calls = Counter(_identity_of(one) for one in history.operations if one.kind is Kind.WRITE)
     for operation in history.operations:
         if operation.kind is Kind.WRITE:
@@ -96,7 +96,7 @@ def _identity(session: int, number: int, op: int, arguments: list[Any]) -> Ident
     return (op, repr(arguments))
 
 
-def _check_write(operation: Operation, sent: list[Judged], calls: int) -> Iterable[str]:
+def _check_write(operation: Operation, sent: list[ReplayedWrite], calls: int) -> Iterable[str]:
     """`calls` is the number of calls that are equal to this one."""
     op = operation.request[1]
     if op == Op.REGISTER:
@@ -128,12 +128,12 @@ def _check_read(operation: Operation, played: Replay) -> Iterable[str]:
         yield f"read what is not there: {operation}\n  the model says {expected!r:.300}"
 
 
-def _check_positions(effects: list[tuple[Operation, Judged]]) -> Iterable[str]:
+def _check_positions(effects: list[tuple[Operation, ReplayedWrite]]) -> Iterable[str]:
     """A write that began after another one's answer comes after it in the log."""
     in_order = sorted(effects, key=lambda effect: effect[0].returned_order)
     by_call = sorted(effects, key=lambda effect: effect[0].called_order)
     place = 0
-    latest: tuple[Operation, Judged] | None = None
+    latest: tuple[Operation, ReplayedWrite] | None = None
     for operation, judged in by_call:
         while place < len(in_order) and in_order[place][0].precedes(operation):
             candidate = in_order[place]

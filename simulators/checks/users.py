@@ -59,7 +59,7 @@ def _check(access: Access, passwords: Mapping[str, str], played: Replay, ledger:
         if not may_read(first, what.request[:2]):
             yield f"{who} read without the right: {what}"
     elif isinstance(what, WatchRecord):
-        for told in what.told:
+        for told in what.received:
             made_by = played.made_by.get(told.revision, 0) if isinstance(told, WatchEvents) else None
             if made_by is not None and not may_read(max(made_by - 1, access.applied), [what.key, what.range_end]):
                 yield f"{who} got events of entry {made_by} without the right, on {what.key!r}…{what.range_end!r}"

@@ -23,7 +23,8 @@ def check_watches(history: History, model: Model) -> list[str]:
     """Return all wrong or missing events."""
     found: list[str] = []
     for record in history.watches:
-        name = f"watch of {record.client} on {record.key!r}…{record.range_end!r} from {record.start or record.asked}"
+        start = record.start or record.requested_start
+        name = f"watch of {record.client} on {record.key!r}…{record.range_end!r} from {start}"
         found += [f"{name}: {what}" for what in _check(record, model)]
         found += [f"{name}: {what}" for what in _check_start(record, history)]
     return found
@@ -43,10 +44,10 @@ class Received:
 
 def _check(record: WatchRecord, model: Model) -> Iterator[str]:
     received = Received()
-    for item in record.told:
+    for item in record.received:
         yield from _take(record, received, item)
     if not record.start:
-        if record.told:
+        if record.received:
             yield "was told something before it was created"
         return
     if received.vouched > model.revision:
@@ -136,9 +137,9 @@ def _check_compacted(record: WatchRecord, received: Received, compact_revision: 
 def _check_start(record: WatchRecord, history: History) -> Iterator[str]:
     if not record.start:
         return
-    if record.asked:
-        if record.start != record.asked:
-            yield f"starts at {record.start}, though {record.asked} was asked for"
+    if record.requested_start:
+        if record.start != record.requested_start:
+            yield f"starts at {record.start}, though {record.requested_start} was asked for"
         return
     for operation in history.operations:
         if operation.kind is not Kind.WRITE or not operation.is_done:

@@ -384,7 +384,7 @@ async def _watch(caller: Caller, key: bytes, range_end: bytes) -> None:
 
 def _step(chance: random.Random, record: WatchRecord) -> int:
     """Return the offset at which a watch resumes. It is mostly 0, but can also ask for history or the future."""
-    last = record.told[-1] if record.told else None
+    last = record.received[-1] if record.received else None
     if isinstance(last, WatchEnd) and last.compact_revision:
         return max(last.compact_revision - record.next_revision, 0)
     return chance.choice((0, 0, 0, 0, -20, 10))

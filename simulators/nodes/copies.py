@@ -6,8 +6,7 @@ import trio
 from attrs import evolve
 
 from coord.errors import DataDirError
-from coord.testing.cluster import Cluster, leaves
-from coord.testing.cluster_host import TracingLog
+from coord.testing.cluster import Cluster, TracingLog, leaves
 from coord.testing.deterministic import process
 from coord.testing.sim.node import SimHost
 
@@ -16,14 +15,14 @@ def copy_machine(cluster: Cluster, name: str) -> SimHost:
     """Return a machine with a copy of a member's disk and flags, like a cloned virtual machine."""
     copy = cluster.members[name].host.image()
     place = f"{name}-copy"
-    copy.settings = evolve(copy.settings, place=place)
+    copy.settings = evolve(copy.settings, location=place)
     copy.log = TracingLog(place, cluster.trace, cluster.happened)
     return copy
 
 
 async def run_copy(cluster: Cluster, copy: SimHost, seconds: float) -> str:
     """Run a copy for a while. Return the text of its refusal, or an empty string if it still ran."""
-    place = copy.settings.place
+    place = copy.settings.location
     cluster.trace("start copy", place=place)
     process.set(place)
     refusals: list[str] = []

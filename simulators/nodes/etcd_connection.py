@@ -120,7 +120,7 @@ class EtcdConnection:
         """See `Connection.watch`."""
         stream = self._watching = self._open("etcdserverpb.Watch/Watch")
         filters = [kind for kind, is_left_out in enumerate((record.no_put, record.no_delete)) if is_left_out]
-        create = [record.key, record.range_end, record.asked, False, filters, record.prev_kv]
+        create = [record.key, record.range_end, record.requested_start, False, filters, record.prev_kv]
         refusals: list[str] = []
 
         def take(data: bytes) -> None:
@@ -128,15 +128,15 @@ class EtcdConnection:
             if is_created and is_cancelled:
                 refusals.append(response[5])
             elif is_created:
-                record.start, record.created_order = record.asked or header[2] + 1, tick()
+                record.start, record.created_order = record.requested_start or header[2] + 1, tick()
                 record.created_at = trio.current_time()
             elif not record.has_ended or response[7]:
-                record.told += told_of(response)
+                record.received += told_of(response)
             self._told.unpark_all()
 
         def end(text: str) -> None:
             if record.start and not record.has_ended:
-                record.told.append(WatchEnd(0, text))
+                record.received.append(WatchEnd(0, text))
             refusals.append(text)
             self._told.unpark_all()
 

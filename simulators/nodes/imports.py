@@ -72,14 +72,14 @@ async def _import(caller: Caller, tried: Tried) -> None:
         await caller.write(Op.LEASE_REVOKE, [lease], is_numbered=True)
 
 
-def check_imports(tries: Sequence[Tried], state: State, restored_at: float, *, is_to_moment: bool) -> Iterator[str]:
+def check_imports(tries: Sequence[Tried], state: State, restored_at: float, *, is_point_in_time: bool) -> Iterator[str]:
     """Check the last state. A restore may have taken an earlier import back, and one to a moment a part of it."""
     for tried in tries:
         count = len(tried.keys)
         versions = [state[key][3] for key in tried.keys if key in state]
         allowed = {End.COMMITTED: [count], End.UNKNOWN: [0, count]}.get(tried.end, [0])
         if tried.begun_at < restored_at:
-            allowed = list(range(count + 1)) if is_to_moment else [0, count]
+            allowed = list(range(count + 1)) if is_point_in_time else [0, count]
         if len(versions) not in allowed:
             yield f"the import of {tried.keys[0]!r} has left {len(versions)} of {count} keys ({tried.end})"
         if any(version > 1 for version in versions):

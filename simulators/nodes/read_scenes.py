@@ -81,7 +81,7 @@ async def a_member_is_called_but_cannot_call(cluster: Cluster) -> None:
     for _ in range(50):
         await cluster.advance(0.1)
         assert node.health()["linearizable_read"] is None, "an idle member is not ready"
-    assert not any(isinstance(told, WatchEnd) for told in watch.told)
+    assert not any(isinstance(told, WatchEnd) for told in watch.received)
     handlers = node.consensus.handlers
     send, handlers.send = handlers.send, lambda messages: None
     await cluster.advance(2.1)

@@ -92,7 +92,7 @@ class Disaster:
     at: float = 0.0
 
     @property
-    def is_to_moment(self) -> bool:
+    def is_point_in_time(self) -> bool:
         """True if the operator named a moment."""
         return self.way in (Way.REVISION, Way.TIME)
 
@@ -118,7 +118,7 @@ class Disaster:
             kept = kept or self._restore(first, work)
         cluster.trace("restored", member=first, way=self.way.value, index=len(kept))
         replay(Ledger(kept, dict.fromkeys(kept, 0.0)), self.model)
-        self.model.restore(JUMP, is_to_moment=self.is_to_moment)
+        self.model.restore(JUMP, is_point_in_time=self.is_point_in_time)
         cluster.ledger = Ledger(first_index=len(kept) + JUMP + 1)
         await self._start(first)
 
@@ -205,7 +205,7 @@ class Disaster:
         """Start the restored member, and then the others with empty disks."""
         cluster = self.cluster
         for member in cluster.members.values():
-            member.host.release, member.is_wiped, member.forgotten = OWN, False, []
+            member.host.release, member.is_wiped, member.disks_before_rollback = OWN, False, []
             if member.name != first:
                 member.host.wipe()
                 member.host.settings = evolve(member.host.settings, names=tuple(cluster.names), is_existing=True)

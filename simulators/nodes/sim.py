@@ -180,15 +180,17 @@ def _judge(report: Report, workload: Workload, disaster: Disaster | None, old: O
     for life in lives:
         report.found += check_life(life, world)
     report.found += check_whole(world, has_restore=disaster is not None)
-    is_to_moment = disaster is not None and disaster.is_to_moment
-    report.found += check_imports(workload.tries, last.played.model.now, last.begins_at, is_to_moment=is_to_moment)
+    is_point_in_time = disaster is not None and disaster.is_point_in_time
+    report.found += check_imports(
+        workload.tries, last.played.model.now, last.begins_at, is_point_in_time=is_point_in_time
+    )
     if old.stored:
         report.found += old.check(first.ledger, first.played)
     counts = Counter(operation.outcome for operation in history.operations)
     report.done, report.refused = counts[Outcome.DONE], counts[Outcome.REFUSED]
     report.unknown = counts[Outcome.UNKNOWN]
     report.entries = sum(len(life.ledger.entries) for life in lives)
-    report.events = sum(len(record.told) for record in history.watches)
+    report.events = sum(len(record.received) for record in history.watches)
     others = {"calls done": report.done, "faults": report.faults.total(), JUDGED: old.compared}
     others[ALL_FEATURES] = set(report.plan.features) == set(FEATURES)
     report.happened = tally(cluster, lives, report.faults) + world.happened + Counter(others)

@@ -111,13 +111,13 @@ def _count_writes(counts: Counter[str], history: History, played: Replay) -> Non
 
 def _count_watches(counts: Counter[str], history: History) -> None:
     for record in history.watches:
-        counts["watches resumed"] += bool(record.asked and record.start)
+        counts["watches resumed"] += bool(record.requested_start and record.start)
         counts["watches ended by compaction"] += any(
-            isinstance(item, WatchEnd) and item.compact_revision > 0 for item in record.told
+            isinstance(item, WatchEnd) and item.compact_revision > 0 for item in record.received
         )
         counts["watches that a change of users ended"] += any(
             isinstance(item, WatchEnd) and ("permission denied" in item.reason or "auth token" in item.reason)
-            for item in record.told
+            for item in record.received
         )
 
 

@@ -47,11 +47,11 @@ class Followed:
         for watch, record in self._open:
             with trio.fail_after(60):
                 last = await watch.request_progress(timeout=30)
-                while not record.told or record.told[-1].revision < last:  # type: ignore[union-attr]
+                while not record.received or record.received[-1].revision < last:  # type: ignore[union-attr]
                     batch = await watch.__anext__()
                     events = [_wire(event) for event in batch.events]
                     told = WatchEvents(batch.revision, events) if events else WatchProgress(batch.revision)
-                    record.told.append(told)
+                    record.received.append(told)
 
     @property
     def carriers(self) -> list[str]:
@@ -131,7 +131,7 @@ async def progress_waits_for_the_start_of_a_watch(cluster: Cluster) -> None:
                 await raw.progress()
             told = [int(await watch.request_progress(timeout=30))]
         await raw.progress()
-        told += [item.revision for item in record.told if isinstance(item, WatchProgress)]
+        told += [item.revision for item in record.received if isinstance(item, WatchProgress)]
         assert len(told) > 1
         assert min(told) >= start - 1, f"a watch from revision {start} was told {told}"
 

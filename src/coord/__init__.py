@@ -15,131 +15,88 @@ from coord.moved import Finder
 
 if TYPE_CHECKING:
     from coord import errors as errors
-    from coord.client import op
-    from coord.client.client import Client, connect
-    from coord.client.recipes.barrier.aio import Barrier, DoubleBarrier
-    from coord.client.recipes.barrier.sync import BlockingBarrier, BlockingDoubleBarrier
-    from coord.client.recipes.discovery.aio import Discovery
-    from coord.client.recipes.discovery.instances import Instance
-    from coord.client.recipes.discovery.sync import BlockingDiscovery
-    from coord.client.recipes.election.aio import Leadership
-    from coord.client.recipes.election.elected import elected
-    from coord.client.recipes.election.sync import BlockingLeadership
-    from coord.client.recipes.lock.aio import Lock
-    from coord.client.recipes.lock.sync import BlockingLock
-    from coord.client.recipes.observer.aio import Observation
-    from coord.client.recipes.observer.state import Owner
-    from coord.client.recipes.observer.sync import BlockingObservation
-    from coord.client.recipes.queue.aio import Queue
-    from coord.client.recipes.queue.sync import BlockingQueue
-    from coord.client.recipes.registration.aio import Registration
-    from coord.client.recipes.registration.sync import BlockingRegistration
-    from coord.client.recipes.session.aio import Session
-    from coord.client.recipes.session.sync import BlockingSession
-    from coord.client.recipes.settings.aio import Settings
-    from coord.client.recipes.settings.sync import BlockingSettings
-    from coord.client.responses import RangeResponse
-    from coord.client.sync.client import BlockingClient, connect_sync
-    from coord.client.txn import create_revision, lease_of, mod_revision, value, version
-    from coord.client.watch import Watch
-    from coord.transport.tls.context import Tls
-    from coord.types import Event, EventType, KeyValue, SortOrder, SortTarget, to_json
+    from coord.client import op as op
+    from coord.client.client import Client as Client
+    from coord.client.client import connect as connect
+    from coord.client.recipes.barrier.aio import Barrier as Barrier
+    from coord.client.recipes.barrier.aio import DoubleBarrier as DoubleBarrier
+    from coord.client.recipes.barrier.sync import BlockingBarrier as BlockingBarrier
+    from coord.client.recipes.barrier.sync import BlockingDoubleBarrier as BlockingDoubleBarrier
+    from coord.client.recipes.discovery.aio import Discovery as Discovery
+    from coord.client.recipes.discovery.instances import Instance as Instance
+    from coord.client.recipes.discovery.sync import BlockingDiscovery as BlockingDiscovery
+    from coord.client.recipes.election.aio import Leadership as Leadership
+    from coord.client.recipes.election.elected import elected as elected
+    from coord.client.recipes.election.sync import BlockingLeadership as BlockingLeadership
+    from coord.client.recipes.lock.aio import Lock as Lock
+    from coord.client.recipes.lock.sync import BlockingLock as BlockingLock
+    from coord.client.recipes.observer.aio import Observation as Observation
+    from coord.client.recipes.observer.state import Owner as Owner
+    from coord.client.recipes.observer.sync import BlockingObservation as BlockingObservation
+    from coord.client.recipes.queue.aio import Queue as Queue
+    from coord.client.recipes.queue.sync import BlockingQueue as BlockingQueue
+    from coord.client.recipes.registration.aio import Registration as Registration
+    from coord.client.recipes.registration.sync import BlockingRegistration as BlockingRegistration
+    from coord.client.recipes.session.aio import Session as Session
+    from coord.client.recipes.session.sync import BlockingSession as BlockingSession
+    from coord.client.recipes.settings.aio import Settings as Settings
+    from coord.client.recipes.settings.sync import BlockingSettings as BlockingSettings
+    from coord.client.responses import RangeResponse as RangeResponse
+    from coord.client.sync.client import BlockingClient as BlockingClient
+    from coord.client.sync.client import connect_sync as connect_sync
+    from coord.client.txn import create_revision as create_revision
+    from coord.client.txn import lease_of as lease_of
+    from coord.client.txn import mod_revision as mod_revision
+    from coord.client.txn import value as value
+    from coord.client.txn import version as version
+    from coord.client.watch import Watch as Watch
+    from coord.transport.tls.context import Tls as Tls
+    from coord.types import Event as Event
+    from coord.types import EventType as EventType
+    from coord.types import KeyValue as KeyValue
+    from coord.types import SortOrder as SortOrder
+    from coord.types import SortTarget as SortTarget
+    from coord.types import to_json as to_json
 
 
 sys.meta_path.append(Finder())
 
 _MODULES = {"errors": "coord.errors", "op": "coord.client.op"}
-_HOMES = {
-    "Barrier": "coord.client.recipes.barrier.aio",
-    "BlockingBarrier": "coord.client.recipes.barrier.sync",
-    "BlockingClient": "coord.client.sync.client",
-    "BlockingDiscovery": "coord.client.recipes.discovery.sync",
-    "BlockingDoubleBarrier": "coord.client.recipes.barrier.sync",
-    "BlockingLeadership": "coord.client.recipes.election.sync",
-    "BlockingLock": "coord.client.recipes.lock.sync",
-    "BlockingObservation": "coord.client.recipes.observer.sync",
-    "BlockingQueue": "coord.client.recipes.queue.sync",
-    "BlockingRegistration": "coord.client.recipes.registration.sync",
-    "BlockingSession": "coord.client.recipes.session.sync",
-    "BlockingSettings": "coord.client.recipes.settings.sync",
-    "Client": "coord.client.client",
-    "Discovery": "coord.client.recipes.discovery.aio",
-    "DoubleBarrier": "coord.client.recipes.barrier.aio",
-    "Event": "coord.types",
-    "EventType": "coord.types",
-    "Instance": "coord.client.recipes.discovery.instances",
-    "KeyValue": "coord.types",
-    "Leadership": "coord.client.recipes.election.aio",
-    "Lock": "coord.client.recipes.lock.aio",
-    "Observation": "coord.client.recipes.observer.aio",
-    "Owner": "coord.client.recipes.observer.state",
-    "Queue": "coord.client.recipes.queue.aio",
-    "RangeResponse": "coord.client.responses",
-    "Registration": "coord.client.recipes.registration.aio",
-    "Session": "coord.client.recipes.session.aio",
-    "Settings": "coord.client.recipes.settings.aio",
-    "SortOrder": "coord.types",
-    "SortTarget": "coord.types",
-    "Tls": "coord.transport.tls.context",
-    "Watch": "coord.client.watch",
-    "connect": "coord.client.client",
-    "connect_sync": "coord.client.sync.client",
-    "create_revision": "coord.client.txn",
-    "elected": "coord.client.recipes.election.elected",
-    "lease_of": "coord.client.txn",
-    "mod_revision": "coord.client.txn",
-    "to_json": "coord.types",
-    "value": "coord.client.txn",
-    "version": "coord.client.txn",
+_NAMES = {
+    "coord.client.client": "Client connect",
+    "coord.client.recipes.barrier.aio": "Barrier DoubleBarrier",
+    "coord.client.recipes.barrier.sync": "BlockingBarrier BlockingDoubleBarrier",
+    "coord.client.recipes.discovery.aio": "Discovery",
+    "coord.client.recipes.discovery.instances": "Instance",
+    "coord.client.recipes.discovery.sync": "BlockingDiscovery",
+    "coord.client.recipes.election.aio": "Leadership",
+    "coord.client.recipes.election.elected": "elected",
+    "coord.client.recipes.election.sync": "BlockingLeadership",
+    "coord.client.recipes.lock.aio": "Lock",
+    "coord.client.recipes.lock.sync": "BlockingLock",
+    "coord.client.recipes.observer.aio": "Observation",
+    "coord.client.recipes.observer.state": "Owner",
+    "coord.client.recipes.observer.sync": "BlockingObservation",
+    "coord.client.recipes.queue.aio": "Queue",
+    "coord.client.recipes.queue.sync": "BlockingQueue",
+    "coord.client.recipes.registration.aio": "Registration",
+    "coord.client.recipes.registration.sync": "BlockingRegistration",
+    "coord.client.recipes.session.aio": "Session",
+    "coord.client.recipes.session.sync": "BlockingSession",
+    "coord.client.recipes.settings.aio": "Settings",
+    "coord.client.recipes.settings.sync": "BlockingSettings",
+    "coord.client.responses": "RangeResponse",
+    "coord.client.sync.client": "BlockingClient connect_sync",
+    "coord.client.txn": "create_revision lease_of mod_revision value version",
+    "coord.client.watch": "Watch",
+    "coord.transport.tls.context": "Tls",
+    "coord.types": "Event EventType KeyValue SortOrder SortTarget to_json",
 }
-
-__all__ = [
-    "Barrier",
-    "BlockingBarrier",
-    "BlockingClient",
-    "BlockingDiscovery",
-    "BlockingDoubleBarrier",
-    "BlockingLeadership",
-    "BlockingLock",
-    "BlockingObservation",
-    "BlockingQueue",
-    "BlockingRegistration",
-    "BlockingSession",
-    "BlockingSettings",
-    "Client",
-    "Discovery",
-    "DoubleBarrier",
-    "Event",
-    "EventType",
-    "Instance",
-    "KeyValue",
-    "Leadership",
-    "Lock",
-    "Observation",
-    "Owner",
-    "Queue",
-    "RangeResponse",
-    "Registration",
-    "Session",
-    "Settings",
-    "SortOrder",
-    "SortTarget",
-    "Tls",
-    "Watch",
-    "connect",
-    "connect_sync",
-    "create_revision",
-    "elected",
-    "lease_of",
-    "mod_revision",
-    "op",
-    "to_json",
-    "value",
-    "version",
-]
-
+"""The public names of each module. The imports above say the same to type checkers."""
+_HOMES = {name: module for module, names in _NAMES.items() for name in names.split()}
 
 if not TYPE_CHECKING:  # else type checkers would take any name, and know the type of none
+    __all__ = [*_HOMES, "op"]  # noqa: PLE0604
 
     def __getattr__(name: str) -> Any:
         if name in _MODULES:
@@ -150,6 +107,5 @@ if not TYPE_CHECKING:  # else type checkers would take any name, and know the ty
         globals()[name] = found
         return found
 
-
-def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})

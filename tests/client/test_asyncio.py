@@ -330,7 +330,7 @@ async def export(session: coord.Session) -> AsyncGenerator[int]:
         yield 2
 
 
-def test_a_block_that_reads_from_a_generator_with_a_lock_is_told_of_its_own_loss() -> None:
+def test_a_block_that_reads_from_a_generator_with_a_lock_is_notified_of_its_own_loss() -> None:
     async def story(client: Client, node: MachineNode) -> None:
         async with client.session() as lost, client.session() as session:
 

@@ -74,7 +74,7 @@ class Load:
         assert self.seen == list(range(1, len(self.seen) + 1)), "an event is missing"
 
 
-def test_users_begin_to_count_and_members_restart_while_clients_write_and_watch() -> None:
+def test_clients_write_and_watch_while_authentication_is_enabled_and_members_restart() -> None:
     async def scene(cluster: Cluster, root: Client) -> None:
         async with (
             cluster.client("a", user="ann", password="old") as ann,

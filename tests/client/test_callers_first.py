@@ -1,4 +1,4 @@
-"""A caller that was answered runs before a crowd of watchers, so that its next request is sent first."""
+"""A caller that was answered runs before many watchers, so that its next request is sent first."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def note_sends(scene: Scene) -> None:
         wire.client.send = send  # type: ignore[method-assign]
 
 
-def test_events_wait_for_nobody_where_nobody_was_answered() -> None:
+def test_events_are_not_held_back_if_no_caller_was_answered() -> None:
     async def test(nursery: trio.Nursery) -> None:
         async with a_scene(nursery) as scene, trio.open_nursery() as watching:
             watching.start_soon(scene.follow)
@@ -104,7 +104,7 @@ def test_events_wait_for_nobody_where_nobody_was_answered() -> None:
 
 
 @pytest.mark.parametrize("size", ["crowd", "few"])
-def test_next_call_is_sent_before_watchers_of_a_crowd_are_woken(size: str) -> None:
+def test_the_next_call_is_sent_before_many_watchers_are_woken(size: str) -> None:
     async def test(nursery: trio.Nursery) -> None:
         # Trio runs tasks that wake together in random order, hence the repetitions.
         for _ in range(20):
@@ -122,7 +122,7 @@ def test_next_call_is_sent_before_watchers_of_a_crowd_are_woken(size: str) -> No
     run(test)
 
 
-def test_what_comes_behind_the_events_is_taken_behind_them() -> None:
+def test_messages_behind_held_events_keep_their_order() -> None:
     """S30: a progress answer promises that every earlier event was delivered, so it is handled after them."""
 
     async def test(nursery: trio.Nursery) -> None:
@@ -148,7 +148,7 @@ def test_what_comes_behind_the_events_is_taken_behind_them() -> None:
     run(test)
 
 
-def test_what_comes_while_events_are_held_back_is_taken_behind_them() -> None:
+def test_messages_that_arrive_while_events_are_held_keep_their_order() -> None:
     async def test(nursery: trio.Nursery) -> None:
         async with a_scene(nursery) as scene:
             driver, messages = scene.client._driver, list[bytes]()
@@ -183,7 +183,7 @@ def test_events_that_came_before_the_end_of_the_connection_are_seen() -> None:
     run(test)
 
 
-def test_events_that_break_the_rules_end_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_malformed_events_end_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     async def test(nursery: trio.Nursery) -> None:
         async with a_scene(nursery) as scene:
             dialled = len(scene.network.dialled)
@@ -209,7 +209,7 @@ def test_events_that_break_the_rules_end_the_connection(monkeypatch: pytest.Monk
     run(test)
 
 
-def test_events_do_not_wait_for_a_node_that_takes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_events_do_not_wait_for_a_node_that_does_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
     async def test(nursery: trio.Nursery) -> None:
         async with a_scene(nursery) as scene:
             # With this limit, the send buffer always counts as full.
@@ -224,7 +224,7 @@ def test_events_do_not_wait_for_a_node_that_takes_nothing(monkeypatch: pytest.Mo
     run(test)
 
 
-def test_nothing_more_is_sent_to_a_node_that_takes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nothing_more_is_sent_to_a_node_that_does_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
     """Law 4: neither one frame nor several may be sent, however short they are."""
 
     async def test(nursery: trio.Nursery) -> None:

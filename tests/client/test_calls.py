@@ -31,7 +31,7 @@ from .trio_fakes import a_client, a_network, run, settle
 ONE = "n1:7379"
 
 
-def test_each_verb_returns_what_the_node_answered() -> None:
+def test_each_method_returns_what_the_node_answered() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         node = network.nodes[ONE]
@@ -145,7 +145,7 @@ class Steps(trio.abc.Instrument):
 
 
 @pytest.mark.parametrize("exactly_once", [True, False])
-def test_a_call_that_is_alone_leaves_without_a_step_of_the_pump(exactly_once: bool) -> None:
+def test_a_lone_call_is_sent_without_a_step_of_the_pump(exactly_once: bool) -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network, exactly_once=exactly_once) as client:
@@ -169,7 +169,7 @@ def test_a_call_that_is_alone_leaves_without_a_step_of_the_pump(exactly_once: bo
     run(test)
 
 
-def test_a_call_that_is_alone_is_not_sent_by_a_task_that_is_cancelled_already() -> None:
+def test_a_lone_call_of_a_cancelled_task_is_not_sent() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network) as client:
@@ -186,7 +186,7 @@ def test_a_call_that_is_alone_is_not_sent_by_a_task_that_is_cancelled_already() 
     run(test)
 
 
-def test_a_call_that_is_alone_and_cannot_be_sent_fails_and_the_next_is_served() -> None:
+def test_a_lone_call_that_cannot_be_sent_fails_and_the_next_is_served() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network) as client:
@@ -201,7 +201,7 @@ def test_a_call_that_is_alone_and_cannot_be_sent_fails_and_the_next_is_served() 
     run(test)
 
 
-def test_a_call_that_is_alone_is_refused_as_soon_as_the_client_is_closed() -> None:
+def test_a_lone_call_is_refused_as_soon_as_the_client_is_closed() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network) as client:
@@ -213,7 +213,7 @@ def test_a_call_that_is_alone_is_refused_as_soon_as_the_client_is_closed() -> No
     run(test)
 
 
-def test_a_call_that_is_alone_is_not_sent_where_goodbye_was_said() -> None:
+def test_a_lone_call_is_not_sent_to_a_node_that_shuts_down() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         node = network.nodes[ONE]
@@ -230,7 +230,7 @@ def test_a_call_that_is_alone_is_not_sent_where_goodbye_was_said() -> None:
     run(test)
 
 
-def test_calls_that_are_alone_do_not_pile_up_on_a_link_that_takes_nothing() -> None:
+def test_lone_calls_do_not_pile_up_on_a_full_link() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network) as client:
@@ -305,7 +305,7 @@ def test_more_calls_than_a_connection_may_have_open_wait_their_turn() -> None:
     run(test)
 
 
-def test_a_timeout_tells_whether_a_write_may_have_happened() -> None:
+def test_a_timeout_error_says_whether_a_write_may_be_applied() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         node = network.nodes[ONE]
@@ -352,7 +352,7 @@ def test_short_and_long_timeouts_live_side_by_side() -> None:
     run(test)
 
 
-def test_timeouts_hold_while_the_link_takes_nothing() -> None:
+def test_timeouts_hold_while_the_link_is_full() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network) as client:
@@ -395,7 +395,7 @@ def test_after_a_clear_refusal_the_call_is_sent_again(is_write: bool) -> None:
     run(test)
 
 
-def test_a_refusal_that_lasts_is_told_at_the_timeout() -> None:
+def test_a_lasting_refusal_is_raised_at_the_timeout() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         node = network.nodes[ONE]
@@ -462,7 +462,7 @@ def test_a_range_is_paged_at_one_revision() -> None:
     run(test)
 
 
-def test_update_tries_again_when_somebody_was_faster() -> None:
+def test_update_retries_after_a_concurrent_write() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network) as client:
@@ -525,7 +525,7 @@ def test_closing_ends_what_is_open_and_refuses_what_comes() -> None:
     run(test)
 
 
-def test_connecting_to_nobody_names_each_endpoint_and_why() -> None:
+def test_connection_failed_names_each_endpoint_and_its_reason() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, "a:1", "b:2")
         network.down = {"a:1"}

@@ -158,7 +158,7 @@ def test_cancelling_while_the_node_is_silent() -> None:
     run(test)
 
 
-def test_cancelling_while_nobody_is_connected() -> None:
+def test_cancelling_without_a_connection() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         node = network.nodes[ONE]

@@ -12,7 +12,7 @@ from coord.client.clock import boot_time
 from .trio_fakes import a_client, a_network, run
 
 
-def test_it_goes_on_while_the_machine_is_suspended(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_boot_clock_goes_on_while_the_machine_is_suspended(monkeypatch: pytest.MonkeyPatch) -> None:
     """S24: the client reads a clock that runs during suspension, where the system has one."""
     asked: list[int] = []
     monkeypatch.setattr(time, "clock_gettime", lambda which: asked.append(which) or 7.0)
@@ -20,7 +20,7 @@ def test_it_goes_on_while_the_machine_is_suspended(monkeypatch: pytest.MonkeyPat
     assert asked == [getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)]
 
 
-def test_it_is_a_clients_unless_another_is_given() -> None:
+def test_the_boot_clock_is_the_default_of_clients() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, "n1:7379")
         async with a_client(network) as client:

@@ -50,7 +50,7 @@ def test_a_silent_name_server_holds_up_no_other_endpoint(asked: list[object], se
             assert time.monotonic() - began < SOON_S
 
 
-def test_the_timeout_bounds_a_look_up_and_names_it(asked: list[object]) -> None:
+def test_the_timeout_bounds_a_dns_lookup_and_names_it(asked: list[object]) -> None:
     # Another port, or it could share the look-up that the test before has left.
     with coord.connect_sync("silent.example:2", timeout=0.3) as client:
         for _ in range(3):
@@ -62,7 +62,7 @@ def test_the_timeout_bounds_a_look_up_and_names_it(asked: list[object]) -> None:
     assert len(asked) == 1
 
 
-def test_a_name_that_is_unknown_or_none_is_told() -> None:
+def test_an_unknown_or_invalid_host_name_is_reported() -> None:
     with (
         coord.connect_sync(["a..b:1", f"{'x' * 70}:1"], timeout=0.5) as client,
         pytest.raises(ConnectionFailed, match="no name of a host"),

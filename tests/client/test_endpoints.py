@@ -56,7 +56,7 @@ def test_an_endpoint_is_written_in_any_of_these_ways(text: str, expected: Endpoi
         "n1/path",
     ],
 )
-def test_an_endpoint_that_cannot_be_one_is_refused_with_its_text(text: str) -> None:
+def test_a_malformed_endpoint_is_refused_with_its_text(text: str) -> None:
     with pytest.raises(ValueError, match="endpoint"):
         parse_endpoint(text)
 
@@ -70,7 +70,7 @@ def test_endpoints_come_as_a_list_or_a_text_and_are_kept_once() -> None:
             parse_endpoints(nothing)
 
 
-def test_pauses_grow_are_bounded_and_are_spread() -> None:
+def test_backoff_grows_is_bounded_and_has_jitter() -> None:
     random = Random(1)
     for attempt in range(1, 100):
         pauses = [backoff_s(attempt, random) for _ in range(50)]
@@ -88,7 +88,7 @@ def test_clients_spread_over_the_endpoints() -> None:
     assert len(first) == 3
 
 
-def test_every_endpoint_has_its_turn_before_there_is_a_pause() -> None:
+def test_every_endpoint_is_tried_before_the_first_backoff() -> None:
     rotation = a_rotation()
     for round_number in range(3):
         tried = []
@@ -104,7 +104,7 @@ def test_every_endpoint_has_its_turn_before_there_is_a_pause() -> None:
     assert rotation.explain() == "n0:1: not tried yet; n1:1: refused; n2:1: refused"
 
 
-def test_what_fails_to_stand_by_makes_nobody_wait() -> None:
+def test_a_failed_standby_causes_no_backoff() -> None:
     rotation = a_rotation()
     for _ in range(50):
         rotation.failed(rotation.endpoints[1], "refused", is_standby=True)

@@ -32,7 +32,7 @@ async def use(network: Network, client: object) -> str:
     return portal(network)
 
 
-def test_a_standby_takes_over_without_dialling() -> None:
+def test_a_standby_takes_over_without_dialing() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, *NAMES)
         async with a_client(network) as client:
@@ -51,7 +51,7 @@ def test_a_standby_takes_over_without_dialling() -> None:
     run(test)
 
 
-def test_without_numbers_reads_in_flight_move_and_writes_do_not() -> None:
+def test_without_exactly_once_reads_in_flight_fail_over_and_writes_do_not() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, *NAMES)
         async with a_client(network, exactly_once=False) as client:
@@ -119,7 +119,7 @@ def test_without_any_node_calls_end_at_their_timeout_and_say_why() -> None:
 
 
 @pytest.mark.parametrize("how", ["swallowing", "stopped"])
-def test_silent_endpoints_hold_up_nobody_for_long(how: str) -> None:
+def test_silent_endpoints_delay_connecting_only_briefly(how: str) -> None:
     """While one endpoint is silent, the client already dials the next one."""
 
     async def test(nursery: trio.Nursery) -> None:
@@ -151,7 +151,7 @@ def test_a_slow_endpoint_is_waited_for_while_the_others_refuse() -> None:
     run(test)
 
 
-def test_after_a_failover_a_silent_endpoint_holds_up_nobody() -> None:
+def test_after_a_failover_a_silent_endpoint_delays_no_call() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, *NAMES)
         async with a_client(network) as client:
@@ -172,7 +172,7 @@ def test_after_a_failover_a_silent_endpoint_holds_up_nobody() -> None:
     run(test)
 
 
-def test_a_node_that_refuses_is_left_and_what_it_owes_is_still_taken() -> None:
+def test_a_node_that_refuses_is_left_and_its_pending_answers_still_arrive() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, *NAMES)
         async with a_client(network) as client:
@@ -199,7 +199,7 @@ def test_a_node_that_refuses_is_left_and_what_it_owes_is_still_taken() -> None:
     run(test)
 
 
-def test_a_goodbye_moves_calls_before_the_connection_ends() -> None:
+def test_a_shutdown_notice_moves_calls_before_the_connection_ends() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, "n1:1", "n2:2")
         async with a_client(network) as client:
@@ -259,7 +259,7 @@ def test_the_leader_is_found_among_three_and_followed_when_it_changes(leader: st
     run(test)
 
 
-def test_what_the_standby_still_carries_is_not_cut_off_for_the_leader() -> None:
+def test_a_standby_with_pending_calls_is_not_replaced_by_the_leader() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, *NAMES)
         async with a_client(network) as client:
@@ -316,7 +316,7 @@ def test_clients_go_on_with_a_restored_cluster_and_never_go_back() -> None:
 
 
 @pytest.mark.parametrize("rubbish", [b"", b"\xff", b"\x01", b"\x82\x01", b"\x86\x01\x01\x01\x01\x01\x81\x01"])
-def test_a_node_that_speaks_rubbish_is_left(rubbish: bytes) -> None:
+def test_a_node_that_violates_the_protocol_is_left(rubbish: bytes) -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, "n1:1", "n2:2")
         async with a_client(network) as client:

@@ -26,7 +26,7 @@ def test_a_client_is_quiet_while_all_is_well(caplog: pytest.LogCaptureFixture) -
     assert [record.getMessage() for record in caplog.records] == [f"connected to {ONE}"]
 
 
-def test_an_outage_and_its_end_are_told_once(caplog: pytest.LogCaptureFixture) -> None:
+def test_an_outage_and_its_end_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network) as client:
@@ -42,7 +42,7 @@ def test_an_outage_and_its_end_are_told_once(caplog: pytest.LogCaptureFixture) -
     assert end == f"connected to {ONE}"
 
 
-def test_a_call_that_is_sent_again_is_told_with_its_reason(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_retry_is_logged_with_its_reason(caplog: pytest.LogCaptureFixture) -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network) as client, trio.open_nursery() as callers:
@@ -59,7 +59,7 @@ def test_a_call_that_is_sent_again_is_told_with_its_reason(caplog: pytest.LogCap
     assert ONE in retry
 
 
-def test_a_session_in_danger_and_its_loss_are_told(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_session_in_danger_and_its_loss_are_logged(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session(ttl=9):
             network.cut(ONE)
@@ -72,7 +72,7 @@ def test_a_session_in_danger_and_its_loss_are_told(caplog: pytest.LogCaptureFixt
     assert sum("is lost: no renewal" in line for line in told_lines) == 1
 
 
-def test_a_program_without_logging_hears_nothing(capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_program_without_logging_prints_nothing(capfd: pytest.CaptureFixture[str]) -> None:
     with coord.connect_sync("127.0.0.1:1", random=Random(1)) as client, pytest.raises(coord.errors.ConnectionFailed):
         client.get("k", timeout=0.2)
     assert capfd.readouterr() == ("", "")

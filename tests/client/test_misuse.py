@@ -20,7 +20,7 @@ ENDPOINT = "127.0.0.1:1"
 REMEDY = r"write `async with coord.connect\(…\) as client:`"
 
 
-def test_a_program_without_an_event_loop_is_told_what_to_use() -> None:
+def test_without_an_event_loop_the_error_says_what_to_use() -> None:
     entering = coord.connect(ENDPOINT).__aenter__()
     with pytest.raises(RuntimeError, match=r"needs an event loop.*trio\.run.*asyncio\.run.*coord\.connect_sync"):
         entering.send(None)
@@ -119,7 +119,7 @@ def test_another_run_of_trio_is_refused_and_costs_the_client_nothing() -> None:
     run(test)
 
 
-def test_a_view_that_nobody_has_entered_yet_says_how_to() -> None:
+def test_a_recipe_that_was_not_entered_says_how_to_enter_it() -> None:
     remedy = r"until it is entered: write `{}with client\.discover"
     with coord.connect_sync(ENDPOINT) as client:
         view = client.discover("api")
@@ -141,7 +141,7 @@ def test_a_view_that_nobody_has_entered_yet_says_how_to() -> None:
     run(test)
 
 
-def test_what_is_made_of_a_client_cannot_be_pickled_and_says_what_to_do() -> None:
+def test_objects_of_a_client_cannot_be_pickled_and_say_what_to_do() -> None:
     def refuse(*made: object) -> None:
         for one in made:
             with pytest.raises(TypeError, match="give the other process the endpoints"):
@@ -180,7 +180,7 @@ def test_what_is_not_held_by_a_block_says_how_it_is() -> None:
                 client.put("k", b"v", fence=no_lock)
 
 
-def test_who_waits_does_so_for_a_number_of_seconds() -> None:
+def test_a_wait_is_a_number_of_seconds() -> None:
     text: Any = "3"
     with coord.connect_sync(ENDPOINT) as client:
         waits: list[Callable[..., object]] = [

@@ -23,7 +23,7 @@ from .trio_fakes import Network, a_client, a_network, run, settle
 ALONE = "etcdserver: no leader: n1 waits for n2, n3"
 
 
-def test_the_first_refusal_for_want_of_a_leader_moves_a_client() -> None:
+def test_the_first_no_leader_error_makes_a_client_fail_over() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, "n1:1", "n2:2")
         async with a_client(network) as client:
@@ -37,7 +37,7 @@ def test_the_first_refusal_for_want_of_a_leader_moves_a_client() -> None:
     run(test)
 
 
-def test_the_last_try_of_a_write_leaves_time_for_its_answer() -> None:
+def test_the_last_attempt_of_a_write_leaves_time_for_its_answer() -> None:
     """S14: without an answer, a write that was certainly not applied would be reported as one that may have been."""
 
     async def test(nursery: trio.Nursery) -> None:
@@ -59,7 +59,7 @@ def test_the_last_try_of_a_write_leaves_time_for_its_answer() -> None:
     run(test)
 
 
-def test_the_blocking_clients_last_try_leaves_time_too() -> None:
+def test_the_blocking_clients_last_attempt_leaves_time_too() -> None:
     with listening(FakeNode()) as (listener,), test_blocking.a_client(listener) as client:
         client.get("k")
         listener.node.refusals = [no_leader(ALONE)] * 1000
@@ -71,7 +71,7 @@ def test_the_blocking_clients_last_try_leaves_time_too() -> None:
 
 
 @pytest.mark.parametrize("in_a_fragment", [False, True])
-def test_a_watch_that_lost_its_leader_goes_on_elsewhere_without_a_gap_or_a_double(in_a_fragment: bool) -> None:
+def test_a_watch_that_lost_its_leader_resumes_elsewhere_without_a_gap_or_a_duplicate(in_a_fragment: bool) -> None:
     """S30."""
 
     async def test(nursery: trio.Nursery) -> None:
@@ -145,7 +145,7 @@ def test_a_client_of_a_node_without_a_cluster_waits_for_it_and_then_belongs_to_i
     run(test)
 
 
-def test_so_does_a_blocking_one() -> None:
+def test_a_blocking_client_of_a_node_without_a_cluster_waits_for_it() -> None:
     with listening(FakeNode()) as (listener,), test_blocking.a_client(listener) as client:
         node = listener.node
         cluster, node.cluster_id = node.cluster_id, 0
@@ -189,7 +189,7 @@ def test_a_call_that_was_refused_says_so_even_if_nobody_is_left() -> None:
     run(test)
 
 
-def test_what_turned_a_client_away_is_forgotten_once_its_node_is_gone() -> None:
+def test_why_a_node_was_not_ready_is_forgotten_once_it_is_gone() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, "n1:1")
         async with a_client(network, timeout=1.0) as client:

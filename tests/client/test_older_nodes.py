@@ -71,18 +71,18 @@ def test_an_older_node_is_named_with_its_release_and_the_one_that_is_needed(
 
 
 @TELLS
-def test_so_is_an_older_leader_that_another_node_asked(told: Callable[..., str]) -> None:
+def test_an_older_leader_behind_another_node_is_named(told: Callable[..., str]) -> None:
     text = told(FakeNode(name="n2", release=__version__), "no member calls method 55", ASK[0])
     assert text.startswith("coord: the leader runs an earlier release than n2, and this call needs coord")
 
 
 @TELLS
 @pytest.mark.parametrize("release", [__version__, "0.2.9", "0.10.0", "1.0"])
-def test_what_a_node_says_that_is_no_older_is_left_as_it_is(told: Callable[..., str], release: str) -> None:
+def test_the_error_of_a_current_node_is_not_changed(told: Callable[..., str], release: str) -> None:
     assert told(FakeNode(release=release), UNKNOWN[0], ASK[0]) == UNKNOWN[0]
 
 
-def test_a_watch_says_so_too() -> None:
+def test_a_watch_names_an_older_node_too() -> None:
     node = FakeNode(name="n2")
     with listening(node) as (listener,), coord.connect_sync(listener.endpoint) as client:
         node.refusals = [Unimplemented(UNKNOWN[2])]

@@ -108,7 +108,7 @@ def test_a_command_asks_for_less_after_a_timeout_and_a_program_gets_the_error() 
     assert late == [250, 250, 1, 250]
 
 
-def test_no_other_refusal_is_taken_for_one_of_the_size() -> None:
+def test_only_an_answer_that_is_too_large_shrinks_the_page() -> None:
     def refuse(start: bytes, options: RangeOptions) -> RangeResponse:
         raise too_many_requests()
 
@@ -124,7 +124,7 @@ def test_a_limit_is_that_of_all_pages(limit: int) -> None:
     assert got[-1].more is (0 < limit < 300)
 
 
-def test_a_list_is_begun_anew_when_it_is_compacted_away_and_pages_are_not() -> None:
+def test_after_a_compaction_a_whole_range_restarts_and_pages_raise() -> None:
     store = Store([pair(number) for number in range(1000)])
 
     def compact() -> None:

@@ -30,7 +30,7 @@ def test_writes_travel_as_one_byte_string() -> None:
     assert decode(together) == [2, 9, 3, [5, 100, 2], body]
 
 
-def test_hello_tells_the_cluster_once_it_is_known() -> None:
+def test_hello_names_the_cluster_once_it_is_known() -> None:
     assert decode(protocol.hello("me", 0)) == [0, 1, "me"]
     assert decode(protocol.hello("me", 77)) == [0, 1, "me", 77]
 
@@ -101,7 +101,7 @@ JSON = st.recursive(
 
 
 @given(st.binary(max_size=60) | JSON.map(encode))
-def test_rubbish_is_a_protocol_violation_and_nothing_else(data: bytes) -> None:
+def test_malformed_input_is_always_a_protocol_violation(data: bytes) -> None:
     try:
         protocol.decode_message(data)
     except ProtocolViolation:

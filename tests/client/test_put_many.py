@@ -38,7 +38,7 @@ def test_a_hundred_puts_share_a_frame_and_each_has_its_revision() -> None:
     run(test)
 
 
-def test_more_than_the_window_waits_for_room_and_each_is_applied_once() -> None:
+def test_puts_beyond_the_window_wait_and_each_is_applied_once() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         node = network.nodes[ONE]

@@ -112,7 +112,7 @@ def test_more_than_an_answer_holds_comes_in_pages(node: RealNode) -> None:
         client.delete("bulk/", prefix=True)
 
 
-def test_a_watch_without_news_outlives_a_compaction_and_a_restart(tmp_path: Path) -> None:
+def test_an_idle_watch_outlives_a_compaction_and_a_restart(tmp_path: Path) -> None:
     real = RealNode(tmp_path)
     real.start()
     try:

@@ -34,7 +34,7 @@ def active(client: Client) -> str:
     return str(client._core.active.endpoint)
 
 
-def test_a_keep_alive_is_asked_again_elsewhere_after_a_sixth_of_the_ttl() -> None:
+def test_a_keep_alive_is_retried_elsewhere_after_a_sixth_of_the_ttl() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = two_of_one_cluster(nursery)
         async with a_client(network) as client:
@@ -48,7 +48,7 @@ def test_a_keep_alive_is_asked_again_elsewhere_after_a_sixth_of_the_ttl() -> Non
     run(test)
 
 
-def test_without_the_ttl_a_keep_alive_is_asked_again_as_any_call_is() -> None:
+def test_without_the_ttl_a_keep_alive_is_retried_as_any_call_is() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = two_of_one_cluster(nursery)
         async with a_client(network) as client:
@@ -139,7 +139,7 @@ def test_the_blocking_client_leaves_it_too() -> None:
                 assert time.monotonic() - started < 1.0
 
 
-def test_a_watch_goes_on_elsewhere_when_its_node_falls_silent() -> None:
+def test_a_watch_resumes_elsewhere_when_its_node_falls_silent() -> None:
     """The calls use the connection to the leader, so only pings can detect that the watch's node is silent."""
 
     async def test(nursery: trio.Nursery) -> None:
@@ -167,7 +167,7 @@ def test_a_watch_goes_on_elsewhere_when_its_node_falls_silent() -> None:
     run(test)
 
 
-def test_the_blocking_client_asks_elsewhere_too() -> None:
+def test_the_blocking_client_retries_elsewhere_too() -> None:
     one, other = FakeNode(), FakeNode()
     one.leases = other.leases = {9: 3}
     with listening(one, other) as listeners:
@@ -183,7 +183,7 @@ def test_the_blocking_client_asks_elsewhere_too() -> None:
                 client.lease_keep_alive_once(404, ttl_s=3)
 
 
-def test_a_slow_node_gets_more_time_each_time_it_is_asked() -> None:
+def test_the_attempt_timeout_grows_with_each_attempt() -> None:
     node = FakeNode()
     node.leases[9] = 2
     with listening(node) as (listener,), coord.connect_sync(listener.endpoint, timeout=5.0) as client:

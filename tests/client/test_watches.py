@@ -78,7 +78,7 @@ def test_leaving_early_leaves_nothing_behind() -> None:
 
 
 @pytest.mark.parametrize("breaks_after", ["created", "first event", "a fragment"])
-def test_a_watch_goes_on_at_the_next_whole_revision(breaks_after: str) -> None:
+def test_a_watch_resumes_at_the_next_whole_revision(breaks_after: str) -> None:
     # S30: resuming inside a revision would lose the rest of a transaction. Resuming from the present would lose what
     # happened during the break.
     async def test(nursery: trio.Nursery) -> None:
@@ -120,7 +120,7 @@ def test_a_watch_goes_on_at_the_next_whole_revision(breaks_after: str) -> None:
     run(test)
 
 
-def test_parts_become_one_batch_and_repetitions_none() -> None:
+def test_fragments_become_one_batch_and_duplicates_are_dropped() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         node = network.nodes[ONE]
@@ -140,7 +140,7 @@ def test_parts_become_one_batch_and_repetitions_none() -> None:
     run(test)
 
 
-def test_compacted_is_raised_behind_what_still_came() -> None:
+def test_compacted_is_raised_after_the_batches_that_arrived() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         node = network.nodes[ONE]
@@ -173,7 +173,7 @@ def test_compacted_is_raised_behind_what_still_came() -> None:
     run(test)
 
 
-def test_a_watch_goes_on_from_where_nothing_had_happened_to_it() -> None:
+def test_an_idle_watch_resumes_from_its_last_progress_notification() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         node = network.nodes[ONE]
@@ -193,7 +193,7 @@ def test_a_watch_goes_on_from_where_nothing_had_happened_to_it() -> None:
     run(test)
 
 
-def test_asking_for_progress_of_a_watch_that_has_ended_tells_why() -> None:
+def test_request_progress_raises_why_a_watch_has_ended() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         network.nodes[ONE].compact_revision = 5
@@ -226,7 +226,7 @@ def test_a_watch_that_a_node_cannot_serve_goes_on_and_one_that_it_refuses_ends()
     run(test)
 
 
-def test_progress_stands_behind_the_events_it_vouches_for() -> None:
+def test_progress_comes_after_the_events_it_vouches_for() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, "n1:1", "n2:2")
         network.nodes["n2:2"] = node = network.nodes["n1:1"]

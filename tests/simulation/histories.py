@@ -37,7 +37,7 @@ class Perfect:
         frame = Frame(session, low, "", settled or {}, encode([write]))
         index = self.commit(encode_writes(WritesHeader(7, 0, 128), [frame]))
         self.model.index = index
-        self.model.settled = (settled or {}).get(0)
+        self.model.resolved = (settled or {}).get(0)
         return self.model.frame(session, low, [write])[0]
 
     def expire(self, lease: int) -> None:
@@ -95,8 +95,8 @@ class Perfect:
         for revision, events in sorted(self.model.events.items()):
             if revision >= record.start:
                 told = [[kind, pair, before if prev_kv else None] for kind, pair, before in events]
-                record.told.append(WatchEvents(revision, told))
-        record.told.append(WatchProgress(self.model.revision))
+                record.received.append(WatchEvents(revision, told))
+        record.received.append(WatchProgress(self.model.revision))
         return self.history.watch(record)
 
     def check(self) -> list[str]:

@@ -9,7 +9,7 @@ import pytest
 from coord.errors import FailedPrecondition, OutcomeUnknown
 from coord.protocol.ops import Op
 from coord.testing.checks.history import Kind, Operation, Outcome
-from coord.testing.checks.ledger import Ledger, Split, replay
+from coord.testing.checks.ledger import Ledger, LogDivergence, replay
 from tests.simulation.histories import Perfect, perfect
 
 SEEDS = range(12)
@@ -152,8 +152,8 @@ def test_members_that_commit_other_entries_have_split() -> None:
     ledger = Ledger()
     ledger.commit("n1", 1, 1, b"x", 0.0)
     ledger.commit("n2", 1, 1, b"x", 1.0)
-    with pytest.raises(Split):
+    with pytest.raises(LogDivergence):
         ledger.commit("n2", 1, 2, b"x", 2.0)
     ledger.commit("n3", 3, 2, b"y", 3.0)
-    with pytest.raises(Split):
+    with pytest.raises(LogDivergence):
         replay(Ledger({3: (1, b"")}, {3: 0.0}))

@@ -25,47 +25,47 @@ def scene(*, asked: int = 1, prev_kv: bool = True) -> tuple[Perfect, WatchRecord
 
 
 def swap(record: WatchRecord) -> None:
-    record.told[0], record.told[1] = record.told[1], record.told[0]
+    record.received[0], record.received[1] = record.received[1], record.received[0]
 
 
 def lose(record: WatchRecord) -> None:
-    del record.told[1]
+    del record.received[1]
 
 
 def repeat(record: WatchRecord) -> None:
-    record.told.insert(2, record.told[1])
+    record.received.insert(2, record.received[1])
 
 
 def halve(record: WatchRecord) -> None:
-    item = record.told[3]
+    item = record.received[3]
     assert isinstance(item, WatchEvents)
     del item.events[1]
 
 
 def halve_and_say_so(record: WatchRecord) -> None:
-    item = record.told[3]
+    item = record.received[3]
     assert isinstance(item, WatchEvents)
     item.events = item.events[:1]
     item.is_fragment = True
 
 
 def overtake(record: WatchRecord) -> None:
-    record.told.insert(2, WatchProgress(5))
-    del record.told[3:]
+    record.received.insert(2, WatchProgress(5))
+    del record.received[3:]
 
 
 def forget_before(record: WatchRecord) -> None:
-    item = record.told[2]
+    item = record.received[2]
     assert isinstance(item, WatchEvents)
     item.events[0][2] = None
 
 
 def go_back(record: WatchRecord) -> None:
-    record.told.append(WatchProgress(3))
+    record.received.append(WatchProgress(3))
 
 
 def start_below(record: WatchRecord) -> None:
-    record.start = record.asked = 3
+    record.start = record.requested_start = 3
 
 
 def start_elsewhere(record: WatchRecord) -> None:
@@ -73,11 +73,11 @@ def start_elsewhere(record: WatchRecord) -> None:
 
 
 def end_and_go_on(record: WatchRecord) -> None:
-    record.told.insert(1, WatchEnd(0, "no leader"))
+    record.received.insert(1, WatchEnd(0, "no leader"))
 
 
 def end_without_cause(record: WatchRecord) -> None:
-    record.told.append(WatchEnd(4, "compacted"))
+    record.received.append(WatchEnd(4, "compacted"))
 
 
 SPOILERS: dict[Callable[[WatchRecord], None], str] = {
@@ -124,7 +124,7 @@ def test_a_watch_resumes_behind_its_last_whole_revision() -> None:
     _, record = scene()
     assert record.next_revision == 6
     halve_and_say_so(record)
-    record.told = record.told[:4]
+    record.received = record.received[:4]
     assert record.next_revision == 5
 
 
@@ -134,7 +134,7 @@ def test_a_watch_from_now_on_starts_behind_what_was_acknowledged() -> None:
     record = server.watch(asked=0)
     server.put(b"a", b"2")
     assert record.start == 3
-    record.told = []
+    record.received = []
     assert check_watches(server.history, server.model) == []
     record.start = 2
     assert any("before what was acknowledged" in what for what in check_watches(server.history, server.model))
@@ -145,16 +145,16 @@ def test_a_watch_from_now_on_starts_behind_what_was_acknowledged() -> None:
 def test_a_compacted_start_ends_with_the_revision() -> None:
     server, record = scene()
     server.do("someone", Kind.WRITE, [0, int(Op.COMPACT), None, [5]])
-    record.told = [WatchEnd(5, "compacted")]
+    record.received = [WatchEnd(5, "compacted")]
     assert check_watches(server.history, server.model) == []
-    record.told = []
+    record.received = []
     assert check_watches(server.history, server.model) == []
 
 
 def test_progress_before_the_start_is_found() -> None:
     server, record = scene(asked=4)
-    record.told.insert(0, WatchProgress(3))
+    record.received.insert(0, WatchProgress(3))
     assert check_watches(server.history, server.model) == []
-    record.told[0] = WatchProgress(2)
+    record.received[0] = WatchProgress(2)
     (found,) = check_watches(server.history, server.model)
     assert "before its start" in found

@@ -116,7 +116,7 @@ def test_a_leader_that_is_cut_off_acknowledges_nothing_and_the_others_go_on() ->
     play(scene)
 
 
-def test_one_of_three_alone_keeps_trying_and_its_term_stands() -> None:
+def test_an_isolated_member_campaigns_without_raising_its_term() -> None:
     async def scene(cluster: Cluster) -> None:
         _, one, other = await others(cluster)
         for name in (one, other):
@@ -148,7 +148,7 @@ def test_power_that_fails_everywhere_loses_nothing_acknowledged() -> None:
     play(scene)
 
 
-def test_a_member_that_was_away_for_long_is_brought_a_snapshot() -> None:
+def test_a_member_that_was_down_for_long_gets_a_snapshot() -> None:
     async def scene(cluster: Cluster) -> None:
         leader, one, other = await others(cluster)
         await cluster.kill(one)
@@ -168,7 +168,7 @@ def test_a_member_that_was_away_for_long_is_brought_a_snapshot() -> None:
 
 
 @pytest.mark.parametrize("name", SCENES)
-def test_a_rule_holds_where_chance_seldom_comes(name: str) -> None:
+def test_a_rule_holds_in_a_scenario_that_random_faults_seldom_reach(name: str) -> None:
     play(SCENES[name], size=SIZES.get(name, 3))
 
 

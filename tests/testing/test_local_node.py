@@ -33,7 +33,7 @@ def test_the_next_test_finds_neither(coord_endpoints: str) -> None:
         assert client.revision > 1, "it is another node, and the test shows nothing"
 
 
-def test_it_ends_when_its_tests_are_killed() -> None:
+def test_the_node_ends_when_its_tests_are_killed() -> None:
     with subprocess.Popen([sys.executable, "-c", TESTS], stdout=subprocess.PIPE, text=True) as tests:
         assert tests.stdout is not None
         host, port = tests.stdout.readline().strip().split(":")

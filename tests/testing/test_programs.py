@@ -54,7 +54,7 @@ def test_a_client_calls_watches_and_leaves() -> None:
     play(scene)
 
 
-def test_it_goes_on_with_the_other_members_when_one_is_killed() -> None:
+def test_a_client_fails_over_when_a_member_is_killed() -> None:
     async def scene(cluster: Cluster) -> None:
         leader = await cluster.leader()
         async with cluster.client() as client:
@@ -68,7 +68,7 @@ def test_it_goes_on_with_the_other_members_when_one_is_killed() -> None:
     play(scene)
 
 
-def test_it_is_told_when_a_member_stops_and_loses_no_call() -> None:
+def test_a_graceful_shutdown_costs_a_client_no_call() -> None:
     async def scene(cluster: Cluster) -> None:
         ticks: list[float] = []
         cluster.launch("ticker", tick, cluster, ticks)
@@ -81,7 +81,7 @@ def test_it_is_told_when_a_member_stops_and_loses_no_call() -> None:
     play(scene)
 
 
-def test_a_paused_member_is_silent_and_its_links_stand() -> None:
+def test_a_paused_member_is_silent_and_its_links_stay_open() -> None:
     async def scene(cluster: Cluster) -> None:
         leader = await cluster.leader()
         async with cluster.client(endpoints=[leader]) as client:
@@ -235,7 +235,7 @@ def test_a_paused_program_takes_no_step_and_goes_on_on_its_links(pause_s: float)
     play(scene)
 
 
-def test_a_killed_program_does_nothing_any_more_and_says_no_goodbye() -> None:
+def test_a_killed_program_runs_no_cleanup() -> None:
     async def scene(cluster: Cluster) -> None:
         ticks: list[float] = []
         cleaned: list[str] = []

@@ -80,7 +80,7 @@ async def test_it(coord_cluster):
     assert took[0] == took[1] != took[2]
 
 
-def test_who_waits_for_ever_fails_in_virtual_time(pytester: pytest.Pytester) -> None:
+def test_a_test_that_waits_for_ever_fails_in_virtual_time(pytester: pytest.Pytester) -> None:
     result = run(
         pytester,
         """
@@ -134,7 +134,7 @@ async def test_fails(coord_cluster):
         ),
     ],
 )
-def test_a_mistake_is_told(pytester: pytest.Pytester, test: str, says: str) -> None:
+def test_misuse_is_reported(pytester: pytest.Pytester, test: str, says: str) -> None:
     result = run(pytester, test)
     outcomes = result.parseoutcomes()
     assert outcomes.get("failed", 0) + outcomes.get("errors", 0) == 1
@@ -184,7 +184,7 @@ def test_tests_without_a_cluster_are_left_alone(pytester: pytest.Pytester) -> No
     run(pytester, "def test_it():\n    pass\n").assert_outcomes(passed=1)
 
 
-def test_it_may_be_named_besides_being_installed(pytester: pytest.Pytester) -> None:
+def test_the_plugin_may_be_named_besides_being_installed(pytester: pytest.Pytester) -> None:
     """The plugin's entry point has the name of its module, so pytest knows that both are the same."""
     pytester.makeconftest('pytest_plugins = ["coord.testing.pytest_plugin"]')
     run(pytester, "async def test_it(coord_cluster):\n    pass\n").assert_outcomes(passed=1)

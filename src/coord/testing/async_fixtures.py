@@ -1,6 +1,6 @@
 """Runs a test on a simulated cluster, with its async fixtures.
 
-pytest makes fixtures before the test, when Trio does not run yet. So it gets a `Later` for each fixture that needs
+pytest makes fixtures before the test, when Trio does not run yet. So it gets a `Deferred` for each fixture that needs
 Trio, and the run of the test makes their values.
 """
 
@@ -22,23 +22,23 @@ ASYNCIO: Final = "a test with coord_cluster runs on Trio; for asyncio, use the f
 
 
 @define(eq=False)
-class Later:
+class Deferred:
     """Stands for the value of a fixture until the test runs."""
 
     make: Callable[..., Any]
     given: Mapping[str, Any]
-    """The arguments of `make`. Some may be a `Later` too."""
+    """The arguments of `make`. Some may be a `Deferred` too."""
 
     def __getattr__(self, name: str) -> Any:
         raise AttributeError(f"{name}: take this fixture as an argument of the test, because its value is made later")
 
 
-def put_off(make: Callable[..., Any], given: Mapping[str, Any]) -> Later | None:
-    """Return a `Later` for a fixture that needs Trio; None for others."""
+def defer(make: Callable[..., Any], given: Mapping[str, Any]) -> Deferred | None:
+    """Return a `Deferred` for a fixture that needs Trio; None for others."""
     if (make.__module__, make.__name__) == ("pytest_trio.plugin", "nursery"):
-        return Later(_nursery, {})
+        return Deferred(_nursery, {})
     is_async = iscoroutinefunction(make) or isasyncgenfunction(make)
-    return Later(make, given) if is_async or any(isinstance(one, Later) for one in given.values()) else None
+    return Deferred(make, given) if is_async or any(isinstance(one, Deferred) for one in given.values()) else None
 
 
 async def _nursery() -> AsyncIterator[trio.Nursery]:
@@ -71,11 +71,11 @@ def run_test(
 
 
 async def _values(given: Mapping[str, Any], ends: AsyncExitStack) -> dict[str, Any]:
-    """Return `given` with values in place of each `Later`. Each is made once, and ended by `ends`."""
-    made: dict[Later, Any] = {}
+    """Return `given` with values in place of each `Deferred`. Each is made once, and ended by `ends`."""
+    made: dict[Deferred, Any] = {}
 
     async def value(one: Any) -> Any:
-        if not isinstance(one, Later):
+        if not isinstance(one, Deferred):
             return one
         if one not in made:
             arguments = {name: await value(other) for name, other in one.given.items()}

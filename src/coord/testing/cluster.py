@@ -30,10 +30,10 @@ from coord.errors import CoordError, DataDirError, DiskError
 from coord.limits import PEER_PING_IDLE_S, PEER_PING_TIMEOUT_S
 from coord.mvcc.auth.store import ANONYMOUS
 from coord.node.node import Node
+from coord.observe.log import RecordingLog
 from coord.raft.types import Entry
-from coord.testing.checks.durability import Witness
+from coord.testing.checks.durability import DurabilityChecker
 from coord.testing.checks.ledger import Ledger
-from coord.testing.cluster_host import ClusterHost, TracingLog
 from coord.testing.deterministic import Freezer, fork, process
 from coord.testing.programs import Program, Programs
 from coord.testing.sim.connection import Connection
@@ -61,37 +61,51 @@ class State(Enum):
     PAUSED = "paused"
 
 
+class TracingLog(RecordingLog):
+    """A node's log that also goes into the trace of the run."""
+
+    def __init__(self, name: str, trace: Callable[..., None], counts: Counter[str]) -> None:
+        super().__init__()
+        self._name = name
+        self._trace = trace
+        self._counts = counts
+
+    def __call__(self, event: str, /, **fields: object) -> None:
+        super().__call__(event, **fields)
+        self._counts[event] += 1
+        shown = {name: str(value) if isinstance(value, Exception) else value for name, value in fields.items()}
+        self._trace(f"{self._name}: {event}", **shown)
+
+
 @define(eq=False)
 class Member:
     """A member's machine, and its process if there is one."""
 
     name: str
-    host: ClusterHost
+    host: SimHost
     state: State = State.DOWN
     node: Node | None = None
     """The node while it serves."""
     connections: dict[Connection, None] = field(factory=dict)
     starts: int = 0
     may_fail: bool = False
-    """Its disk was told to fail, which ends the node (law 7)."""
+    """Its disk was shown to fail, which ends the node (law 7)."""
     is_wiped: bool = False
     """Its disk was emptied. The other members refuse it, which ends the node too (S1)."""
-    forgotten: list[SimDisk] = field(factory=list)
-    """Its disks as they were before they were put back to older copies."""
-    is_unheard: bool = False
+    disks_before_rollback: list[SimDisk] = field(factory=list)
+    """Its disks as they were before each rollback."""
+    is_silenced: bool = False
     """Nothing passes between it and its clients."""
-    heard: trio.Event = field(factory=trio.Event)
+    unsilenced: trio.Event = field(factory=trio.Event)
     scope: trio.CancelScope = field(factory=trio.CancelScope)
     ended: trio.Event = field(factory=trio.Event)
 
     @property
     def disk(self) -> SimDisk:
-        """See `Machine`."""
         return self.host.disk
 
     @property
     def member_id(self) -> int:
-        """See `Machine`."""
         return self.host.directory.identity.member if self.starts else 0
 
 
@@ -110,21 +124,21 @@ class Cluster:
         trace: Callable[..., None],
         **options: Any,
     ) -> None:
-        self.chance = random.Random(seed)
+        self.randomness = random.Random(seed)
         self.trace = trace
         self.ledger = Ledger()
         self.freezer = Freezer()
-        self.witness = Witness()
-        self.network = SimNetwork(fork(self.chance), PING_TIMEOUTS, self._sent)
+        self.durability = DurabilityChecker()
+        self.network = SimNetwork(fork(self.randomness), PING_TIMEOUTS, self._sent)
         self.programs = Programs(self.network, self.freezer, random.Random(seed))
         self.login = ANONYMOUS
-        """Whose `connection` is, as if a certificate named the user."""
+        """The user of each `connection`, as if a certificate named it."""
         self._nursery = nursery
         self._options = options
         self.happened: Counter[str] = Counter()
         """How often the nodes have logged each event."""
-        names = tuple(f"n{place + 1}" for place in range(size))
-        self._made = size
+        names = tuple(f"n{number + 1}" for number in range(size))
+        self._members_made = size
         self.members: dict[str, Member] = {}
         self.processes: list[Member] = []
         """All members, for clients to choose from."""
@@ -132,18 +146,20 @@ class Cluster:
             self._make(name, names)
 
     def _make(self, name: str, names: tuple[str, ...], *, is_existing: bool = False) -> None:
-        settings = SimSettings(name, names, self.network, is_existing, options=self._options, on_node=self._hook)
+        settings = SimSettings(
+            name, names, self.network, is_existing, options=self._options, on_node=self._observe_commits
+        )
         log = TracingLog(name, self.trace, self.happened)
-        member = Member(name, ClusterHost(self.chance.getrandbits(64), settings, log))
+        member = Member(name, SimHost(self.randomness.getrandbits(64), settings, log))
         self.members[name] = member
         self.processes.append(member)
 
-    # -- members --------------------------------------------------------------------------------------------------
+    # -- members
 
     def new_name(self) -> str:
         """Return a name that no member has had."""
-        self._made += 1
-        return f"n{self._made}"
+        self._members_made += 1
+        return f"n{self._members_made}"
 
     def add(self, name: str) -> None:
         """Set up a machine with an empty disk for a new member. If there is a member of that name, it must be down."""
@@ -158,7 +174,7 @@ class Cluster:
             raise ValueError(f"{name} is {member.state.value}")
         self.processes.remove(member)
 
-    # -- processes ------------------------------------------------------------------------------------------------
+    # -- processes
 
     async def start(self, name: str) -> None:
         """Start a member's process on its disk, and return when it serves clients.
@@ -182,7 +198,7 @@ class Cluster:
             raise inner from None
 
     async def stop(self, name: str) -> None:
-        """End a member's process in order, like SIGTERM."""
+        """Shut a member's process down gracefully, like SIGTERM."""
         member = self.members[name]
         if member.state is State.UP and member.node is not None:
             self.trace("stop", member=name)
@@ -244,11 +260,11 @@ class Cluster:
         self.members[name].is_wiped = True
 
     def put_back(self, name: str, copy: SimHost) -> None:
-        """Put the disk of a member that is down back to an older copy, which its host's `image` made."""
+        """Roll the disk of a member that is down back to an older copy, which its host's `image` made."""
         self.trace("put back", member=name)
         member = self.members[name]
-        member.forgotten.append(member.disk)
-        member.host.put_back(copy)
+        member.disks_before_rollback.append(member.disk)
+        member.host.roll_back(copy)
 
     def slow_disk(self, name: str, delay_s_max: float | None = None, *, log_only: bool = False) -> None:
         """Make a member's writes, or only those of its log, take up to `delay_s_max` seconds.
@@ -267,8 +283,8 @@ class Cluster:
         disk = member.host.disk
         self.trace("fail disk", member=name)
         member.may_fail = True
-        disk.sync_failure = self.chance.choice(tuple(SyncFailure))
-        disk.fail_sync_at = self.chance.randint(1, 4)
+        disk.sync_failure = self.randomness.choice(tuple(SyncFailure))
+        disk.fail_sync_at = self.randomness.randint(1, 4)
         with trio.move_on_after(FAILURE_WITHIN_S):
             await member.ended.wait()
         disk.fail_sync_at = None
@@ -276,7 +292,7 @@ class Cluster:
         member.may_fail = False
         member.host.lose_power()
 
-    # -- network --------------------------------------------------------------------------------------------------
+    # -- network
 
     def cut(self, sender: str, receiver: str) -> None:
         """Hold back everything that one process sends to another."""
@@ -296,20 +312,20 @@ class Cluster:
         """Hold back everything between a member and its clients, until `unsilence`."""
         self.trace("silence", member=name)
         member = self.members[name]
-        if not member.is_unheard:
-            member.is_unheard, member.heard = True, trio.Event()
-            self.network.hush(client_url(name))
+        if not member.is_silenced:
+            member.is_silenced, member.unsilenced = True, trio.Event()
+            self.network.silence(client_url(name))
 
     def unsilence(self, name: str) -> None:
         """Undo `silence`."""
         member = self.members.get(name)
-        if member is not None and member.is_unheard:
+        if member is not None and member.is_silenced:
             self.trace("unsilence", member=name)
-            member.is_unheard = False
-            member.heard.set()
-            self.network.unhush(client_url(name))
+            member.is_silenced = False
+            member.unsilenced.set()
+            self.network.unsilence(client_url(name))
             for connection in tuple(member.connections):
-                connection.hear()
+                connection.deliver_held()
 
     def reset(self, one: str, other: str) -> None:
         """Break all links between two processes. What is on its way is lost."""
@@ -331,7 +347,7 @@ class Cluster:
         for one, other in self.network.slowed:
             self.network.slow(one, other, 0.0)
 
-    # -- what there is --------------------------------------------------------------------------------------------
+    # -- time and state
 
     async def advance(self, seconds: float) -> None:
         """Let virtual time pass."""
@@ -362,9 +378,9 @@ class Cluster:
 
     def connection(self, name: str) -> Connection:
         """Return a bare connection to a member. It repeats nothing, and ends with the member's process."""
-        return Connection(self.members[name], fork(self.chance), login=self.login)
+        return Connection(self.members[name], fork(self.randomness), login=self.login)
 
-    # -- clients --------------------------------------------------------------------------------------------------
+    # -- clients
 
     def client(
         self, name: str = "", *, endpoints: Sequence[str] = (), **options: Any
@@ -394,7 +410,7 @@ class Cluster:
         """Return the names of the members whose process is in this state."""
         return [member.name for member in self.members.values() if member.state is state]
 
-    # -- inside ---------------------------------------------------------------------------------------------------
+    # -- helpers
 
     async def _run(self, member: Member, task_status: trio.TaskStatus[None]) -> None:
         process.set(member.name)
@@ -420,7 +436,7 @@ class Cluster:
 
     async def _end(self, member: Member, node: Node) -> None:
         with trio.move_on_after(STOP_WITHIN_S):
-            await member.host.leave(node)
+            await member.host.shut_down(node)
         if member.node is node:
             self._die(member)
             member.scope.cancel()
@@ -432,8 +448,8 @@ class Cluster:
         for connection in tuple(member.connections):
             connection.lose()
 
-    def _hook(self, name: str, node: Node) -> None:
-        """Watch what a node commits."""
+    def _observe_commits(self, name: str, node: Node) -> None:
+        """Record and check what a node commits."""
         handlers = node.consensus.handlers
         to_applier = handlers.to_applier
 
@@ -442,7 +458,7 @@ class Cluster:
             for index, term, data in entries:
                 if index not in self.ledger.entries:
                     machines = self.members.values()
-                    self.witness.committed(machines, node.raft.configuration, index, term)
+                    self.durability.committed(machines, node.raft.configuration, index, term)
                 self.ledger.commit(name, index, term, data, now, node.options.release.knows)
             to_applier(entries)
 
@@ -452,7 +468,7 @@ class Cluster:
         member = self.members.get(link.name)
         # A message in the name of a dead member is not its own.
         if member is not None and member.state is not State.DOWN:
-            self.witness.sent(member, link, message)
+            self.durability.sent(member, link, message)
 
 
 def innermost(error: BaseException) -> BaseException:

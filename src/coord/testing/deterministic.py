@@ -109,8 +109,8 @@ class Trace:
 
     def __call__(self, what: str, **fields: Any) -> None:
         """Note `what` happened, with the virtual time."""
-        told = " ".join(f"{name}={value!r}" for name, value in fields.items())
-        line = f"{current_loop().now():.6f} {what} {told}".rstrip()
+        shown = " ".join(f"{name}={value!r}" for name, value in fields.items())
+        line = f"{current_loop().now():.6f} {what} {shown}".rstrip()
         self.lines += 1
         self._digest.update(line.encode() + b"\n")
         if self._show is not None:
@@ -139,6 +139,6 @@ def run_traced(
     return run_seeded(seed, traced)
 
 
-def fork(chance: random.Random) -> random.Random:
+def fork(randomness: random.Random) -> random.Random:
     """Return a new generator, so that the draws of one part do not change those of another."""
-    return random.Random(chance.getrandbits(64))
+    return random.Random(randomness.getrandbits(64))

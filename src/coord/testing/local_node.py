@@ -23,7 +23,7 @@ from coord.client.sync.client import connect_sync
 from coord.errors import NotFound
 
 _URL: Final = "http://127.0.0.1:0"
-_LOOK_S: Final = 0.01
+_POLL_S: Final = 0.01
 START_WITHIN_S: Final = 120.0
 """A node takes about a second. A busy machine may take much longer."""
 
@@ -46,14 +46,14 @@ def local_node() -> Iterator[str]:
 
 
 def _endpoint(process: subprocess.Popen[bytes], log: Path) -> str:
-    """Wait until the node serves, and return the address that its log tells."""
-    give_up = time.monotonic() + START_WITHIN_S
-    while process.poll() is None and time.monotonic() < give_up:
+    """Wait until the node serves, and return the address that it has logged."""
+    deadline = time.monotonic() + START_WITHIN_S
+    while process.poll() is None and time.monotonic() < deadline:
         for line in log.read_bytes().splitlines():
             if b'"node.service.ready"' in line:
                 (url,) = json.loads(line)["client_urls"]
                 return str(url).removeprefix("http://")
-        time.sleep(_LOOK_S)
+        time.sleep(_POLL_S)
     raise RuntimeError(f"the node for the tests did not start:\n{log.read_text(errors='replace')}")
 
 

@@ -44,7 +44,7 @@ class Programs:
 
     network: SimNetwork
     freezer: Freezer
-    chance: random.Random
+    randomness: random.Random
     by_name: dict[str, Program] = field(factory=dict)
     _launched: int = 0
 
@@ -107,4 +107,4 @@ class Programs:
             raise LinkFailed(f"{to}: no answer within {timeout:g} s")
 
         clock = options.pop("clock", trio.current_time)
-        return connect(endpoints, name=name or program, random=fork(self.chance), dial=dial, clock=clock, **options)
+        return connect(endpoints, name=name or program, random=fork(self.randomness), dial=dial, clock=clock, **options)

@@ -29,13 +29,13 @@ LASTS_S_MAX: Final = 600.0
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """See pytest."""
+    """Add `--coord-seed`."""
     group = parser.getgroup("coord", "simulated coord clusters")
     group.addoption("--coord-seed", type=int, help="use this seed in all tests with coord_cluster")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """See pytest."""
+    """Register the marker `coord_cluster`."""
     config.addinivalue_line(
         "markers",
         "coord_cluster(size=3, seed=0, lasts_s=600, **options): the cluster of the fixture coord_cluster: number of "
@@ -95,22 +95,22 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_fixture_setup(fixturedef: Any, request: Any) -> Generator[None, object, object]:
-    """Put off the async fixtures of a test with a cluster until the test runs."""
+    """Defer the async fixtures of a test with a cluster until the test runs."""
     if "coord_cluster" not in request.fixturenames:
         if fixturedef.argname == "coord_cluster":
             pytest.fail("take coord_cluster as an argument of the test, not by getfixturevalue", pytrace=False)
         return (yield)
     if fixturedef.scope != "function":
         return (yield)
-    from coord.testing.async_fixtures import put_off
+    from coord.testing.async_fixtures import defer
 
     make = function = fixturedef.func
     if ismethod(make) and isinstance(request.instance, type(make.__self__)):
         make = make.__func__.__get__(request.instance)
-    later = put_off(make, {name: request.getfixturevalue(name) for name in fixturedef.argnames})
-    if later is None:
+    deferred = defer(make, {name: request.getfixturevalue(name) for name in fixturedef.argnames})
+    if deferred is None:
         return (yield)
-    fixturedef.func = lambda **_: later
+    fixturedef.func = lambda **_: deferred
     try:
         return (yield)
     finally:

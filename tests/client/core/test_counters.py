@@ -31,7 +31,7 @@ def test_calls_and_failures() -> None:
     run(test)
 
 
-def test_a_fail_over() -> None:
+def test_a_failover_is_counted() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, *NAMES)
         async with a_client(network) as client, client.watch("k"):

@@ -41,7 +41,7 @@ def a_cluster(nursery: trio.Nursery, *names: str) -> tuple[FakeNode, Network]:
 # -- numbers
 
 
-def test_low_follows_the_lowest_open_number() -> None:
+def test_low_is_the_lowest_open_sequence_number() -> None:
     sequence = SequenceNumbers(client_id=9)
     first, second, third = sequence.issue(), sequence.issue(), sequence.issue()
     assert (first, second, third) == (1, 2, 3)
@@ -54,7 +54,7 @@ def test_low_follows_the_lowest_open_number() -> None:
     assert sequence.issue() == 4
 
 
-def test_a_window_of_numbers_is_open_at_most() -> None:
+def test_at_most_a_window_of_sequence_numbers_is_open() -> None:
     sequence = SequenceNumbers(client_id=9)
     assert sequence.capacity == CLIENT_WINDOW
     for _ in range(CLIENT_WINDOW):
@@ -124,7 +124,7 @@ def test_a_third_endpoint_is_tried_when_both_connections_are_silent() -> None:
     run(test)
 
 
-def test_an_outcome_that_its_node_does_not_know_is_asked_for_again() -> None:
+def test_a_write_with_an_unknown_outcome_is_retried() -> None:
     async def test(nursery: trio.Nursery) -> None:
         state, network = a_cluster(nursery, "n1:1")
         async with a_client(network) as client:
@@ -135,7 +135,7 @@ def test_an_outcome_that_its_node_does_not_know_is_asked_for_again() -> None:
     run(test)
 
 
-def test_a_refusal_says_nothing_of_an_earlier_sending() -> None:
+def test_a_refusal_says_nothing_of_an_earlier_attempt() -> None:
     """S19: the leader applied the write, but its answer was lost. The next node refuses the retry before the log."""
 
     async def test(nursery: trio.Nursery) -> None:
@@ -169,7 +169,7 @@ def test_a_recorded_error_is_the_answer_however_often_it_was_sent() -> None:
     run(test)
 
 
-def test_a_forgotten_client_registers_anew_and_what_was_sent_once_goes_on() -> None:
+def test_an_expired_client_registers_again_and_retries_writes_that_were_sent_once() -> None:
     async def test(nursery: trio.Nursery) -> None:
         state, network = a_cluster(nursery, "n1:1")
         async with a_client(network) as client:
@@ -184,7 +184,7 @@ def test_a_forgotten_client_registers_anew_and_what_was_sent_once_goes_on() -> N
     run(test)
 
 
-def test_what_a_forgotten_client_had_sent_twice_is_of_unknown_outcome() -> None:
+def test_a_retried_write_of_an_expired_client_has_an_unknown_outcome() -> None:
     async def test(nursery: trio.Nursery) -> None:
         state, network = a_cluster(nursery, "n1:1")
         async with a_client(network) as client:
@@ -199,7 +199,7 @@ def test_what_a_forgotten_client_had_sent_twice_is_of_unknown_outcome() -> None:
     run(test)
 
 
-def test_a_cancelled_write_counts_as_closed_and_the_next_one_settles_it() -> None:
+def test_a_cancelled_write_closes_its_sequence_number_with_the_next_write() -> None:
     async def test(nursery: trio.Nursery) -> None:
         state, network = a_cluster(nursery, "n1:1")
         async with a_client(network) as client:
@@ -216,7 +216,7 @@ def test_a_cancelled_write_counts_as_closed_and_the_next_one_settles_it() -> Non
     run(test)
 
 
-def test_each_sending_of_a_write_that_is_alone_is_counted() -> None:
+def test_each_attempt_of_a_lone_write_is_counted() -> None:
     async def test(nursery: trio.Nursery) -> None:
         _, network = a_cluster(nursery, "n1:1", "n2:2")
         async with a_client(network) as client:
@@ -277,7 +277,7 @@ def test_a_timed_out_write_is_never_applied_once_a_later_one_was() -> None:
     run(test)
 
 
-def test_more_writes_than_the_window_wait_for_room() -> None:
+def test_writes_beyond_the_window_wait() -> None:
     async def test(nursery: trio.Nursery) -> None:
         state, network = a_cluster(nursery, "n1:1")
         async with a_client(network) as client:
@@ -335,7 +335,7 @@ def test_a_first_write_with_little_time_leaves_more_to_the_registration() -> Non
     run(test)
 
 
-def test_without_numbers_the_cluster_keeps_no_record() -> None:
+def test_without_exactly_once_the_cluster_keeps_no_record() -> None:
     async def test(nursery: trio.Nursery) -> None:
         state, network = a_cluster(nursery, "n1:1")
         async with a_client(network, exactly_once=False) as client:
@@ -348,7 +348,7 @@ def test_without_numbers_the_cluster_keeps_no_record() -> None:
     run(test)
 
 
-def test_a_forked_process_is_told_to_connect_anew(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_async_client_is_closed_in_a_forked_process(monkeypatch: pytest.MonkeyPatch) -> None:
     async def test(nursery: trio.Nursery) -> None:
         _, network = a_cluster(nursery, "n1:1")
         async with a_client(network) as client:
@@ -392,7 +392,7 @@ def test_the_blocking_client_sends_a_write_again_and_it_is_applied_once() -> Non
                 client.put("k", b"v")
 
 
-def test_the_blocking_client_registers_anew_when_it_is_forgotten() -> None:
+def test_the_blocking_client_registers_again_when_it_has_expired() -> None:
     state = FakeNode()
     with listening(state) as (listener,), coord.connect_sync(listener.endpoint) as client:
         client.put("k", b"before")
@@ -452,7 +452,7 @@ def test_after_fork_a_watch_goes_on_in_both_processes() -> None:
         os.close(reading)
 
 
-def test_a_write_without_a_number_waits_for_its_node_until_its_deadline() -> None:
+def test_a_write_without_a_sequence_number_waits_for_its_node_until_its_deadline() -> None:
     state = FakeNode()
     with listening(state, state) as listeners:
         endpoints = [listener.endpoint for listener in listeners]

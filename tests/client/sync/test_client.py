@@ -42,7 +42,7 @@ def wait_until(condition: Callable[[], bool]) -> None:
         time.sleep(0.005)
 
 
-def test_each_verb_returns_what_the_node_answered() -> None:
+def test_each_method_returns_what_the_node_answered() -> None:
     with listening(FakeNode()) as (listener,), a_client(listener) as client:
         assert client.endpoints == [listener.endpoint]
         assert client.put("a", b"1") == 2
@@ -109,7 +109,7 @@ def test_a_refusal_is_retried_and_an_answer_is_not() -> None:
         assert client.get("k") is not None
 
 
-def test_a_timeout_tells_whether_a_write_may_have_happened() -> None:
+def test_a_timeout_error_says_whether_a_write_may_be_applied() -> None:
     with listening(FakeNode()) as (listener,), a_client(listener, timeout=0.1) as client:
         client.put("k", b"before", timeout=5)
         listener.node.is_silent = True
@@ -149,7 +149,7 @@ def test_calls_go_on_at_another_endpoint() -> None:
         served.start()
 
 
-def test_without_numbers_a_write_in_flight_on_a_lost_connection_has_an_unknown_outcome() -> None:
+def test_without_exactly_once_a_write_on_a_lost_connection_has_an_unknown_outcome() -> None:
     with listening(FakeNode()) as (listener,), a_client(listener, exactly_once=False) as client:
         client.get("k")
         listener.node.is_silent = True
@@ -162,7 +162,7 @@ def test_without_numbers_a_write_in_flight_on_a_lost_connection_has_an_unknown_o
         assert client.get("k") is not None
 
 
-def test_nobody_there_names_each_endpoint_and_why() -> None:
+def test_connection_failed_names_each_endpoint_and_its_reason() -> None:
     with listening(FakeNode()) as (listener,):
         gone = listener.endpoint
         other = Listener(FakeNode(), subprotocol="other.v1")
@@ -188,7 +188,7 @@ def test_an_endpoint_of_another_cluster_is_not_used() -> None:
             client.get("k")
 
 
-def test_a_closed_client_says_so() -> None:
+def test_a_closed_client_raises_client_closed() -> None:
     with listening(FakeNode()) as (listener,):
         with a_client(listener) as client:
             client.get("k")
@@ -197,7 +197,7 @@ def test_a_closed_client_says_so() -> None:
         wait_until(lambda: listener.node.sessions == [])
 
 
-def test_a_forgotten_client_leaves_neither_thread_nor_connection() -> None:
+def test_a_garbage_collected_client_leaves_neither_thread_nor_connection() -> None:
     with listening(FakeNode()) as (listener,):
         before = set(threading.enumerate())
         coord.connect_sync(listener.endpoint).put("k", b"v")
@@ -222,7 +222,7 @@ def test_threads_may_share_a_client() -> None:
         assert kv.value == b"80"
 
 
-def test_a_watch_sees_each_revision_and_goes_on_after_a_break() -> None:
+def test_a_watch_sees_each_revision_and_resumes_after_a_lost_connection() -> None:
     node = FakeNode(fragments=True)
     with listening(node, node) as (first, second), a_client(first, second) as client:
         client.put("k", b"0")
@@ -253,7 +253,7 @@ def test_a_watch_sees_each_revision_and_goes_on_after_a_break() -> None:
             watch.next()
 
 
-def test_a_watch_goes_on_from_where_nothing_had_happened_to_it() -> None:
+def test_an_idle_watch_resumes_from_its_last_progress_notification() -> None:
     with listening(FakeNode()) as (listener,), a_client(listener) as client, client.watch("cfg") as watch:
         for _ in range(9):
             client.put("other", b"")

@@ -31,7 +31,7 @@ def stopped(count: int) -> Iterator[list[str]]:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_silent_endpoints_hold_up_nobody_for_long(seed: int) -> None:
+def test_silent_endpoints_delay_connecting_only_briefly(seed: int) -> None:
     with listening(FakeNode()) as (listener,), stopped(2) as silent:
         endpoints = [*silent, listener.endpoint]
         with coord.connect_sync(endpoints, random=Random(seed)) as client:
@@ -78,7 +78,7 @@ def test_a_closed_client_opens_no_connection(monkeypatch: pytest.MonkeyPatch) ->
         assert len(listener.connections) == 1
 
 
-def test_nobody_who_answers_costs_the_timeout_and_is_named() -> None:
+def test_if_all_endpoints_are_silent_the_call_times_out_and_names_them() -> None:
     with stopped(2) as silent, coord.connect_sync(silent, timeout=0.6) as client:
         started = time.monotonic()
         with pytest.raises(ConnectionFailed, match=f"{silent[0]}: no answer yet; {silent[1]}: no answer yet"):

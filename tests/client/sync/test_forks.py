@@ -141,7 +141,7 @@ def test_a_child_does_not_wait_for_its_parent_at_the_end_of_a_double_barrier() -
             assert in_child(lambda: barrier.__exit__(None, None, None)) == "None"
 
 
-def test_a_view_of_a_service_goes_on_in_a_child() -> None:
+def test_discovery_resumes_in_a_child() -> None:
     with served() as (_, listener), coord.connect_sync(listener.endpoint) as client:
         with client.session() as session, client.discover("api") as api:
 
@@ -172,7 +172,7 @@ def test_workers_of_multiprocessing_may_be_given_a_client() -> None:
         assert (copy.endpoints, copy._driver.name) == (client.endpoints, "given")
 
 
-def test_a_fork_leaves_no_thread_of_a_look_up_to_wait_for(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_child_does_not_wait_for_a_dns_lookup_of_its_parent(monkeypatch: pytest.MonkeyPatch) -> None:
     with listening(FakeNode()) as (listener,):
         real, is_slow, is_over = coord.transport.resolver.socket.getaddrinfo, True, threading.Event()
 

@@ -1,4 +1,4 @@
-"""The thread that carries a blocking client: when it fails, when destructors run in it, and when the program ends."""
+"""The thread of a blocking client: when it fails, when destructors run in it, and when the program ends."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def carrier_of(client: BlockingClient) -> Portal:
     return portal
 
 
-def test_a_carrier_that_fails_ends_all_waiting_callers_with_the_reason(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_portal_that_fails_ends_all_waiting_callers_with_the_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     reported: list[object] = []
     monkeypatch.setattr(threading, "excepthook", lambda told: reported.append(told.exc_value))
     broken = MemoryError("no memory left")

@@ -226,7 +226,7 @@ def test_a_session_may_be_used_from_within_its_own_calls() -> None:
         assert node.keys_below(b"inner/") == node.keys_below(b"outer/") == []
 
 
-def test_a_time_limit_costs_a_watch_no_batch_wherever_it_comes() -> None:
+def test_a_handler_that_raises_at_any_line_costs_a_watch_no_batch() -> None:
     with listening(FakeNode()) as (listener,), coord.connect_sync(listener.endpoint, timeout=5) as client:
         seen = []
         with client.watch("k") as batches:

@@ -60,15 +60,17 @@ class NativeApi:
 
     def watch(self, record: WatchRecord, is_over: Callable[[], bool]) -> None:
         """Note what a watch is told, until it ends or `is_over`."""
-        with self.client.watch(record.key, range_end=record.range_end, since=record.asked, prev_kv=True) as watch:
-            record.start = record.asked
+        with self.client.watch(
+            record.key, range_end=record.range_end, since=record.requested_start, prev_kv=True
+        ) as watch:
+            record.start = record.requested_start
             while not is_over():
                 try:
                     batch = watch.next(0.5)
                 except TimeoutError:
                     continue
                 events = [[int(one.type), list(one.kv), one.prev_kv and list(one.prev_kv)] for one in batch.events]
-                record.told.append(WatchEvents(batch.revision, events) if events else WatchProgress(batch.revision))
+                record.received.append(WatchEvents(batch.revision, events) if events else WatchProgress(batch.revision))
 
     def close(self) -> None:
         self.client.close()
@@ -106,16 +108,16 @@ class EtcdApi:
 
     def watch(self, record: WatchRecord, is_over: Callable[[], bool]) -> None:
         """See `NativeApi.watch`."""
-        request = [[record.key, record.range_end, record.asked, False, [], True]]
+        request = [[record.key, record.range_end, record.requested_start, False, [], True]]
         with self._calling(), closing(self._stream("/etcdserverpb.Watch/Watch", "Watch", request)) as answers:
             for answer in answers:
                 _, _, is_created, is_cancelled, _, reason, *_ = answer
                 if is_created and is_cancelled:
                     raise Unauthenticated(reason)
                 if is_created:
-                    record.start = record.asked
+                    record.start = record.requested_start
                 else:
-                    record.told += told_of(answer)
+                    record.received += told_of(answer)
                 if is_cancelled or is_over():
                     break
         self.move()

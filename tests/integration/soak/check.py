@@ -19,7 +19,7 @@ from coord.mvcc.restore import JUMP
 from coord.protocol.entries import decode_entry
 from coord.protocol.ops import EntryKind
 from coord.testing.checks.history import History
-from coord.testing.checks.ledger import Judged, Ledger, Replay, ReplayModel, replay
+from coord.testing.checks.ledger import Ledger, Replay, ReplayedWrite, ReplayModel, replay
 from coord.wal.archive.file import ArchiveFile
 from simulators.checks.histories import check_history
 from simulators.checks.leases import check_leases
@@ -73,7 +73,7 @@ class RoundChecker:
     def restore(self) -> None:
         """Go on with a cluster that is restored from the present state. No node may run."""
         self.archive.rename(self.archive.with_name(f"archive-until-{self.model.revision}"))
-        self.model.restore(JUMP, is_to_moment=False)
+        self.model.restore(JUMP, is_point_in_time=False)
         self._next_index, self._ledger, self._read_bytes = 0, Ledger(), {}
 
     def _has(self, last_index: int) -> bool:
@@ -87,7 +87,7 @@ class RoundChecker:
         return all(index in entries for index in range(first_index, last_index + 1))
 
     def _read(self, path: Path) -> None:
-        """Raises `Split` if two members have applied different entries."""
+        """Raises `LogDivergence` if two members have applied different entries."""
         # The end of a file may be torn, or just being written.
         with path.open("rb") as file, suppress(DamageError):
             archive = ArchiveFile(file.read, str(path))
@@ -119,7 +119,7 @@ def _proposed_at(data: bytes) -> float:
     return times[0] / 1000 if times else 0
 
 
-def _without_numbers(writes: list[Judged]) -> list[Judged]:
+def _without_numbers(writes: list[ReplayedWrite]) -> list[ReplayedWrite]:
     """coord's client hides its sequence numbers. So writes are found by value, and each number once."""
     first = {(one.client, one.number) if one.client else id(one): one for one in reversed(writes)}
     return [evolve(one, client=0) for one in sorted(first.values(), key=lambda one: one.index)]

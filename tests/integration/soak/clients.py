@@ -215,12 +215,12 @@ def watch(client: Client) -> None:
         with suppress(CoordError):
             client.api.watch(record, lambda record=record: _reached(record) >= round_.last_revision)
         following = record.next_revision
-        client.count("events", len(record.told))
+        client.count("events", len(record.received))
         time.sleep(PAUSE_S)
 
 
 def _reached(record: WatchRecord) -> int:
-    return getattr(record.told[-1], "revision", 0) if record.told else record.asked - 1
+    return getattr(record.received[-1], "revision", 0) if record.received else record.requested_start - 1
 
 
 def contend(client: Client) -> None:

@@ -20,7 +20,7 @@ async def go_back(trial: Trial, *names: str) -> None:
     await trio.sleep(0.5)
     for name, copy in copies.items():
         await trial.kill(name)
-        trial.hosts[name].put_back(copy)
+        trial.hosts[name].roll_back(copy)
 
 
 def test_it_comes_back_by_itself() -> None:

@@ -61,7 +61,7 @@ def test_a_renewal_whose_leader_dies_before_its_checkpoint_is_cleared_is_answere
         async with trio.open_nursery() as nursery:
             nursery.start_soon(renew)
             await until_clearing(cluster, leader, lease)
-            await trio.sleep(cluster.chance.uniform(0, 0.3))
+            await trio.sleep(cluster.randomness.uniform(0, 0.3))
             assert answers == []
             await cluster.kill(leader)
             for name in cluster.names:
@@ -131,7 +131,7 @@ def test_a_dead_holders_lease_lasts_less_than_half_its_ttl_longer_for_each_leade
         allowed_s = TTL_S + 0.5
         while expired_at(cluster, lease) is None:
             assert trio.current_time() - granted_at < allowed_s
-            await trio.sleep(cluster.chance.uniform(1, TTL_S * 0.6))
+            await trio.sleep(cluster.randomness.uniform(1, TTL_S * 0.6))
             if expired_at(cluster, lease) is not None:
                 break
             await cluster.kill(leader)

@@ -95,7 +95,7 @@ def test_after_power_failures_the_archive_has_every_applied_entry_once() -> None
 
         node.applier.archive = note
         await write(node, 40)
-        await trio.sleep(host.chance.random() * 2 * ARCHIVE_INTERVAL_S)
+        await trio.sleep(host.randomness.random() * 2 * ARCHIVE_INTERVAL_S)
         await write(node, 20)
 
     for _ in range(12):
@@ -283,14 +283,14 @@ def test_a_node_with_a_rolled_back_disk_archives_its_new_log(tmp_path: Path) -> 
     host = SimHost(2, SimSettings(options=OPTIONS, on_node=set_clock))
 
     async def scenario(host: SimHost, node: Node) -> None:
-        await write(node, 30, size_bytes=host.chance.randrange(10, 300))
+        await write(node, 30, size_bytes=host.randomness.randrange(10, 300))
         await trio.sleep(3 * ARCHIVE_INTERVAL_S)
 
     play(scenario, host)
     copy = host.image()
     play(scenario, host)
     ahead = {name: read_all(host, name) for name in host.disk.list(ARCHIVE)}
-    host.put_back(copy)
+    host.roll_back(copy)
     for name in ahead.keys() - set(host.disk.list(ARCHIVE)):
         host.disk.create(ARCHIVE / name).write_synced(0, (ahead[name],))
     host.disk.sync_directory(ARCHIVE)

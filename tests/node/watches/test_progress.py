@@ -24,11 +24,11 @@ def test_all_are_told_before_a_compaction_is_answered() -> None:
         await client.request(Method.WATCH_CREATE, [b"cfg"])
         last = await write(others, 10)
         told: list[list[int]] = []
-        others.answered = lambda reply: told.append(list(client.told))
+        others.answered = lambda reply: told.append(list(client.progress))
         await others.write(Op.COMPACT, [last])
         assert told == [[last]]
         assert client.notifications == []
-        assert idle.told == []
+        assert idle.progress == []
 
     play(scenario)
 
@@ -42,10 +42,10 @@ def test_no_more_is_told_than_the_latest_watch_was_given() -> None:
         client.slow = True
         last = await write(others, 5)
         await others.write(Op.COMPACT, [sent_revision])
-        assert client.told == [sent_revision]
+        assert client.progress == [sent_revision]
         client.slow = False
         await others.write(Op.COMPACT, [last])
-        assert client.told == [sent_revision, last]
+        assert client.progress == [sent_revision, last]
 
     play(scenario)
 
@@ -56,12 +56,12 @@ def test_they_are_told_now_and_then_and_when_the_node_stops() -> None:
         await client.request(Method.WATCH_CREATE, [b"cfg"])
         last = await write(others, 5)
         await trio.sleep(40)
-        assert client.told == [last]
+        assert client.progress == [last]
         await trio.sleep(100)
-        assert client.told == [last], "nothing was written since"
+        assert client.progress == [last], "nothing was written since"
         last = await write(others, 5)
         node.watches.cancel_all("etcdserver: server stopped")
-        assert client.told[-1] == last
+        assert client.progress[-1] == last
         assert [notification[0] for notification in client.notifications] == [2]
 
     play(scenario)

@@ -1,4 +1,4 @@
-"""The witness watches the disks. It knows exactly what is durable, and no member may claim more."""
+"""The durability checker reads the disks. It knows exactly what is durable, and no member may claim more."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from coord.protocol.peer.frames import encode_frame
 from coord.protocol.peer.messages import AppendReply, PeerMessage, VoteReply
 from coord.raft.types import Configuration, HardState
 from coord.runtime.on_trio import TRIO
-from coord.testing.checks.durability import DurableLog, Unfounded, Witness
+from coord.testing.checks.durability import DurabilityChecker, DurableLog, NotDurable
 from coord.testing.cluster import Cluster
 from coord.testing.sim.disk import SimDisk
 from coord.transport.memory import MemoryWire
@@ -44,7 +44,7 @@ class Machine:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_it_reads_on_what_a_recovery_finds(seed: int) -> None:
+def test_the_durable_log_is_what_a_recovery_finds(seed: int) -> None:
     chance = random.Random(seed)
     rig = Rig(disk=SimDisk(seed))
     rig.recover()
@@ -56,8 +56,8 @@ def test_it_reads_on_what_a_recovery_finds(seed: int) -> None:
             rig.recover()
         # Sometimes it looks so rarely that segments are removed in between.
         if chance.random() < 0.5:
-            log.read_on()
-    log.read_on()
+            log.catch_up()
+    log.catch_up()
     _, found = rig.recover_on(rig.disk.image())
     assert log.last_index == found.last_index
     assert (log.hard_state.term, log.hard_state.vote) == (found.hard_state.term, found.hard_state.vote)
@@ -67,7 +67,7 @@ def test_it_reads_on_what_a_recovery_finds(seed: int) -> None:
     assert not log.holds(found.last_index + 1, found.hard_state.term)
 
 
-def test_it_does_not_see_what_waits_for_its_sync() -> None:
+def test_the_durable_log_lacks_unsynced_entries() -> None:
     disk = SimDisk()
     rig = Rig(disk=disk)
     rig.recover()
@@ -75,19 +75,19 @@ def test_it_does_not_see_what_waits_for_its_sync() -> None:
     seen: list[tuple[str, int]] = []
 
     def observe(operation: str) -> None:
-        log.read_on()
+        log.catch_up()
         seen.append((operation.partition(" ")[0], log.last_index))
 
     disk.observer = observe
     rig.write([(1, 1, b"v")])
-    log.read_on()
+    log.catch_up()
     assert seen == [("write", 0)]
     assert log.last_index == 1
 
 
-def say(witness: Witness, machine: Machine, message: PeerMessage) -> None:
+def say(checker: DurabilityChecker, machine: Machine, message: PeerMessage) -> None:
     wire = MemoryWire(subprotocol=PEER_SUBPROTOCOL, loop=TRIO)
-    witness.sent(machine, wire.client, encode_frame([message]))
+    checker.sent(machine, wire.client, encode_frame([message]))
 
 
 @pytest.mark.parametrize(
@@ -105,14 +105,14 @@ def say(witness: Witness, machine: Machine, message: PeerMessage) -> None:
         (VoteReply(1, 6, 4, is_pre=False, refusal="no"), True),
     ],
 )
-def test_what_leaves_a_member_is_held_against_its_disk(message: PeerMessage, is_founded: bool) -> None:
-    machine, witness = Machine(1), Witness()
+def test_votes_and_acknowledgements_are_checked_against_the_disk(message: PeerMessage, is_founded: bool) -> None:
+    machine, checker = Machine(1), DurabilityChecker()
     machine.rig.write([(1, 1, b"a"), (2, 3, b"b")], HardState(3, 5, 0))
     if is_founded:
-        say(witness, machine, message)
+        say(checker, machine, message)
     else:
-        with pytest.raises(Unfounded, match="n1"):
-            say(witness, machine, message)
+        with pytest.raises(NotDurable, match="n1"):
+            say(checker, machine, message)
 
 
 def committed(holders: int, change: Callable[[list[Machine]], None] = lambda machines: None, **roles: object) -> bool:
@@ -125,20 +125,20 @@ def committed(holders: int, change: Callable[[list[Machine]], None] = lambda mac
     change(machines)
     configuration = Configuration(**{"voters": frozenset((1, 2, 3)), **roles})  # type: ignore[arg-type]
     try:
-        Witness().committed(machines, configuration, 1, 1)
-    except Unfounded:
+        DurabilityChecker().committed(machines, configuration, 1, 1)
+    except NotDurable:
         return False
     return True
 
 
-def test_a_commit_is_held_against_the_disks_of_a_quorum() -> None:
+def test_a_commit_is_checked_against_the_disks_of_a_quorum() -> None:
     assert [committed(holders) for holders in range(4)] == [False, False, True, True]
     # S1: a blank member counts for the quorum's size, but never towards a quorum.
     assert not committed(2, blank=frozenset((2,)))
     assert not committed(2, voters=frozenset((1, 2, 3)), outgoing=frozenset((3,)))
 
 
-def test_a_disk_that_was_taken_away_is_not_held_against_anybody() -> None:
+def test_a_wiped_disk_is_not_checked() -> None:
     def wipe(machines: list[Machine]) -> None:
         machines[2].is_wiped = True
 
@@ -149,13 +149,13 @@ def test_a_disk_that_was_taken_away_is_not_held_against_anybody() -> None:
     assert committed(1, retire)
 
 
-def test_it_stands_beside_every_simulated_cluster() -> None:
+def test_every_simulated_cluster_checks_durability() -> None:
     async def scene(cluster: Cluster) -> None:
         leader, *_ = await others(cluster)
-        before = cluster.witness.judged
+        before = cluster.durability.checked
         for number in range(10):
             await cluster.connection(leader).put(b"%d" % number, b"v")
         # At least three disks are checked for a commit, and two acknowledgements come before or after it.
-        assert cluster.witness.judged >= before + 40
+        assert cluster.durability.checked >= before + 40
 
     play(scene)

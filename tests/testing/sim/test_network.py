@@ -67,7 +67,7 @@ def test_a_cut_holds_one_direction_until_it_heals() -> None:
     play(body)
 
 
-def test_nobody_gets_through_a_cut_and_a_dead_port_refuses() -> None:
+def test_a_cut_blocks_dialing_and_a_closed_port_refuses() -> None:
     async def body(network: SimNetwork, near: Link, far: Link) -> None:
         network.cut("b", "a")
         with trio.move_on_after(3) as patience:
@@ -83,7 +83,7 @@ def test_nobody_gets_through_a_cut_and_a_dead_port_refuses() -> None:
     play(body)
 
 
-def test_a_death_breaks_links_for_those_who_can_hear_it() -> None:
+def test_a_kill_resets_the_links_that_are_not_cut() -> None:
     async def body(network: SimNetwork, near: Link, far: Link) -> None:
         network.cut("b", "a")
         network.kill("b")

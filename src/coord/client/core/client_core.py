@@ -55,7 +55,7 @@ class ClientCore:
 
     rotation: Rotation
     exactly_once: bool = True
-    """Writes are numbered, so that they may be sent again (S18)."""
+    """Writes have sequence numbers, so that they may be sent again (S18)."""
     cluster_id: int = 0
     revision: int = 0
     """The highest revision seen (S29)."""

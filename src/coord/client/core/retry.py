@@ -34,18 +34,6 @@ _LEADER_IS_OLDER: Final = "no member calls method"
 """The start of the answer if the leader does not know a method that another member has passed on."""
 
 
-class Failed(Exception):
-    """Carries the final `error` of a blocking call through the client's own code.
-
-    The client catches only this class on the way. So an exception from a signal handler passes through every call, even
-    if it is an error of coord.
-    """
-
-    def __init__(self, error: Exception) -> None:
-        super().__init__(error)
-        self.error = error
-
-
 class Verdict(Enum):
     """What an error means for its call."""
 

@@ -1,4 +1,4 @@
-"""The calls of the blocking client, made by any thread."""
+"""The driver of the blocking client: hands calls of any thread to a `Portal`, and makes a new one after a fork."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from coord.client.core.calls import NEVER, Call
 from coord.client.core.client_core import ClientCore
 from coord.client.core.counters import Counters
 from coord.client.core.credentials import Credentials
-from coord.client.core.retry import Failed, unreachable
+from coord.client.core.retry import unreachable
 from coord.client.driver import Driver
 from coord.client.endpoints import Rotation
 from coord.client.fence import Fence, guard_of
 from coord.client.reconnect import dial_websocket
 from coord.client.requests import Answer, Request
 from coord.client.sync import threads
-from coord.client.sync.portal import Portal
+from coord.client.sync.portal import Failed, Portal
 from coord.errors import ClientClosed
 from coord.protocol.client_protocol import bad_timeout
 
@@ -51,14 +51,14 @@ class BlockingDriver(forks.Unpicklable):
     name: str
     clock: Clock
     exactly_once: bool = True
-    """Writes are numbered, so that they may be sent again (S18)."""
+    """Writes have sequence numbers, so that they may be sent again (S18)."""
     tls: Tls | None = None
     credentials: Credentials = field(factory=Credentials)
     counters: Counters = field(factory=Counters, init=False)
     is_closed: bool = field(default=False, init=False)
     core: ClientCore = field(init=False)
     _portal: Portal | None = field(default=None, init=False)
-    _turn: threading.RLock = field(factory=threading.RLock, init=False)
+    _portal_lock: threading.RLock = field(factory=threading.RLock, init=False)
     """Held while a portal is made."""
 
     def __attrs_post_init__(self) -> None:
@@ -69,15 +69,15 @@ class BlockingDriver(forks.Unpicklable):
         # A client that the program has forgotten must not keep its thread and its connections.
         portal = getattr(self, "_portal", None)
         if portal is not None and not sys.is_finalizing():
-            portal.leave()
+            portal.close_soon()
 
     def reset_after_fork(self) -> None:
         """S21: connections, client id, locks and the thread are the parent's. Random numbers must differ from its."""
         self.rotation.random.seed()
-        self._turn = threading.RLock()
+        self._portal_lock = threading.RLock()
         portal, self._portal = self._portal, None
         if portal is not None:
-            portal.let_go()
+            portal.close_after_fork()
 
     def _new_core(self, cluster_id: int, revision: int) -> ClientCore:
         random = self.rotation.random
@@ -96,7 +96,7 @@ class BlockingDriver(forks.Unpicklable):
         """The portal of this process, which is made if needed."""
         portal = self._portal
         if portal is None or not (portal.is_running or self.is_closed):
-            with self._turn:
+            with self._portal_lock:
                 portal = self._portal
                 if portal is None or not (portal.is_running or self.is_closed):
                     portal = self._portal = self._new_portal(has_thread=True)
@@ -115,7 +115,7 @@ class BlockingDriver(forks.Unpicklable):
         except TypeError:
             raise bad_timeout(self.timeout if timeout is None else timeout) from None
 
-    def _here(self) -> Portal | None:
+    def _usable_portal(self) -> Portal | None:
         """Return the portal that this thread may wait for. Raises `Failed` if the client is closed.
 
         A destructor may make calls where the client's thread does not run: in that thread itself, and at the end of the
@@ -126,7 +126,7 @@ class BlockingDriver(forks.Unpicklable):
         portal = None if sys.is_finalizing() else self.portal
         return None if portal is None or portal.is_this_thread else portal
 
-    def _aside(self) -> closing[Portal]:
+    def _threadless_portal(self) -> closing[Portal]:
         return closing(self._new_portal(has_thread=False))
 
     def run(
@@ -136,10 +136,10 @@ class BlockingDriver(forks.Unpicklable):
         poll: Callable[[], object] | None = None,
     ) -> Outcome:
         """Run `function(driver, *arguments)` on the client's event loop: see `Portal.run`."""
-        if (portal := self._here()) is not None:
+        if (portal := self._usable_portal()) is not None:
             return portal.run(function, portal.driver, *arguments, poll=poll)
-        with self._aside() as aside:
-            return aside.run(function, aside.driver, *arguments, poll=poll)
+        with self._threadless_portal() as threadless:
+            return threadless.run(function, threadless.driver, *arguments, poll=poll)
 
     def send(self, request: Request[Answer], timeout: float | None) -> Answer:
         """Make the call for a request, and return its parsed answer. Raises what `Driver.call` raises."""
@@ -185,11 +185,11 @@ class BlockingDriver(forks.Unpicklable):
         # S24: the lock may be lost on the way from this thread to the client's, which therefore checks it again.
         guard, check = (None, None) if fence is None else (guard_of(fence), fence.check)
         seconds = self.seconds(timeout)
-        if (portal := self._here()) is None:
-            with self._aside() as aside:
-                return aside.call(is_write, code, arguments, seconds, guard, attempt_s, check)
+        if (portal := self._usable_portal()) is None:
+            with self._threadless_portal() as threadless:
+                return threadless.call(is_write, code, arguments, seconds, guard, attempt_s, check)
         if self.connect_timeout is not None and portal.core.active is None:
-            portal.run(_reach, portal.driver, min(self.connect_timeout, seconds))
+            portal.run(_await_connection, portal.driver, min(self.connect_timeout, seconds))
         return portal.call(is_write, code, arguments, seconds, guard, attempt_s, check)
 
     def start(self, function: Callable[..., Coroutine[Any, Any, object]], *arguments: Any) -> Callable[[], object]:
@@ -210,7 +210,7 @@ class BlockingDriver(forks.Unpicklable):
             self._portal.close()
 
 
-async def _reach(driver: Driver, seconds: float) -> None:
+async def _await_connection(driver: Driver, seconds: float) -> None:
     """Wait for a connection, unless a node was reached that does not accept clients yet. Raises an error in time."""
     core = driver.core
     with driver.loop.within(seconds):

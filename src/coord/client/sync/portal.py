@@ -1,4 +1,4 @@
-"""Carries a blocking client: a thread of its own runs the core that all clients share.
+"""The portal from a program's threads to the client's thread, which runs the same driver as the async client.
 
 The program's threads only wait. So threads share connections and frames, an exception from a signal handler cannot
 interrupt the core, and a call may be made while another one is under way in the same thread.
@@ -16,7 +16,7 @@ from attrs import evolve
 
 from coord.client.core.calls import NEVER, Call
 from coord.client.core.client_core import ClientCore
-from coord.client.core.retry import Failed, attempt_timeout_s
+from coord.client.core.retry import attempt_timeout_s
 from coord.client.driver import Driver
 from coord.client.fence import Guard
 from coord.client.reconnect import Dial, Reconnector
@@ -29,7 +29,7 @@ from coord.runtime.on_threads.scheduler import Scheduler, Task
 from coord.runtime.on_threads.scopes import Nursery, Scope
 
 Outcome = TypeVar("Outcome")
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 """A signal that comes right before a wait does not end it. So a waiting thread wakes this often, and handles it."""
 CLOSE_S: Final = 1.0
 _CLOSED: Final = "the client is closed"
@@ -37,7 +37,19 @@ _PARENTS: Final[list[Portal]] = []
 """What this process has inherited by `fork`."""
 
 
-class _Waiting:
+class Failed(Exception):
+    """Carries the final `error` of a blocking call through the client's own code.
+
+    The client catches only this class on the way. So an exception from a signal handler passes through every call, even
+    if it is an error of coord.
+    """
+
+    def __init__(self, error: Exception) -> None:
+        super().__init__(error)
+        self.error = error
+
+
+class _Waiter:
     """A thread that waits for something that the client's thread does."""
 
     __slots__ = ("error", "has_ended", "outcome")
@@ -64,7 +76,7 @@ class Portal:
     def __init__(self, core: ClientCore, timeout: float, name: str, dial: Dial, *, has_thread: bool = True) -> None:
         self.core = core
         self._has_thread = has_thread
-        self._turn = threading.Lock()
+        self._owner = threading.Lock()
         """Taken for good by the thread of the event loop."""
         self._name = name
         self._dial = dial
@@ -72,7 +84,7 @@ class Portal:
         self._loop = evolve(loop_of(self._scheduler), wake=self._wake)
         with serving(self._loop):
             self.driver = Driver(core, timeout)
-            self._is_to_end = self._loop.event()
+            self._closing = self._loop.event()
             self.nursery = Nursery(self._scheduler)
             """For tasks that end with the client."""
         self.keepalive: Any = None
@@ -108,7 +120,7 @@ class Portal:
         `poll` is called once in a while meanwhile. If it raises, or a signal handler does, the function is cancelled.
         Raises `RuntimeError` if no thread can be started.
         """
-        waiting, scope = _Waiting(), Scope(self._scheduler)
+        waiting, scope = _Waiter(), Scope(self._scheduler)
 
         def start() -> None:
             self._scheduler.start(function(*arguments), scope, lambda _, *end: waiting.end(*end))
@@ -124,16 +136,16 @@ class Portal:
         arguments: Sequence[Any],
         timeout: float,
         guard: Guard | None = None,
-        patience: float = NEVER,
+        attempt_s: float = NEVER,
         check: Callable[[], object] | None = None,
     ) -> Call:
         """Make a call as `Driver.call` does. Errors are wrapped in `Failed`.
 
-        `check` is called right before the sending, and raises if the call must not be sent. This does the same as `run`
+        `check` is called right before it is sent, and raises if the call must not be sent. This does the same as `run`
         with `Driver.call`, but needs no task. A lone call takes a tenth less time.
         """
-        waiting = _Waiting()
-        patience = min(patience, attempt_timeout_s(timeout))
+        waiting = _Waiter()
+        attempt_s = min(attempt_s, attempt_timeout_s(timeout))
         call = Call(0, is_write, code, arguments, milliseconds(timeout), 0.0, waiting, timeout=timeout, guard=guard)
 
         def start() -> None:
@@ -142,7 +154,7 @@ class Portal:
                     check()
                 now = self._scheduler.now()
                 call.id, call.deadline = self.core.next_id(), now + timeout
-                call.attempt_timeout_s, call.attempt_deadline = patience, now + patience
+                call.attempt_timeout_s, call.attempt_deadline = attempt_s, now + attempt_s
                 self.driver.begin(call)
             except Exception as error:
                 waiting.end(None, error)
@@ -154,7 +166,7 @@ class Portal:
 
     def _wait(
         self,
-        waiting: _Waiting,
+        waiting: _Waiter,
         start: Callable[[], object],
         cancel: Callable[[], object],
         poll: Callable[[], object] | None,
@@ -165,10 +177,10 @@ class Portal:
             threads.start(self._run, name="coord client")
         try:
             self._scheduler.post(start)
-            while not self._has_ended_soon(waiting):
+            while not self._wait_briefly(waiting):
                 if poll is not None:
                     poll()
-                if not self.is_running and not waiting.has_ended.acquire(timeout=LOOK_S):
+                if not self.is_running and not waiting.has_ended.acquire(timeout=POLL_S):
                     raise Failed(self._closed())
         except BaseException:
             self._scheduler.post(cancel)
@@ -176,15 +188,15 @@ class Portal:
         if isinstance(waiting.error, Exception):
             raise Failed(waiting.error)
 
-    def _has_ended_soon(self, waiting: _Waiting) -> bool:
+    def _wait_briefly(self, waiting: _Waiter) -> bool:
         if self._has_thread:
-            return waiting.has_ended.acquire(timeout=LOOK_S)
+            return waiting.has_ended.acquire(timeout=POLL_S)
         with serving(self._loop):
             self._scheduler.run_once()
         return waiting.has_ended.acquire(blocking=False)
 
     def _wake(self, waiter: Any) -> None:
-        if type(waiter) is _Waiting:
+        if type(waiter) is _Waiter:
             waiter.has_ended.release()
         else:
             self._scheduler.wake(waiter)
@@ -196,8 +208,8 @@ class Portal:
         return partial(self.post, scope.cancel)
 
     def close(self) -> None:
-        """Say goodbye to the nodes, and end the thread. Waiting threads get `ClientClosed`."""
-        self.leave()
+        """Close the connections gracefully, and end the thread. Waiting threads get `ClientClosed`."""
+        self.close_soon()
         if self._has_thread:
             if self._thread and not self.is_this_thread:
                 self._has_ended.wait(CLOSE_S)
@@ -207,21 +219,21 @@ class Portal:
                 self._scheduler.run_once()
         self._scheduler.close()
 
-    def leave(self) -> None:
+    def close_soon(self) -> None:
         """Close the client soon, without waiting for that."""
-        if self._has_thread and self._turn.acquire(blocking=False):
+        if self._has_thread and self._owner.acquire(blocking=False):
             # No call was made, so no thread has started, and none will.
             self._has_ended.set()
             self._scheduler.close()
             return
-        self.post(self._leave)
+        self.post(self._shut_down)
 
-    def _leave(self) -> None:
+    def _shut_down(self) -> None:
         # All tasks are cancelled first. Otherwise one of them would replace the closed connections.
-        self._is_to_end.set()
+        self._closing.set()
         self.driver.close()
 
-    def let_go(self) -> None:
+    def close_after_fork(self) -> None:
         """Close what a forked process has inherited. The parent goes on."""
         # The parent's thread may have been in the middle of anything. Nothing of it must be cleaned up here.
         _PARENTS.append(self)
@@ -232,7 +244,7 @@ class Portal:
     # ---- in the thread
 
     def _run(self) -> None:
-        if not self._turn.acquire(blocking=False):
+        if not self._owner.acquire(blocking=False):
             return
         self._thread = threading.get_ident()
         self._scheduler.start(self._serve(), None, self._end)
@@ -254,7 +266,7 @@ class Portal:
     async def _serve(self) -> None:
         async with self.nursery as nursery:
             Reconnector(self.driver, nursery, self._name, self._dial, self._loop.event()).start()
-            await self._is_to_end.wait()
+            await self._closing.wait()
             nursery.cancel_scope.cancel()
 
     def _end(self, _: Task, __: object, error: BaseException | None) -> None:

@@ -1,7 +1,7 @@
 """Checks that what members say of their logs would survive a power failure.
 
-Law 2, I7: if an acknowledgement leaves before its sync, a crash can take back what others already count on. Without the
-witness, only a crash in that very moment would show the bug. At each acknowledgement, vote and commit, it looks at what
+Law 2, I7: if an acknowledgement leaves before its sync, a crash can take back what others already count on. Without
+this check, only a crash in that very moment would show the bug. At each acknowledgement, vote and commit, it reads what
 the disks would hold after the worst power failure of all members at once. It asks no node what it believes.
 
     a vote, an acknowledgement of entries:   the member's own disk must have it
@@ -29,13 +29,13 @@ from coord.wal.segment import read_segment, segment_number
 _WAL: Final = Path("/data/wal")
 
 
-class Unfounded(AssertionError):
+class NotDurable(AssertionError):
     """A member said what its disk, or the disks of a quorum, would not confirm after a power failure."""
 
 
 @define(eq=False)
 class DurableLog:
-    """The log that a disk would hold after the worst power failure; `read_on` brings it up to date."""
+    """The log that a disk would hold after the worst power failure; `catch_up` brings it up to date."""
 
     disk: SimDisk
     last_index: int = 0
@@ -46,7 +46,7 @@ class DurableLog:
     _segment: int = 0
     _batch: int = 0
 
-    def read_on(self) -> None:
+    def catch_up(self) -> None:
         """Read what has become durable since the last call."""
         left = self.disk.worst_image()
         if not left.exists(_WAL):
@@ -65,13 +65,13 @@ class DurableLog:
                     self._start_at(header.last_index)
                     self._batch = header.previous_batch
             for batch in contents.batches[self._batch - header.previous_batch :]:
-                self._take(batch)
+                self._add_batch(batch)
 
     def holds(self, index: int, term: int) -> bool:
-        """Tell whether it has this entry."""
+        """Return whether it has this entry."""
         return index <= self._start_index or self._terms.get(index) == term
 
-    def _take(self, batch: Batch) -> None:
+    def _add_batch(self, batch: Batch) -> None:
         self._batch, self.hard_state = batch.number, batch.hard_state
         if batch.snapshot is not None and not batch.snapshot.keeps_log:
             self._start_at(batch.snapshot.index)
@@ -88,7 +88,7 @@ class DurableLog:
 
 
 class Machine(Protocol):
-    """What the witness needs from a member's machine."""
+    """What the checker needs from a member's machine."""
 
     name: str
     is_wiped: bool
@@ -98,8 +98,8 @@ class Machine(Protocol):
         """Its present disk."""
 
     @property
-    def forgotten(self) -> Sequence[SimDisk]:
-        """Its disks as they were before they were put back to older copies."""
+    def disks_before_rollback(self) -> Sequence[SimDisk]:
+        """Its disks as they were before each rollback."""
 
     @property
     def member_id(self) -> int:
@@ -107,50 +107,50 @@ class Machine(Protocol):
 
 
 @define(eq=False)
-class Witness:
+class DurabilityChecker:
     """Checks what members say, and raises at the first violation; see the module's docstring."""
 
-    judged: int = 0
+    checked: int = 0
     """The number of acknowledgements, votes and commits that were checked."""
     _logs: dict[SimDisk, DurableLog] = field(factory=dict)
 
     def sent(self, machine: Machine, link: Link, frame: bytes) -> None:
-        """Check a message that leaves a member. Raises `Unfounded`."""
+        """Check a message that leaves a member. Raises `NotDurable`."""
         if link.subprotocol != PEER_SUBPROTOCOL:
             return
         try:
             messages = decode_frame(frame)
         except DecodeError:
-            # This is a hello, or a piece of a snapshot.
+            # This is a hello, or a chunk of a snapshot.
             return
         for message in messages:
             if isinstance(message, AppendReply) and not message.is_rejected:
                 log = self._log(machine)
                 if message.index > log.last_index or message.term > log.hard_state.term:
-                    raise Unfounded(
+                    raise NotDurable(
                         f"{machine.name} acknowledges all up to {message.index} in term {message.term}: "
                         f"its disk has {log.last_index} in term {log.hard_state.term}"
                     )
             elif isinstance(message, VoteReply) and not message.is_pre and not message.refusal:
                 state = self._log(machine).hard_state
                 if (state.term, state.vote) != (message.term, message.to) and state.term <= message.term:
-                    raise Unfounded(
+                    raise NotDurable(
                         f"{machine.name} votes for {message.to:x} in term {message.term}: its disk has {state}"
                     )
 
     def committed(self, machines: Iterable[Machine], configuration: Configuration, index: int, term: int) -> None:
-        """Check an entry when the first member learns that it is committed. Raises `Unfounded`."""
+        """Check an entry when the first member learns that it is committed. Raises `NotDurable`."""
         # A wiped disk cannot be checked, and no promise covers it. But its member may have been counted.
         gone = configuration.members - {machine.member_id for machine in machines if not machine.is_wiped}
-        # A disk that was put back to an older copy counts with what it had before.
+        # A rolled-back disk counts with what it had before.
         holders = {
             machine.member_id
             for machine in machines
             if not machine.is_wiped
-            and any(self._log_of(disk).holds(index, term) for disk in (machine.disk, *machine.forgotten))
+            and any(self._log_of(disk).holds(index, term) for disk in (machine.disk, *machine.disks_before_rollback))
         }
         if not configuration.has_quorum(holders | gone):
-            raise Unfounded(
+            raise NotDurable(
                 f"entry {index} of term {term} is committed: of the voters' disks, only those of "
                 f"{', '.join(machine.name for machine in machines if machine.member_id in holders) or 'nobody'} have it"
             )
@@ -159,9 +159,9 @@ class Witness:
         return self._log_of(machine.disk)
 
     def _log_of(self, disk: SimDisk) -> DurableLog:
-        self.judged += 1
+        self.checked += 1
         log = self._logs.get(disk)
         if log is None:
             log = self._logs[disk] = DurableLog(disk)
-        log.read_on()
+        log.catch_up()
         return log

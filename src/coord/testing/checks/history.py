@@ -1,6 +1,6 @@
 """What clients saw of a cluster: each call with its times and outcome, and each watch with all that it received.
 
-A history knows nothing of nodes. It is recorded in a simulation or from real processes, and the checkers judge it. All
+A history knows nothing of nodes. It is recorded in a simulation or from real processes, and the checkers verify it. All
 times are from one clock. `order` counts calls and returns, and shows which came first if the times are equal.
 """
 
@@ -39,7 +39,7 @@ class Outcome(Enum):
 
 @define(eq=False)
 class Operation:
-    """A call of a client, from its first sending to its answer."""
+    """A call of a client, from its first attempt to its answer."""
 
     client: str
     kind: Kind
@@ -62,14 +62,14 @@ class Operation:
         return self.outcome is Outcome.DONE
 
     def precedes(self, other: Operation) -> bool:
-        """Tell whether this one was answered before the other was called."""
+        """Return whether this one was answered before the other was called."""
         return self.returned_order < other.called_order
 
     def __str__(self) -> str:
         ended = "…" if self.returned_at == float("inf") else f"{self.returned_at:.3f}"
         what = self.error if self.outcome is Outcome.REFUSED else self.result
-        told = f"{self.outcome.value} revision {self.revision} {what!r:.120}"
-        return f"{self.client} {self.kind.value} {self.request!r:.160} [{self.called_at:.3f}, {ended}] {told}"
+        shown = f"{self.outcome.value} revision {self.revision} {what!r:.120}"
+        return f"{self.client} {self.kind.value} {self.request!r:.160} [{self.called_at:.3f}, {ended}] {shown}"
 
 
 @define
@@ -105,7 +105,7 @@ class WatchRecord:
     client: str
     key: bytes
     range_end: bytes
-    asked: int
+    requested_start: int
     """The requested start revision; 0 means from now on."""
     called_order: int
     no_put: bool = False
@@ -115,18 +115,18 @@ class WatchRecord:
     """The start revision in the node's answer; 0 without an answer."""
     created_order: float = float("inf")
     created_at: float = float("inf")
-    told: list[WatchEvents | WatchProgress | WatchEnd] = field(factory=list)
+    received: list[WatchEvents | WatchProgress | WatchEnd] = field(factory=list)
 
     @property
     def has_ended(self) -> bool:
         """True if the node ended it."""
-        return any(isinstance(item, WatchEnd) for item in self.told)
+        return any(isinstance(item, WatchEnd) for item in self.received)
 
     @property
     def next_revision(self) -> int:
         """The revision at which a client resumes: after the last whole one (S30)."""
-        following = self.start or self.asked
-        for item in self.told:
+        following = self.start or self.requested_start
+        for item in self.received:
             if (isinstance(item, WatchEvents) and not item.is_fragment) or isinstance(item, WatchProgress):
                 following = max(following, item.revision + 1)
         return following

@@ -1,7 +1,7 @@
 """The ledger: the committed entries, and what the naive model makes of them.
 
-Every member reports what it commits. If two members report different entries at one index, they have split. A replay
-through the model shows what every write did. So a history can be judged without guessing about unanswered
+Every member reports what it commits. If two members report different entries at one index, their logs have diverged.
+A replay through the model shows what every write did. So a history can be checked without guessing about unanswered
 writes.
 """
 
@@ -23,7 +23,7 @@ from coord.testing.model.imports import Imports
 from coord.testing.model.store import Answer, Model, Refused
 
 
-class Split(AssertionError):
+class LogDivergence(AssertionError):
     """Two members committed different entries at one index, or an entry is missing below a committed one."""
 
 
@@ -40,18 +40,20 @@ class Ledger:
     """It is higher in a restored cluster."""
 
     def commit(self, member: str, index: int, term: int, data: bytes, now: float, knows: int = NEWEST) -> None:
-        """Note that a member committed an entry. Raises `Split`."""
+        """Note that a member committed an entry. Raises `LogDivergence`."""
         self.knows[index] = min(knows, self.knows.get(index, knows))
         known = self.entries.get(index)
         if known is None:
             self.entries[index] = (term, data)
             self.committed_at[index] = now
         elif known != (term, data):
-            raise Split(f"{member} commits entry {index} of term {term}; another member had one of term {known[0]}")
+            raise LogDivergence(
+                f"{member} commits entry {index} of term {term}; another member had one of term {known[0]}"
+            )
 
 
 @frozen
-class Judged:
+class ReplayedWrite:
     """A write of the ledger, with the model's answer to it."""
 
     index: int
@@ -74,12 +76,12 @@ class LeaseEnd:
 
 
 class ReplayModel(Model):
-    """The model, fed with entries. What the proposer settled for a write replaces what the client sent."""
+    """The model, fed with entries. What the proposer resolved for a write replaces what the client sent."""
 
     def __init__(self) -> None:
         super().__init__()
         self.index = 0
-        self.settled: tuple[Any, ...] | None = None
+        self.resolved: tuple[Any, ...] | None = None
         self.granted_at: dict[int, int] = {}
         """For each present lease, the index of the entry that granted it."""
         self.version = OLDEST
@@ -91,19 +93,20 @@ class ReplayModel(Model):
         """If it is above 0, nothing is written after this revision."""
         self._alarms: set[tuple[int, int]] = set()
         self._owners: dict[int, str] = {}
-        """For each client that registered while users counted, its user."""
+        """For each client that registered while authentication was enabled, its user."""
 
     def frame(self, client: int, low: int, writes: list[list[Any]]) -> list[Answer]:
-        """See `Model.frame`. The client of another user counts as not registered."""
+        """The client of another user counts as not registered."""
         return super().frame(client if self._owners.get(client, self.user) == self.user else -1, low, writes)
 
     def write(self, op: int, guard: Any, arguments: list[Any]) -> Answer:
-        """See `Model.write`."""
-        if self.settled is not None and self.settled[0] == Resolved.REFUSED:
-            return Answer(self.revision, False, tuple(self.settled[1][:2]))
+        if self.resolved is not None and self.resolved[0] == Resolved.REFUSED:
+            return Answer(self.revision, False, tuple(self.resolved[1][:2]))
         try:
-            require(self.users.allows(self.user, op, arguments, self.attached), "rights")
-            require(guard is None or self.users.allows(self.user, Op.RANGE, guard[:1]), "the right to read the fence")
+            require(self.users.allows(self.user, op, arguments, self.attached), "permissions")
+            require(
+                guard is None or self.users.allows(self.user, Op.RANGE, guard[:1]), "the permission to read the fence"
+            )
             if op in AUTH_CHANGES or op in IMPORTING:
                 require(USERS.is_on(self.version), "a newer cluster version")
                 return Answer(self.revision, True, self._change_users_or_imports(op, arguments))
@@ -115,11 +118,11 @@ class ReplayModel(Model):
             return self.register(self.index)
         if op == Op.ALARM:
             return Answer(self.revision, True, self.alarm(*arguments))
-        if op == Op.LEASE_GRANT and self.settled is not None:
-            arguments = [self.settled[2], self.settled[1]]
-        return self._write_unjudged(op, guard, arguments)
+        if op == Op.LEASE_GRANT and self.resolved is not None:
+            arguments = [self.resolved[2], self.resolved[1]]
+        return self._write_unchecked(op, guard, arguments)
 
-    def _write_unjudged(self, op: int, guard: Any, arguments: list[Any]) -> Answer:
+    def _write_unchecked(self, op: int, guard: Any, arguments: list[Any]) -> Answer:
         if self.revision == self.last_revision:
             return Answer(self.revision, False, ("Refused", "the replay has ended"))
         answer = super().write(op, guard, arguments)
@@ -135,15 +138,15 @@ class ReplayModel(Model):
             users.change(op, arguments)
             return None
         require(not self.no_space, "space")
-        judged_by = self.user if users.is_enabled else "", users.is_enabled, users.changes
+        authorized_by = self.user if users.is_enabled else "", users.is_enabled, users.changes
         if op == Op.IMPORT_COMMIT:
-            return self.imports.commit(judged_by, *arguments)
+            return self.imports.commit(authorized_by, *arguments)
         lease, _, puts, others = arguments
         require(lease in self.leases, "a lease")
         is_root = not users.is_enabled or ROOT in users.roles_of[self.user]
         require(is_root or not (others or any(put[2] for put in puts)), "the role root")
-        require(all(users.allows(self.user, Op.PUT, put) for put in puts), "rights")
-        self.imports.add(judged_by, *arguments)
+        require(all(users.allows(self.user, Op.PUT, put) for put in puts), "permissions")
+        self.imports.add(authorized_by, *arguments)
         return None
 
     def import_step(self, lease: int, number: int) -> None:
@@ -153,12 +156,12 @@ class ReplayModel(Model):
             puts, others = part
             for op, arguments in others:
                 if op not in AUTH_CHANGES:
-                    self._write_unjudged(op, None, arguments)
+                    self._write_unchecked(op, None, arguments)
                     continue
                 with suppress(Refused):
                     self.users.change(op, arguments)
             writes = [[Op.PUT, put] if put[2] in (0, *self.leases) else [Op.DELETE_RANGE, put[:1]] for put in puts]
-            self._write_unjudged(Op.TXN, None, [[], writes, []])
+            self._write_unchecked(Op.TXN, None, [[], writes, []])
 
     def set_version(self, version: int) -> None:
         """Change the cluster version, unless the release of that version would not know all of the state."""
@@ -168,13 +171,13 @@ class ReplayModel(Model):
             self._owners.clear()
         self.version = version
 
-    def restore(self, jump: int, *, is_to_moment: bool) -> None:
+    def restore(self, jump: int, *, is_point_in_time: bool) -> None:
         """Become a restored cluster (S27): the revision jumps, all before it is compacted, and no client is known."""
         self.past[self.revision + jump] = self.now
         self.revision += jump
         self.compact_revision, self.last_revision, self.no_space = self.revision, 0, False
         self.clients, self.checkpoints, self._alarms = {}, {}, set()
-        self.imports.restore(is_to_moment=is_to_moment)
+        self.imports.restore(is_point_in_time=is_point_in_time)
 
     def alarm(self, action: int, member: int, alarm: int) -> list[list[int]]:
         """Raise or clear an alarm; return those that changed."""
@@ -191,14 +194,14 @@ class ReplayModel(Model):
         """Apply an expiry. A lease that was granted again above `seen_index` is a different one (S22)."""
         for lease in leases:
             if self.was_there(lease, seen_index):
-                self._write_unjudged(Op.LEASE_REVOKE, None, [lease])
+                self._write_unchecked(Op.LEASE_REVOKE, None, [lease])
 
     def checkpoint_seen(self, seen_index: int, checkpoints: list[list[int]]) -> None:
         """Apply checkpoints, except to leases that were granted again above `seen_index` (S23)."""
         self.checkpoint([one for one in checkpoints if self.was_there(one[0], seen_index)])
 
     def was_there(self, lease: int, index: int) -> bool:
-        """Tell whether a present lease was granted at `index` or below."""
+        """Return whether a present lease was granted at `index` or below."""
         return self.granted_at.get(lease, self.index) <= index
 
 
@@ -207,7 +210,7 @@ class Replay:
     """The result of replaying a ledger."""
 
     model: ReplayModel = field(factory=ReplayModel)
-    writes: list[Judged] = field(factory=list)
+    writes: list[ReplayedWrite] = field(factory=list)
     lease_ends: list[LeaseEnd] = field(factory=list)
     grants: dict[int, int] = field(factory=dict)
     """The TTL in seconds of every lease that was ever granted."""
@@ -220,13 +223,13 @@ class Replay:
 
 
 def replay(ledger: Ledger, model: ReplayModel | None = None) -> Replay:
-    """Replay a ledger on a new model, or on that of a restore, which it changes. Raises `Split` at a missing entry."""
+    """Replay a ledger on a new model, or on that of a restore, which it changes. Raises `LogDivergence` at a gap."""
     played = Replay(model or ReplayModel())
     played.grants.update(played.model.leases)
     users = played.users[0] = deepcopy(played.model.users)
     for index in range(ledger.first_index, ledger.first_index + len(ledger.entries)):
         if index not in ledger.entries:
-            raise Split(f"nobody committed entry {index}, but later ones were")
+            raise LogDivergence(f"nobody committed entry {index}, but later ones were")
         term, data = ledger.entries[index]
         before = dict(played.model.leases)
         played.model.index, revision = index, played.model.revision
@@ -269,8 +272,8 @@ def _apply(played: Replay, index: int, term: int, data: bytes) -> bool:
             for position, write in enumerate(writes_of(frame.decoded)):
                 if model.revision == model.last_revision:
                     return False
-                model.settled, model.user = frame.resolved.get(position), frame.principal
+                model.resolved, model.user = frame.resolved.get(position), frame.principal
                 (answer,) = model.frame(frame.client, frame.low, [write])
-                judged = Judged(index, position, frame.client, write[0], write[1], write[3], answer)
-                played.writes.append(judged)
+                replayed = ReplayedWrite(index, position, frame.client, write[0], write[1], write[3], answer)
+                played.writes.append(replayed)
     return False

@@ -1,4 +1,4 @@
-"""A naive model of users, roles and rights. Like `model`, it shares no code with the state machine.
+"""A naive model of users, roles and permissions.
 
 It says whether a write is done or refused, but not with which error.
 """
@@ -41,7 +41,7 @@ class Users:
     """Counts what an open import does not survive."""
     roles_of: dict[str, set[str]] = field(factory=dict)
     hashes_of: dict[str, list[str]] = field(factory=dict)
-    """The hash of each user's password, and that of the old one if it still counts."""
+    """The hash of each user's password, and that of the old one if it is still valid."""
     permissions: dict[str, dict[tuple[bytes, bytes], int]] = field(factory=dict)
     """For each role, the type of permission by key and range end."""
 

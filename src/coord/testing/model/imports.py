@@ -14,32 +14,32 @@ Part = tuple[list[Any], list[Any]]
 
 @define
 class _Import:
-    judged_by: object
+    authorized_by: object
     parts: dict[int, Part] = field(factory=dict)
     is_committed: bool = False
 
 
 @define
 class Imports:
-    """All imports that have parts left, by lease. `judged_by` is the user and the state of all rights."""
+    """All imports that have parts left, by lease. `authorized_by` is the user and the state of all permissions."""
 
     by_lease: dict[int, _Import] = field(factory=dict)
 
-    def add(self, judged_by: object, lease: int, number: int, puts: list[Any], others: list[Any]) -> None:
+    def add(self, authorized_by: object, lease: int, number: int, puts: list[Any], others: list[Any]) -> None:
         """Store a part. Raises `Refused`."""
-        found = self.by_lease.get(lease, _Import(judged_by))
+        found = self.by_lease.get(lease, _Import(authorized_by))
         require(not found.is_committed and number not in found.parts, "a new part of an open import")
-        require(found.judged_by == judged_by, "unchanged rights")
+        require(found.authorized_by == authorized_by, "unchanged permissions")
         found.parts[number] = puts, others
         self.by_lease[lease] = found
 
-    def commit(self, judged_by: object, lease: int, count: int) -> int:
-        """Commit an import, or with 0 only look. Return how many parts wait. Raises `Refused`."""
-        found = self.by_lease.get(lease, _Import(judged_by))
+    def commit(self, authorized_by: object, lease: int, count: int) -> int:
+        """Commit an import, or with 0 only ask. Return how many parts wait. Raises `Refused`."""
+        found = self.by_lease.get(lease, _Import(authorized_by))
         if not count:
             return len(found.parts) if found.is_committed else 0
         require(not found.is_committed and sorted(found.parts) == list(range(count)), "all parts of an open import")
-        require(found.judged_by == judged_by, "unchanged rights")
+        require(found.authorized_by == authorized_by, "unchanged permissions")
         found.is_committed = True
         return count
 
@@ -57,10 +57,10 @@ class Imports:
         if lease in self.by_lease and not self.by_lease[lease].is_committed:
             del self.by_lease[lease]
 
-    def restore(self, *, is_to_moment: bool) -> None:
-        """Keep what a restored cluster finishes: the imports of which a part was applied, or at a moment none."""
+    def restore(self, *, is_point_in_time: bool) -> None:
+        """Keep what a restored cluster finishes: imports that were begun, and none in a point-in-time restore."""
         self.by_lease = {
             lease: found
             for lease, found in self.by_lease.items()
-            if found.is_committed and 0 not in found.parts and not is_to_moment
+            if found.is_committed and 0 not in found.parts and not is_point_in_time
         }

@@ -1,7 +1,7 @@
 """A naive model of the store: what coord promises, written to be read and not to be fast.
 
-It keeps a copy of all keys for each revision. It shares no code with the state machine, so that each can check the
-other. Requests and results are plain lists in coord.cddl's form; an error is `(code, text)`.
+It keeps a copy of all keys for each revision. Requests and results are plain lists in coord.cddl's form; an
+error is `(code, text)`.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ class Model:
         """All present pairs."""
         return self.past[self.revision]
 
-    # -- exactly once ---------------------------------------------------------------------------------------------
+    # -- exactly once
 
     def register(self, index: int) -> Answer:
         """Register a client through the entry at `index`."""
@@ -132,7 +132,7 @@ class Model:
         record["answers"][number] = (sent, answer)
         return answer
 
-    # -- writes ---------------------------------------------------------------------------------------------------
+    # -- writes
 
     def write(self, op: int, guard: Any, arguments: list[Any]) -> Answer:
         """Apply one write, all of it or nothing."""
@@ -249,18 +249,18 @@ class Model:
         """Return the keys attached to a lease, in order."""
         return sorted(key for key, pair in self.now.items() if pair[4] == lease)
 
-    # -- transactions ---------------------------------------------------------------------------------------------
+    # -- transactions
 
     def _txn(self, compares: list[Any], success: list[Any], failure: list[Any]) -> Any:
-        plan = self._judge([compares, success, failure])
+        plan = self._choose_branches([compares, success, failure])
         for check in (self._may_put, self._may_read):
             self._walk(plan, check)
         return self._perform(plan)
 
-    def _judge(self, txn: list[Any]) -> tuple[bool, list[Any]]:
+    def _choose_branches(self, txn: list[Any]) -> tuple[bool, list[Any]]:
         holds = all(self._holds(*compare) for compare in txn[0])
         branch = txn[1] if holds else txn[2]
-        return holds, [[op, self._judge(inner) if op == 3 else inner] for op, inner in branch]
+        return holds, [[op, self._choose_branches(inner) if op == 3 else inner] for op, inner in branch]
 
     def _holds(self, target: int, result: int, key: bytes, operand: Any, range_end: bytes = b"") -> bool:
         relation = (eq, gt, lt, ne)[result] if result < 4 else lambda *_: True
@@ -306,7 +306,7 @@ class Model:
             results.append([op, self.revision + bool(self._changes), result])
         return [plan[0], results]
 
-    # -- checks that look at the request alone ----------------------------------------------------------------------
+    # -- checks that look at the request alone
 
     def _check(self, op: int, arguments: list[Any]) -> None:
         if op in (1, 2, 20) and not arguments[0]:
@@ -355,7 +355,7 @@ class Model:
                 add(inner[0])
         return puts, deletes
 
-    # -- reads ----------------------------------------------------------------------------------------------------
+    # -- reads
 
     def read(self, arguments: list[Any]) -> Answer:
         """Answer a range request."""

@@ -87,7 +87,7 @@ class SimState:
         else:
             self.rows[table][name] = value
 
-    def take_back(self, undo: Undo) -> None:
+    def undo_commit(self, undo: Undo) -> None:
         """Undo a commit."""
         for key, record in reversed(undo.records):
             self.set_record(key, record)
@@ -95,7 +95,7 @@ class SimState:
             self.set_row(table, name, value)
         self.applied, self.removed = undo.applied, undo.removed
 
-    def put_back(self, count: int) -> None:
+    def undo_removals(self, count: int) -> None:
         """Undo the last `count` removals."""
         kept = len(self.removed) - count
         for key, record in self.removed[kept:]:
@@ -127,16 +127,13 @@ class SimView:
 
     @property
     def applied(self) -> tuple[int, int]:
-        """See `View`."""
         return self._state.applied
 
     @property
     def pair_count(self) -> int:
-        """See `StoreView`."""
         return len(self._state.records) + sum(map(len, self._state.rows.values()))
 
     def pairs(self, name: str) -> Iterator[Pair]:
-        """See `View`."""
         if name == RECORDS:
             records = [(key, self._state.records[key]) for key in self._state.keys]
             yield from zip(*stored_records(records), strict=True)
@@ -153,7 +150,6 @@ class SimStage:
     _state: SimState = field(factory=SimState)
 
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """See `Stage`."""
         for key, stored in zip(keys, values, strict=True):
             value = open_value(name, key, stored)
             if name == RECORDS:
@@ -163,12 +159,11 @@ class SimStage:
                 self._state.rows[Table(name)][key] = value
 
     def finish(self, index: int, term: int) -> None:
-        """See `Stage`."""
         self._state.applied = (index, term)
         self._medium.staged = self._state
 
     def close(self) -> None:
-        """See `Stage`."""
+        """There is nothing to do in a simulation."""
 
 
 @define
@@ -176,23 +171,20 @@ class SimEngine:
     """An `Engine` over a `SimBackend`. After a crash it is dead."""
 
     _medium: SimBackend
-    _life: int
+    _generation: int
 
     def _live(self) -> SimState:
-        if self._life != self._medium.lives:
+        if self._generation != self._medium.generation:
             raise DiskError("this store crashed or was closed")
         return self._medium.state
 
     def applied(self) -> tuple[int, int]:
-        """See `Engine`."""
         return self._live().applied
 
     def get(self, key: int) -> bytes | None:
-        """See `Engine`."""
         return self._live().records.get(key)
 
     def get_many(self, keys: Sequence[int]) -> list[bytes]:
-        """See `Engine`."""
         records = self._live().records
         for key in keys:
             if key not in records:
@@ -200,18 +192,15 @@ class SimEngine:
         return [records[key] for key in keys]
 
     def scan(self, low: int, high: int) -> Iterator[tuple[int, int, bytes]]:
-        """See `Engine`."""
         state = self._live()
         keys = state.keys[bisect_left(state.keys, low) : bisect_right(state.keys, high)]
         for key, record in [(key, state.records[key]) for key in keys]:
             yield key >> 32, key & 0xFFFFFFFF, record
 
     def rows(self, table: Table) -> dict[bytes, bytes]:
-        """See `Engine`."""
         return dict(self._live().rows[table])
 
     def commit(self, segments: Sequence[Segment]) -> None:
-        """See `Engine`."""
         state = self._live()
         growth = sum(segment.size_bytes for segment in segments if segment.records or segment.rows)
         _, in_use, limit = self.size()
@@ -220,48 +209,40 @@ class SimEngine:
         self._medium.unsynced.append([state.write(segment) for segment in segments])
 
     def sync(self) -> None:
-        """See `Engine`."""
         self._live()
         self._medium.unsynced.clear()
 
     def size(self) -> tuple[int, int, int]:
-        """See `Engine`."""
         in_use = self._live().size_bytes()
         reserve = 0 if self._medium.is_reserve_used else self._medium.reserve_bytes
         return in_use, in_use, self._medium.capacity_bytes - reserve
 
     def use_reserve(self) -> None:
-        """See `Engine`."""
         self._medium.is_reserve_used = True
 
     def restore_reserve(self) -> None:
-        """See `Engine`."""
         self._medium.is_reserve_used = False
 
     @contextmanager
     def view(self) -> Iterator[SimView]:
-        """See `Engine`."""
         state = self._live().copy()
         self._medium.stop_within_compaction(state, "snapshot")
         yield SimView(state)
 
     def stage(self) -> SimStage:
-        """See `Engine`."""
         self._live()
         self._medium.staged = None
         return SimStage(self._medium)
 
     def switch(self) -> None:
-        """See `Engine`."""
         self._live()
         self._medium.switch()
 
     def end_views(self) -> None:
-        """See `Engine`. A view is a copy here, and holds nothing."""
+        """A view is a copy here, and holds nothing."""
 
     def close(self) -> None:
-        """See `Engine`."""
-        self._medium.lives += 1
+        self._medium.generation += 1
 
 
 @define
@@ -281,7 +262,7 @@ class SimBackend:
     staged: SimState | None = None
     unsynced: list[list[Undo]] = field(factory=list)
     is_reserve_used: bool = False
-    lives: int = 0
+    generation: int = 0
     stopped: Counter[str] = field(factory=Counter)
     """How often a crash or a snapshot came in the middle of a compaction."""
     _random: random.Random = field(init=False)
@@ -291,7 +272,7 @@ class SimBackend:
 
     def open(self, marker: tuple[int, int] | None = None) -> Store:
         """Open the store; `marker` is as for `open_store`. A store that was opened before is dead."""
-        self.lives += 1
+        self.generation += 1
         is_newer = marker is not None and marker[0] > self.state.applied[0]
         if is_newer and self.staged is not None and self.staged.applied == marker:
             self.switch()
@@ -299,7 +280,7 @@ class SimBackend:
         if marker is not None and self.state.applied[0] < marker[0]:
             raise DamageError(f"the log says that a snapshot at index {marker[0]} was installed; {REMEDY}")
         self.unsynced.clear()
-        engine = SimEngine(self, self.lives)
+        engine = SimEngine(self, self.generation)
         self.disk.make_directory(self.directory)
         reserve = Reserve(self.disk, self.directory / "reserve", self.reserve_bytes)
         reserve.restore(engine)
@@ -310,11 +291,11 @@ class SimBackend:
 
         These are the last `undone` ones without a sync; None means a random number.
         """
-        self.lives += 1
+        self.generation += 1
         count = self._random.randint(0, len(self.unsynced)) if undone is None else undone
         for _ in range(count):
             for undo in reversed(self.unsynced.pop()):
-                self.state.take_back(undo)
+                self.state.undo_commit(undo)
         self.unsynced.clear()
         self.stop_within_compaction(self.state, "crash")
         return count
@@ -323,7 +304,7 @@ class SimBackend:
         """Undo a random number of the last removals in a state."""
         if self.stops_within_compactions and state.removed:
             count = self._random.randint(0, len(state.removed))
-            state.put_back(count)
+            state.undo_removals(count)
             self.stopped[cause] += count > 0
 
     def switch(self) -> None:

@@ -33,8 +33,8 @@ class Process(Protocol):
 
     name: str
     connections: dict[Connection, None]
-    is_unheard: bool
-    heard: trio.Event
+    is_silenced: bool
+    unsilenced: trio.Event
 
     @property
     def node(self) -> NodePort | None:
@@ -46,18 +46,17 @@ class Connection:
     """A connection to a simulated process; implements `Sink`."""
 
     process: Process
-    chance: random.Random
+    randomness: random.Random
     watches: dict[int, WatchRecord] = field(factory=dict)
     is_slow_reader: bool = False
     """If True, its watches are fed from history."""
     is_lost: bool = False
-    on_notice: Callable[[], None] = lambda: None
     login: Login = ANONYMOUS
     _answers: dict[int, list[Any] | None] = field(factory=dict)
     _waiting: dict[int, trio.Event] = field(factory=dict)
     _on_answer: dict[int, Callable[[list[Any]], None]] = field(factory=dict)
     _last_id: int = 0
-    _unheard: list[Callable[[], None]] = field(factory=list)
+    _held: list[Callable[[], None]] = field(factory=list)
     """What the node sent while the member was silenced."""
 
     def __attrs_post_init__(self) -> None:
@@ -71,7 +70,7 @@ class Connection:
         def send(node: NodePort, request_id: int) -> None:
             node.writes(self, client, low, [(request_id, timeout_ms)], body, decode(body))
 
-        return await self._ask(send)
+        return await self._call(send)
 
     async def request(
         self,
@@ -86,7 +85,7 @@ class Connection:
         def send(node: NodePort, request_id: int) -> None:
             node.request(self, request_id, int(method), timeout_ms, arguments)
 
-        return await self._ask(send, on_answer)
+        return await self._call(send, on_answer)
 
     async def put(self, key: bytes, value: bytes, timeout_s: float = 5.0) -> int:
         """Put a key, and return the revision. Raises what `write` raises."""
@@ -102,13 +101,13 @@ class Connection:
         """Create a watch, which notes what it receives in `record`. Raises what `write` raises."""
         watch_id = len(self.watches) + 1
         self.watches[watch_id] = record
-        arguments = [record.key, record.range_end, record.asked, watch_id, record.no_put, record.no_delete]
+        arguments = [record.key, record.range_end, record.requested_start, watch_id, record.no_put, record.no_delete]
         try:
             _, made = await self.request(Method.WATCH_CREATE, [*arguments, record.prev_kv], 5.0)
         except BaseException:
             # It is not known whether the watch was created. Without a start revision, its events cannot be checked.
             self.watches[watch_id] = WatchRecord(record.client, b"", b"", 0, 0)
-            record.told = []
+            record.received = []
             raise
         record.start = made[1]
         record.created_order, record.created_at = tick(), trio.current_time()
@@ -118,18 +117,18 @@ class Connection:
 
         def note(answer: list[Any]) -> None:
             if len(answer) == 3:
-                self._tell_all(answer[2])
+                self._note_progress(answer[2])
 
         await self.request(Method.WATCH_PROGRESS, [], 2.0, note)
 
     def read_slowly(self, is_slow: bool) -> None:
-        """Begin or end to be a client that does not keep up with its watches."""
+        """Set whether this client falls behind with its watches."""
         self.is_slow_reader = is_slow
 
-    def _tell_all(self, revision: int) -> None:
+    def _note_progress(self, revision: int) -> None:
         for record in self.watches.values():
             if record.start and not record.has_ended:
-                record.told.append(WatchProgress(revision))
+                record.received.append(WatchProgress(revision))
 
     def close(self) -> None:
         """Close the connection, and let the node forget it."""
@@ -145,20 +144,18 @@ class Connection:
         self.process.connections.pop(self, None)
         for event in self._waiting.values():
             event.set()
-        self.on_notice()
 
-    def hear(self) -> None:
-        """Take what the node sent while the member was silenced."""
-        unheard, self._unheard = self._unheard, []
-        for take in unheard:
-            take()
+    def deliver_held(self) -> None:
+        """Deliver what the node sent while the member was silenced."""
+        held, self._held = self._held, []
+        for deliver in held:
+            deliver()
 
-    # -- what the node calls --------------------------------------------------------------------------------------
+    # -- what the node calls
 
     def reply(self, reply: bytes) -> None:
-        """See `Sink`."""
-        if self.process.is_unheard:
-            self._unheard.append(partial(self.reply, reply))
+        if self.process.is_silenced:
+            self._held.append(partial(self.reply, reply))
             return
         if self.is_lost:
             return
@@ -170,15 +167,14 @@ class Connection:
             self._waiting[answer[0]].set()
 
     def notify(self, notification: bytes) -> None:
-        """See `Sink`."""
-        if self.process.is_unheard:
-            self._unheard.append(partial(self.notify, notification))
+        if self.process.is_silenced:
+            self._held.append(partial(self.notify, notification))
             return
         if self.is_lost:
             return
         kind, ids, *rest = decode(notification)
         if not ids:
-            self._tell_all(rest[0])
+            self._note_progress(rest[0])
         item: WatchEvents | WatchProgress | WatchEnd
         for watch_id in ids:
             if kind == Notification.EVENTS:
@@ -188,24 +184,22 @@ class Connection:
             else:
                 item = WatchEnd(rest[0], rest[1])
             if watch_id in self.watches:
-                self.watches[watch_id].told.append(item)
-        self.on_notice()
+                self.watches[watch_id].received.append(item)
 
     def flush(self) -> None:
-        """See `Sink`."""
+        """There is nothing to do in a simulation."""
 
     def is_slow(self) -> bool:
-        """See `Sink`."""
         return self.is_slow_reader
 
-    # -- inside ---------------------------------------------------------------------------------------------------
+    # -- helpers
 
-    async def _ask(
+    async def _call(
         self, send: Callable[[NodePort, int], None], on_answer: Callable[[list[Any]], None] | None = None
     ) -> tuple[int, Any]:
-        await trio.sleep(self.chance.uniform(0, DELAY_S_MAX))
-        while self.process.is_unheard and not self.is_lost:
-            await self.process.heard.wait()
+        await trio.sleep(self.randomness.uniform(0, DELAY_S_MAX))
+        while self.process.is_silenced and not self.is_lost:
+            await self.process.unsilenced.wait()
         node = self.process.node
         if self.is_lost or node is None:
             raise ConnectionLost(f"{self.process.name} is not running")
@@ -217,7 +211,7 @@ class Connection:
         try:
             send(node, request_id)
             await event.wait()
-            await trio.sleep(self.chance.uniform(0, DELAY_S_MAX))
+            await trio.sleep(self.randomness.uniform(0, DELAY_S_MAX))
         finally:
             del self._waiting[request_id]
             self._on_answer.pop(request_id, None)

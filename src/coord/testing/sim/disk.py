@@ -69,40 +69,40 @@ class _Inode:
             del self.pending[number]
         self.sizes.append(size)
 
-    def settle(self, blocks: Sequence[int] | range) -> None:
+    def make_durable(self, blocks: Sequence[int] | range) -> None:
         """Make blocks and the size durable."""
         if self.sizes:
-            self._settle_size(self.sizes[-1])
+            self._set_durable_size(self.sizes[-1])
             self.sizes.clear()
         for number in blocks:
             versions = self.pending.pop(number, None)
             if versions is not None:
-                self._settle_block(number, versions[-1])
+                self._set_durable_block(number, versions[-1])
 
-    def _settle_size(self, size: int) -> None:
+    def _set_durable_size(self, size: int) -> None:
         self.durable[size:] = bytes(max(size - len(self.durable), 0))
 
-    def _settle_block(self, number: int, content: bytes) -> None:
+    def _set_durable_block(self, number: int, content: bytes) -> None:
         start = number * BLOCK
-        room = len(self.durable) - start
-        if room > 0:
-            self.durable[start : start + BLOCK] = content[:room]
+        free = len(self.durable) - start
+        if free > 0:
+            self.durable[start : start + BLOCK] = content[:free]
 
     def lose_power(self, choose: Choose) -> _Inode:
         """Return what a power failure leaves of this file."""
         left = _Inode(durable=bytearray(self.durable))
         if self.sizes and (chosen := choose(len(self.sizes) + 1)):
-            left._settle_size(self.sizes[chosen - 1])
+            left._set_durable_size(self.sizes[chosen - 1])
         for number in sorted(self.pending):
             versions = self.pending[number]
             if chosen := choose(len(versions) + 1):
-                left._settle_block(number, versions[chosen - 1])
+                left._set_durable_block(number, versions[chosen - 1])
         left.image = bytearray(left.durable)
         return left
 
     def fail_sync(self, blocks: Sequence[int] | range, style: SyncFailure, choose: Choose) -> None:
         """Make some blocks durable, and forget that the others are dirty."""
-        self.settle([number for number in blocks if choose(2)])
+        self.make_durable([number for number in blocks if choose(2)])
         for number in blocks:
             if self.pending.pop(number, None) is not None and style is SyncFailure.DROPS:
                 old = bytes(self.durable[number * BLOCK : (number + 1) * BLOCK])
@@ -116,23 +116,23 @@ class _Directory:
     changes: list[tuple[str | None, str | None, _Inode]] = field(factory=list)
     """`(old name, new name, file)` for each change since the last directory sync."""
 
-    def change(self, gone: str | None, come: str | None, inode: _Inode) -> None:
-        _apply(self.names, gone, come, inode)
-        self.changes.append((gone, come, inode))
+    def change(self, old_name: str | None, new_name: str | None, inode: _Inode) -> None:
+        _apply(self.names, old_name, new_name, inode)
+        self.changes.append((old_name, new_name, inode))
 
     def lose_power(self, choose: Choose) -> dict[str, _Inode]:
         names = dict(self.durable)
-        for gone, come, inode in self.changes:
+        for old_name, new_name, inode in self.changes:
             if choose(2):
-                _apply(names, gone, come, inode)
+                _apply(names, old_name, new_name, inode)
         return names
 
 
-def _apply(names: dict[str, _Inode], gone: str | None, come: str | None, inode: _Inode) -> None:
-    if gone is not None and names.get(gone) is inode:
-        del names[gone]
-    if come is not None:
-        names[come] = inode
+def _apply(names: dict[str, _Inode], old_name: str | None, new_name: str | None, inode: _Inode) -> None:
+    if old_name is not None and names.get(old_name) is inode:
+        del names[old_name]
+    if new_name is not None:
+        names[new_name] = inode
 
 
 @define(eq=False)
@@ -142,47 +142,40 @@ class SimFile:
     path: Path
     _disk: SimDisk
     _inode: _Inode
-    _life: int
+    _generation: int
 
     def read(self, offset: int, length: int) -> bytes:
-        """See `coord.disk.File`."""
         self._check_open()
         return bytes(self._inode.image[offset : offset + length])
 
     def write(self, offset: int, buffers: Sequence[bytes]) -> None:
-        """See `coord.disk.File`."""
         self._check_open()
         self._disk._write(self, self._inode, offset, b"".join(buffers))
 
     def write_synced(self, offset: int, buffers: Sequence[bytes]) -> None:
-        """See `coord.disk.File`."""
         self._check_open()
         blocks = self._disk._write(self, self._inode, offset, b"".join(buffers))
         self._disk._sync(f"write and sync {self.path}", self._inode, blocks)
 
     def sync(self) -> None:
-        """See `coord.disk.File`."""
         self._check_open()
-        self._disk._happens(f"sync {self.path.name}")
+        self._disk._record(f"sync {self.path.name}")
         self._disk._sync(f"sync {self.path}", self._inode, sorted(self._inode.pending))
 
     def size(self) -> int:
-        """See `coord.disk.File`."""
         self._check_open()
         return len(self._inode.image)
 
     def truncate(self, size: int) -> None:
-        """See `coord.disk.File`."""
         self._check_open()
         self._inode.resize(size)
-        self._disk._happens(f"truncate {self.path.name} to {size}")
+        self._disk._record(f"truncate {self.path.name} to {size}")
 
     def close(self) -> None:
-        """See `coord.disk.File`."""
-        self._life = -1
+        self._generation = -1
 
     def _check_open(self) -> None:
-        assert self._life == self._disk.life, f"{self.path} was opened by a process that has ended"
+        assert self._generation == self._disk.generation, f"{self.path} was opened by a process that has ended"
 
 
 @define(eq=False)
@@ -193,7 +186,6 @@ class SimLock:
     _path: Path
 
     def release(self) -> None:
-        """See `coord.disk.Lock`."""
         self._locks.discard(self._path)
 
 
@@ -218,7 +210,7 @@ class SimDisk:
         self.sync_failure = SyncFailure.KEEPS_CLEAN
         self.capacity_bytes: int | None = None
         self.write_budget_bytes: int | None = None
-        self.life = 0
+        self.generation = 0
         """The number of processes that have used the disk."""
         self._random = random.Random(seed)
         self._directories: dict[Path, _Directory] = {}
@@ -227,44 +219,39 @@ class SimDisk:
     # What a process does.
 
     def create(self, path: Path) -> SimFile:
-        """See `coord.disk.Disk`."""
         directory = self._parent("create", path)
         if path.name in directory.names:
             raise DiskError(f"create {path}: File exists")
         inode = _Inode()
         directory.change(None, path.name, inode)
-        self._happens(f"create {path.name}")
-        return SimFile(path, self, inode, self.life)
+        self._record(f"create {path.name}")
+        return SimFile(path, self, inode, self.generation)
 
     def open(self, path: Path) -> SimFile:
-        """See `coord.disk.Disk`."""
-        return SimFile(path, self, self._inode("open", path), self.life)
+        return SimFile(path, self, self._inode("open", path), self.generation)
 
     def exists(self, path: Path) -> bool:
-        """See `coord.disk.Disk`."""
         directory = self._directories.get(path.parent)
         return path in self._directories or (directory is not None and path.name in directory.names)
 
     def rename(self, source: Path, target: Path) -> None:
-        """See `coord.disk.Disk`; only within one directory."""
+        """Only within one directory."""
         inode = self._inode("rename", source)
         assert source.parent == target.parent, "the simulated disk renames within one directory"
         self._parent("rename", source).change(source.name, target.name, inode)
-        self._happens(f"rename {source.name} to {target.name}")
+        self._record(f"rename {source.name} to {target.name}")
 
     def remove(self, path: Path) -> None:
-        """See `coord.disk.Disk`."""
         inode = self._inode("remove", path)
         self._parent("remove", path).change(path.name, None, inode)
-        self._happens(f"remove {path.name}")
+        self._record(f"remove {path.name}")
 
     def make_directory(self, path: Path) -> None:
-        """See `coord.disk.Disk`; a directory is durable at once."""
+        """A directory is durable at once."""
         self._directories.setdefault(path, _Directory())
 
     def sync_directory(self, path: Path) -> None:
-        """See `coord.disk.Disk`."""
-        self._happens(f"sync directory {path.name}")
+        self._record(f"sync directory {path.name}")
         directory = self._directories.get(path)
         if directory is None:
             return
@@ -274,15 +261,13 @@ class SimDisk:
         directory.changes.clear()
 
     def list(self, path: Path) -> list[str]:
-        """See `coord.disk.Disk`."""
         return sorted(self._directories[path].names)
 
     def free_bytes(self, path: Path) -> int:
-        """See `coord.disk.Disk`; without a capacity there is always a terabyte."""
+        """Without a capacity there is always a terabyte."""
         return 2**40 if self.capacity_bytes is None else max(self.capacity_bytes - self._used_bytes(), 0)
 
     def lock(self, path: Path, command: str = "") -> SimLock:
-        """See `coord.disk.Disk`."""
         if path in self._locks:
             raise DataDirError(f"{path.parent} is in use: stop its process, or choose another data directory")
         self._locks.add(path)
@@ -292,24 +277,24 @@ class SimDisk:
 
     def restart(self) -> None:
         """End the process like kill -9: files are closed and locks are released, but all written data stays."""
-        self.life += 1
+        self.generation += 1
         self._locks.clear()
 
     def crash(self, choose: Choose | None = None) -> None:
         """End the process and lose power. `choose` decides what is left of unsynced changes, by default the seed."""
         self.restart()
-        self._directories = self._left(choose or self._random.randrange)
+        self._directories = self._after_power_failure(choose or self._random.randrange)
 
     def image(self, choose: Choose | None = None) -> SimDisk:
         """Return the disk that a power failure at this moment would leave; this one stays as it is."""
         disk = SimDisk(self._random.getrandbits(64))
-        disk._directories = self._left(choose or self._random.randrange)
+        disk._directories = self._after_power_failure(choose or self._random.randrange)
         return disk
 
     def worst_image(self) -> SimDisk:
         """Return a disk with only what no power failure can take away."""
         disk = SimDisk()
-        disk._directories = self._left(lambda states: 0)
+        disk._directories = self._after_power_failure(lambda states: 0)
         return disk
 
     def corrupt(self, path: Path, offset: int, data: bytes) -> None:
@@ -322,7 +307,7 @@ class SimDisk:
         """Return the bytes of a file that no power failure can take away."""
         return bytes(self._inode("look at", path).durable)
 
-    def _left(self, choose: Choose) -> dict[Path, _Directory]:
+    def _after_power_failure(self, choose: Choose) -> dict[Path, _Directory]:
         left: dict[int, _Inode] = {}
         directories: dict[Path, _Directory] = {}
         for path, directory in self._directories.items():
@@ -346,7 +331,7 @@ class SimDisk:
         except KeyError:
             raise DiskError(f"{operation} {path}: No such file or directory") from None
 
-    def _happens(self, operation: str) -> None:
+    def _record(self, operation: str) -> None:
         self.operations.append(operation)
         if self.observer is not None:
             self.observer(operation)
@@ -358,13 +343,13 @@ class SimDisk:
     def _write(self, file: SimFile, inode: _Inode, offset: int, data: bytes) -> range:
         fits = len(data)
         if self.capacity_bytes is not None:
-            room = self.capacity_bytes - self._used_bytes()
-            fits = min(fits, max(len(inode.image) - offset + room, 0))
+            free = self.capacity_bytes - self._used_bytes()
+            fits = min(fits, max(len(inode.image) - offset + free, 0))
         if self.write_budget_bytes is not None:
             fits = min(fits, self.write_budget_bytes)
             self.write_budget_bytes -= fits
         blocks = inode.write(offset, data[:fits])
-        self._happens(f"write {file.path.name} at {offset}, {fits} of {len(data)} bytes")
+        self._record(f"write {file.path.name} at {offset}, {fits} of {len(data)} bytes")
         if fits < len(data):
             raise DiskFullError(f"write {file.path}: No space left on device")
         return blocks
@@ -373,7 +358,7 @@ class SimDisk:
         if self._is_sync_failing():
             inode.fail_sync(blocks, self.sync_failure, self._random.randrange)
             raise DiskError(f"{operation}: Input/output error")
-        inode.settle(blocks)
+        inode.make_durable(blocks)
 
     def _is_sync_failing(self) -> bool:
         if self.fail_sync_at is None:

@@ -51,7 +51,6 @@ class _SimLink(MemoryLink):
         self._network = network
 
     def send(self, message: bytes) -> None:
-        """See `Link.send`."""
         if self.closed is None:
             self._network.on_send(self, message)
         super().send(message)
@@ -62,10 +61,9 @@ class _SimByteLink(_SimLink):
     """One end of a link with HTTP/2. The gateway takes it for a `ByteLink`, and so serves etcd's API on it."""
 
     def each_tick(self) -> None:
-        """See `ByteLink`."""
+        """There is nothing to do in a simulation."""
 
     def on_tick(self, tick: int) -> None:
-        """See `MemoryLink.on_tick`."""
         if self.closed is None and not self.is_stopped:
             self.each_tick()
         super().on_tick(tick)
@@ -75,22 +73,21 @@ class _SimByteLink(_SimLink):
 class SimNetwork:
     """All links of a simulation. Processes are known by name, and ports by URL."""
 
-    chance: random.Random
+    randomness: random.Random
     ping_timeouts: PingTimeouts | None = None
     on_send: Callable[[MemoryLink, bytes], None] = lambda link, message: None
     """Called with each message that leaves its process."""
     ports: dict[str, Port] = field(factory=dict)
-    dialled: int = 0
     _links: dict[MemoryLink, str] = field(factory=dict)
-    """Both ends of every link that may still carry something, with the port that was dialled."""
+    """Both ends of every link that may still carry something, with the port that was dialed."""
     _cuts: set[tuple[str, str]] = field(factory=set)
     _stopped: set[str] = field(factory=set)
-    _hushed: set[str] = field(factory=set)
+    _silenced: set[str] = field(factory=set)
     _slow_s: dict[tuple[str, str], float] = field(factory=dict)
     _changed: trio.Event = field(factory=trio.Event)
 
     def endpoint(self, name: str, subprotocol: str, ping_timeouts: PingTimeouts | None = None) -> Endpoint:
-        """Return what the process `name` dials with. `ping_timeouts` is for both ends, and replaces that of the network."""
+        """Return the dialer of the process `name`. `ping_timeouts` replaces the network's, at both ends."""
         return Endpoint(self, name, subprotocol, ping_timeouts)
 
     def listen(self, name: str, url: str) -> Port:
@@ -102,7 +99,7 @@ class SimNetwork:
         """Close a port. Links through it stay open."""
         self.ports.pop(url, None)
 
-    # -- faults ---------------------------------------------------------------------------------------------------
+    # -- faults
 
     def kill(self, name: str) -> None:
         """End a process: its ports close, and its links break for those that can reach it."""
@@ -132,14 +129,14 @@ class SimNetwork:
         self._stopped.discard(name)
         self._update()
 
-    def hush(self, url: str) -> None:
+    def silence(self, url: str) -> None:
         """Hold back everything through a port, in both directions."""
-        self._hushed.add(url)
+        self._silenced.add(url)
         self._update()
 
-    def unhush(self, url: str) -> None:
-        """Undo `hush`."""
-        self._hushed.discard(url)
+    def unsilence(self, url: str) -> None:
+        """Undo `silence`."""
+        self._silenced.discard(url)
         self._update()
 
     def reset(self, one: str, other: str) -> int:
@@ -162,10 +159,10 @@ class SimNetwork:
         return [pair for pair, delay_s in self._slow_s.items() if delay_s]
 
     def is_cut(self, sender: str, receiver: str) -> bool:
-        """Tell whether nothing passes from one process to another."""
+        """Return whether nothing passes from one process to another."""
         return (sender, receiver) in self._cuts or sender in self._stopped
 
-    # -- links ----------------------------------------------------------------------------------------------------
+    # -- links
 
     async def dial(self, name: str, url: str, subprotocol: str, ping_timeouts: PingTimeouts | None = None) -> Link:
         """Return a link from the process `name` to the one that listens at `url`. Raises `LinkFailed`.
@@ -173,14 +170,13 @@ class SimNetwork:
         If a direction is cut, it waits like TCP, for as long as its caller does. The port of a stopped process accepts
         links, because its kernel still runs.
         """
-        await trio.sleep(self.chance.uniform(DELAY_S_MIN, 2 * DELAY_S_MAX))
+        await trio.sleep(self.randomness.uniform(DELAY_S_MIN, 2 * DELAY_S_MAX))
         owner = self._owner(url)
-        while (name, owner) in self._cuts or (owner, name) in self._cuts or url in self._hushed:
+        while (name, owner) in self._cuts or (owner, name) in self._cuts or url in self._silenced:
             await self._changed.wait()
         port = self.ports.get(url)
         if port is None:
             raise LinkFailed(f"{url}: connection refused", is_refused=True)
-        self.dialled += 1
         kind = _SimByteLink if subprotocol == HTTP2 else _SimLink
         near = kind(self, name, port.owner, subprotocol, ping_timeouts or self.ping_timeouts)
         far = kind(self, port.owner, name, subprotocol, ping_timeouts or self.ping_timeouts)
@@ -200,11 +196,11 @@ class SimNetwork:
         return url.split("//")[-1].split(":")[0]
 
     def _delay_s(self, link: MemoryLink) -> float:
-        base = self.chance.uniform(DELAY_S_MIN, DELAY_S_MAX)
+        base = self.randomness.uniform(DELAY_S_MIN, DELAY_S_MAX)
         return base + self._slow_s.get((link.name, link.peer), 0.0)
 
     def _is_held(self, link: MemoryLink) -> bool:
-        return self._links[link] in self._hushed or self.is_cut(link.name, link.peer)
+        return self._links[link] in self._silenced or self.is_cut(link.name, link.peer)
 
     def _update(self) -> None:
         for link in self._links:
@@ -220,7 +216,7 @@ class SimNetwork:
 
 @define(eq=False)
 class Endpoint:
-    """What one process dials with; implements `Network`."""
+    """The dialer of one process; implements `Network`."""
 
     network: SimNetwork
     name: str
@@ -228,5 +224,4 @@ class Endpoint:
     ping_timeouts: PingTimeouts | None
 
     async def dial(self, url: str) -> Link:
-        """See `Network`."""
         return await self.network.dial(self.name, url, self.subprotocol, self.ping_timeouts)

@@ -40,15 +40,16 @@ from coord.protocol.release import OWN, Release
 from coord.server.client_listener import ClientListener
 from coord.store.data_directory import DataDirectory, open_data_directory
 from coord.store.store import Store
+from coord.testing.deterministic import fork
 from coord.testing.sim.backend import SimBackend
 from coord.testing.sim.disk import SimDisk
 from coord.testing.sim.network import Port, SimNetwork
-from coord.testing.sim.worker import SimWorker
+from coord.testing.sim.worker import DELAY_S_MAX, SimWorker
 from coord.transport.link import Link, LinkFailed
 from coord.wal.log import Wal
 from coord.wal.recovery import recover
 
-_PATIENCE_S: Final = 1.0
+_JOIN_TIMEOUT_S: Final = 1.0
 TOKEN = "sim"
 _DIRECTORY = Path("/data")
 _IDENTITY = Path("/data/member")
@@ -73,7 +74,6 @@ class _Nowhere:
     """The network of a member that runs alone."""
 
     async def dial(self, url: str) -> Link:
-        """See `Network`."""
         raise LinkFailed(f"{url}: there is no network", is_refused=True)
 
 
@@ -81,8 +81,8 @@ class _Nowhere:
 class SimSettings:
     """The settings of a simulated member. `names` are the members of the initial cluster, including this one.
 
-    `place` is where its process runs in the network. It differs from `name` for a copy of a machine. `options` are
-    those of `coord.node.options.Options`. `on_node` gets each node of the machine before it runs.
+    `location` is where its process runs in the network. It differs from `name` for a clone of a machine. `options`
+    are those of `coord.node.options.Options`. `on_node` gets each node of the machine before it runs.
     """
 
     name: str = "sim"
@@ -95,7 +95,7 @@ class SimSettings:
     snapshot_count: int = 20
     worker_delay_s_max: float = 0.002
     on_node: Callable[[str, Node], None] = lambda name, node: None
-    place: str = field(default=Factory(lambda settings: settings.name, takes_self=True))
+    location: str = field(default=Factory(lambda settings: settings.name, takes_self=True))
 
     @property
     def flags(self) -> Flags:
@@ -114,23 +114,24 @@ class SimHost:
     disk: SimDisk = field(init=False)
     medium: SimBackend = field(init=False)
     log: RecordingLog = field(factory=RecordingLog)
-    chance: random.Random = field(init=False)
+    randomness: random.Random = field(init=False)
     store: Store = field(init=False)
     wal: Wal = field(init=False)
     directory: DataDirectory = field(init=False)
     listener: ClientListener = field(init=False)
     release: Release = OWN
     """The release of its next process. An old one does not start on a directory that needs a newer one."""
+    _workers: tuple[SimWorker, ...] = ()
 
     def __attrs_post_init__(self) -> None:
-        self.chance = random.Random(self.seed)
+        self.randomness = random.Random(self.seed)
         self.wipe()
 
     def wipe(self) -> None:
         """Replace the disk by an empty one."""
-        self.disk = SimDisk(self.chance.getrandbits(64))
+        self.disk = SimDisk(self.randomness.getrandbits(64))
         self.disk.make_directory(_DIRECTORY)
-        seed = self.chance.getrandbits(64)
+        seed = self.randomness.getrandbits(64)
         self.medium = SimBackend(self.disk, _DIRECTORY / "store", seed, stops_within_compactions=True)
 
     def open_directory(self) -> None:
@@ -141,7 +142,7 @@ class SimHost:
             _IDENTITY,
             member=flags.member_id,
             token=flags.token,
-            random64=lambda: self.chance.randrange(1, 2**64),
+            random64=lambda: self.randomness.randrange(1, 2**64),
             log=_WAL,
             knows=self.release.knows,
         )
@@ -162,7 +163,7 @@ class SimHost:
             self.disk,
             _WAL,
             identity.member,
-            salt=lambda: self.chance.getrandbits(32),
+            salt=lambda: self.randomness.getrandbits(32),
             segment_bytes=settings.segment_bytes,
         )
         mark = recovery.snapshot
@@ -187,7 +188,7 @@ class SimHost:
             memory=self.directory,
             disk=self.disk,
             snapshots=_SNAPSHOTS,
-            randomness=self._fork_chance(),
+            randomness=fork(self.randomness),
             wall_clock=trio.current_time,
         )
         node = build_node(options, env, self.store, machine, self.wal, recovery)
@@ -197,8 +198,17 @@ class SimHost:
     def workers(self) -> Workers:
         """Return the workers of one process, each with a random generator of its own."""
         delay_s_max = self.settings.worker_delay_s_max
-        log, store, prepare, snapshot = (SimWorker(self._fork_chance(), delay_s_max) for _ in range(4))
+        log, store, prepare, snapshot = (SimWorker(fork(self.randomness), delay_s_max) for _ in range(4))
+        self._workers = log, store, prepare, snapshot
         return log, store, prepare, snapshot
+
+    def slow_down(self, delay_s_max: float | None, *, log_only: bool) -> None:
+        """Make each job of this process take up to `delay_s_max` before and after its effect; None means as usual.
+
+        With `log_only`, only the syncs of the log are slow, as if log and store had separate disks.
+        """
+        for worker in self._workers[: 1 if log_only else None]:
+            worker.delay_s_max = DELAY_S_MAX if delay_s_max is None else delay_s_max
 
     async def run(self, task_status: trio.TaskStatus[Node]) -> None:
         """Run a process until it is cancelled or fails. Reports its node once that serves."""
@@ -211,9 +221,9 @@ class SimHost:
             settings.flags,
             network,
             self.log,
-            self._fork_chance(),
+            fork(self.randomness),
             trio.current_time,
-            _PATIENCE_S,
+            _JOIN_TIMEOUT_S,
             release=self.release,
         )
         node = self.recover_node(workers)
@@ -221,12 +231,12 @@ class SimHost:
             for worker in workers:
                 nursery.start_soon(worker.run)
             self.listener = ClientListener(node, self.log, Metrics(), connected=node.logins.connected)
-            name, at = settings.place, settings.network
+            name, at = settings.location, settings.network
             if at is not None:
                 nursery.start_soon(self._accept, node.peers.accept, at.listen(name, peer_url(name)))
                 # Clients wait in the backlog meanwhile.
                 clients = at.listen(name, client_url(name))
-                # A node that has decided nothing yet cannot be a copy.
+                # A node that has decided nothing yet cannot be a clone.
                 is_single_voter = node.leadership.is_single_voter and node.raft.log.last_index > 0
                 await check_not_a_clone(node.peers, node.peers.handler.local_view(), is_single_voter=is_single_voter)
             nursery.start_soon(node.run)
@@ -235,10 +245,10 @@ class SimHost:
                 nursery.start_soon(self._accept, self.listener.serve_link, clients)
             task_status.started(node)
 
-    async def leave(self, node: Node) -> None:
-        """End a process in order, like SIGTERM. The caller then cancels its scope."""
+    async def shut_down(self, node: Node) -> None:
+        """Shut a process down gracefully, like SIGTERM. The caller then cancels its scope."""
         if self.settings.network is not None:
-            self.settings.network.close(client_url(self.settings.place))
+            self.settings.network.close(client_url(self.settings.location))
         await self.listener.leave("server stopped", node.stop)
 
     def lose_power(self) -> None:
@@ -253,14 +263,14 @@ class SimHost:
 
     def image(self) -> SimHost:
         """Return the machine that a power failure at this moment would leave; this one stays as it is."""
-        host = SimHost(self.chance.getrandbits(64), self.settings)
+        host = SimHost(self.randomness.getrandbits(64), self.settings)
         host.disk = self.disk.image()
         host.medium = self.medium.image(host.disk)
         host.medium.crash()
         return host
 
-    def put_back(self, copy: SimHost) -> None:
-        """Put the disk back to the state in `copy`, which `image` has made. No process may run.
+    def roll_back(self, copy: SimHost) -> None:
+        """Roll the disk back to the state in `copy`, which `image` has made. No process may run.
 
         The copy does not change, and can be used again.
         """
@@ -274,13 +284,10 @@ class SimHost:
 
     def _network(self) -> Network:
         network = self.settings.network
-        return _Nowhere() if network is None else network.endpoint(self.settings.place, PEER_SUBPROTOCOL)
-
-    def _fork_chance(self) -> random.Random:
-        return random.Random(self.chance.getrandbits(64))
+        return _Nowhere() if network is None else network.endpoint(self.settings.location, PEER_SUBPROTOCOL)
 
     def _new_id(self) -> int:
-        return self.chance.randrange(1, 2**63)
+        return self.randomness.randrange(1, 2**63)
 
 
 @define(eq=False)
@@ -293,7 +300,7 @@ class SimClient:
     slow: bool = False
     notifications: list[list[Any]] = field(factory=list)
     """Notifications that name their watches."""
-    told: list[int] = field(factory=list)
+    progress: list[int] = field(factory=list)
     """The revisions up to which all watches have come, each time the node reports one."""
     acknowledged: list[int] = field(factory=list)
     """The revisions of successful writes, in the order of their answers."""
@@ -334,7 +341,6 @@ class SimClient:
         return self._result(await self._reply(request_id))
 
     def reply(self, reply: bytes) -> None:
-        """See `Sink`."""
         for decoded in each_reply([decode(reply)]):
             self.answered(decoded)
             self._replies[decoded[0]] = decoded
@@ -342,18 +348,16 @@ class SimClient:
                 self._waiting[decoded[0]].set()
 
     def notify(self, notification: bytes) -> None:
-        """See `Sink`."""
         decoded = decode(notification)
         if decoded[1]:
             self.notifications.append(decoded)
         else:
-            self.told.append(decoded[2])
+            self.progress.append(decoded[2])
 
     def flush(self) -> None:
-        """See `Sink`."""
+        """There is nothing to do in a simulation."""
 
     def is_slow(self) -> bool:
-        """See `Sink`."""
         return self.slow
 
     def _next_id(self) -> int:

@@ -22,8 +22,8 @@ AT_ONCE_SHARE: Final = 0.25
 class SimWorker:
     """Runs jobs on a virtual clock; `run` is its task."""
 
-    def __init__(self, chance: random.Random, delay_s_max: float = DELAY_S_MAX) -> None:
-        self._chance = chance
+    def __init__(self, randomness: random.Random, delay_s_max: float = DELAY_S_MAX) -> None:
+        self._chance = randomness
         self.delay_s_max = delay_s_max
         self._is_busy = False
         self._jobs: deque[tuple[Job, Done]] = deque()
@@ -32,11 +32,9 @@ class SimWorker:
 
     @property
     def is_quick(self) -> bool:
-        """See `Worker`."""
         return self.delay_s_max <= DELAY_S_MAX and not self._jobs and not self._is_busy
 
     def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
-        """See `Worker`."""
         if is_short and self.is_quick and self._chance.random() < AT_ONCE_SHARE:
             done(self._do(job))
             return
@@ -44,7 +42,7 @@ class SimWorker:
         self._arrived.set()
 
     def close(self) -> bool:
-        """See `Worker`; the task ends with its nursery."""
+        """The task ends with its nursery."""
         return True
 
     async def run(self) -> None:

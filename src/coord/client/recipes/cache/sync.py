@@ -11,7 +11,6 @@ from typing import Final, Self
 
 from coord.client import forks, requests
 from coord.client.clock import ends_at
-from coord.client.core.retry import Failed
 from coord.client.core.watch_state import WatchState
 from coord.client.recipes.cache.state import CacheState
 from coord.client.recipes.runner.sync import POLL_S
@@ -19,6 +18,7 @@ from coord.client.requests import RangeOptions
 from coord.client.responses import Header
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
+from coord.client.sync.portal import Failed
 from coord.client.sync.watch import BlockingWatch
 from coord.errors import ClientClosed
 from coord.types import KeyValue, prefix_end

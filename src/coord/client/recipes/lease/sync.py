@@ -12,7 +12,6 @@ from typing import Final, Self
 from attrs import define, field
 
 from coord.client import forks, requests
-from coord.client.core.retry import Failed
 from coord.client.recipes.lease.claims import Claim, Claimant, Claims, Dependent, claim_timeout_text
 from coord.client.recipes.lease.keepalive import KeepAlive
 from coord.client.recipes.lease.state import LeaseState
@@ -20,6 +19,7 @@ from coord.client.recipes.runner.steps import CLEANUP_TIMEOUT_S, RETRY_S, StepsT
 from coord.client.recipes.runner.sync import POLL_S, Runner
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
+from coord.client.sync.portal import Failed
 from coord.errors import ClientClosed, CoordError, LockTimeout, OutcomeUnknown
 from coord.types import LeaseId
 

@@ -13,7 +13,6 @@ from attrs import evolve
 
 from coord.client import forks
 from coord.client.clock import ends_at
-from coord.client.core.retry import Failed
 from coord.client.driver import Driver
 from coord.client.recipes.lease.aio import LeaseHolder
 from coord.client.recipes.lease.deadline import LeaseDeadline
@@ -23,6 +22,7 @@ from coord.client.recipes.registration.checks import CheckSchedule, Health
 from coord.client.recipes.registration.steps import Registrar, RegistrationState, instance_claim
 from coord.client.recipes.runner.steps import CLEANUP_TIMEOUT_S
 from coord.client.sync import threads
+from coord.client.sync.portal import Failed
 from coord.errors import ClientClosed
 from coord.runtime.loop import Nursery
 

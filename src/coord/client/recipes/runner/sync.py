@@ -9,11 +9,11 @@ from typing import Final
 
 from attrs import frozen
 
-from coord.client.core.retry import Failed
 from coord.client.driver import Driver
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import Outcome, Steps, StepsTimeout
 from coord.client.sync.driver import BlockingDriver
+from coord.client.sync.portal import Failed
 
 POLL_S: Final = 1.0
 """A thread cannot be cancelled. So while it waits, it checks this often whether it should go on."""

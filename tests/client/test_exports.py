@@ -1,0 +1,17 @@
+"""`coord` loads its public names lazily. Type checkers must see the same names."""
+
+from __future__ import annotations
+
+import ast
+import inspect
+from importlib import import_module
+
+import coord
+
+
+def test_type_checkers_and_programs_get_the_same_names() -> None:
+    imports = [node for node in ast.walk(ast.parse(inspect.getsource(coord))) if isinstance(node, ast.ImportFrom)]
+    exported = {alias.name: node.module for node in imports for alias in node.names if alias.asname == alias.name}
+    assert sorted(exported) == sorted([*coord.__all__, "errors"])
+    for name, module in exported.items():
+        assert getattr(coord, name) is getattr(import_module(module), name)
