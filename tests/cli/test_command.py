@@ -204,7 +204,7 @@ def test_a_wrong_endpoint_is_named() -> None:
         (corrupt(), "etcdserver: corrupt cluster", "alarm list"),
         (OutcomeUnknown("lost"), "lost", "whether it happened"),
         (unhealthy("n3 is away"), "etcdserver: unhealthy cluster: n3 is away", "remove"),
-        (transfer_failed(0xA), transfer_failed(0xA).text, "up and has caught up"),
+        (transfer_failed(0xA), transfer_failed(0xA).text, "up and have caught up"),
         (DeadlineExceeded("no answer within 5 s"), "context deadline exceeded", "--command-timeout"),
         (ConnectionFailed("n1:1: refused"), "n1:1: refused", "--endpoints"),
     ],

@@ -160,7 +160,7 @@ def test_without_a_terminal_it_prints_plain_lines(tmp_path: Path) -> None:
         printed = []
         for line in process.stdout:
             printed.append(line)
-            if "ends all of them in order" in line:
+            if "shuts all of them down" in line:
                 process.send_signal(signal.SIGTERM)
         assert process.wait(WAIT_S) == 0
     text = "".join(printed)
@@ -189,7 +189,7 @@ def until_it_serves(output: IO[str]) -> Iterator[str]:
     """Yield the lines until the last one of the greeting."""
     for line in output:
         yield line
-        if "ends all of them in order" in line:
+        if "shuts all of them down" in line:
             return
 
 

@@ -45,7 +45,7 @@ def move(etcd: Side, ours: Side) -> None:
     """Follow an etcd, switch, and see that all is there."""
     leases = fill(etcd)
     words = ["import", f"http://{etcd.endpoint}", f"--endpoints={ours.cluster.endpoints}", "--command-timeout=60s"]
-    assert run_here(words, clean_environ(), b"")[2].endswith(b"say who you are with --source-user\n")
+    assert run_here(words, clean_environ(), b"")[2].endswith(b"log in with --source-user\n")
     status, _, error = run_here([*words, "--source-user=alice:first"], clean_environ(), b"")
     assert (status, b"permission denied" in error) == (1, True), "a missing right is told before the switch"
     assert b"--source-user with the role root" in error

@@ -46,7 +46,7 @@ def show(data: bytes) -> None:
     out = sys.stdout.buffer
     left = memoryview(data)
     while left:
-        # Where Python was told not to buffer this is the file itself, which may take only a part.
+        # With unbuffered output, this is the raw file, which may take only a part.
         left = left[out.write(left) :]
     out.flush()
 

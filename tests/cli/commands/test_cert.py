@@ -166,7 +166,7 @@ def test_a_name_that_another_command_takes_meanwhile_is_not_replaced(
         ("node n1 10.0.0.5,10.0.0.6", '"10.0.0.5,10.0.0.6" is neither a host name nor an IP address'),
         ("node n1 fe80::1%eth0", '"fe80::1%eth0" is neither a host name nor an IP address'),
         ("node n1 a..b", '"a..b" is neither a host name nor an IP address'),
-        ("node n1 0.0.0.0", "nobody can call 0.0.0.0"),
+        ("node n1 0.0.0.0", "nobody can connect to 0.0.0.0"),
         ("node n1 *.coord", "clients do not accept *.coord: what follows '*.' needs a dot"),
         ("node *.coord.example", '"*.coord.example" cannot name a file'),
         ("node ca", "ca is the name of the CA's files"),

@@ -153,8 +153,12 @@ class Cluster:
     def txn(self, *, then: Sequence[Operation]) -> None:
         self.write(Op.TXN, *nested([], then, []).arguments)
 
-    def _call(self, verb: Request[Any], timeout: float | None) -> Any:
-        return self.write(verb.code, *verb.arguments)
+    @property
+    def _driver(self) -> Cluster:
+        return self
+
+    def send(self, request: Request[Any], timeout: float | None) -> Any:
+        return self.write(request.code, *request.arguments)
 
 
 def run_import(cluster: Cluster, count: int, value: bytes, *, has_more: bool) -> bool:

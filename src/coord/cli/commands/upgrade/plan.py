@@ -197,7 +197,7 @@ def _differing(names: Mapping[int, str], hashes: Mapping[int, HashKVResponse | s
     by_member = {}
     for member, hashed in hashes.items():
         if isinstance(hashed, str):
-            yield Finding(names[member], f"does not tell its hash ({hashed})", "try again")
+            yield Finding(names[member], f"does not report its hash ({hashed})", "try again")
         else:
             by_member[member] = hashed.hash, hashed.compact_revision
     if len({compact_revision for _, compact_revision in by_member.values()}) > 1:
