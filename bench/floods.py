@@ -30,7 +30,7 @@ from coord.etcd.encoding.protobuf import write
 from coord.limits import CBOR_ITEMS_MAX, ETCD_MESSAGES_MAX, KIB, MIB, REQUESTS_OPEN_PER_CONNECTION
 from coord.protocol.ops import SUBPROTOCOL, Method, Op
 from coord.transport.http2 import frames
-from coord.transport.http2.messages import pack_prefix
+from coord.transport.http2.stream import pack_prefix
 from coord.transport.websocket.frames import masked_binary_frame
 from timed_node import LONGEST, numbers_of
 from worst_requests import PAUSE_MS_MAX, loop_s

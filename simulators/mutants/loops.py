@@ -102,8 +102,8 @@ _ON_ASYNCIO: Final = (
         "forget a cancellation that was held back on asyncio",
         (
             "coord.runtime.on_asyncio.scopes",
-            "        if self.is_shield:\n            _tell_again(task)\n"
-            "        if self.owes:\n            _hand_on(task)\n",
+            "        if self.is_shield:\n            _redeliver(task)\n"
+            "        if self.holds_foreign:\n            _redeliver_foreign(task)\n",
             "",
         ),
     ),
@@ -113,7 +113,7 @@ _ON_THREADS: Final = (
     _mutant(
         "threads",
         "shield nothing for threads",
-        ("coord.runtime.on_threads.scopes", "            if scope.is_shield:\n                return False\n", ""),
+        ("coord.runtime.on_threads.scheduler", "            if scope.is_shield:\n                return False\n", ""),
     ),
     _mutant(
         "threads",

@@ -23,13 +23,13 @@ MUTANTS: Final = (
         "count a loss that is held back on asyncio",
         "S24",
         _ASYNCIO + "test_a_loss_during_the_release_of_another_lock_is_not_swallowed_by_the_next_timeout",
-        (_SCOPES, "            parked.told += (self,)\n", "            pass\n"),
+        (_SCOPES, "            parked.cancelled_by += (self,)\n", "            pass\n"),
     ),
     _mutant(
         "let a timeout swallow a cancelled task",
         "S26",
         _ASYNCIO + "test_a_cancellation_of_the_task_is_not_swallowed_by_the_next_timeout",
-        (_SCOPES, "        task.get_loop().call_soon(look, task.cancelling())\n", ""),
+        (_SCOPES, "        task.get_loop().call_soon(check, task.cancelling())\n", ""),
     ),
     _mutant(
         "know one wording of anyio",

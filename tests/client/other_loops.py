@@ -15,8 +15,8 @@ from typing import Any
 from coord.runtime.current import current_loop
 from coord.runtime.loop import Scope
 from coord.runtime.on_asyncio.loop import ASYNCIO as OF_ASYNCIO
-from coord.runtime.on_threads.files import BusyError
 from coord.runtime.on_threads.scheduler import Cancelled
+from coord.runtime.primitives import BusyError
 from simulators.loops.virtual import run_on_asyncio, run_on_threads
 
 

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from coord.runtime.busy_poll import BUSY_POLL_S, LONE_PASSES, BusyPoll
+from coord.runtime.busy_poll import BUSY_POLL_S, SINGLE_SOCKET_PASSES, BusyPoll
 
 SOON_S, LATER_S = BUSY_POLL_S / 4, BUSY_POLL_S * 4
 
@@ -20,33 +20,33 @@ def note(busy_poll: BusyPoll, passes: list[list[int]], gap_s: float = SOON_S) ->
 
 def settled() -> BusyPoll:
     busy_poll = note(BusyPoll(), [[7]] * 100)
-    assert busy_poll.is_close
+    assert busy_poll.is_active
     return busy_poll
 
 
 def test_what_follows_closely_on_a_socket_or_two_is_looked_for() -> None:
-    assert not note(BusyPoll(), [[7]] * (LONE_PASSES + 1)).is_close
-    assert note(BusyPoll(), [[7]] * 100).is_close
-    assert note(BusyPoll(), [[7], [8]] * 50).is_close
-    assert note(BusyPoll(), [[7], [7], [8]] * 50).is_close
+    assert not note(BusyPoll(), [[7]] * (SINGLE_SOCKET_PASSES + 1)).is_active
+    assert note(BusyPoll(), [[7]] * 100).is_active
+    assert note(BusyPoll(), [[7], [8]] * 50).is_active
+    assert note(BusyPoll(), [[7], [7], [8]] * 50).is_active
 
 
 @pytest.mark.parametrize("passes", [[[7, 8]], [[9], [8]], [[7], [9], [8]]])
 def test_where_many_are_heard_a_sleep_gathers_them(passes: list[list[int]]) -> None:
     busy_poll = note(settled(), passes)
-    assert not busy_poll.is_close
-    assert not note(busy_poll, [[7], [8], [9]] * 100).is_close
-    note(busy_poll, [[9]] * LONE_PASSES)
-    assert busy_poll.is_close
+    assert not busy_poll.is_active
+    assert not note(busy_poll, [[7], [8], [9]] * 100).is_active
+    note(busy_poll, [[9]] * SINGLE_SOCKET_PASSES)
+    assert busy_poll.is_active
 
 
 def test_what_takes_long_to_come_is_slept_for() -> None:
-    assert not note(BusyPoll(), [[7]] * 100, LATER_S).is_close
+    assert not note(BusyPoll(), [[7]] * 100, LATER_S).is_active
     busy_poll = settled()
     note(busy_poll, [[7]] * 20, LATER_S)
-    assert not busy_poll.is_close
+    assert not busy_poll.is_active
     note(busy_poll, [[7]] * 20)
-    assert busy_poll.is_close
+    assert busy_poll.is_active
 
 
 def test_the_receiver_goes_first_in_a_lone_exchange_only(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -59,12 +59,12 @@ def test_the_receiver_goes_first_in_a_lone_exchange_only(monkeypatch: pytest.Mon
 
 
 def test_one_late_message_changes_nothing() -> None:
-    assert note(settled(), [[7]], LATER_S / 4 * 2).is_close
+    assert note(settled(), [[7]], LATER_S / 4 * 2).is_active
 
 
 def test_who_displaces_others_sleeps_for_the_next_fifty_messages() -> None:
     busy_poll = settled()
     busy_poll.displaced()
-    assert not busy_poll.is_close
-    assert not note(busy_poll, [[7]] * 50).is_close
-    assert note(busy_poll, [[7]] * 50).is_close
+    assert not busy_poll.is_active
+    assert not note(busy_poll, [[7]] * 50).is_active
+    assert note(busy_poll, [[7]] * 50).is_active

@@ -13,8 +13,8 @@ import pytest
 
 from coord.runtime.current import current_loop
 from coord.runtime.loop import Loop
-from coord.runtime.on_threads.files import BusyError, ClosedError
 from coord.runtime.on_threads.scheduler import STALE_TIMERS, Scheduler
+from coord.runtime.primitives import BusyError, ClosedError
 from simulators.loops.virtual import VirtualScheduler, run_on_threads
 
 
@@ -173,13 +173,13 @@ def test_timers_run_in_order_though_most_are_given_up() -> None:
             kept.append((when, number))
             timers.append(timer)
         else:
-            scheduler.give_up(timer)
+            scheduler.cancel_timer(timer)
     assert len(scheduler._timers) <= 2 * (len(kept) + STALE_TIMERS), "what was given up takes no memory for long"
     while scheduler._timers and scheduler.next_timer() < 1e9:
         scheduler.run_once()
         assert all(when <= scheduler.now() for when, _ in ran)
     for timer in timers:
-        scheduler.give_up(timer)  # they have run, and this does nothing
+        scheduler.cancel_timer(timer)  # they have run, and this does nothing
     assert ran == sorted(kept)
     assert scheduler._stale == 0
     scheduler.close()
@@ -241,7 +241,7 @@ def test_a_closed_loop_has_freed_its_files_and_ignores_posts() -> None:
     scheduler = Scheduler()
     scheduler._is_asleep = True
     scheduler.close()
-    assert (scheduler._told.fileno(), scheduler._telling.fileno()) == (-1, -1)
+    assert (scheduler._wakeup_reader.fileno(), scheduler._wakeup_writer.fileno()) == (-1, -1)
     for _ in range(3):
         scheduler.post(lambda: None)
 

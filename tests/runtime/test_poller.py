@@ -523,7 +523,7 @@ def lingering(
 ) -> float:
     """Run `body` beside an echo, in a poller that lingers for long. Return how many seconds it took."""
     monkeypatch.setattr(poller_module, "LINGER_S", linger_s)
-    monkeypatch.setattr(poller_module, "STINT_S", stint_s)
+    monkeypatch.setattr(poller_module, "RUN_S_MAX", stint_s)
 
     async def main() -> None:
         poller = current_poller()
@@ -606,7 +606,7 @@ def test_poller_looks_before_it_sleeps(
     assert poller._wait(wait_s, 0.0) == [(7, 1)]
     assert looks.looks == pytest.approx(count, abs=1)
     assert len(looks.sleeps) == sleeps
-    assert poller.busy_poll.is_close == (count > 1)
+    assert poller.busy_poll.is_active == (count > 1)
     poller.busy_poll.found([(8, 1)])
     looks.looks = 0
     poller._wait(wait_s, looks.now_s)
@@ -620,7 +620,7 @@ def test_poller_does_not_look_while_a_thread_wants_the_interpreter(monkeypatch: 
     poller._poll.close()
     monkeypatch.setattr(poller, "_poll", looks)
     monkeypatch.setattr(poller_module, "monotonic", lambda: looks.now_s)
-    poller.busy_poll.is_close = True
+    poller.busy_poll.is_active = True
     poller.thread_jobs = 1
     poller._wait(0.002, 0.0)
     assert (looks.looks, looks.sleeps) == (0, [0.002])
@@ -644,30 +644,30 @@ def test_poller_learns_how_long_messages_take_to_come(monkeypatch: pytest.Monkey
             poller._wait(wait_s, looks.now_s)
 
     wait(100, 0.0001)
-    assert poller.busy_poll.is_close
+    assert poller.busy_poll.is_active
     # A look still finds each message, but after a longer time.
     looks.look_s = 0.0009
     wait(20, 0.001)
-    assert not poller.busy_poll.is_close
+    assert not poller.busy_poll.is_active
     looks.look_s = 0.0001
     wait(20, 0.0001)
-    assert poller.busy_poll.is_close
+    assert poller.busy_poll.is_active
 
 
 @pytest.mark.usefixtures("only_with_poller")
 def test_lingering_poller_looks_for_what_follows_closely(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(busy_poll, "BUSY_POLL_S", 10.0)
-    is_close: list[bool] = []
+    is_active: list[bool] = []
 
     async def body(echo: Echo) -> None:
         poller = current_poller()
         assert poller is not None
-        echo.on_served = lambda _: is_close.append(poller.busy_poll.is_close)
+        echo.on_served = lambda _: is_active.append(poller.busy_poll.is_active)
         await trio.to_thread.run_sync(echo.play, 50)
 
     lingering(monkeypatch, body, linger_s=0.2)
-    assert not is_close[0]
-    assert is_close[-1]
+    assert not is_active[0]
+    assert is_active[-1]
 
 
 @pytest.mark.usefixtures("only_with_poller")
@@ -682,7 +682,7 @@ def test_what_is_sent_in_a_lone_exchange_lets_its_receiver_go_on(monkeypatch: py
         async with aborting(server, client):
             client.send(b"message")
             assert not yields
-            poller.busy_poll.is_close = True
+            poller.busy_poll.is_active = True
             client.send(b"message")
             assert len(yields) == 1
             # The socket does not take all of this at once, so the sender does not yield.

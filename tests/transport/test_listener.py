@@ -12,7 +12,7 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from coord.transport.listener import Admission, accept_all, listen
+from coord.transport.listener import AcceptThrottle, accept_all, listen
 
 from .helpers import run
 
@@ -124,18 +124,18 @@ def test_the_last_of_a_large_crowd_is_in_before_a_client_gives_up(pass_s: float)
 
 def admitted(waiting: int, pass_s: float) -> list[float]:
     """Return when each connection is taken, if a pass of the loop takes so long."""
-    pace, now, times = Admission(), 0.0, list[float]()
+    throttle, now, times = AcceptThrottle(), 0.0, list[float]()
     while len(times) < waiting:
-        now += max(pass_s, pace.rest_s(waiting - len(times), now))
-        times += [now] * pace.due(now)
+        now += max(pass_s, throttle.pause_s(waiting - len(times), now))
+        times += [now] * throttle.due(now)
     return times
 
 
 def test_a_busy_loop_takes_several_connections_in_a_pass_but_not_all() -> None:
     def due(passed_s: float) -> int:
-        pace = Admission()
-        pace.rest_s(20, 0.0)
-        return pace.due(passed_s)
+        throttle = AcceptThrottle()
+        throttle.pause_s(20, 0.0)
+        return throttle.due(passed_s)
 
     assert [due(passed_s) for passed_s in (0.001, 0.022, 10)] == [4, 8, 16]
     assert max(Counter(admitted(2_000, 1.0)).values()) == 16

@@ -12,29 +12,29 @@ from typing import Final
 from coord.runtime.loop import Loop
 
 
-class _Serving(threading.local):
+class _ThisThread(threading.local):
     """What runs in this thread."""
 
     loop: Loop | None = None
 
 
-_serving: Final = _Serving()
+_this_thread: Final = _ThisThread()
 
 
 @contextmanager
 def serving(loop: Loop) -> Iterator[None]:
     """Make `loop` the event loop of this thread."""
-    before, _serving.loop = _serving.loop, loop
+    before, _this_thread.loop = _this_thread.loop, loop
     try:
         yield
     finally:
-        _serving.loop = before
+        _this_thread.loop = before
 
 
 def current_loop() -> Loop:
     """Return the running event loop. Raises `RuntimeError` if there is none."""
-    if _serving.loop is not None:
-        return _serving.loop
+    if _this_thread.loop is not None:
+        return _this_thread.loop
     # Trio and asyncio are loaded only by programs that run on them.
     if (trio := sys.modules.get("trio")) is not None and trio.lowlevel.in_trio_run():
         from coord.runtime.on_trio import TRIO

@@ -68,18 +68,18 @@ class ParkingLot(Protocol):
 
 
 class BusyPoll(Protocol):
-    """The rate of messages."""
+    """Decides when the poller does not sleep."""
 
     def sent(self) -> None:
         """Note that something was sent."""
 
 
 class Poller(Protocol):
-    """Handles events of sockets with plain function calls."""
+    """Handles readable sockets with plain function calls, without a step of a task."""
 
     @property
     def busy_poll(self) -> BusyPoll:
-        """The rate of messages here."""
+        """Links report each send to it."""
 
     async def run_reader(self, fd: int, on_readable: Callable[[], None]) -> None:
         """Call `on_readable` whenever the socket is readable or broken, until `stop_reader`. Raises what it raises."""
@@ -129,8 +129,8 @@ class Loop:
     run: Callable[[], object]
     """Returns an object that identifies this run of the event loop."""
     wait: Callable[[Callable[[Any], Any]], Awaitable[object]]
-    """Waits until `wake` is called. If the task is cancelled, it calls its argument, which returns `gone` to end the
-    wait, or `stays` to go on waiting."""
+    """Waits until `wake` is called. If the task is cancelled, it calls its argument, which returns `abort_succeeded` to
+    end the wait, or `abort_failed` to go on waiting."""
     wake: Callable[[Any], None]
     """Wakes a task that waits in `wait`."""
     abort_succeeded: object

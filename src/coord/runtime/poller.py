@@ -1,8 +1,8 @@
 """Reads the sockets of all links in one Trio task.
 
 If each socket had its own task, every message would cost a step of that task and a system call to register the socket
-again. Here, all sockets stay registered in the poller's own `epoll`. Trio waits only for that, and messages are handled by
-plain function calls.
+again. Here, all sockets stay registered in the poller's own `epoll`. Trio waits only for that, and messages are handled
+by plain function calls.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Final
 import trio
 from attrs import define
 
-from coord.runtime.busy_poll import BUSY_POLL_S, DISPLACED_S, SHARED_LOOKS, SHARED_S, BusyPoll
+from coord.runtime.busy_poll import BUSY_POLL_S, DISPLACED_S, SHARED_POLLS, SHARED_S, BusyPoll
 
 SOCKETS_PER_PASS: Final = 128
 """How many sockets are read before other tasks run. Next time, the kernel reports the others first."""
@@ -25,12 +25,12 @@ TASKS_AT_ONCE: Final = 64
 can work meanwhile."""
 LINGER_S: Final = 0.002
 """How long the poller waits by itself for the next message, if the last one did not take longer."""
-STINT_S: Final = 0.01
+RUN_S_MAX: Final = 0.01
 """The longest time without returning to Trio."""
 
 
 @define(eq=False)
-class _Place:
+class _Reader:
     """A task that waits while the events of its socket are handled for it."""
 
     task: trio.lowlevel.Task
@@ -39,35 +39,35 @@ class _Place:
 
 
 class Poller:
-    """Handles the events of all attended sockets."""
+    """Handles the events of all sockets that have a reader."""
 
     __slots__ = (
-        "_afterwards",
-        "_found_at",
+        "_after_reading",
         "_is_lingering",
         "_is_reading",
-        "_kicks",
+        "_kick_fd",
+        "_last_event_at",
         "_left",
         "_must_not_linger",
-        "_places",
         "_poll",
+        "_readers",
         "busy_poll",
         "thread_jobs",
     )
 
     def __init__(self) -> None:
         self._poll = select.epoll()
-        self._places: dict[int, _Place] = {}
+        self._readers: dict[int, _Reader] = {}
         self._is_reading = False
-        self._afterwards: list[Callable[[], None]] = []
+        self._after_reading: list[Callable[[], None]] = []
         self._must_not_linger: Callable[[], bool] = lambda: True
         self._is_lingering = False
-        self._found_at = 0.0
-        self._kicks = -1
+        self._last_event_at = 0.0
+        self._kick_fd = -1
         self.thread_jobs = 0
         """How many jobs run on threads for this thread."""
         self.busy_poll = BusyPoll()
-        """The rate of messages, for lingering."""
+
         self._left: list[tuple[int, int]] = []
 
     async def run_reader(self, fd: int, on_readable: Callable[[], None]) -> None:
@@ -76,7 +76,7 @@ class Poller:
         If it raises an error, this call ends and raises it too. Other sockets are not affected.
         """
         self._poll.register(fd, select.EPOLLIN)
-        place = self._places[fd] = _Place(trio.lowlevel.current_task(), on_readable)
+        reader = self._readers[fd] = _Reader(trio.lowlevel.current_task(), on_readable)
 
         def abort(_: object) -> trio.lowlevel.Abort:
             self._forget(fd)
@@ -85,12 +85,12 @@ class Poller:
         try:
             await trio.lowlevel.wait_task_rescheduled(abort)
         finally:
-            if place.error is not None:
+            if reader.error is not None:
                 try:
-                    raise place.error
+                    raise reader.error
                 finally:
                     # Its traceback has this frame, and the message. The cycle would keep that until a full collection.
-                    place.error = None
+                    reader.error = None
 
     def stop_reader(self, fd: int) -> None:
         """End `run_reader` for this socket, if it is running.
@@ -98,15 +98,15 @@ class Poller:
         Call this before closing the socket. Its number can be reused at once, and a forked process can keep the socket
         in the `epoll`.
         """
-        place = self._forget(fd)
-        if place is not None:
-            trio.lowlevel.reschedule(place.task)
+        reader = self._forget(fd)
+        if reader is not None:
+            trio.lowlevel.reschedule(reader.task)
 
-    def _forget(self, fd: int) -> _Place | None:
-        place = self._places.pop(fd, None)
-        if place is not None:
+    def _forget(self, fd: int) -> _Reader | None:
+        reader = self._readers.pop(fd, None)
+        if reader is not None:
             self._poll.unregister(fd)
-        return place
+        return reader
 
     def after_reading(self, call: Callable[[], None]) -> bool:
         """Run `call` after all sockets of this pass are read. Return False if nothing is being read.
@@ -114,7 +114,7 @@ class Poller:
         `call` must not raise.
         """
         if self._is_reading:
-            self._afterwards.append(call)
+            self._after_reading.append(call)
         return self._is_reading
 
     async def run(self) -> None:
@@ -125,43 +125,43 @@ class Poller:
                 await trio.lowlevel.wait_readable(poll.fileno())
                 # First handle what was left. The poll would begin with the same sockets each time.
                 found = self._left or poll.poll(0, SOCKETS_PER_PASS)
-                ends = monotonic() + STINT_S
+                ends = monotonic() + RUN_S_MAX
                 while found:
                     self.busy_poll.found(found)
                     self._left = self._read(found)
                     found = self._linger(ends)
         finally:
             poll.close()
-            if self._kicks >= 0:
-                os.close(self._kicks)
+            if self._kick_fd >= 0:
+                os.close(self._kick_fd)
 
     def _read(self, found: list[tuple[int, int]]) -> list[tuple[int, int]]:
         """Handle the events, and then the calls that wait for that. Return what is left for the next pass."""
-        places = self._places
+        readers = self._readers
         # A node lingers, and has no tasks that wait for messages.
-        wakes_tasks = self._kicks < 0
+        wakes_tasks = self._kick_fd < 0
         left: list[tuple[int, int]] = []
         self._is_reading = True
         for count, (fd, _) in enumerate(found, 1):
             # An earlier handler may have closed this socket. If its number is in use again, there is just nothing to
             # read.
-            place = places.get(fd)
-            if fd == self._kicks:
+            reader = readers.get(fd)
+            if fd == self._kick_fd:
                 os.eventfd_read(fd)
-            elif place is not None:
+            elif reader is not None:
                 try:
-                    place.on_readable()
+                    reader.on_readable()
                 except BaseException as error:
-                    place.error = error
-                    if places.get(fd) is place:
+                    reader.error = error
+                    if readers.get(fd) is reader:
                         self.stop_reader(fd)
             # This check costs as much as a message. So it is done only after 1, 2, 4, 8, … messages.
-            if wakes_tasks and not count & (count - 1) and count < len(found) and _many_are_woken():
+            if wakes_tasks and not count & (count - 1) and count < len(found) and _are_many_tasks_runnable():
                 left = found[count:]
                 break
         self._is_reading = False
-        afterwards, self._afterwards = self._afterwards, []
-        for call in afterwards:
+        calls, self._after_reading = self._after_reading, []
+        for call in calls:
             call()
         return left
 
@@ -175,21 +175,21 @@ class Poller:
         statistics leave out tasks of the current pass.
         """
         self._must_not_linger = unless
-        self._kicks = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        self._poll.register(self._kicks, select.EPOLLIN)
+        self._kick_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._poll.register(self._kick_fd, select.EPOLLIN)
 
     def kick(self) -> None:
         """Make the poller notice a call of `run_sync_soon`. Any thread may call this."""
         if self._is_lingering:
-            os.eventfd_write(self._kicks, 1)
+            os.eventfd_write(self._kick_fd, 1)
 
     def _linger(self, ends: float) -> list[tuple[int, int]]:
         """Wait a moment for readable sockets. Return nothing if there is something else to do.
 
         If requests follow each other closely, returning to Trio and back is a large part of the time for a message.
         """
-        now, before = monotonic(), self._found_at
-        self._found_at = now
+        now, before = monotonic(), self._last_event_at
+        self._last_event_at = now
         if now >= ends or now - before > LINGER_S or self._must_not_linger():
             return []
         self._is_lingering = True
@@ -205,7 +205,7 @@ class Poller:
         poll, busy_poll = self._poll.poll, self.busy_poll
         now, shared = began, 0
         # A worker thread of this process needs the interpreter when it is done. It then calls `kick`.
-        while busy_poll.is_close and not self.thread_jobs and now - began < min(wait_s, BUSY_POLL_S):
+        while busy_poll.is_active and not self.thread_jobs and now - began < min(wait_s, BUSY_POLL_S):
             found = poll(0, SOCKETS_PER_PASS)
             before, now = now, monotonic()
             if found:
@@ -214,16 +214,16 @@ class Poller:
             shared += now - before > SHARED_S
             if now - before > DISPLACED_S:
                 busy_poll.displaced()
-            elif shared > SHARED_LOOKS:
+            elif shared > SHARED_POLLS:
                 break
-            # The sender of the next message may need this processor.
+            # The sender of the next message may need this CPU.
             os.sched_yield()
         found = poll(wait_s, SOCKETS_PER_PASS)
         busy_poll.waited(monotonic() - began)
         return found
 
 
-def _many_are_woken() -> bool:
+def _are_many_tasks_runnable() -> bool:
     return trio.lowlevel.current_statistics().tasks_runnable >= TASKS_AT_ONCE
 
 

@@ -1,14 +1,37 @@
-"""Changes, events and locks that tasks wait for, made of the `wait` and `wake` of an event loop.
+"""What the loops for asyncio and for threads share: errors, and events and locks built on `wait` and `wake`.
 
-Trio has its own. These serve the other event loops.
+Trio has its own.
 """
 
 from __future__ import annotations
 
 from types import TracebackType
-from typing import Any
+from typing import Any, Final
 
 from coord.runtime.loop import Loop
+
+ABORT_SUCCEEDED: Final = object()
+ABORT_FAILED: Final = object()
+
+
+def abort_at_once(_: object) -> object:
+    """End the wait of a cancelled task that has nothing to clean up."""
+    return ABORT_SUCCEEDED
+
+
+class ClosedError(Exception):
+    """A file was closed while a task waited for it."""
+
+
+class BusyError(RuntimeError):
+    """Another task is waiting for the same thing already."""
+
+
+class NoBusyPoll:
+    """These loops never poll without sleeping."""
+
+    def sent(self) -> None:
+        """Do nothing."""
 
 
 class ParkingLot:

@@ -39,7 +39,7 @@ from coord.transport.budget import BufferBudget
 from coord.transport.http import Allowed, Router
 from coord.transport.http2.server import Http2Server
 from coord.transport.link import CLOSE_INTERNAL, CLOSE_RESTART, CLOSE_TRY_LATER, Link, LinkEnd
-from coord.transport.resolver import peer_name
+from coord.transport.tcp import peer_name
 
 GOODBYE_S: Final = 0.2
 """How long clients have to go elsewhere, after they were told that the node stops."""

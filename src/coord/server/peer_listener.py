@@ -26,7 +26,7 @@ from coord.server.listen_sockets import ListenSockets
 from coord.server.pages import version_page
 from coord.transport.http import Allowed, HttpRequest, HttpResponse, Router
 from coord.transport.link import CLOSE_RESTART, Link, LinkFailed, PingTimeouts
-from coord.transport.resolver import peer_name
+from coord.transport.tcp import peer_name
 from coord.transport.tls.context import ReloadingContext
 from coord.transport.websocket.trio_handshake import open_link
 

@@ -1,4 +1,1 @@
-"""Links that carry whole messages: WebSockets over TCP, and links in memory for tests.
-
-This package does not decode the messages.
-"""
+"""Links that carry whole messages, without decoding them: WebSockets and HTTP/2 over TCP and TLS, or in memory."""

@@ -1,4 +1,4 @@
-"""Handles the first request of a connection. It becomes a link, or gets a plain HTTP answer.
+"""Routes a new connection by its first request: to a WebSocket, to gRPC, to etcd's JSON, or to a plain HTTP answer.
 
 A client is not trusted before the handshake. It has little time and space, and must name a host and an origin that are
 allowed.
@@ -20,13 +20,14 @@ from typing import Final
 import h11
 import trio
 from attrs import define, field, frozen
+from websockets.utils import accept_key
 
 from coord.limits import CLOSE_TIMEOUT_S, FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT_S, HTTP_HEAD_BYTES_MAX
 from coord.transport.link import CLIENT_PING_TIMEOUTS, Link, PingTimeouts
-from coord.transport.resolver import peer_name
+from coord.transport.tcp import peer_name
 from coord.transport.tls.socket import TlsSocket, secure
-from coord.transport.websocket.dial import HeadTooLargeError, read_head, write_all
-from coord.transport.websocket.trio_handshake import upgrade
+from coord.transport.tcp import HeadTooLargeError, read_head, write_all
+from coord.transport.websocket.link import WebSocketLink
 
 _HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\n"
 _HTTP2_REFUSAL: Final = (
@@ -101,7 +102,7 @@ def _ignore(*_: object) -> None:
 
 
 @frozen
-class Allowed:
+class AllowedNames:
     """The names that a certificate must have. An empty set allows all. `flags` is how the two settings begin."""
 
     hosts: frozenset[str] = field(default=frozenset(), converter=_host_names)
@@ -109,7 +110,7 @@ class Allowed:
     flags: str = ""
 
     def check(self, hosts: frozenset[str], common_name: str) -> None:
-        """Raise `RefusedError` unless a certificate with these names is taken."""
+        """Raise `RefusedError` unless a certificate with these names is allowed."""
         if self.hosts and self.hosts.isdisjoint(_host_names(hosts)):
             named = ", ".join(sorted(hosts)) or "no host"
             raise RefusedError(403, f"this node takes no certificate for {named}: see {self.flags}-hostname")
@@ -150,16 +151,15 @@ class Router:
     """Returns True for the path of such a call."""
     tls: Callable[[], ssl.SSLContext] | None = None
     """Returns the settings for the next connection that speaks TLS. Without it, TLS is refused."""
-    is_plain_taken: bool = True
+    allows_plain: bool = True
     """If False, connections without TLS are refused."""
-    is_certificate_needed: bool = False
+    requires_certificate: bool = False
     """If True, a client without a certificate gets only the pages for health checks."""
-    allowed: Allowed = field(factory=Allowed)
-    """Whose certificates are taken."""
+    allowed: AllowedNames = field(factory=AllowedNames)
     why_full: Callable[[], str] = str
     """Why no more links are possible, or an empty string. Plain requests are still answered."""
 
-    async def admit(self, sock: socket.socket) -> Link | None:
+    async def route(self, sock: socket.socket) -> Link | None:
         """Return the link that `sock` becomes, or None if it was answered and closed.
 
         Takes at most `HANDSHAKE_TIMEOUT_S`. If it is cancelled, it closes the socket.
@@ -168,8 +168,8 @@ class Router:
         peer = peer_name(sock)
         try:
             with trio.move_on_after(HANDSHAKE_TIMEOUT_S) as scope:
-                sock, received = await self._secured(sock)
-                link = await self._meet(sock, received)
+                sock, received = await self._start_tls(sock)
+                link = await self._route(sock, received)
             if scope.cancelled_caught:
                 self.on_refused(peer, 408, "no complete request in time")
         except OSError as error:
@@ -179,7 +179,7 @@ class Router:
                 sock.close()
         return link
 
-    async def _secured(self, sock: socket.socket) -> tuple[socket.socket, bytes]:
+    async def _start_tls(self, sock: socket.socket) -> tuple[socket.socket, bytes]:
         """Return the socket, with TLS if the other side speaks it, and what has arrived on it."""
         if self.tls is None:
             return sock, b""
@@ -188,13 +188,13 @@ class Router:
             return await secure(sock, self.tls())
         return sock, b""
 
-    async def _meet(self, sock: socket.socket, received: bytes) -> Link | None:
+    async def _route(self, sock: socket.socket, received: bytes) -> Link | None:
         head = b""
         try:
             head, received = await read_head(sock, _NO_METHOD, received)
             if not head:
                 return None
-            if not self.is_plain_taken and not isinstance(sock, TlsSocket):
+            if not self.allows_plain and not isinstance(sock, TlsSocket):
                 raise RefusedError(400, "this port takes only TLS: use https://")
             if head == _HTTP2_PREFACE:
                 self._check_certificate(sock)
@@ -202,10 +202,10 @@ class Router:
                 return self.http2(sock, head + received)
             if head == _HTTP2_PREFACE:
                 self.on_refused(peer_name(sock), 505, "HTTP/2 is not spoken here")
-                await _finish(sock, _HTTP2_REFUSAL)
+                await _send_and_close(sock, _HTTP2_REFUSAL)
                 return None
             request = _parse(head)
-            self._check_names(request, sock)
+            self._check_host_and_origin(request, sock)
             if not request.path.startswith(_HEALTH):
                 self._check_certificate(sock)
             if self.api is not None and self.is_api(request.path):
@@ -216,27 +216,36 @@ class Router:
                 self._check_upgrade(request)
                 if why := self.why_full():
                     raise RefusedError(503, why)
-                return upgrade(
-                    sock,
-                    request.headers["sec-websocket-key"],
-                    received,
-                    subprotocol=self.subprotocol,
-                    max_message_bytes=self.max_message_bytes,
-                    ping_timeouts=self.ping_timeouts,
-                )
+                return self._upgrade(sock, request.headers["sec-websocket-key"], received)
             response = self.answer(request)
             self.on_answered(peer_name(sock), request.path, response.status)
-            await _finish(sock, _encode(response, head))
+            await _send_and_close(sock, _encode(response, head))
         except HeadTooLargeError:
             await self._refuse(sock, head, RefusedError(431, f"a head may have {HTTP_HEAD_BYTES_MAX} bytes"))
         except RefusedError as error:
             await self._refuse(sock, head, error)
         return None
 
+    def _upgrade(self, sock: socket.socket, key: str, received: bytes) -> Link:
+        """Accept a WebSocket. A library would parse the request again, which is a third of the cost of a new client."""
+        answer = (
+            "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+            f"Sec-WebSocket-Accept: {accept_key(key)}\r\nSec-WebSocket-Protocol: {self.subprotocol}\r\n\r\n"
+        )
+        return WebSocketLink(
+            sock,
+            is_client=False,
+            subprotocol=self.subprotocol,
+            answer=answer.encode(),
+            received=received,
+            max_message_bytes=self.max_message_bytes,
+            ping_timeouts=self.ping_timeouts,
+        )
+
     def _answer_later(self, sock: socket.socket, request: HttpRequest) -> HttpResponse | None:
         """Answer a later request on a connection that is a link. Return None if the request is a call."""
         try:
-            self._check_names(request, sock)
+            self._check_host_and_origin(request, sock)
         except RefusedError as error:
             self.on_refused(peer_name(sock), error.response.status, str(error))
             return error.response
@@ -248,15 +257,15 @@ class Router:
 
     async def _refuse(self, sock: socket.socket, head: bytes, error: RefusedError) -> None:
         self.on_refused(peer_name(sock), error.response.status, str(error))
-        await _finish(sock, _encode(error.response, head))
+        await _send_and_close(sock, _encode(error.response, head))
 
     def _check_certificate(self, sock: socket.socket) -> None:
         if isinstance(sock, TlsSocket) and (names := sock.names()) is not None:
             self.allowed.check(names, sock.common_name())
-        elif self.is_certificate_needed:
+        elif self.requires_certificate:
             raise RefusedError(403, "this node wants a certificate from each client: give one, with --cert and --key")
 
-    def _check_names(self, request: HttpRequest, sock: socket.socket) -> None:
+    def _check_host_and_origin(self, request: HttpRequest, sock: socket.socket) -> None:
         """Refuse requests that a foreign web page sends through the browser of a user.
 
         A page cannot forge `Origin`. If its host name was rebound to this server's address, `Host` still has that name.
@@ -283,23 +292,23 @@ class Router:
         if self.subprotocol not in _tokens(headers.get("sec-websocket-protocol", "")):
             text = f"ask for WebSocket subprotocol {self.subprotocol} (header Sec-WebSocket-Protocol)"
             raise RefusedError(400, f"{text}; {self.hint}" if self.hint else text)
-        told = [headers.get(f"sec-websocket-{name}", "") for name in ("key", "protocol", "extensions")]
-        if "sec-websocket-key" not in headers or not "".join(told).isascii():
+        values = [headers.get(f"sec-websocket-{name}", "") for name in ("key", "protocol", "extensions")]
+        if "sec-websocket-key" not in headers or not "".join(values).isascii():
             raise RefusedError(400, "not a WebSocket handshake: it needs a Sec-WebSocket-Key, and headers in ASCII")
 
 
 def _parse(head: bytes) -> HttpRequest:
     """Return the request that a head makes. Raises `RefusedError`."""
     if (key := _KEY.search(head)) is None:
-        return _parse_anew(head)
+        return _parse_uncached(head)
     # The handshakes of a crowd differ only in their keys, and parsing is a seventh of what each costs.
-    alike = _parse_once(head[: key.start(1)] + _ANY_KEY.encode() + head[key.end(1) :])
+    alike = _parse_cached(head[: key.start(1)] + _ANY_KEY.encode() + head[key.end(1) :])
     if alike.headers.get("sec-websocket-key") != _ANY_KEY:
-        return _parse_anew(head)
+        return _parse_uncached(head)
     return HttpRequest(alike.method, alike.path, alike.query, alike.headers | {"sec-websocket-key": key[1].decode()})
 
 
-def _parse_anew(head: bytes) -> HttpRequest:
+def _parse_uncached(head: bytes) -> HttpRequest:
     parser = h11.Connection(h11.SERVER, max_incomplete_event_size=HTTP_HEAD_BYTES_MAX)
     try:
         parser.receive_data(head)
@@ -311,7 +320,7 @@ def _parse_anew(head: bytes) -> HttpRequest:
     return request_of(event)
 
 
-_parse_once: Final = lru_cache(maxsize=16)(_parse_anew)
+_parse_cached: Final = lru_cache(maxsize=16)(_parse_uncached)
 
 
 def request_of(event: h11.Request) -> HttpRequest:
@@ -373,7 +382,7 @@ def _encode(response: HttpResponse, head: bytes) -> bytes:
     return "\r\n".join((*lines, "", "")).encode("latin-1") + (response.body if has_body else b"")
 
 
-async def _finish(sock: socket.socket, data: bytes) -> None:
+async def _send_and_close(sock: socket.socket, data: bytes) -> None:
     """Send the last data, and wait briefly until the other side has read it. A reset would lose it."""
     await write_all(sock, data)
     # The other side may have hung up already. That is no second reason for a refusal.

@@ -37,7 +37,7 @@ class _Unfinished(Exception):
 
 
 @define
-class _Queue:
+class _Turns:
     """What the links of one event loop share."""
 
     lock: trio.Lock = field(factory=trio.Lock)
@@ -46,14 +46,14 @@ class _Queue:
     busy_until: float = float("-inf")
     """A turn has just used up its time. Until then, long reads wait for a turn of their own."""
 
-    def turn(self, steps: Steps, done: Callable[[], None], ends: float = 0.0) -> None:
+    def turn(self, steps: Steps, done: Callable[[], None], deadline: float = 0.0) -> None:
         """Run steps until the time is up. Raises `_Unfinished` if some are left."""
         for waits_for in steps:
             now = trio.current_time()
-            ends = ends or now + INTAKE_TURN_S
-            if waits_for is not None or now > ends:
+            deadline = deadline or now + INTAKE_TURN_S
+            if waits_for is not None or now > deadline:
                 done()
-                if now > ends:
+                if now > deadline:
                     self.busy_until = trio.current_time() + INTAKE_TURN_S
                 raise _Unfinished(steps, waits_for or 0.0)
         done()
@@ -63,7 +63,7 @@ class _Queue:
         async with self.lock:
             self.turn(steps, done, trio.current_time() + INTAKE_TURN_S)
 
-    async def take_large(self, steps: Steps, done: Callable[[], None]) -> None:
+    async def run_large(self, steps: Steps, done: Callable[[], None]) -> None:
         """Wait for earlier large messages, and run all steps of this one in turns."""
         async with self.large_lock:
             while True:
@@ -71,7 +71,7 @@ class _Queue:
                     return await self.next_turn(steps, done)
 
 
-_QUEUE: Final[trio.lowlevel.RunVar[_Queue | None]] = trio.lowlevel.RunVar("coord.transport.intake")
+_TURNS: Final[trio.lowlevel.RunVar[_Turns | None]] = trio.lowlevel.RunVar("coord.transport.intake")
 
 
 def run_at_once(steps: Steps) -> None:
@@ -83,27 +83,27 @@ def run_at_once(steps: Steps) -> None:
 
 async def read_in_turns(link: Link, steps_for: Callable[[list[bytes]], Steps], done: Callable[[], None]) -> LinkClosed:
     """Run the steps for the messages of each read until the link ends, and return how. `done` ends each turn."""
-    queue = _QUEUE.get(None) or _Queue()
-    _QUEUE.set(queue)
+    turns = _TURNS.get(None) or _Turns()
+    _TURNS.set(turns)
 
-    def take(messages: list[bytes]) -> None:
-        if sum(map(len, messages)) > SHORT_MESSAGE_BYTES and trio.current_time() < queue.busy_until:
+    def handle(messages: list[bytes]) -> None:
+        if sum(map(len, messages)) > SHORT_MESSAGE_BYTES and trio.current_time() < turns.busy_until:
             raise _Unfinished(steps_for(messages), 0.0)
-        queue.turn(steps_for(messages), done)
+        turns.turn(steps_for(messages), done)
 
     rest: _Unfinished | None = None
     while True:
         try:
             if rest is not None:
                 if isinstance(rest.waits_for, Iterator):
-                    await queue.take_large(rest.waits_for, done)
+                    await turns.run_large(rest.waits_for, done)
                 else:
                     await trio.sleep(rest.waits_for)
                 await link.wait_drained(SEND_BUFFER_HIGH_BYTES)
-                await queue.next_turn(rest.steps, done)
+                await turns.next_turn(rest.steps, done)
                 rest = None
             # While a client does not read its answers, nothing is read from it either.
-            return await link.deliver(take, SEND_BUFFER_HIGH_BYTES)
+            return await link.deliver(handle, SEND_BUFFER_HIGH_BYTES)
         except _Unfinished as unfinished:
             rest = unfinished
         except LinkClosed as end:

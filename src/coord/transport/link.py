@@ -31,7 +31,7 @@ CLOSE_INTERNAL: Final = 1011
 CLOSE_RESTART: Final = 1012
 CLOSE_TRY_LATER: Final = 1013
 
-TOGETHER_BYTES: Final = 16 * 1024
+COALESCE_BYTES: Final = 16 * 1024
 """Messages up to this size together are sent with one system call. Joining more would cost more than it saves."""
 
 
@@ -47,7 +47,7 @@ class LinkEnd(Enum):
     SILENT = "silent"
     """Given up: pings were not answered, or the other side took no data."""
     MISUSED = "misused"
-    """The other side broke the protocol. It was told so in a close message."""
+    """The other side broke the protocol. A close message has said so."""
 
 
 class LinkClosed(CoordError):
@@ -68,7 +68,7 @@ class LinkFailed(CoordError):
     """A link could not be opened. The message has the address and the reason.
 
     `is_refused` is True if the host answered, but nobody listens there (S10). `status` is the HTTP status of a refused
-    handshake, or 0. `is_certificate_error` is True if a certificate is wrong or missing, which no further try mends.
+    handshake, or 0. `is_certificate_error` is True if a certificate is wrong or missing, so a retry is useless.
     """
 
     def __init__(
@@ -82,7 +82,7 @@ class LinkFailed(CoordError):
 
 @frozen
 class PingTimeouts:
-    """Limits for a silent link: it is pinged after `idle_s`, and given up after `give_up_s` (S30)."""
+    """A silent link is pinged after `idle_s`, and given up after `give_up_s` (S30)."""
 
     idle_s: float = PING_IDLE_S
     give_up_s: float = PING_TIMEOUT_S
@@ -160,8 +160,8 @@ class Link(ABC):
         Raises `LinkClosed` when the link has ended and all messages were returned. A cancelled call loses nothing.
         """
 
-    async def deliver(self, take: MessageHandler, pause_bytes: int = SEND_BUFFER_HARD_BYTES) -> LinkClosed:
-        """Pass the messages of each read to `take` until the link ends. Return how it ended. Raises what `take` raises.
+    async def deliver(self, handle: MessageHandler, pause_bytes: int = SEND_BUFFER_HARD_BYTES) -> LinkClosed:
+        """Pass the messages of each read to `handle` until the link ends. Return how it ended. Raises what `handle` raises.
 
         If more than `pause_bytes` wait to be sent, nothing is read until half of them are gone. So a peer that does not
         read its answers cannot send more requests.
@@ -171,7 +171,7 @@ class Link(ABC):
                 messages = await self.recv_many()
                 if self.buffered_bytes > pause_bytes:
                     await self.wait_drained(pause_bytes // 2)
-                take(messages)
+                handle(messages)
         except LinkClosed as end:
             return end
 

@@ -1,7 +1,7 @@
 """Opens listening sockets and accepts connections.
 
 A new connection costs the loop up to a millisecond, as much as a hundred requests. So a crowd waits in the kernel's
-queue, and comes in a few at a time, with rests for the clients that are there.
+queue, and comes in a few at a time, with pauses for the clients that are there.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ from attrs import define
 
 _BACKLOG: Final = 4096
 _CROWD: Final = 16
-"""If fewer wait, there are no rests. A program that connects for each request keeps its speed."""
+"""If fewer wait, there are no pauses. A program that connects for each request keeps its speed."""
 _RATE_MIN: Final = 200
 """So many connections a second come in at least."""
 _WAIT_S: Final = 3.5
 """A long queue moves so fast that its last one waits this long. Clients give up after five seconds."""
-_TAKEN_TOGETHER: Final = 4
+_BATCH_MIN: Final = 4
 """They share a timer and the passes of the loop. More would keep other clients waiting."""
-_TAKEN_PER_PASS: Final = 16
+_BATCH_MAX: Final = 16
 _QUEUE_LENGTH: Final = struct.Struct("24xI")
 """In Linux's `tcp_info` of a listening socket."""
 _PAUSE_S: Final = 0.1
 _PAUSE_MAX_S: Final = 1.0
 _EXHAUSTED: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.ENOSPC))
-_LACKING: Final = frozenset((errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT))
+_ADDRESS_MISSING: Final = frozenset((errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT))
 
 
 def listen(host: str, port: int) -> list[socket.socket]:
@@ -42,19 +42,19 @@ def listen(host: str, port: int) -> list[socket.socket]:
     """
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     sockets: list[socket.socket] = []
-    lacking: OSError | None = None
+    missing: OSError | None = None
     for family, _, _, _, address in dict.fromkeys(found):
         chosen = sockets[0].getsockname()[1] if sockets else port
         try:
             sockets.append(_listen_at(family, (address[0], chosen, *address[2:])))
         except OSError as error:
-            if error.errno not in _LACKING:
+            if error.errno not in _ADDRESS_MISSING:
                 for sock in sockets:
                     sock.close()
                 raise
-            lacking = error
-    if not sockets and lacking is not None:
-        raise lacking
+            missing = error
+    if not sockets and missing is not None:
+        raise missing
     return sockets
 
 
@@ -75,10 +75,10 @@ def _listen_at(family: int, address: tuple[object, ...]) -> socket.socket:
 
 async def accept_all(
     listener: socket.socket,
-    take: Callable[[socket.socket], None],
+    on_accept: Callable[[socket.socket], None],
     on_pause: Callable[[str, float], None],
 ) -> None:
-    """Pass each connection to `take`, until cancelled. `take` then owns the socket, which is non-blocking.
+    """Pass each connection to `on_accept`, until cancelled. `on_accept` then owns the socket, which is non-blocking.
 
     If the process or the host has no descriptors or memory left, it calls `on_pause(why, seconds)`, waits and goes on.
     """
@@ -86,7 +86,7 @@ async def accept_all(
     while True:
         try:
             await trio.lowlevel.wait_readable(listener)
-            await _empty_queue(listener, take)
+            await _accept_queued(listener, on_accept)
             pause_s = _PAUSE_S
         except OSError as error:
             if error.errno in _EXHAUSTED:
@@ -98,9 +98,9 @@ async def accept_all(
             # Any other error concerns one connection, which was closed before it was accepted.
 
 
-async def _empty_queue(listener: socket.socket, take: Callable[[socket.socket], None]) -> None:
+async def _accept_queued(listener: socket.socket, on_accept: Callable[[socket.socket], None]) -> None:
     """MessageHandler connections until none waits. Raises `OSError`."""
-    count, pace = 1, Admission()
+    count, throttle = 1, AcceptThrottle()
     while True:
         for _ in range(count):
             try:
@@ -108,14 +108,14 @@ async def _empty_queue(listener: socket.socket, take: Callable[[socket.socket], 
             except BlockingIOError:
                 return
             if _prepare(sock):
-                take(sock)
-        await trio.sleep(pace.rest_s(_waiting(listener), trio.current_time()))
-        count = pace.due(trio.current_time())
+                on_accept(sock)
+        await trio.sleep(throttle.pause_s(_queue_length(listener), trio.current_time()))
+        count = throttle.due(trio.current_time())
 
 
 @define
-class Admission:
-    """The pace at which a queue of connections is taken. It is even, so that a crowd does not begin with a rush."""
+class AcceptThrottle:
+    """The rate at which queued connections are accepted. It is even, so that a crowd does not begin with a rush."""
 
     _longest: int = 0
     _next_at: float = 0.0
@@ -124,7 +124,7 @@ class Admission:
     def _each_s(self) -> float:
         return 1 / max(_RATE_MIN, self._longest / _WAIT_S)
 
-    def rest_s(self, waiting: int, now: float) -> float:
+    def pause_s(self, waiting: int, now: float) -> float:
         """Return how long to leave the loop to others, if so many connections wait."""
         if waiting < _CROWD:
             self._longest, self._next_at = 0, now
@@ -135,14 +135,14 @@ class Admission:
         return max(0.0, self._next_at - now)
 
     def due(self, now: float) -> int:
-        """Return how many connections to take now. A loop that is slow has to take more."""
-        count = min(_TAKEN_TOGETHER + int(max(0.0, now - self._next_at) / self._each_s), _TAKEN_PER_PASS)
+        """Return how many connections to accept now. A slow loop has to accept more."""
+        count = min(_BATCH_MIN + int(max(0.0, now - self._next_at) / self._each_s), _BATCH_MAX)
         self._next_at += count * self._each_s
         return count
 
 
-def _waiting(listener: socket.socket) -> int:
-    """Return how many connections wait, or 0 if the system does not tell."""
+def _queue_length(listener: socket.socket) -> int:
+    """Return how many connections wait, or 0 if the system does not say."""
     if sys.platform != "linux":
         return 0
     (waiting,) = _QUEUE_LENGTH.unpack(listener.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _QUEUE_LENGTH.size))

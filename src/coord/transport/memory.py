@@ -24,8 +24,8 @@ class _Control(Enum):
 class MemoryLink(Link):
     """One end of a `MemoryWire`.
 
-    With a `ping_timeouts`, it pings the other end and gives up like a link over a socket. An end without a reader answers no
-    pings.
+    With `ping_timeouts`, it pings the other end and gives up like a link over a socket. An end without a reader answers
+    no pings.
     """
 
     def __init__(
@@ -56,12 +56,12 @@ class MemoryLink(Link):
         self.closed: LinkClosed | None = None
         self._reader: object | None = None
         self._changed = self._loop.parking_lot()
-        self._is_carrying = False
+        self._is_transmitting = False
         self._ping_timeouts = ping_timeouts
         self._timer: LinkTimer | None = None
         self._heard_at = 0
         self._is_pinged = False
-        self._owes_pong = False
+        self._is_pong_due = False
         if ping_timeouts is not None:
             self._timer = current_link_timer()
             self._heard_at = self._timer.tick
@@ -73,7 +73,7 @@ class MemoryLink(Link):
         return self._outbox_bytes
 
     def send(self, message: bytes) -> None:
-        """Send one message without waiting; see `Link.send`."""
+        """Send one message without waiting."""
         if self.closed is None:
             self._post(message, len(message))
 
@@ -81,41 +81,41 @@ class MemoryLink(Link):
         due = self._loop.now() + self.delay_s if self.delay_s else 0.0
         self._outbox.append((due, item))
         self._outbox_bytes += size
-        self.carry()
+        self.transmit()
 
-    def carry(self) -> None:
+    def transmit(self) -> None:
         """Deliver what can arrive now. A task delivers delayed messages later."""
-        while self._may_carry():
+        while self._can_transmit():
             _, item = self._outbox.popleft()
             if isinstance(item, bytes):
                 self._outbox_bytes -= len(item)
             self.other._arrive(item)
         self._changed.unpark_all()
 
-    def _may_carry(self) -> bool:
+    def _can_transmit(self) -> bool:
         if self.is_held or not self._outbox or self.other._inbox_bytes >= WINDOW_BYTES:
             return False
         due = self._outbox[0][0]
         if due and due > self._loop.now():
-            if not self._is_carrying:
-                self._is_carrying = True
-                self._loop.spawn(self._carry_later, name="coord.transport.memory")
+            if not self._is_transmitting:
+                self._is_transmitting = True
+                self._loop.spawn(self._transmit_later, name="coord.transport.memory")
             return False
         return True
 
-    async def _carry_later(self) -> None:
+    async def _transmit_later(self) -> None:
         try:
             await self._loop.sleep_until(self._outbox[0][0] if self._outbox else 0.0)
         finally:
-            self._is_carrying = False
-        self.carry()
+            self._is_transmitting = False
+        self.transmit()
 
     def _arrive(self, item: bytes | LinkClosed | _Control) -> None:
         if self._timer is not None:
             self._heard_at = self._timer.tick
             self._is_pinged = False
         if isinstance(item, _Control):
-            self._take_control(item)
+            self._on_control(item)
             return
         if isinstance(item, LinkClosed):
             self._inbox_end = item
@@ -124,15 +124,15 @@ class MemoryLink(Link):
             self._inbox_bytes += len(item)
         self._wake_reader()
 
-    def _take_control(self, item: _Control) -> None:
+    def _on_control(self, item: _Control) -> None:
         if item is _Control.PING and self.closed is None:
             if self._reader is None:
-                self._owes_pong = True
+                self._is_pong_due = True
             else:
                 self._post(_Control.PONG, 0)
 
     def on_tick(self, tick: int) -> None:
-        """Ping the other end, or give it up, if it was silent for too long. The keeper calls this."""
+        """Ping the other end, or give it up, if it was silent for too long. The timer calls this."""
         assert self._timer is not None
         assert self._ping_timeouts is not None
         if self.closed is not None:
@@ -142,7 +142,7 @@ class MemoryLink(Link):
         elif tick - self._heard_at > ticks(self._ping_timeouts.give_up_s):
             reason = f"silent for {self._ping_timeouts.give_up_s:g} s"
             self.finish(LinkClosed(CLOSE_ABNORMAL, reason, LinkEnd.SILENT))
-            self._lose()
+            self._drop_unsent()
         elif tick - self._heard_at > ticks(self._ping_timeouts.idle_s) and not self._is_pinged:
             self._is_pinged = True
             self._post(_Control.PING, 0)
@@ -155,8 +155,8 @@ class MemoryLink(Link):
     async def recv_many(self) -> list[bytes]:
         """Return all messages that one read completed. Raises `LinkClosed`."""
         await self._loop.checkpoint_if_cancelled()
-        if self._owes_pong:
-            self._owes_pong = False
+        if self._is_pong_due:
+            self._is_pong_due = False
             self._post(_Control.PONG, 0)
         while not self._inbox or self.closed is not None:
             if self.closed is None and self._inbox_end is not None:
@@ -168,7 +168,7 @@ class MemoryLink(Link):
         await self._loop.shielded_checkpoint()
         messages, self._inbox = self._inbox, []
         self._inbox_bytes = 0
-        self.other.carry()
+        self.other.transmit()
         return messages
 
     async def _park_reader(self) -> None:
@@ -217,9 +217,9 @@ class MemoryLink(Link):
         """Drop the link and all buffered data at once."""
         if self.closed is None:
             self.finish(LinkClosed(CLOSE_ABNORMAL, "aborted", LinkEnd.LOCAL))
-            self._lose()
+            self._drop_unsent()
 
-    def _lose(self) -> None:
+    def _drop_unsent(self) -> None:
         """Drop unsent data, and end the stream for the other end."""
         self._outbox.clear()
         self._outbox_bytes = 0
@@ -257,7 +257,7 @@ class MemoryWire:
         """Deliver what was held."""
         for end in (self.client, self.server):
             end.is_held = False
-            end.carry()
+            end.transmit()
 
     def reset(self) -> None:
         """Break the connection. Both ends notice it at once, and data on its way is lost."""

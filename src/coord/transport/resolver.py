@@ -13,11 +13,11 @@ Addresses = list[Address]
 """The result of `socket.getaddrinfo`."""
 
 _LIBRARIES: Final = ("coord.transport", "socket", "websockets")
-_under_way: Final[dict[tuple[str, int], LookUp]] = {}
+_pending: Final[dict[tuple[str, int], Lookup]] = {}
 """Lookups in progress. Others join them, so a silent name server blocks one thread for each host, not for each call."""
 
 
-def is_of_handler(error: BaseException) -> bool:
+def _is_from_signal_handler(error: BaseException) -> bool:
     """Return True if a network error was really raised by a signal handler.
 
     Python can run such a handler at any time, for example one that raises `TimeoutError` as a time limit. That error
@@ -37,88 +37,73 @@ def address_of(host: str, port: int) -> Addresses:
         try:
             socket.inet_pton(family, host)
         except OSError as error:
-            if is_of_handler(error):
+            if _is_from_signal_handler(error):
                 raise
         else:
             return [(family, socket.SOCK_STREAM, 0, "", (host, port, *more))]
     return []
 
 
-def peer_name(sock: socket.socket) -> str:
-    """Return `host:port` of the socket's other side, or "?" if it is gone."""
-    try:
-        name = sock.getpeername()
-    except OSError:
-        return "?"
-    if not isinstance(name, tuple):
-        return "unix"
-    host, port = name[:2]
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
-class LookUp:
-    """The lookup of a name. Its file becomes readable when it is done, and `found` then has the result."""
+class Lookup:
+    """The lookup of a name. Its file becomes readable when it is done, and `result` then has the result."""
 
     def __init__(self, host: str, port: int) -> None:
-        self._place = host, port
-        self.found: Addresses | OSError | None = None
-        self._told, self._telling = os.pipe()
+        self._key = host, port
+        self.result: Addresses | OSError | None = None
+        self._read_fd, self._write_fd = os.pipe()
 
     def __del__(self) -> None:
-        os.close(self._told)
+        os.close(self._read_fd)
 
     def fileno(self) -> int:
         """The file descriptor."""
-        return self._told
+        return self._read_fd
 
-    def begin(self) -> None:
-        """Start the lookup in a thread, or do it here if no thread can be started."""
+    def start(self, may_block: bool) -> None:
+        """Start the lookup in a thread. If none can be started, do it here, or raise `OSError`."""
         # While the interpreter ends, a new thread would never run.
         if not sys.is_finalizing():
             try:
                 _thread.start_new_thread(self._run, ())
                 return
             except RuntimeError as error:
-                if is_of_handler(error):
+                if _is_from_signal_handler(error):
                     raise
+        if not may_block:
+            os.close(self._write_fd)
+            raise OSError("can't start a thread to look up the name")
         self._run()
 
     def _run(self) -> None:
         # This is set here, so that nobody joins a lookup whose thread never started.
-        _under_way[self._place] = self
+        _pending[self._key] = self
         try:
-            self.found = [*socket.getaddrinfo(*self._place, type=socket.SOCK_STREAM)]
+            self.result = [*socket.getaddrinfo(*self._key, type=socket.SOCK_STREAM)]
         except OSError as error:
-            self.found = error
+            self.result = error
         except UnicodeError as error:
-            self.found = OSError(f"no name of a host: {error}")
+            self.result = OSError(f"no name of a host: {error}")
         finally:
-            if _under_way.get(self._place) is self:
-                del _under_way[self._place]
-            os.close(self._telling)
+            if _pending.get(self._key) is self:
+                del _pending[self._key]
+            os.close(self._write_fd)
 
 
 def is_resolving(host: str, port: int) -> bool:
-    """Tell whether a name server is being asked for a host."""
-    return (host, port) in _under_way
+    """Return True if a name server is being asked for a host."""
+    return (host, port) in _pending
 
 
-def look_up(host: str, port: int) -> LookUp | OSError:
-    """Return the lookup of a name, and start it unless it is in progress.
+def look_up(host: str, port: int, may_block: bool) -> Lookup:
+    """Return the lookup of a name, and start it unless it is in progress. Raises `OSError`.
 
-    Return an error if there is no free descriptor.
+    With `may_block`, a process that is out of threads waits for the name server in this one.
     """
-    if (known := _under_way.get((host, port))) is not None:
-        return known
-    try:
-        begun = LookUp(host, port)
-    except OSError as error:
-        if is_of_handler(error):
-            raise
-        return error
-    begun.begin()
-    return begun
+    if (lookup := _pending.get((host, port))) is None:
+        lookup = Lookup(host, port)
+        lookup.start(may_block)
+    return lookup
 
 
 # The lookup threads run only in the parent.
-os.register_at_fork(after_in_child=_under_way.clear)
+os.register_at_fork(after_in_child=_pending.clear)

@@ -1,32 +1,41 @@
-"""Connects a socket to a host, with any event loop."""
+"""What comes before a link on a TCP socket, with any event loop: to connect, to write, and to read an HTTP head."""
 
 from __future__ import annotations
 
 import os
+import re
 import socket
 from typing import Final
 
+from coord.limits import HTTP_HEAD_BYTES_MAX
 from coord.runtime.current import current_loop
 from coord.runtime.loop import Event
 from coord.transport.resolver import Address, Addresses, address_of, look_up
 
 STAGGER_S: Final = 0.25
+_HEAD_END: Final = re.compile(rb"\n\r?\n")
+"""RFC 9112 §2.2: a line may end without a carriage return, for example if somebody types a request."""
+_READ_BYTES: Final = 4096
 
 
-async def connect(host: str, port: int) -> socket.socket:
+class HeadTooLargeError(Exception):
+    """The other side sent more than an HTTP head may have."""
+
+
+async def connect(host: str, port: int, *, may_block: bool = True) -> socket.socket:
     """Return a socket that is connected to the first address of the host that answers. Raises `OSError`.
 
     Each next address is tried after `STAGGER_S`, or as soon as the one before fails. So one that drops all packets
-    delays nobody.
+    delays nobody. `may_block` is for `resolver.look_up`.
     """
-    addresses = address_of(host, port) or await _look_up(host, port)
+    addresses = address_of(host, port) or await _resolve(host, port, may_block)
     if len(addresses) == 1:
-        return await _connected(addresses[0])
+        return await _connect_to(addresses[0])
     loop, found, failures = current_loop(), list[socket.socket](), list[OSError]()
 
     async def attempt(address: Address, failed: Event) -> None:
         try:
-            found.append(await _connected(address))
+            found.append(await _connect_to(address))
             nursery.cancel_scope.cancel()
         except OSError as error:
             failures.append(error)
@@ -44,29 +53,33 @@ async def connect(host: str, port: int) -> socket.socket:
             sock.close()
         raise
     if not found:
-        raise failures[-1]
+        raise failures[-1] from ExceptionGroup("all addresses have failed", failures)
     for sock in found[1:]:
         sock.close()
     return found[0]
 
 
-async def _look_up(host: str, port: int) -> Addresses:
-    begun = look_up(host, port)
-    if isinstance(begun, OSError):
-        raise begun
-    while begun.found is None:
+def is_refused(error: OSError) -> bool:
+    """Return True if `connect` failed because nobody listens, at any address of the host (S10)."""
+    errors = error.__cause__.exceptions if isinstance(error.__cause__, ExceptionGroup) else (error,)
+    return all(isinstance(one, ConnectionRefusedError) for one in errors)
+
+
+async def _resolve(host: str, port: int, may_block: bool) -> Addresses:
+    lookup = look_up(host, port, may_block)
+    while lookup.result is None:
         # Others may wait for the same lookup, and a file can have only one reader.
-        told = os.dup(begun.fileno())
+        fd = os.dup(lookup.fileno())
         try:
-            await current_loop().wait_readable(told)
+            await current_loop().wait_readable(fd)
         finally:
-            os.close(told)
-    if isinstance(begun.found, OSError):
-        raise begun.found
-    return begun.found
+            os.close(fd)
+    if isinstance(lookup.result, OSError):
+        raise lookup.result
+    return lookup.result
 
 
-async def _connected(found: Address) -> socket.socket:
+async def _connect_to(found: Address) -> socket.socket:
     family, kind, number, _, address = found
     sock = socket.socket(family, kind, number)
     try:
@@ -81,3 +94,60 @@ async def _connected(found: Address) -> socket.socket:
         sock.close()
         raise
     return sock
+
+
+async def read_head(
+    sock: socket.socket, bad_prefixes: tuple[bytes, ...] = (), received: bytes = b""
+) -> tuple[bytes, bytes]:
+    """Return an HTTP head including its empty line, and the bytes after it. `received` are bytes that were read before.
+
+    An empty line before it is ignored (RFC 9112 §2.2). An incomplete head is returned if the stream ended, or if it
+    begins with one of `bad_prefixes`. Raises `HeadTooLargeError` and `OSError`.
+    """
+    data, loop = bytearray(received), current_loop()
+    is_first = True
+    while True:
+        if is_first and data.startswith(b"\r\n"):
+            is_first = False
+            del data[:2]
+        if end := _HEAD_END.search(data):
+            return bytes(data[: end.end()]), bytes(data[end.end() :])
+        if len(data) >= HTTP_HEAD_BYTES_MAX:
+            raise HeadTooLargeError
+        if data and bytes(data).startswith(bad_prefixes):
+            return bytes(data), b""
+        try:
+            more = sock.recv(_READ_BYTES)
+        except BlockingIOError:
+            await loop.wait_readable(sock.fileno())
+            continue
+        if not more:
+            return bytes(data), b""
+        data += more
+
+
+async def write_all(sock: socket.socket, data: bytes) -> None:
+    """Write `data` to a non-blocking socket. Raises `OSError`."""
+    view, loop = memoryview(data), current_loop()
+    while view:
+        try:
+            view = view[sock.send(view) :]
+        except BlockingIOError:
+            await loop.wait_writable(sock.fileno())
+    await loop.checkpoint()
+
+
+def peer_name(sock: socket.socket) -> str:
+    """Return `host:port` of the socket's other side, or "?" if it is gone."""
+    try:
+        name = sock.getpeername()
+    except OSError:
+        return "?"
+    return host_and_port(*name[:2]) if isinstance(name, tuple) else "unix"
+
+
+def host_and_port(host: str, port: int) -> str:
+    """Return `host:port`, with brackets around an IPv6 address."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+

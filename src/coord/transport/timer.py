@@ -20,8 +20,8 @@ def ticks(seconds: float) -> int:
     return math.ceil(seconds / TICK_S)
 
 
-class Kept(Protocol):
-    """A link, as the keeper sees it."""
+class Ticked(Protocol):
+    """A link, or the budget of their buffers."""
 
     def on_tick(self, tick: int) -> None:
         """Check what is overdue at `tick`."""
@@ -37,39 +37,39 @@ class LinkTimer:
     def __init__(self, loop: Loop) -> None:
         self.tick = 0
         self._loop = loop
-        self._kept: dict[Kept, None] = {}
+        self._links: dict[Ticked, None] = {}
         self._is_running = False
 
-    def add(self, kept: Kept) -> None:
-        """Call `kept` at each tick until it is removed."""
-        self._kept[kept] = None
+    def add(self, link: Ticked) -> None:
+        """Call `link` at each tick until it is removed."""
+        self._links[link] = None
         if not self._is_running:
             self._is_running = True
             self._loop.spawn(self._run, name="coord.transport.timer")
 
-    def remove(self, kept: Kept) -> None:
-        """Stop calling `kept`. Unknown ones are ignored."""
-        self._kept.pop(kept, None)
+    def remove(self, link: Ticked) -> None:
+        """Stop calling `link`. Unknown ones are ignored."""
+        self._links.pop(link, None)
 
     async def _run(self) -> None:
         try:
-            while self._kept:
+            while self._links:
                 await self._loop.sleep(TICK_S)
                 self.tick += 1
-                for kept in tuple(self._kept):
-                    kept.on_tick(self.tick)
+                for link in tuple(self._links):
+                    link.on_tick(self.tick)
         finally:
             self._is_running = False
 
 
-_KEEPERS: Final[WeakKeyDictionary[object, LinkTimer]] = WeakKeyDictionary()
+_TIMERS: Final[WeakKeyDictionary[object, LinkTimer]] = WeakKeyDictionary()
 
 
 def current_link_timer() -> LinkTimer:
-    """Return the keeper of this run of the event loop, and create it if needed."""
+    """Return the timer of this run of the event loop, and create it if needed."""
     loop = current_loop()
     run = loop.run()
-    keeper = _KEEPERS.get(run)
-    if keeper is None:
-        keeper = _KEEPERS[run] = LinkTimer(loop)
-    return keeper
+    timer = _TIMERS.get(run)
+    if timer is None:
+        timer = _TIMERS[run] = LinkTimer(loop)
+    return timer

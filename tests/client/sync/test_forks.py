@@ -184,7 +184,7 @@ def test_a_child_does_not_wait_for_a_dns_lookup_of_its_parent(monkeypatch: pytes
         monkeypatch.setattr("socket.getaddrinfo", look_up)
         with coord.connect_sync(f"a.example:{listener.port}", timeout=15) as client:
             waiting, _ = in_thread(lambda: client.put("k", b"v"))
-            wait_until(lambda: bool(coord.transport.resolver._under_way))
+            wait_until(lambda: bool(coord.transport.resolver._pending))
             is_slow = False
             assert in_child(lambda: client.put("k", b"v")) == "2"
             is_over.set()

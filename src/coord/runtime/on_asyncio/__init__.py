@@ -1,1 +1,1 @@
-"""Implements for asyncio what links and clients need from an event loop. Names and meanings are those of Trio."""
+"""The `Loop` of asyncio, with Trio's cancel scopes and nurseries."""

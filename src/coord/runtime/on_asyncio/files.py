@@ -7,12 +7,8 @@ from asyncio import Task
 from collections.abc import Callable
 from typing import Any, Final
 
-from coord.runtime.on_asyncio.scopes import ABORT_SUCCEEDED, current_task, wait, wake
-
-
-class ClosedError(Exception):
-    """A file was closed while a task waited for it."""
-
+from coord.runtime.on_asyncio.scopes import current_task, wait, wake
+from coord.runtime.primitives import ABORT_SUCCEEDED, ClosedError, NoBusyPoll, abort_at_once
 
 _awaited: Final[dict[int, dict[Task[Any], Callable[[int], object]]]] = {}
 """For each file, the waiting task and a function that removes it from the event loop."""
@@ -35,15 +31,15 @@ async def _wait_file(fd: int, add: Callable[..., object], remove: Callable[[int]
     waiting[task] = remove
     is_ready = False
 
-    def tell() -> None:
+    def on_ready() -> None:
         nonlocal is_ready
         is_ready = True
         remove(fd)
         wake(task)
 
-    add(fd, tell)
+    add(fd, on_ready)
     try:
-        await wait(lambda _: ABORT_SUCCEEDED)
+        await wait(abort_at_once)
         if not is_ready:
             raise ClosedError
     finally:
@@ -62,18 +58,11 @@ def notify_closing(fd: int) -> None:
         wake(task)
 
 
-class _NoBusyPoll:
-    """A client does not need to measure its rate of messages."""
-
-    def sent(self) -> None:
-        """Note that something was sent."""
-
-
-class Poller:
-    """Handles events of sockets with plain function calls, like the poller for Trio."""
+class AsyncioPoller:
+    """Handles readable sockets with plain function calls, by asyncio's `add_reader`."""
 
     def __init__(self) -> None:
-        self.busy_poll = _NoBusyPoll()
+        self.busy_poll = NoBusyPoll()
         self._loop = asyncio.get_running_loop()
         self._errors: dict[int, BaseException] = {}
         self._tasks: dict[int, Task[Any]] = {}
@@ -81,7 +70,7 @@ class Poller:
     async def run_reader(self, fd: int, on_readable: Callable[[], None]) -> None:
         """Call `on_readable` whenever the socket is readable or broken, until `stop_reader`. Raises what it raises."""
 
-        def look() -> None:
+        def handle() -> None:
             try:
                 on_readable()
             except BaseException as error:
@@ -93,7 +82,7 @@ class Poller:
             return ABORT_SUCCEEDED
 
         self._tasks[fd] = current_task()
-        self._loop.add_reader(fd, look)
+        self._loop.add_reader(fd, handle)
         await wait(abort)
         if (error := self._errors.pop(fd, None)) is not None:
             raise error

@@ -8,26 +8,65 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
 from coord.runtime.loop import Loop
-from coord.runtime.on_asyncio.files import ClosedError, Poller, notify_closing, wait_readable, wait_writable
+from coord.runtime.on_asyncio.files import AsyncioPoller, notify_closing, wait_readable, wait_writable
 from coord.runtime.on_asyncio.nursery import Nursery
-from coord.runtime.on_asyncio.scopes import ABORT_FAILED, ABORT_SUCCEEDED, Scope, current_task, wait, wake
-from coord.runtime.on_asyncio.waits import (
-    checkpoint,
-    checkpoint_if_cancelled,
-    now,
-    shielded_checkpoint,
-    sleep,
-    sleep_forever,
-    sleep_until,
+from coord.runtime.on_asyncio.scopes import Scope, current_task, is_cancel_pending, wait, wake
+from coord.runtime.primitives import (
+    ABORT_FAILED,
+    ABORT_SUCCEEDED,
+    BusyError,
+    ClosedError,
+    Event,
+    Lock,
+    ParkingLot,
+    abort_at_once,
 )
-from coord.runtime.primitives import Event, Lock, ParkingLot
 
 _spawned: Final[set[Task[Any]]] = set()
 """asyncio itself keeps only weak references to tasks."""
 
 
-class BusyError(RuntimeError):
-    """Another task is waiting for the same thing already."""
+async def sleep_forever() -> None:
+    """Wait until the task is cancelled."""
+    await wait(abort_at_once)
+
+
+async def sleep_until(deadline: float) -> None:
+    """Wait until `deadline`, by the clock of the event loop."""
+    task = current_task()
+    timer = task.get_loop().call_at(deadline, wake, task)
+    try:
+        await wait(abort_at_once)
+    finally:
+        timer.cancel()
+
+
+async def sleep(seconds: float) -> None:
+    """Wait for `seconds`."""
+    await sleep_until(now() + seconds)
+
+
+async def checkpoint(abort: Callable[[object], object] = abort_at_once) -> None:
+    """Let other tasks run."""
+    task = current_task()
+    task.get_loop().call_soon(wake, task)
+    await wait(abort)
+
+
+async def shielded_checkpoint() -> None:
+    """Let other tasks run. A cancellation is delivered later."""
+    await checkpoint(lambda _: ABORT_FAILED)
+
+
+async def checkpoint_if_cancelled() -> None:
+    """Wait only if a cancellation is pending. A task that has received one may go on and clean up."""
+    if is_cancel_pending():
+        await checkpoint()
+
+
+def now() -> float:
+    """Return the time of the event loop's clock."""
+    return asyncio.get_running_loop().time()
 
 
 def spawn(function: Callable[..., Coroutine[Any, Any, object]], *args: Any, name: str | None = None) -> None:
@@ -39,22 +78,10 @@ def spawn(function: Callable[..., Coroutine[Any, Any, object]], *args: Any, name
     task.add_done_callback(_spawned.discard)
 
 
-def _event() -> Event:
-    return Event(ASYNCIO)
-
-
-def _lock() -> Lock:
-    return Lock(ASYNCIO)
-
-
-def _parking_lot() -> ParkingLot:
-    return ParkingLot(ASYNCIO)
-
-
 ASYNCIO: Final[Loop] = Loop(
-    event=_event,
-    lock=_lock,
-    parking_lot=_parking_lot,
+    event=lambda: Event(ASYNCIO),
+    lock=lambda: Lock(ASYNCIO),
+    parking_lot=lambda: ParkingLot(ASYNCIO),
     scope=Scope,
     nursery=Nursery,
     now=now,
@@ -77,7 +104,7 @@ ASYNCIO: Final[Loop] = Loop(
     wait_readable=wait_readable,
     wait_writable=wait_writable,
     notify_closing=notify_closing,
-    poller=Poller,
+    poller=AsyncioPoller,
     cancelled=CancelledError,
     closed=ClosedError,
     busy=BusyError,

@@ -1,4 +1,4 @@
-"""Tasks that end before their block does, for asyncio."""
+"""Trio's nurseries for asyncio: tasks that end before their block does."""
 
 from __future__ import annotations
 
@@ -9,10 +9,11 @@ from inspect import CORO_CREATED, getcoroutinestate, iscoroutine
 from types import TracebackType
 from typing import Any, Self, cast
 
-from coord.runtime.on_asyncio.scopes import ABORT_SUCCEEDED, Scope, current_task, wait, wake
+from coord.runtime.on_asyncio.scopes import Scope, current_task, wait, wake
+from coord.runtime.primitives import abort_at_once
 
 
-class _ScopeOfTasks(Scope):
+class _NurseryScope(Scope):
     """The scope of a nursery. It also cancels its tasks."""
 
     __slots__ = ("tasks",)
@@ -26,27 +27,27 @@ class _ScopeOfTasks(Scope):
         self.cancel_tasks()
         super().cancel()
 
-    def tell(self) -> None:
+    def deliver(self) -> None:
         """Cancel the block. Another task may be about to leave it, as asyncio does for a dropped generator."""
         if (task := asyncio.current_task()) is None or task in self.tasks:
-            super().tell()
+            super().deliver()
         elif self._is_active:
-            self._task.get_loop().call_soon(self.tell)
+            self._task.get_loop().call_soon(self.deliver)
 
     def end_block(self) -> None:
-        """Spare the task that entered the block, if another one leaves it."""
+        """Do not cancel the task that entered the block, if another one leaves it."""
         self._is_active = self._task is current_task()
 
     def cancel_tasks(self) -> None:
         """Cancel the tasks. A new one first runs up to its first wait, or its `finally` would never run."""
         for task in self.tasks:
-            if _has_begun(task):
+            if _has_started(task):
                 task.cancel()
             else:
                 task.get_loop().call_soon(task.cancel)
 
 
-def _has_begun(task: Task[Any]) -> bool:
+def _has_started(task: Task[Any]) -> bool:
     coroutine = task.get_coro()  # None if an eager task has ended at once
     return not iscoroutine(coroutine) or getcoroutinestate(coroutine) != CORO_CREATED
 
@@ -55,7 +56,7 @@ class Nursery:
     """Tasks that end before their block does."""
 
     def __init__(self) -> None:
-        self.cancel_scope = _ScopeOfTasks()
+        self.cancel_scope = _NurseryScope()
         self._errors: list[BaseException] = []
         self._parent: Task[Any] | None = None
         """The task that waits for the others at the end of the block."""
@@ -90,19 +91,19 @@ class Nursery:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
-        left, scope, self._parent = error, self.cancel_scope, current_task()
+        raised, scope, self._parent = error, self.cancel_scope, current_task()
         scope.end_block()
         while scope.tasks:
-            if left is not None:
+            if raised is not None:
                 scope.cancel_tasks()
             try:
-                await wait(lambda _: ABORT_SUCCEEDED)
+                await wait(abort_at_once)
             except CancelledError as cancelled:
-                left = left or cancelled
-        is_caught = scope.__exit__(None if left is None else type(left), left, None)
+                raised = raised or cancelled
+        is_caught = scope.__exit__(None if raised is None else type(raised), raised, None)
         if self._errors:
-            errors = [*self._errors, *([left] if isinstance(left, Exception) else [])]
+            errors = [*self._errors, *([raised] if isinstance(raised, Exception) else [])]
             raise BaseExceptionGroup("tasks of a client have failed", errors)
-        if left is not error and left is not None and not is_caught:
-            raise left
+        if raised is not error and raised is not None and not is_caught:
+            raise raised
         return is_caught

@@ -15,19 +15,18 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Any, Final, Self, cast
 
-ABORT_SUCCEEDED: Final = object()
-ABORT_FAILED: Final = object()
+from coord.runtime.primitives import ABORT_FAILED
 
 
 class _Parked:
     """A waiting task."""
 
-    __slots__ = ("future", "is_woken", "told")
+    __slots__ = ("cancelled_by", "future", "is_woken")
 
     def __init__(self, future: Future[None]) -> None:
         self.future = future
         self.is_woken = False
-        self.told: tuple[Scope, ...] = ()
+        self.cancelled_by: tuple[Scope, ...] = ()
         """The scopes that have cancelled the task during this wait."""
 
 
@@ -47,7 +46,7 @@ def current_task() -> Task[Any]:
 async def wait(abort: Callable[[Any], Any]) -> None:
     """Wait until `wake` is called for this task: see `Loop.wait`."""
     task = current_task()
-    is_held = is_owed = False
+    is_held = holds_foreign = False
     try:
         while True:
             parked = _parked[task] = _Parked(task.get_loop().create_future())
@@ -58,25 +57,25 @@ async def wait(abort: Callable[[Any], Any]) -> None:
                 shield = _shield_of(task)
                 if shield is None and abort(None) is not ABORT_FAILED:
                     raise
-                for scope in parked.told:
-                    scope.take_back()
-                is_foreign = (not parked.told or task.cancelling() > cancelling) and _comes_once(error)
+                for scope in parked.cancelled_by:
+                    scope.withdraw()
+                is_foreign = (not parked.cancelled_by or task.cancelling() > cancelling) and _is_delivered_once(error)
                 if shield is not None:
-                    shield.owes |= is_foreign
+                    shield.holds_foreign |= is_foreign
                 else:
-                    is_held, is_owed = True, is_owed or is_foreign
+                    is_held, holds_foreign = True, holds_foreign or is_foreign
                 if not parked.is_woken:
                     continue
             return
     finally:
         _parked.pop(task, None)
         if is_held:
-            _tell_again(task)
-        if is_owed:
-            _hand_on(task)
+            _redeliver(task)
+        if holds_foreign:
+            _redeliver_foreign(task)
 
 
-def _comes_once(error: CancelledError) -> bool:
+def _is_delivered_once(error: CancelledError) -> bool:
     """Return False for a cancellation by anyio, which Starlette and FastAPI use.
 
     anyio cancels again at each wait. If the client delivered it too, it would break into what anyio shields.
@@ -109,7 +108,7 @@ def _shield_of(task: Task[Any]) -> Scope | None:
     return None
 
 
-def is_to_be_told() -> bool:
+def is_cancel_pending() -> bool:
     """Return True if the current task is cancelled, but has not received the error yet."""
     scope = _innermost.get(current_task())
     while scope is not None and not scope.is_due and not scope.is_shield:
@@ -117,37 +116,37 @@ def is_to_be_told() -> bool:
     return scope is not None and scope.is_due
 
 
-def _tell_again(task: Task[Any]) -> None:
+def _redeliver(task: Task[Any]) -> None:
     """Deliver the cancellations of coord's scopes that were held back from a task."""
     scope = _innermost.get(task)
     while scope is not None:
         if scope.is_due:
-            scope.tell()
+            scope.deliver()
         scope = scope.outer
 
 
-def _hand_on(task: Task[Any]) -> None:
+def _redeliver_foreign(task: Task[Any]) -> None:
     """Deliver a cancellation from outside coord that was held back from a task, unless it was withdrawn.
 
     It stays in the task's count, because only that shows a withdrawal.
     """
 
-    def look(cancelling: int) -> None:
+    def check(cancelling: int) -> None:
         # A timeout that began meanwhile has ended in the same pass. It takes the one error for its own.
         if task.cancelling() > cancelling:
-            _hand_on(task)
+            _redeliver_foreign(task)
 
-    def tell() -> None:
+    def deliver() -> None:
         if task.done() or not task.cancelling():
             return
         if (shield := _shield_of(task)) is not None:
-            shield.owes = True
+            shield.holds_foreign = True
             return
-        task.get_loop().call_soon(look, task.cancelling())
+        task.get_loop().call_soon(check, task.cancelling())
         task.uncancel()
         task.cancel()
 
-    task.get_loop().call_soon(tell)
+    task.get_loop().call_soon(deliver)
 
 
 # ---- scopes
@@ -159,25 +158,25 @@ class Scope:
     __slots__ = (
         "_cancelling",
         "_deadline",
-        "_has_told",
         "_is_active",
+        "_is_delivered",
         "_task",
         "_timer",
         "cancel_called",
         "cancelled_caught",
+        "holds_foreign",
         "is_shield",
         "outer",
-        "owes",
     )
 
     def __init__(self, *, deadline: float = math.inf, shield: bool = False) -> None:
         self._deadline = deadline
         self.is_shield = shield
-        self.owes = False
-        """A cancellation from outside was held back."""
+        self.holds_foreign = False
+        """True if a cancellation from outside coord was held back."""
         self.cancel_called = self.cancelled_caught = False
         self.outer: Scope | None = None
-        self._is_active = self._has_told = False
+        self._is_active = self._is_delivered = False
         self._cancelling = 0
         self._timer: asyncio.TimerHandle | None = None
 
@@ -188,7 +187,7 @@ class Scope:
         self._cancelling = task.cancelling()
         self._is_active = True
         if self.cancel_called:
-            self.tell()
+            self.deliver()
         elif self._deadline != math.inf:
             self.deadline = self._deadline
         return self
@@ -202,10 +201,10 @@ class Scope:
             self._timer.cancel()
         self._unlink(task)
         if self.is_shield:
-            _tell_again(task)
-        if self.owes:
-            _hand_on(task)
-        if self._has_told and task.uncancel() <= self._cancelling and isinstance(error, CancelledError):
+            _redeliver(task)
+        if self.holds_foreign:
+            _redeliver_foreign(task)
+        if self._is_delivered and task.uncancel() <= self._cancelling and isinstance(error, CancelledError):
             self.cancelled_caught = True
         return self.cancelled_caught
 
@@ -238,32 +237,32 @@ class Scope:
     @property
     def is_due(self) -> bool:
         """Return True if the block is cancelled, but its task has not received the error yet."""
-        return self.cancel_called and not self._has_told
+        return self.cancel_called and not self._is_delivered
 
     def cancel(self) -> None:
         """Cancel the block."""
         if not self.cancel_called:
             self.cancel_called = True
-            self.tell()
+            self.deliver()
 
-    def take_back(self) -> None:
+    def withdraw(self) -> None:
         """Withdraw the cancellation from the task's count while it is held back.
 
         A later timeout would count it among those from before its start, and take the error for its own.
         """
-        self._has_told = False
+        self._is_delivered = False
         self._task.uncancel()
 
-    def tell(self) -> None:
-        """Cancel the task, unless it was told already."""
-        if not self._is_active or self._has_told:
+    def deliver(self) -> None:
+        """Cancel the task, unless this scope has done that already."""
+        if not self._is_active or self._is_delivered:
             return
         if self._task is asyncio.current_task():
             # If the error were delivered now, the task would get it at its next wait, possibly after the end of the
             # block.
-            self._task.get_loop().call_soon(self.tell)
+            self._task.get_loop().call_soon(self.deliver)
             return
-        self._has_told = True
+        self._is_delivered = True
         if (parked := _parked.get(self._task)) is not None:
-            parked.told += (self,)
+            parked.cancelled_by += (self,)
         self._task.cancel()

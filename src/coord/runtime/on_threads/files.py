@@ -5,13 +5,9 @@ from __future__ import annotations
 import math
 import select
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final, Protocol
 
-if TYPE_CHECKING:
-    from coord.runtime.on_threads.scheduler import Scheduler, Task
-
-ABORT_SUCCEEDED: Final = object()
-"""Returned by a function that ends the wait of a cancelled task."""
+from coord.runtime.primitives import ABORT_SUCCEEDED, BusyError, ClosedError, NoBusyPoll
 
 _READ: Final = select.POLLIN
 _WRITE: Final = select.POLLOUT
@@ -19,44 +15,37 @@ _FAILED: Final = ~(select.POLLIN | select.POLLOUT)
 """Errors and hang-ups, which wake readers and writers."""
 
 
-class ClosedError(Exception):
-    """A file was closed while a task waited for it."""
+class _Scheduler(Protocol):
+    current: Any
 
-
-class BusyError(RuntimeError):
-    """Another task is waiting for the same thing already."""
-
-
-class _NoBusyPoll:
-    """A client does not need to measure its rate of messages."""
-
-    def sent(self) -> None:
-        """Note that something was sent."""
+    async def wait(self, abort: Callable[[Any], Any]) -> None: ...
+    def wake(self, task: Any) -> None: ...
+    def fail(self, task: Any, error: BaseException) -> None: ...
 
 
 class Files:
     """The files that tasks wait for, and those whose events are handled by plain functions."""
 
-    def __init__(self, scheduler: Scheduler) -> None:
-        self.busy_poll = _NoBusyPoll()
+    def __init__(self, scheduler: _Scheduler) -> None:
+        self.busy_poll = NoBusyPoll()
         self._scheduler = scheduler
         self._poll = select.poll()
-        self._waiting: dict[tuple[int, int], Task] = {}
+        self._waiting: dict[tuple[int, int], Any] = {}
         """For each file and event, the task that waits for it."""
         self._handlers: dict[int, Callable[[], None]] = {}
-        self._attending: dict[int, Task] = {}
+        self._readers: dict[int, Any] = {}
 
-    def poll(self, pause_s: float) -> None:
-        """Handle the events of all files. Wait for at most `pause_s` if there are none."""
-        for fd, events in self._poll.poll(math.ceil(max(pause_s, 0.0) * 1000)):
+    def poll(self, timeout_s: float) -> None:
+        """Handle the events of all files. Wait for at most `timeout_s` if there are none."""
+        for fd, events in self._poll.poll(math.ceil(max(timeout_s, 0.0) * 1000)):
             if (handle := self._handlers.get(fd)) is not None and events & ~_WRITE:
                 handle()
             for event in (_READ, _WRITE):
                 if events & (event | _FAILED) and (task := self._waiting.pop((fd, event), None)) is not None:
-                    self._watch(fd)
+                    self._register(fd)
                     self._scheduler.wake(task)
 
-    def _watch(self, fd: int) -> None:
+    def _register(self, fd: int) -> None:
         """Tell the system which events of a file are of interest now."""
         events = _READ if fd in self._handlers or (fd, _READ) in self._waiting else 0
         if (fd, _WRITE) in self._waiting:
@@ -80,22 +69,21 @@ class Files:
         if (fd, event) in self._waiting:
             raise BusyError("another task already waits for this file")
         task = self._scheduler.current
-        assert task is not None
 
         def abort(_: object) -> object:
             del self._waiting[fd, event]
-            self._watch(fd)
+            self._register(fd)
             return ABORT_SUCCEEDED
 
         self._waiting[fd, event] = task
-        self._watch(fd)
+        self._register(fd)
         await self._scheduler.wait(abort)
 
     def notify_closing(self, fd: int) -> None:
         """Wake the tasks that wait for a file, because it will be closed."""
         for event in (_READ, _WRITE):
             if (task := self._waiting.pop((fd, event), None)) is not None:
-                self._watch(fd)
+                self._register(fd)
                 self._scheduler.fail(task, ClosedError("the file was closed"))
 
     # ---- plain functions that handle events
@@ -103,13 +91,12 @@ class Files:
     def add_reader(self, fd: int, on_readable: Callable[[], None]) -> None:
         """Call `on_readable` whenever the file is readable. It must not raise."""
         self._handlers[fd] = on_readable
-        self._watch(fd)
+        self._register(fd)
 
     async def run_reader(self, fd: int, on_readable: Callable[[], None]) -> None:
         """Call `on_readable` whenever the socket is readable or broken, until `stop_reader`. Raises what it raises."""
         scheduler = self._scheduler
         task = scheduler.current
-        assert task is not None
 
         def handle() -> None:
             try:
@@ -122,7 +109,7 @@ class Files:
             self._forget(fd)
             return ABORT_SUCCEEDED
 
-        self._attending[fd] = task
+        self._readers[fd] = task
         self.add_reader(fd, handle)
         await scheduler.wait(abort)
 
@@ -131,9 +118,9 @@ class Files:
         if (task := self._forget(fd)) is not None:
             self._scheduler.wake(task)
 
-    def _forget(self, fd: int) -> Task | None:
-        task = self._attending.pop(fd, None)
+    def _forget(self, fd: int) -> Any:
+        task = self._readers.pop(fd, None)
         if task is not None:
             del self._handlers[fd]
-            self._watch(fd)
+            self._register(fd)
         return task

@@ -7,18 +7,18 @@ from functools import partial
 from typing import Any
 
 from coord.runtime.loop import Loop
-from coord.runtime.on_threads.files import ABORT_SUCCEEDED, BusyError, ClosedError
-from coord.runtime.on_threads.scheduler import ABORT_FAILED, Cancelled, Scheduler, Task
+from coord.runtime.on_threads.scheduler import Cancelled, Scheduler
 from coord.runtime.on_threads.scopes import Nursery, Scope
-from coord.runtime.primitives import Event, Lock, ParkingLot
-
-
-def _leave(_: object) -> object:
-    return ABORT_SUCCEEDED
-
-
-def _nothing(*_: object) -> None:
-    pass
+from coord.runtime.primitives import (
+    ABORT_FAILED,
+    ABORT_SUCCEEDED,
+    BusyError,
+    ClosedError,
+    Event,
+    Lock,
+    ParkingLot,
+    abort_at_once,
+)
 
 
 class _Pauses:
@@ -28,16 +28,16 @@ class _Pauses:
         self._scheduler = scheduler
 
     async def sleep_forever(self) -> None:
-        await self._scheduler.wait(_leave)
+        await self._scheduler.wait(abort_at_once)
 
     async def sleep_until(self, deadline: float) -> None:
         scheduler, task = self._scheduler, self._scheduler.current
         assert task is not None
         timer = scheduler.at(deadline, partial(scheduler.wake, task))
         try:
-            await scheduler.wait(_leave)
+            await scheduler.wait(abort_at_once)
         finally:
-            scheduler.give_up(timer)
+            scheduler.cancel_timer(timer)
 
     async def sleep(self, seconds: float) -> None:
         await self.sleep_until(self._scheduler.now() + seconds)
@@ -46,7 +46,7 @@ class _Pauses:
         task = self._scheduler.current
         assert task is not None
         if task.scope is not None and task.scope.is_cancelled():
-            await self._scheduler.wait(_leave)
+            await self._scheduler.wait(abort_at_once)
 
     async def checkpoint(self) -> None:
         await self._scheduler.shielded_checkpoint()
@@ -58,13 +58,7 @@ def loop_of(scheduler: Scheduler) -> Loop:
     pauses = _Pauses(scheduler)
 
     def spawn(function: Callable[..., Coroutine[Any, Any, object]], *args: Any, name: str = "") -> None:
-        scheduler.start(function(*args), None, _nothing, name)
-
-    def has_ended(task: Task) -> bool:
-        return task.has_ended
-
-    def name_of(task: Task) -> str:
-        return task.name
+        scheduler.start(function(*args), None, lambda *_: None, name)
 
     loop = Loop(
         event=lambda: Event(loop),
@@ -81,8 +75,8 @@ def loop_of(scheduler: Scheduler) -> Loop:
         checkpoint_if_cancelled=pauses.checkpoint_if_cancelled,
         shielded_checkpoint=scheduler.shielded_checkpoint,
         task=lambda: scheduler.current,
-        has_ended=has_ended,
-        name_of=name_of,
+        has_ended=lambda task: task.has_ended,
+        name_of=lambda task: task.name,
         run=lambda: scheduler,
         wait=scheduler.wait,
         wake=scheduler.wake,

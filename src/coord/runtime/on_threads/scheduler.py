@@ -1,4 +1,4 @@
-"""Runs the tasks of an event loop, its timers, and what other threads ask for."""
+"""Runs the tasks of an event loop, its timers, and the calls that other threads post."""
 
 from __future__ import annotations
 
@@ -12,24 +12,41 @@ from collections.abc import Callable, Coroutine, Generator
 from contextlib import suppress
 from contextvars import copy_context
 from types import coroutine
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from coord.runtime.on_threads.files import ABORT_SUCCEEDED, Files
+from coord.runtime.on_threads.files import Files
+from coord.runtime.primitives import ABORT_SUCCEEDED
 
-if TYPE_CHECKING:
-    from coord.runtime.on_threads.scopes import Scope
-
-ABORT_FAILED: Final = object()
 SLEEP_S_MAX: Final = 3600.0
 STALE_TIMERS: Final = 256
-"""Timers that were given up stay in the heap. If there are more, and they are half of all, they are removed."""
+"""Cancelled timers stay in the heap. If there are more, and they are half of all, they are removed."""
 
 Abort = Callable[[Any], Any]
-"""Called if a waiting task is cancelled. It returns `ABORT_SUCCEEDED` to end the wait, or `ABORT_FAILED` to go on waiting."""
+"""Called if a waiting task is cancelled: see `Loop.wait`."""
 
 
 class Cancelled(BaseException):
     """Raised in the waiting tasks of a cancelled scope."""
+
+
+class CancelStatus:
+    """What the scheduler knows of a cancel scope."""
+
+    __slots__ = ("cancel_called", "is_shield", "outer")
+    cancel_called: bool
+    is_shield: bool
+    outer: CancelStatus | None
+
+    def is_cancelled(self) -> bool:
+        """Return True if the block is cancelled, or one around it whose cancellation reaches it."""
+        scope: CancelStatus | None = self
+        while scope is not None:
+            if scope.cancel_called:
+                return True
+            if scope.is_shield:
+                return False
+            scope = scope.outer
+        return False
 
 
 class Task:
@@ -40,7 +57,7 @@ class Task:
     def __init__(
         self,
         started: Coroutine[Any, Any, object],
-        scope: Scope | None,
+        scope: CancelStatus | None,
         on_end: Callable[[Task, object, BaseException | None], object],
         name: str,
     ) -> None:
@@ -64,7 +81,7 @@ class Timer:
 
     def __init__(self, call: Callable[[], object] | None) -> None:
         self.call = call
-        """None once the timer was given up."""
+        """None once the timer was cancelled."""
 
 
 @coroutine
@@ -84,17 +101,17 @@ class Scheduler:
         self._count = itertools.count()
         self._posted: deque[Callable[[], object]] = deque()
         self._is_asleep = False
-        self._told, self._telling = socket.socketpair()
-        self._told.setblocking(False)
-        self._telling.setblocking(False)
+        self._wakeup_reader, self._wakeup_writer = socket.socketpair()
+        self._wakeup_reader.setblocking(False)
+        self._wakeup_writer.setblocking(False)
         self.files = Files(self)
-        self.files.add_reader(self._told.fileno(), self._be_told)
+        self.files.add_reader(self._wakeup_reader.fileno(), self._drain_wakeups)
 
     def close(self) -> None:
         """Free the descriptors, after the last `run_once`."""
         # Not plain descriptors: another thread may still be in `post`, and their numbers are in use again at once.
-        self._told.close()
-        self._telling.close()
+        self._wakeup_reader.close()
+        self._wakeup_writer.close()
 
     def now(self) -> float:
         """Return the time by which timers run."""
@@ -107,19 +124,19 @@ class Scheduler:
         self._posted.append(call)
         # The loop looks for posted functions once more after it has set this.
         if self._is_asleep:
-            # If this fails, the loop was told often enough, or has ended.
+            # If this fails, the loop has enough wake-ups, or has ended.
             with suppress(OSError):
-                self._telling.send(b"\0")
+                self._wakeup_writer.send(b"\0")
 
-    def _be_told(self) -> None:
-        self._told.recv(4096)
+    def _drain_wakeups(self) -> None:
+        self._wakeup_reader.recv(4096)
 
     # ---- tasks
 
     def start(
         self,
         started: Coroutine[Any, Any, object],
-        scope: Scope | None,
+        scope: CancelStatus | None,
         on_end: Callable[[Task, object, BaseException | None], object],
         name: str = "",
     ) -> Task:
@@ -156,7 +173,7 @@ class Scheduler:
         self._ready.append(self.current)
         await _pause()
 
-    def cancel_where_due(self) -> None:
+    def deliver_cancellations(self) -> None:
         """Cancel the waits of all tasks whose scopes were cancelled."""
         for task in tuple(self.tasks):
             if task.is_waiting:
@@ -195,12 +212,12 @@ class Scheduler:
     # ---- time
 
     def at(self, when: float, call: Callable[[], object]) -> Timer:
-        """Call a function at some time, unless `give_up` is called before."""
+        """Call a function at some time, unless `cancel_timer` is called before."""
         timer = Timer(call)
         heapq.heappush(self._timers, (when, next(self._count), timer))
         return timer
 
-    def give_up(self, timer: Timer) -> None:
+    def cancel_timer(self, timer: Timer) -> None:
         """Forget a timer. One that has run already is ignored."""
         if timer.call is None:
             return

@@ -1,4 +1,4 @@
-"""Blocks that can be cancelled, and blocks that wait for tasks."""
+"""Cancel scopes and nurseries, as Trio has them."""
 
 from __future__ import annotations
 
@@ -7,22 +7,21 @@ from collections.abc import Awaitable, Callable, Coroutine
 from types import TracebackType
 from typing import Any, Self, cast
 
-from coord.runtime.on_threads.scheduler import ABORT_FAILED, Cancelled, Scheduler, Task, Timer
+from coord.runtime.on_threads.scheduler import Cancelled, CancelStatus, Scheduler, Task, Timer
+from coord.runtime.primitives import ABORT_FAILED
 
 
-class Scope:
+class Scope(CancelStatus):
     """A block that can be cancelled, or that is protected from outside cancellation."""
 
-    __slots__ = (
-        "_deadline", "_scheduler", "_task", "_timer", "cancel_called", "cancelled_caught", "is_shield", "outer",
-    )  # fmt: skip
+    __slots__ = ("_deadline", "_scheduler", "_task", "_timer", "cancelled_caught")
 
     def __init__(self, scheduler: Scheduler, *, deadline: float = math.inf, shield: bool = False) -> None:
         self._scheduler = scheduler
         self._deadline = deadline
         self.is_shield = shield
         self.cancel_called = self.cancelled_caught = False
-        self.outer: Scope | None = None
+        self.outer = None
         self._task: Task | None = None
         self._timer: Timer | None = None
 
@@ -39,7 +38,7 @@ class Scope:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
         if self._timer is not None:
-            self._scheduler.give_up(self._timer)
+            self._scheduler.cancel_timer(self._timer)
             self._timer = None
         self._unlink()
         self._task = None
@@ -71,25 +70,14 @@ class Scope:
         self._deadline = deadline
         if self._task is not None:
             if self._timer is not None:
-                self._scheduler.give_up(self._timer)
+                self._scheduler.cancel_timer(self._timer)
             self._timer = self._scheduler.at(deadline, self.cancel) if deadline != math.inf else None
-
-    def is_cancelled(self) -> bool:
-        """Return True if the block is cancelled, or one around it whose cancellation reaches it."""
-        scope: Scope | None = self
-        while scope is not None:
-            if scope.cancel_called:
-                return True
-            if scope.is_shield:
-                return False
-            scope = scope.outer
-        return False
 
     def cancel(self) -> None:
         """Cancel the block."""
         if not self.cancel_called:
             self.cancel_called = True
-            self._scheduler.cancel_where_due()
+            self._scheduler.deliver_cancellations()
 
 
 class Nursery:

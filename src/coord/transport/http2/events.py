@@ -9,7 +9,7 @@ from typing import NamedTuple
 class Called(NamedTuple):
     """A new call. Do not change `metadata`, which is shared by calls with equal headers.
 
-    It has all headers except the path and the time-out. If a name is repeated, the first value counts. Values of `-bin`
+    It has all headers except the path and the timeout. If a name is repeated, the first value counts. Values of `-bin`
     keys stay in base64.
     """
 
@@ -40,7 +40,7 @@ class Cancelled(NamedTuple):
 
 
 class Ended(NamedTuple):
-    """The connection ends with all its streams. Write what `take` returns, and close it."""
+    """The connection ends with all its streams. Write what `data_to_send` returns, and close it."""
 
     reason: str
 

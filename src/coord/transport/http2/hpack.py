@@ -30,7 +30,7 @@ _STATIC: Final[tuple[Field, ...]] = (
 )  # fmt: skip
 """Appendix A. The numbers begin with 1."""
 _NEWEST: Final = len(_STATIC)
-"""The number of the newest remembered field. Older ones follow."""
+"""The number of the newest field in the dynamic table. Older ones follow."""
 _FIELD_BYTES: Final = 32
 """The size of a field in the table, besides its name and value (§4.1)."""
 _FIELDS_MAX: Final = HTTP2_HEADER_BYTES_MAX // _FIELD_BYTES
@@ -39,7 +39,7 @@ _INTEGER_BITS_MAX: Final = 28
 
 
 class HeaderTable:
-    """The fields that the server remembers for this client, for decoding its header blocks."""
+    """The static and the dynamic table of one client, for decoding its header blocks."""
 
     def __init__(self) -> None:
         self.changes = 0
@@ -50,7 +50,7 @@ class HeaderTable:
         self._bytes_max = HEADER_TABLE_BYTES
 
     def decode(self, block: bytes) -> list[Field]:
-        """Decode a whole header block, and remember the fields that it marks for that."""
+        """Decode a whole header block, and add the fields that it marks to the dynamic table."""
         try:
             return self._decode(block)
         except (ValueError, IndexError) as error:
@@ -74,14 +74,14 @@ class HeaderTable:
                 raise ValueError("there is no field 0")
             elif byte & 0x40:
                 field, at = self._literal(block, at, byte & 0x3F, 0x3F)
-                self._remember(field)
+                self._insert(field)
                 fields.append(field)
             elif byte & 0x20:
                 size, at = _long_integer(block, at, 0x1F) if byte & 0x1F == 0x1F else (byte & 0x1F, at)
                 if fields or size > HEADER_TABLE_BYTES:
                     raise ValueError("the table's size changes within the block, or beyond what was allowed")
                 self._bytes_max = size
-                self._shrink()
+                self._evict()
             else:
                 field, at = self._literal(block, at, byte & 0x0F, 0x0F)
                 fields.append(field)
@@ -98,12 +98,12 @@ class HeaderTable:
         value, at = _string(block, at)
         return (name, value), at
 
-    def _remember(self, field: Field) -> None:
+    def _insert(self, field: Field) -> None:
         self._fields.insert(_NEWEST, field)
         self._bytes += len(field[0]) + len(field[1]) + _FIELD_BYTES
-        self._shrink()
+        self._evict()
 
-    def _shrink(self) -> None:
+    def _evict(self) -> None:
         self.changes += 1
         while self._bytes > self._bytes_max:
             name, value = self._fields.pop()

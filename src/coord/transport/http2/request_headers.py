@@ -1,4 +1,4 @@
-"""Reads the headers of a call: path, metadata and time-out, or an error."""
+"""Reads the headers of a call: path, metadata and timeout, or an error."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ UNIMPLEMENTED: Final = 12
 INTERNAL: Final = 13
 """gRPC codes of calls that are refused here."""
 
-_REMEMBERED_MAX: Final = 1_024
+_CACHE_ENTRIES_MAX: Final = 1_024
 """A client has one or two for each method. Beyond this number, all are dropped and collected again."""
-_BLOCK_BYTES_REMEMBERED: Final = 1_024
+_CACHED_BLOCK_BYTES_MAX: Final = 1_024
 _TIMEOUT: Final = re.compile(r"([0-9]{1,8})([HMSmun])")
 _NANOSECONDS: Final = {"H": 3600 * 10**9, "M": 60 * 10**9, "S": 10**9, "m": 10**6, "u": 10**3, "n": 1}
-_OF_CONNECTIONS: Final = frozenset({"connection", "proxy-connection", "keep-alive", "transfer-encoding", "upgrade"})
+_CONNECTION_HEADERS: Final = frozenset({"connection", "proxy-connection", "keep-alive", "transfer-encoding", "upgrade"})
 _PSEUDO: Final = frozenset({":method", ":scheme", ":path", ":authority"})
 _FIELD_BYTES: Final = 32
 """The extra size of each field, besides its name and value (RFC 9113 §6.5.2)."""
 
 
 Request = tuple[str, Mapping[str, str], int | None, str]
-"""The headers of a call as in `Called`: path, metadata, time-out in milliseconds, content type."""
+"""The headers of a call as in `Called`: path, metadata, timeout in milliseconds, content type."""
 
 
 class Refusal(NamedTuple):
@@ -45,7 +45,7 @@ class RequestReader:
     """Reads all header blocks of one connection, in order.
 
     Clients repeat their blocks, so known blocks are only looked up, while the client's table stays the same. The table
-    changes with each new time-out. Then the fields are looked up without the time-out.
+    changes with each new timeout. Then the fields are looked up without the timeout.
     """
 
     def __init__(self) -> None:
@@ -65,21 +65,21 @@ class RequestReader:
         timeout = dict(fields).get("grpc-timeout")
         if timeout is not None:
             fields.remove(("grpc-timeout", timeout))
-        if len(block) > _BLOCK_BYTES_REMEMBERED:
+        if len(block) > _CACHED_BLOCK_BYTES_MAX:
             return _with_timeout(_interpret(fields), timeout)
         key = tuple(fields)
         request = self._by_fields.get(key)
         if request is None:
             request = _interpret(fields)
-            _remember(self._by_fields, key, request)
+            _cache(self._by_fields, key, request)
         request = _with_timeout(request, timeout)
         if changes == self._table.changes:
-            _remember(self._by_block, block, request)
+            _cache(self._by_block, block, request)
         return request
 
 
-def _remember(known: dict[Any, Request | Refusal], key: object, request: Request | Refusal) -> None:
-    if len(known) >= _REMEMBERED_MAX:
+def _cache(known: dict[Any, Request | Refusal], key: object, request: Request | Refusal) -> None:
+    if len(known) >= _CACHE_ENTRIES_MAX:
         known.clear()
     known[key] = request
 
@@ -96,13 +96,13 @@ def _with_timeout(request: Request | Refusal, timeout: str | None) -> Request | 
 
 @functools.lru_cache(maxsize=1_024)
 def _milliseconds(timeout: str) -> int | None:
-    """Return the time-out, rounded up. Few different values occur, so they are cached."""
+    """Return the timeout, rounded up. Few different values occur, so they are cached."""
     match = _TIMEOUT.fullmatch(timeout)
     return -(-int(match[1]) * _NANOSECONDS[match[2]] // 10**6) if match else None
 
 
 def _interpret(fields: list[Field]) -> Request | Refusal:
-    """Check the headers without the time-out."""
+    """Check the headers without the timeout."""
     if sum(len(name) + len(value) + _FIELD_BYTES for name, value in fields) > HTTP2_HEADER_BYTES_MAX:
         return Refusal(RESOURCE_EXHAUSTED, f"the headers of a call may take {HTTP2_HEADER_BYTES_MAX} bytes")
     metadata: dict[str, str] = {}
@@ -111,7 +111,7 @@ def _interpret(fields: list[Field]) -> Request | Refusal:
         if name.startswith(":"):
             if has_regular or name not in _PSEUDO or name in metadata:
                 return _malformed(f"{name} is unknown, doubled or out of place")
-        elif name in _OF_CONNECTIONS or name != name.lower() or not name:
+        elif name in _CONNECTION_HEADERS or name != name.lower() or not name:
             return _malformed(f"HTTP/2 has no header {name!r}")
         else:
             has_regular = True

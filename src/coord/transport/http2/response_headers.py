@@ -36,13 +36,13 @@ def _field(name: bytes, value: bytes) -> bytes:
 
 
 @functools.lru_cache(maxsize=64)
-def opening(content_type: str, http_status: str = "200") -> bytes:
+def header_block(content_type: str, http_status: str = "200") -> bytes:
     """Return the header block at the start of an answer with this content type."""
     status = _STATUS_200 if http_status == "200" else _field(b":status", http_status.encode())
     return status + _field(b"content-type", content_type.encode("latin-1"))
 
 
-def ending(status: int, text: str) -> bytes:
+def trailer_block(status: int, text: str) -> bytes:
     """Return the header block at the end of an answer. A text over 4 KiB is cut."""
     block = _field(b"grpc-status", b"%d" % status)
     if not text:
@@ -54,5 +54,5 @@ def ending(status: int, text: str) -> bytes:
     return block + _field(b"grpc-message", encoded)
 
 
-OPENING: Final = opening(CONTENT_TYPE)
-ENDING_OK: Final = ending(0, "")
+HEADERS_OK: Final = header_block(CONTENT_TYPE)
+TRAILERS_OK: Final = trailer_block(0, "")

@@ -16,58 +16,58 @@ _SLOW_CURVES: Final = {bytes.fromhex("06052b81040022"): "P-384", bytes.fromhex("
 
 
 @frozen
-class Summary:
-    """What a certificate says. `ends_at` is in seconds since 1970."""
+class CertificateInfo:
+    """What a certificate says. `expires_at` is in seconds since 1970."""
 
-    ends_at: float
+    expires_at: float
     hosts: frozenset[str]
     slow_key: str = ""
     """The kind of its key, if a handshake takes several times as long with that."""
 
 
-def read_certificate(cert_file: str, key_file: str, *, is_of_caller: bool = False) -> Summary | None:
-    """Return what a certificate says; None if it cannot be used now. Raises `OSError` for wrong files.
+def read_certificate(cert_file: str, key_file: str, *, as_client: bool = False) -> CertificateInfo | None:
+    """Return what a certificate says; None if it cannot be used now. Raises `OSError` for invalid files.
 
-    A handshake in memory, with the certificate itself as the authority, takes some milliseconds. With `is_of_caller`,
-    the certificate is judged as that of a client.
+    A handshake in memory, with the certificate itself as the CA, takes some milliseconds. With `as_client`,
+    the certificate is verified as that of a client.
     """
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(cert_file, key_file)
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     client.check_hostname = False
-    if is_of_caller:
+    if as_client:
         client.load_cert_chain(cert_file, key_file)
         client.verify_mode, server.verify_mode = ssl.CERT_NONE, ssl.CERT_REQUIRED
-    judge = server if is_of_caller else client
-    judge.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    judge.load_verify_locations(cert_file)
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    asking, answering = client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)
+    verifier = server if as_client else client
+    verifier.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    verifier.load_verify_locations(cert_file)
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client_side, server_side = client.wrap_bio(to_client, to_server), server.wrap_bio(to_server, to_client, server_side=True)
     try:
-        for side in (asking, answering) * 2:
+        for side in (client_side, server_side) * 2:
             with suppress(ssl.SSLWantReadError):
                 side.do_handshake()
     except ssl.SSLCertVerificationError:
         return None
-    judging = answering if is_of_caller else asking
-    found: Any = judging.getpeercert()
+    verifying = server_side if as_client else client_side
+    found: Any = verifying.getpeercert()
     names = found.get("subjectAltName", ())
-    return Summary(
+    return CertificateInfo(
         float(ssl.cert_time_to_seconds(found["notAfter"])),
-        frozenset(plain_host(name) for kind, name in names if kind in ("DNS", "IP Address")),
-        _slow_key(judging.getpeercert(binary_form=True) or b""),
+        frozenset(normalize_host(name) for kind, name in names if kind in ("DNS", "IP Address")),
+        _slow_key(verifying.getpeercert(binary_form=True) or b""),
     )
 
 
 def _slow_key(certificate: bytes) -> str:
-    # Python does not tell the kind of a key. Its object identifier is easy to find in the bytes.
+    # Python does not give the kind of a key. Its object identifier is easy to find in the bytes.
     _, is_rsa, rest = certificate.partition(_RSA)
     if is_rsa and int.from_bytes(rest[:2], "big") > _RSA_2048_BYTES:
         return "RSA with more than 2048 bits"
     return next((name for curve, name in _SLOW_CURVES.items() if curve in certificate), "")
 
 
-def plain_host(host: str) -> str:
+def normalize_host(host: str) -> str:
     """Return a host name or an address in the one form that can be compared."""
     try:
         return str(ip_address(host))

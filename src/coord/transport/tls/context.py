@@ -1,4 +1,4 @@
-"""TLS settings from files: certificates, keys and authorities. They are read again when the files change."""
+"""SSL contexts from files of certificates, keys, CAs and CRLs. They are reloaded when the files change."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _RETRY_S: Final = 2.0
 class Tls:
     """How a client uses TLS: `coord.connect("https://n1:7379", tls=coord.Tls(ca_file="ca.crt"))`.
 
-    - `ca_file`: the authorities that may sign the nodes' certificates; by default, those of this system.
+    - `ca_file`: the CAs that may sign the nodes' certificates; by default, those of this system.
     - `cert_file` and `key_file`: this client's certificate, if the nodes want one.
     - `verify`: if False, any certificate is accepted. Then somebody in between can read and change everything.
 
@@ -38,7 +38,7 @@ class Tls:
     verify: bool = True
 
     def context(self) -> ssl.SSLContext:
-        """Return the settings for one connection. Raises `ValueError`, which names the file and what is wrong."""
+        """Return the context for one connection. Raises `ValueError`, which names the file and what is wrong."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.hostname_checks_common_name = False
         context.set_alpn_protocols(["http/1.1"])
@@ -46,28 +46,28 @@ class Tls:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
         elif self.ca_file:
-            _trust(context, self.ca_file)
+            _load_ca(context, self.ca_file)
         else:
             context.load_default_certs()
         if self.cert_file or self.key_file:
-            _show(context, self.cert_file, self.key_file)
+            _load_certificate(context, self.cert_file, self.key_file)
         return context
 
 
 @frozen(kw_only=True)
 class ServerTls:
-    """How a node uses TLS for those who call it."""
+    """How a node uses TLS for incoming connections."""
 
     cert_file: str
     key_file: str
     trusted_ca_file: str = ""
-    """The authorities that may sign certificates of callers."""
-    is_between_members: bool = False
+    """The CAs that may sign certificates of callers."""
+    requires_certificate: bool = False
     """True if every caller needs a certificate. Clients without one get a clear refusal later, or a health page."""
 
     crl_file: str = ""
-    """Certificates of callers that were revoked. An outdated list refuses everybody."""
-    is_only_newest: bool = False
+    """Lists the revoked certificates of callers. An expired CRL refuses everybody."""
+    requires_tls_1_3: bool = False
     """If True, TLS 1.2 is refused. Older versions always are."""
 
     @property
@@ -76,64 +76,64 @@ class ServerTls:
         return tuple(filter(None, (self.cert_file, self.key_file, self.trusted_ca_file, self.crl_file)))
 
     def context(self) -> ssl.SSLContext:
-        """Return new settings from the files. Raises `ValueError`, which names the file and what is wrong."""
+        """Return a new context from the files. Raises `ValueError`, which names the file and what is wrong."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         # A resumed session would not check the client's certificate again.
         context.num_tickets = 0
         context.set_ciphers(_CIPHERS)
         context.set_alpn_protocols(_ALPN_OF_SERVERS)
-        _show(context, self.cert_file, self.key_file)
+        _load_certificate(context, self.cert_file, self.key_file)
         if self.trusted_ca_file:
-            _trust(context, self.trusted_ca_file)
-            context.verify_mode = ssl.CERT_REQUIRED if self.is_between_members else ssl.CERT_OPTIONAL
-        refuse_revoked(context, self.crl_file)
-        context.minimum_version = ssl.TLSVersion.TLSv1_3 if self.is_only_newest else ssl.TLSVersion.TLSv1_2
+            _load_ca(context, self.trusted_ca_file)
+            context.verify_mode = ssl.CERT_REQUIRED if self.requires_certificate else ssl.CERT_OPTIONAL
+        load_crl(context, self.crl_file)
+        context.minimum_version = ssl.TLSVersion.TLSv1_3 if self.requires_tls_1_3 else ssl.TLSVersion.TLSv1_2
         return context
 
 
-def refuse_revoked(context: ssl.SSLContext, crl_file: str) -> ssl.SSLContext:
-    """Add a list of revoked certificates, if there is one. Raises `ValueError`."""
+def load_crl(context: ssl.SSLContext, crl_file: str) -> ssl.SSLContext:
+    """Add a CRL, if there is one. Raises `ValueError`."""
     if crl_file:
-        _trust(context, crl_file, "it holds no list of revoked certificates")
+        _load_ca(context, crl_file, "it holds no CRL")
         context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
     return context
 
 
 @define(eq=False)
 class ReloadingContext:
-    """Settings that are made anew when their files change. Wrong files change nothing, and are told once."""
+    """A context that is made again when its files change. Invalid files change nothing, and are reported once."""
 
     make: Callable[[], ssl.SSLContext]
     files: Sequence[str]
-    on_wrong: Callable[[str], object]
+    on_error: Callable[[str], object]
     clock: Callable[[], float] = time.monotonic
     _retry_at: float = field(default=0.0, init=False)
-    _present: ssl.SSLContext = field(init=False)
+    _context: ssl.SSLContext = field(init=False)
     _seen: list[object] = field(init=False)
-    why_wrong: str = field(default="", init=False)
-    """Why the present files cannot be used; empty if they are."""
+    error: str = field(default="", init=False)
+    """Why the current files cannot be used; empty if they are in use."""
 
     def __attrs_post_init__(self) -> None:
         # In this order: if a file changes in between, it is read again.
-        self._seen = self._look()
-        self._present = self.make()
+        self._seen = self._stamps()
+        self._context = self.make()
 
     def context(self) -> ssl.SSLContext:
-        """Return the settings for the next connection."""
-        found = self._look()
-        # Wrong files can become right without a change of their content: by their mode, or by the date.
-        if found != self._seen or (self.why_wrong and self.clock() >= self._retry_at):
+        """Return the context for the next connection."""
+        found = self._stamps()
+        # Invalid files can become valid without a change of their content: by their mode, or by the date.
+        if found != self._seen or (self.error and self.clock() >= self._retry_at):
             self._seen, self._retry_at = found, self.clock() + _RETRY_S
             try:
-                self._present = self.make()
-                self.why_wrong = ""
+                self._context = self.make()
+                self.error = ""
             except ValueError as error:
-                if self.why_wrong != str(error):
-                    self.why_wrong = str(error)
-                    self.on_wrong(self.why_wrong)
-        return self._present
+                if self.error != str(error):
+                    self.error = str(error)
+                    self.on_error(self.error)
+        return self._context
 
-    def _look(self) -> list[object]:
+    def _stamps(self) -> list[object]:
         return [_stamp(file) for file in self.files]
 
 
@@ -154,11 +154,11 @@ def _stamp(file: str) -> tuple[int, int, int] | None:
     return found.st_mtime_ns, found.st_ino, found.st_size
 
 
-def _trust(context: ssl.SSLContext, file: str, otherwise: str = "it holds no certificate of an authority") -> None:
+def _load_ca(context: ssl.SSLContext, file: str, otherwise: str = "it holds no CA certificate") -> None:
     try:
         data = read_pem(file)
         if Path(file).is_file():
-            # Only this way takes lists of revoked certificates too.
+            # Only this way loads CRLs too.
             context.load_verify_locations(file)
         else:
             context.load_verify_locations(cadata=data.decode("ascii", "ignore") or "\n")
@@ -166,7 +166,7 @@ def _trust(context: ssl.SSLContext, file: str, otherwise: str = "it holds no cer
         raise ValueError(f"{file}: {_why(error, otherwise)}") from None
 
 
-def _show(context: ssl.SSLContext, cert_file: str, key_file: str) -> None:
+def _load_certificate(context: ssl.SSLContext, cert_file: str, key_file: str) -> None:
     if not cert_file or not key_file:
         raise ValueError("a certificate needs its key: give both files")
 

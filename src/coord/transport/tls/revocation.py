@@ -1,7 +1,7 @@
-"""Which certificates count no longer, after the files of authorities or of revocations have changed. Pure.
+"""Decides which open connections lose their certificate when the CA file or the CRL changes. Pure.
 
-TLS checks a certificate only when a connection begins. Python has no parser for certificates, but it tells the serial
-number of the other side's. That is found in a list of revocations by its encoding.
+TLS checks a certificate only when a connection begins. Python has no parser for certificates, but it gives the serial
+number of the other side's. That is found in a CRL by its encoding.
 """
 
 from __future__ import annotations
@@ -23,29 +23,29 @@ _TIMES: Final = {0x17: "%y%m%d%H%M%SZ", 0x18: "%Y%m%d%H%M%SZ"}
 
 @frozen
 class Trust:
-    """The authorities that may sign certificates, and the lists of those that they have revoked."""
+    """The CAs that may sign certificates, and their CRLs."""
 
-    authorities: frozenset[bytes] = frozenset()
-    revoked: bytes = b""
+    cas: frozenset[bytes] = frozenset()
+    crls: bytes = b""
 
-    def withdraws(self, serial: int, before: Trust) -> bool:
-        """Tell whether a certificate that was let in before may count no longer.
+    def revokes(self, serial: int, before: Trust) -> bool:
+        """Return True if a certificate that `before` accepted may be invalid now.
 
-        If an authority is gone, each certificate may be one of its own. Those that still count can connect again.
+        If a CA is gone, each certificate may be one of its own. Those that are still valid can connect again.
         """
-        return not before.authorities <= self.authorities or _encoded(serial) in self.revoked
+        return not before.cas <= self.cas or _encoded(serial) in self.crls
 
 
-def read_trust(authorities: bytes, revocations: bytes) -> Trust:
+def read_trust(cas: bytes, crls: bytes) -> Trust:
     """Read the contents of PEM files."""
-    return Trust(frozenset(_blocks(authorities, b"CERTIFICATE")), b"".join(_blocks(revocations, b"X509 CRL")))
+    return Trust(frozenset(_blocks(cas, b"CERTIFICATE")), b"".join(_blocks(crls, b"X509 CRL")))
 
 
-def revocations_end_at(revocations: bytes) -> float | None:
-    """Return when the first list in a PEM file is outdated, in seconds since 1970; None if none says so."""
+def crl_expires_at(crls: bytes) -> float | None:
+    """Return when the first CRL in a PEM file expires, in seconds since 1970; None if none says so."""
     ends = []
-    for block in _blocks(revocations, b"X509 CRL"):
-        # OpenSSL judges whether the file is a list. RFC 5280 §5.1: its end is the second time in the signed part.
+    for block in _blocks(crls, b"X509 CRL"):
+        # OpenSSL checks that the file is a CRL. RFC 5280 §5.1: nextUpdate is the second time in the signed part.
         with suppress(ValueError, IndexError, StopIteration):
             signed = next(_items(next(_items(block))[1]))[1]
             form, text = [(_TIMES[tag], text) for tag, text in _items(signed) if tag in _TIMES][1]

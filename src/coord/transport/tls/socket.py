@@ -14,38 +14,34 @@ from coord.transport.link import CertificateRefused
 _READ_BYTES: Final = 64 * 1024
 _RECORD_BYTES: Final = 16 * 1024
 """No record holds more."""
-_SEALED_BYTES_MAX: Final = 64 * 1024
+_ENCRYPT_BYTES_MAX: Final = 64 * 1024
 """So much is encrypted at a time. The rest stays in the link's buffer, where back pressure and the budget see it."""
 _receive: Final = socket.socket.recv
 _send: Final = socket.socket.send
 _HOSTS: Final = ("DNS", "IP Address")
-_SHOWN: Final = 200
+_NAME_CHARACTERS_MAX: Final = 200
 """So many characters of a stranger's names go into an error."""
-_UNKNOWN_AUTHORITY: Final = (
-    "does not come from an authority that is trusted here: take its certificate into the file of authorities"
-)
-_FAULTS: Final = {
-    3: "cannot be checked, because its authority has no list of revoked ones here",
+_UNKNOWN_CA: Final = "is signed by a CA that is not trusted here: add the certificate of that CA to the CA file"
+_VERIFY_ERRORS: Final = {
+    3: "cannot be checked, because there is no CRL of its CA here",
     9: "is not valid yet: compare the clocks of both machines",
     10: "has expired: renew it there",
-    12: "cannot be checked, because the list of revoked ones has expired: renew the list",
-    18: _UNKNOWN_AUTHORITY,
-    19: _UNKNOWN_AUTHORITY,
-    20: _UNKNOWN_AUTHORITY,
-    21: _UNKNOWN_AUTHORITY,
+    12: "cannot be checked, because the CRL has expired: renew the CRL",
+    18: _UNKNOWN_CA,
+    19: _UNKNOWN_CA,
+    20: _UNKNOWN_CA,
+    21: _UNKNOWN_CA,
     23: "was revoked",
     26: "is not made for this use: members need one for both servers and clients, as 'coord cert' makes",
 }
 """What OpenSSL's codes say about the other side's certificate."""
-_OTHER_NAME: Final = (62, 64)
-_WORDS: Final = {
+_NAME_MISMATCH: Final = (62, 64)
+_REASONS: Final = {
     "CERTIFICATE_REQUIRED": "the other side wants a certificate, and got none",
     "BAD_CERTIFICATE": (
         "the other side refused this side's certificate: it is not valid yet, or lacks the name that was called"
     ),
-    "UNKNOWN_CA": (
-        "the other side does not know the authority that signed this side's certificate: it must trust that authority"
-    ),
+    "UNKNOWN_CA": "the other side does not know the CA that signed this side's certificate: it must trust that CA",
     "CERTIFICATE_EXPIRED": "this side's certificate has expired: renew it",
     "CERTIFICATE_REVOKED": "this side's certificate was revoked: get another one",
     "CERTIFICATE_UNKNOWN": "the other side refused this side's certificate, and may say why in its log",
@@ -62,24 +58,24 @@ _WORDS: Final = {
 def explain(error: ssl.SSLError, host: str | None = None) -> str:
     """Return in plain words why a handshake or a connection failed. `host` is the server that was called."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        if error.verify_code in _OTHER_NAME:
+        if error.verify_code in _NAME_MISMATCH:
             return f"the certificate of the other side is not for {host}: it must have that name, or call another one"
-        fault = _FAULTS.get(error.verify_code, f"is not accepted: {error.verify_message}")
+        fault = _VERIFY_ERRORS.get(error.verify_code, f"is not accepted: {error.verify_message}")
         return f"the certificate of the other side {fault}"
     if isinstance(error, ssl.SSLEOFError):
         return "the other side closed the connection instead of speaking TLS"
     reason = error.reason or ""
-    return next((words for end, words in _WORDS.items() if reason.endswith(end)), f"TLS failed: {reason or error}")
+    return next((words for end, words in _REASONS.items() if reason.endswith(end)), f"TLS failed: {reason or error}")
 
 
-def _failure(error: ssl.SSLError, host: str | None = None, whose: str = "") -> ConnectionError:
+def _failure(error: ssl.SSLError, host: str | None = None, details: str = "") -> ConnectionError:
     reason = error.reason or ""
     kind = CertificateRefused if "CERTIFICATE" in reason or reason.endswith("UNKNOWN_CA") else ConnectionError
-    return kind(explain(error, host) + whose)
+    return kind(explain(error, host) + details)
 
 
-def _whose(tls: Any) -> str:
-    """Describe the certificate that the other side has shown and this one has refused, if Python tells it."""
+def _describe_certificate(tls: Any) -> str:
+    """Describe the certificate that the other side has shown and this one has refused, if Python gives it."""
     try:
         # No public method gives it after a failed handshake.
         found = tls._sslobj.get_verified_chain()[0].get_info()
@@ -87,14 +83,14 @@ def _whose(tls: Any) -> str:
         return ""
     subject, issuer = (", ".join(value for part in found[side] for _, value in part) for side in ("subject", "issuer"))
     names = ", ".join(name for kind, name in found.get("subjectAltName", ()) if kind in _HOSTS)
-    told = [repr(text[:_SHOWN]) for text in (subject, names, issuer)]
-    return " (it is of {}, for {}, from {}, and valid until {})".format(*told, found["notAfter"])
+    quoted = [repr(text[:_NAME_CHARACTERS_MAX]) for text in (subject, names, issuer)]
+    return " (it is of {}, for {}, from {}, and valid until {})".format(*quoted, found["notAfter"])
 
 
 class TlsSocket(socket.socket):
     """A non-blocking socket whose bytes are encrypted. Links use it like any other socket.
 
-    `shake_hands` comes first. OpenSSL works in memory, so one system call reads any number of records.
+    `handshake` comes first. OpenSSL works in memory, so one system call reads any number of records.
     """
 
     def __init__(self, sock: socket.socket, context: ssl.SSLContext, host: str | None) -> None:
@@ -105,12 +101,12 @@ class TlsSocket(socket.socket):
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._host = host
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=host is None, server_hostname=host)
-        self._sealed = b""
+        self._unsent = b""
         """Encrypted bytes that the system has not taken yet."""
-        self._is_owing = False
+        self._has_byte_pending = False
         """True if they have a last byte that the caller was told to send again."""
 
-    async def shake_hands(self) -> bytes:
+    async def handshake(self) -> bytes:
         """Agree on keys, and check certificates. Return what the other side has sent after that.
 
         Raises `OSError`, which says in plain words what is wrong.
@@ -124,12 +120,12 @@ class TlsSocket(socket.socket):
             except ssl.SSLError as error:
                 # An alert tells the other side why.
                 self._push()
-                is_judged = isinstance(error, ssl.SSLCertVerificationError)
-                raise _failure(error, self._host, _whose(self._tls) if is_judged else "") from error
+                is_verify_error = isinstance(error, ssl.SSLCertVerificationError)
+                raise _failure(error, self._host, _describe_certificate(self._tls) if is_verify_error else "") from error
             else:
                 self._push()
-                self._check_date()
-                return self._open() or b""
+                self._check_expiry()
+                return self._decrypt() or b""
             await loop.wait_readable(self.fileno())
             with suppress(BlockingIOError):
                 received = super().recv(_READ_BYTES)
@@ -138,11 +134,11 @@ class TlsSocket(socket.socket):
                 else:
                     self._incoming.write_eof()
 
-    def _check_date(self) -> None:
-        """Refuse a certificate that has ended. OpenSSL does not check it again when a client resumes its session."""
+    def _check_expiry(self) -> None:
+        """Refuse an expired certificate. OpenSSL does not check it again when a client resumes its session."""
         certificate: Any = self._tls.getpeercert()
         if certificate and ssl.cert_time_to_seconds(certificate["notAfter"]) < time.time():
-            raise CertificateRefused(f"the certificate of the other side {_FAULTS[10]}")
+            raise CertificateRefused(f"the certificate of the other side {_VERIFY_ERRORS[10]}")
 
     def names(self) -> frozenset[str] | None:
         """Return the hosts and addresses in the other side's certificate; None if it has shown none."""
@@ -169,24 +165,24 @@ class TlsSocket(socket.socket):
             return b""
         self._incoming.write(received)
         try:
-            opened = self._open()
+            plain = self._decrypt()
         except ssl.SSLError as error:
             raise _failure(error) from error
         if self._outgoing.pending:
             self._push()
-        if opened is None:
+        if plain is None:
             return b""
-        if not opened:
+        if not plain:
             # The record is incomplete, or has nothing for the caller.
             raise BlockingIOError
-        return opened
+        return plain
 
-    def _open(self) -> bytes | None:
-        """Return what has arrived in whole records; None if the other side has said goodbye."""
+    def _decrypt(self) -> bytes | None:
+        """Return what has arrived in whole records; None if the other side has sent close_notify."""
         incoming, read = self._incoming, self._tls.read
         parts: list[bytes] = []
         try:
-            # OpenSSL takes whole records. To ask it for one that is not there costs more than to open one.
+            # OpenSSL takes whole records. To ask it for one that is not there costs more than to decrypt one.
             while incoming.pending:
                 if not (part := read(_RECORD_BYTES)):
                     return b"".join(parts) or None
@@ -203,35 +199,35 @@ class TlsSocket(socket.socket):
         Encrypted bytes cannot be taken back. If the system does not take them all, the caller is told to send the last
         byte again, and so comes back when there is room. That call only sends the rest.
         """
-        if self._sealed:
+        if self._unsent:
             self._push()
-            if self._sealed:
+            if self._unsent:
                 raise BlockingIOError
-        if self._is_owing:
-            self._is_owing = False
+        if self._has_byte_pending:
+            self._has_byte_pending = False
             return 1
         taken, size = 0, len(data)
         while taken < size:
-            taken += self._tls.write(data if size <= _SEALED_BYTES_MAX else data[taken : taken + _SEALED_BYTES_MAX])
-            sealed = self._outgoing.read()
+            taken += self._tls.write(data if size <= _ENCRYPT_BYTES_MAX else data[taken : taken + _ENCRYPT_BYTES_MAX])
+            encrypted = self._outgoing.read()
             try:
-                sent = _send(self, sealed)
+                sent = _send(self, encrypted)
             except BlockingIOError:
                 sent = 0
-            if sent < len(sealed):
-                self._sealed, self._is_owing = sealed[sent:], True
+            if sent < len(encrypted):
+                self._unsent, self._has_byte_pending = encrypted[sent:], True
                 return taken - 1
         return taken
 
     def _push(self) -> None:
-        sealed = self._sealed + self._outgoing.read()
+        encrypted = self._unsent + self._outgoing.read()
         try:
-            self._sealed = sealed[super().send(sealed) :] if sealed else b""
+            self._unsent = encrypted[super().send(encrypted) :] if encrypted else b""
         except BlockingIOError:
-            self._sealed = sealed
+            self._unsent = encrypted
 
     def shutdown(self, how: int) -> None:
-        """Say goodbye, and close a direction."""
+        """Send close_notify, and close a direction."""
         with suppress(ssl.SSLError):
             self._tls.unwrap()
         with suppress(OSError):
@@ -246,7 +242,7 @@ async def secure(sock: socket.socket, context: ssl.SSLContext, host: str | None 
     """
     secured = TlsSocket(sock, context, host)
     try:
-        return secured, await secured.shake_hands()
+        return secured, await secured.handshake()
     except BaseException:
         secured.close()
         raise

@@ -1,52 +1,73 @@
-"""Opens a client's link with any event loop: the connection, and the client's side of the handshake."""
+"""Dials a node and opens a WebSocket, with any event loop. Clients and members both do it this way."""
 
 from __future__ import annotations
 
-import re
 import socket
-from typing import TYPE_CHECKING, Final
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
 
 from websockets.client import ClientProtocol
 from websockets.protocol import State
 from websockets.typing import Subprotocol
 from websockets.uri import WebSocketURI
 
-from coord.limits import HTTP_HEAD_BYTES_MAX
 from coord.runtime.current import current_loop
-from coord.transport.link import CertificateRefused, Link, LinkFailed
-from coord.transport.tcp import connect
+from coord.transport.link import CLIENT_PING_TIMEOUTS, CertificateRefused, Link, LinkFailed, PingTimeouts
+from coord.transport.tcp import HeadTooLargeError, connect, host_and_port, is_refused, read_head, write_all
 from coord.transport.websocket.link import SILENT_LOGGER, WebSocketLink
 
 if TYPE_CHECKING:
-    from coord.transport.tls.context import Tls
+    from coord.transport.tls.context import ReloadingContext, Tls
 
-_HEAD_END: Final = re.compile(rb"\n\r?\n")
-"""RFC 9112 §2.2: a line may end without a carriage return, for example if somebody types a request."""
-_READ_BYTES: Final = 4096
+Handshake = Callable[[socket.socket, str, int, str], Awaitable[tuple[bool, bytes, bytes]]]
+"""Asks a host and port for a subprotocol. Returns whether the server agreed, its HTTP head, and the bytes after it."""
 
 
-class HeadTooLargeError(Exception):
-    """The other side sent more than an HTTP head may have."""
+async def _handshake(sock: socket.socket, host: str, port: int, subprotocol: str) -> tuple[bool, bytes, bytes]:
+    uri = WebSocketURI(False, host, port, "/", "")
+    protocol = ClientProtocol(uri, subprotocols=[Subprotocol(subprotocol)], logger=SILENT_LOGGER)
+    protocol.send_request(protocol.connect())
+    await write_all(sock, b"".join(protocol.data_to_send()))
+    answer, received = await read_head(sock)
+    if status_of(answer) == 101:
+        protocol.receive_data(answer)
+    return protocol.state is State.OPEN and protocol.subprotocol == subprotocol, answer, received
 
 
 async def open_link(
-    host: str, port: int, *, subprotocol: str, timeout: float, max_message_bytes: int, tls: Tls | None = None
+    host: str,
+    port: int,
+    *,
+    subprotocol: str,
+    timeout: float,
+    max_message_bytes: int,
+    tls: Tls | ReloadingContext | None = None,
+    ping_timeouts: PingTimeouts = CLIENT_PING_TIMEOUTS,
+    handshake: Handshake = _handshake,
+    may_block: bool = True,
 ) -> Link:
-    """Return a link to a server, within `timeout` seconds. With `tls`, it is encrypted.
+    """Return a link to a server, within `timeout` seconds. `may_block` is for `resolver.look_up`.
 
     Raises `LinkFailed` if the address cannot be reached, or the server refuses or does not answer in time.
     """
-    where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    where = host_and_port(host, port)
     sock: socket.socket | None = None
     try:
         with current_loop().within(timeout):
-            sock = await connect(host, port)
+            sock = await connect(host, port, may_block=may_block)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if tls is not None:
                 sock = await _secure(sock, host, tls)
-            received = await _shake_hands(sock, WebSocketURI(False, host, port, "/", ""), where, subprotocol)
+            is_open, answer, received = await handshake(sock, host, port, subprotocol)
+            if not is_open:
+                raise LinkFailed(f"{where}: {_why_declined(answer, received, subprotocol)}", status=status_of(answer))
             link = WebSocketLink(
-                sock, is_client=True, subprotocol=subprotocol, received=received, max_message_bytes=max_message_bytes
+                sock,
+                is_client=True,
+                subprotocol=subprotocol,
+                received=received,
+                max_message_bytes=max_message_bytes,
+                ping_timeouts=ping_timeouts,
             )
             sock = None
             return link
@@ -54,81 +75,25 @@ async def open_link(
     except HeadTooLargeError:
         raise LinkFailed(f"{where}: the answer is no HTTP head") from None
     except OSError as error:
-        is_refused, text = isinstance(error, ConnectionRefusedError), error.strerror or str(error)
-        if tls is not None and tls.cert_file:
-            text = text.replace("this side's certificate", f"the certificate in {tls.cert_file}")
-        is_certificate_error = isinstance(error, CertificateRefused)
+        text = error.strerror or str(error)
+        if cert_file := getattr(tls, "cert_file", ""):
+            text = text.replace("this side's certificate", f"the certificate in {cert_file}")
         raise LinkFailed(
-            f"{where}: {text}", is_refused=is_refused, is_certificate_error=is_certificate_error
+            f"{where}: {text}", is_refused=is_refused(error), is_certificate_error=isinstance(error, CertificateRefused)
         ) from error
     finally:
         if sock is not None:
             sock.close()
 
 
-async def _secure(sock: socket.socket, host: str, tls: Tls) -> socket.socket:
-    from coord.transport.tls.socket import secure  # only for who uses it: it loads OpenSSL
+async def _secure(sock: socket.socket, host: str, tls: Tls | ReloadingContext) -> socket.socket:
+    from coord.transport.tls.socket import secure  # loads OpenSSL, which plain connections do without
 
     try:
         context = tls.context()
     except ValueError as error:
-        sock.close()
         raise CertificateRefused(str(error)) from None
     return (await secure(sock, context, host))[0]
-
-
-async def _shake_hands(sock: socket.socket, uri: WebSocketURI, where: str, subprotocol: str) -> bytes:
-    """Open a WebSocket. Return the bytes that came after the server's answer."""
-    protocol = ClientProtocol(uri, subprotocols=[Subprotocol(subprotocol)], logger=SILENT_LOGGER)
-    protocol.send_request(protocol.connect())
-    await write_all(sock, b"".join(protocol.data_to_send()))
-    answer, received = await read_head(sock)
-    if status_of(answer) == 101:
-        protocol.receive_data(answer)
-    if protocol.state is not State.OPEN or protocol.subprotocol != subprotocol:
-        raise LinkFailed(f"{where}: {declined(answer, received, subprotocol)}", status=status_of(answer))
-    return received
-
-
-async def read_head(
-    sock: socket.socket, looks_wrong: tuple[bytes, ...] = (), received: bytes = b""
-) -> tuple[bytes, bytes]:
-    """Return an HTTP head including its empty line, and the bytes after it. `received` are bytes that were read before.
-
-    An empty line before it is ignored (RFC 9112 §2.2). An incomplete head is returned if the stream ended, or if it
-    begins with one of `looks_wrong`. Raises `HeadTooLargeError` and `OSError`.
-    """
-    data, loop = bytearray(received), current_loop()
-    is_first = True
-    while True:
-        if is_first and data.startswith(b"\r\n"):
-            is_first = False
-            del data[:2]
-        if end := _HEAD_END.search(data):
-            return bytes(data[: end.end()]), bytes(data[end.end() :])
-        if len(data) >= HTTP_HEAD_BYTES_MAX:
-            raise HeadTooLargeError
-        if data and bytes(data).startswith(looks_wrong):
-            return bytes(data), b""
-        try:
-            more = sock.recv(_READ_BYTES)
-        except BlockingIOError:
-            await loop.wait_readable(sock.fileno())
-            continue
-        if not more:
-            return bytes(data), b""
-        data += more
-
-
-async def write_all(sock: socket.socket, data: bytes) -> None:
-    """Write `data` to a non-blocking socket. Raises `OSError`."""
-    view, loop = memoryview(data), current_loop()
-    while view:
-        try:
-            view = view[sock.send(view) :]
-        except BlockingIOError:
-            await loop.wait_writable(sock.fileno())
-    await loop.checkpoint()
 
 
 def status_of(answer: bytes | bytearray) -> int:
@@ -138,8 +103,7 @@ def status_of(answer: bytes | bytearray) -> int:
     return int(parts[1]) if is_http else 0
 
 
-def declined(answer: bytes, received: bytes, subprotocol: str) -> str:
-    """Describe an answer that does not open a link."""
+def _why_declined(answer: bytes, received: bytes, subprotocol: str) -> str:
     status = status_of(answer)
     if not answer:
         return "closed the connection instead of answering the handshake"

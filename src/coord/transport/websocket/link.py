@@ -1,7 +1,7 @@
 """A WebSocket link over a connected socket (RFC 6455).
 
-A `WebSocketLink` begins after the opening handshake. It encodes and decodes whole binary messages itself, in half the time
-of the general code in `websockets`. That code handles pings, closes, fragments and invalid frames.
+A link begins after the opening handshake. It encodes and decodes whole binary messages itself, in half the time of the
+general code in `websockets`. That code handles pings, closes, fragments and invalid frames.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from typing import Final
 
 from websockets.exceptions import PayloadTooBig
 from websockets.frames import Opcode
-from websockets.protocol import Protocol as Machine
+from websockets.protocol import Protocol
 from websockets.protocol import Side
-from websockets.protocol import State as MachineState
+from websockets.protocol import State
 
 from coord.limits import (
     CONTROL_FRAMES_PER_SECOND,
@@ -30,7 +30,7 @@ from coord.transport.link import (
     CLOSE_POLICY,
     CLOSE_TOO_BIG,
     CLOSE_UNSUPPORTED,
-    TOGETHER_BYTES,
+    COALESCE_BYTES,
     LinkEnd,
     PingTimeouts,
 )
@@ -47,7 +47,7 @@ from coord.transport.websocket.frames import (
     unmask,
 )
 
-_MESSAGE_COMPLETE: Final = ticks(MESSAGE_COMPLETE_TIMEOUT_S)
+_MESSAGE_COMPLETE_TICKS: Final = ticks(MESSAGE_COMPLETE_TIMEOUT_S)
 _CONTROL_FRAMES_PER_TICK: Final = int(CONTROL_FRAMES_PER_SECOND * TICK_S)
 
 # `websockets` logs each connection. coord has its own events for that.
@@ -70,7 +70,7 @@ class WebSocketLink(SocketStream):
     __slots__ = (
         "_control_frames",
         "_fragments",
-        "_made_machine",
+        "_lazy_protocol",
         "_mask_bit",
         "_max_message_bytes",
         "_needed",
@@ -91,7 +91,7 @@ class WebSocketLink(SocketStream):
         ping_timeouts: PingTimeouts = CLIENT_PING_TIMEOUTS,
     ) -> None:
         super().__init__(sock, subprotocol, hard_bytes, ping_timeouts)
-        self._made_machine: Machine | None = None
+        self._lazy_protocol: Protocol | None = None
         self._max_message_bytes = max_message_bytes
         self._mask_bit = 0 if is_client else MASKED
         """The mask bit of received frames. Only clients mask their frames."""
@@ -108,54 +108,54 @@ class WebSocketLink(SocketStream):
             self._feed(received)
 
     @property
-    def _machine(self) -> Machine:
+    def _protocol(self) -> Protocol:
         """It is made when it is first needed, so that a crowd of new links costs less."""
-        if self._made_machine is None:
+        if self._lazy_protocol is None:
             side = Side.SERVER if self._mask_bit else Side.CLIENT
-            self._made_machine = Machine(side, max_size=self._max_message_bytes, logger=SILENT_LOGGER)
-        return self._made_machine
+            self._lazy_protocol = Protocol(side, max_size=self._max_message_bytes, logger=SILENT_LOGGER)
+        return self._lazy_protocol
 
     # ---- sending
 
     def send(self, message: bytes) -> None:
-        """Send a message without waiting: see `Link.send`."""
+        """Send a message without waiting."""
         if self.closed is None:
             self._push(binary_frame(message) if self._mask_bit else masked_binary_frame(message))
 
     def send_many(self, messages: Sequence[bytes]) -> None:
-        """Send short messages with one system call: see `Link.send_many`."""
-        if len(messages) == 1 or sum(map(len, messages)) > TOGETHER_BYTES:
+        """Send short messages with one system call."""
+        if len(messages) == 1 or sum(map(len, messages)) > COALESCE_BYTES:
             super().send_many(messages)
         elif self.closed is None:
             frame = binary_frame if self._mask_bit else masked_binary_frame
             self._push(b"".join(map(frame, messages)))
 
-    def _push_machine(self) -> None:
-        self._push(b"".join(self._machine.data_to_send()))
+    def _push_protocol(self) -> None:
+        self._push(b"".join(self._protocol.data_to_send()))
 
     # ---- receiving
 
     async def recv_short(self, bytes_max: int) -> bytes:
-        """See `Link.recv_short`."""
-        usual, self._max_message_bytes = self._max_message_bytes, bytes_max
-        # The head of a frame may have come with the handshake. It is judged again.
+        """Return the first message of a stranger, and end the link rather than buffer a longer one."""
+        default, self._max_message_bytes = self._max_message_bytes, bytes_max
+        # The head of a frame may have come with the handshake. It is checked again.
         self._needed = 0
-        self._renew_machine()
+        self._reset_protocol()
         try:
             return await self.recv()
         finally:
-            self._max_message_bytes = usual
-            self._renew_machine()
+            self._max_message_bytes = default
+            self._reset_protocol()
 
-    def _renew_machine(self) -> None:
-        """Have `_machine` take over a new limit. A message that has begun in fragments ends the link."""
+    def _reset_protocol(self) -> None:
+        """Have `_protocol` take over a new limit. A message that has begun in fragments ends the link."""
         if self.closed is None:
-            self._made_machine = None
+            self._lazy_protocol = None
 
     def _feed(self, data: bytes | bytearray) -> None:
-        """Read the messages in `data`. Whole ones are decoded here, and other frames by `_machine`.
+        """Read the messages in `data`. Whole ones are decoded here, and other frames by `_protocol`.
 
-        `_machine` gets only whole frames, so it is never in the middle of one.
+        `_protocol` gets only whole frames, so it is never in the middle of one.
         """
         rest = self._rest
         if rest:
@@ -169,8 +169,8 @@ class WebSocketLink(SocketStream):
         while start < end:
             head, length = frame_size(data, start)
             if head and (data[start + 1] & MASKED != mask_bit or length > self._max_message_bytes):
-                # `_machine` refuses the frame and gives the reason. What follows is not read.
-                self._feed_machine(bytes(data[start:]))
+                # `_protocol` refuses the frame and gives the reason. What follows is not read.
+                self._feed_protocol(bytes(data[start:]))
                 return
             body = start + head + mask_bytes
             after = body + length
@@ -180,11 +180,11 @@ class WebSocketLink(SocketStream):
                 break
             has_frames = True
             if data[start] == BINARY and self._fragments is None:
-                # A long message arrives in many pieces. Avoiding one copy makes a difference.
+                # A long message arrives in many reads. Avoiding one copy makes a difference.
                 message = data[body:after] if type(data) is bytes else bytes(memoryview(data)[body:after])
                 self._inbox.append(unmask(message, bytes(data[body - mask_bytes : body])) if mask_bit else message)
             else:
-                self._feed_machine(bytes(data[start:after]))
+                self._feed_protocol(bytes(data[start:after]))
                 if self.closed is not None:
                     return
             start = after
@@ -196,13 +196,13 @@ class WebSocketLink(SocketStream):
     def _incomplete_bytes(self) -> int:
         return len(self._rest) if self._fragments is None else len(self._rest) + sum(map(len, self._fragments))
 
-    def _feed_machine(self, data: bytes) -> None:
-        machine = self._machine
-        machine.receive_data(data)
-        for frame in machine.events_received():
+    def _feed_protocol(self, data: bytes) -> None:
+        protocol = self._protocol
+        protocol.receive_data(data)
+        for frame in protocol.events_received():
             opcode = frame.opcode  # type: ignore[union-attr]  # no handshake events after the handshake
             if opcode is _BINARY or opcode is _CONTINUATION:
-                self._take_fragment(bytes(frame.data), frame.fin)  # type: ignore[union-attr]
+                self._add_fragment(bytes(frame.data), frame.fin)  # type: ignore[union-attr]
             elif opcode is _TEXT:
                 self._fail(CLOSE_UNSUPPORTED, "text messages are not part of the protocol, send binary ones")
             elif opcode is not _CLOSE_FRAME:
@@ -212,12 +212,12 @@ class WebSocketLink(SocketStream):
         if self._control_frames > _CONTROL_FRAMES_PER_TICK:
             self._fail(CLOSE_POLICY, "too many control frames")
             return
-        if machine.writes:
-            self._push_machine()
-        if machine.state is not MachineState.OPEN and self.closed is None:
-            self._note_end_by_machine()
+        if protocol.writes:
+            self._push_protocol()
+        if protocol.state is not State.OPEN and self.closed is None:
+            self._finish_by_protocol()
 
-    def _take_fragment(self, data: bytes, is_last: bool) -> None:
+    def _add_fragment(self, data: bytes, is_last: bool) -> None:
         if self._fragments is None:
             self._fragments = []
         self._fragments.append(data)
@@ -230,19 +230,19 @@ class WebSocketLink(SocketStream):
     # ---- the end
 
     def _fail(self, code: int, reason: str) -> None:
-        self._machine.fail(code, close_reason(reason))
-        self._push_machine()
+        self._protocol.fail(code, close_reason(reason))
+        self._push_protocol()
         self._finish(code, reason, LinkEnd.MISUSED)
 
-    def _note_end_by_machine(self) -> None:
-        """Note that `_machine` has closed the link: a close message came, or the other side broke the rules."""
-        machine = self._machine
-        if machine.parser_exc is None and machine.close_rcvd is not None:
-            self._finish(int(machine.close_rcvd.code), machine.close_rcvd.reason, LinkEnd.PEER)
+    def _finish_by_protocol(self) -> None:
+        """Note that `_protocol` has closed the link: a close message came, or the other side broke the rules."""
+        protocol = self._protocol
+        if protocol.parser_exc is None and protocol.close_rcvd is not None:
+            self._finish(int(protocol.close_rcvd.code), protocol.close_rcvd.reason, LinkEnd.PEER)
             return
-        sent = machine.close_sent
+        sent = protocol.close_sent
         code = int(sent.code) if sent is not None else CLOSE_ABNORMAL
-        text = "message too big" if isinstance(machine.parser_exc, PayloadTooBig) else str(machine.parser_exc)
+        text = "message too big" if isinstance(protocol.parser_exc, PayloadTooBig) else str(protocol.parser_exc)
         self._finish(code, text, LinkEnd.MISUSED)
 
     def _finish(self, code: int, reason: str, end: LinkEnd) -> None:
@@ -250,16 +250,16 @@ class WebSocketLink(SocketStream):
         self._rest, self._fragments = bytearray(), None
 
     def _send_close(self, code: int, reason: str) -> None:
-        self._machine.send_close(code, close_reason(reason))
-        self._push_machine()
+        self._protocol.send_close(code, close_reason(reason))
+        self._push_protocol()
 
     def _ping(self) -> None:
-        self._machine.send_ping(b"")
-        self._push_machine()
+        self._protocol.send_ping(b"")
+        self._push_protocol()
 
     def on_tick(self, tick: int) -> None:
-        """See `SocketStream.on_tick`. A message must also be complete in time."""
+        """End the link if a message is not complete in time, and check the other timeouts."""
         self._control_frames = 0
-        if self.closed is None and self._partial_since is not None and tick - self._partial_since > _MESSAGE_COMPLETE:
+        if self.closed is None and self._partial_since is not None and tick - self._partial_since > _MESSAGE_COMPLETE_TICKS:
             self._fail(CLOSE_POLICY, f"a message was not completed in {MESSAGE_COMPLETE_TIMEOUT_S:g} s")
         super().on_tick(tick)
