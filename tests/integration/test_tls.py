@@ -30,11 +30,11 @@ from coord.errors import ConnectionFailed, CoordError
 from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome, decode_answer, encode_hello
 from coord.protocol.release import OWN
-from coord.server.tls.monitor import WITHDRAWN
+from coord.server.tls.monitor import REVOKED
 from coord.tools.certs.issue import make_ca
 from coord.transport.link import LinkFailed
 from coord.transport.tls.certificate import read_certificate
-from coord.transport.websocket.trio_handshake import open_link
+from tests.transport.helpers import open_link
 
 from .certificates import Files
 from .cluster import NodeProcess
@@ -177,11 +177,11 @@ def test_each_wrong_certificate_is_named_with_its_remedy(node: NodeProcess, file
             coord.connect_sync(f"https://{node.endpoint}", timeout=30, tls=tls).get("k")
         return str(caught.value)
 
-    assert "does not come from an authority that is trusted here" in why_not(None)
+    assert "is signed by a CA that is not trusted here" in why_not(None)
     assert node.http("/readyz") == (200, "ok\n")  # health checks have no certificate
     assert node.http("/metrics")[0] == 403
     assert "this node wants a certificate from each client" in why_not(coord.Tls(ca_file=ca))
-    assert "does not know the authority" in why_not(
+    assert "does not know the CA" in why_not(
         coord.Tls(ca_file=ca, cert_file=str(stranger[0]), key_file=str(stranger[1]))
     )
     until(lambda: any("for 'alice.example'" in line.get("reason", "") for line in node.log()), 30, "the node names it")
@@ -290,7 +290,7 @@ def test_a_new_certificate_that_has_expired_is_not_used(node: NodeProcess, files
     files.issue("n1", "127.0.0.1", ends=datetime.now(UTC) - timedelta(days=1))
     with coord.connect_sync(node.endpoint, tls=files.tls, timeout=10) as client:
         client.put("k", b"v")
-    assert any("n1.crt: it does not count now" in told["reason"] for told in node.events("tls.files.refused"))
+    assert any("n1.crt: it is not valid now" in told["reason"] for told in node.events("tls.files.refused"))
 
 
 def test_members_may_call_with_a_second_certificate(make_cluster: MakeCluster, files: Files) -> None:
@@ -361,7 +361,7 @@ def test_a_revoked_certificate_ends_open_connections_and_resumes_no_session(node
         alice.put("k", b"1")
         bob.put("k", b"2")
         revoked.write_bytes(files.revoking(Path(hers.cert_file)))
-        node.wait_for_event("client.connection.dropped", timeout_s=60, reason=WITHDRAWN)
+        node.wait_for_event("client.connection.dropped", timeout_s=60, reason=REVOKED)
         with pytest.raises(ConnectionFailed, match="was revoked: get another one"):
             alice.put("k", b"3")
         with pytest.raises(ssl.SSLError, match="REVOKED"):
@@ -385,8 +385,8 @@ def test_clients_of_a_removed_ca_are_disconnected_and_others_reconnect(node: Nod
         alice.put("k", b"1")
         bob.put("k", b"2")
         trusted.write_bytes(files.ca.read_bytes())
-        node.wait_for_event("client.connection.dropped", timeout_s=60, reason=WITHDRAWN)
-        with pytest.raises(ConnectionFailed, match="does not know the authority"):
+        node.wait_for_event("client.connection.dropped", timeout_s=60, reason=REVOKED)
+        with pytest.raises(ConnectionFailed, match="does not know the CA"):
             alice.put("k", b"3")
         bob.put("k", b"4")
 
@@ -399,7 +399,7 @@ def test_the_expiry_of_a_certificate_is_announced(node: NodeProcess, files: File
     told = node.wait_for_event("tls.certificate.ending", used_for="clients")
     assert told["days"] == 6
     with coord.connect_sync(node.endpoint, tls=files.tls) as client:
-        assert client.status().errors == ["the certificate for clients ends in 6 days"]
+        assert client.status().errors == ["the certificate for clients expires in 6 days"]
     page = node.http("/metrics")[1]
     assert f'coord_server_certificate_ends_at_seconds{{used_for="clients"}} {int(soon.timestamp())}' in page
 
@@ -413,7 +413,7 @@ def test_the_expiry_of_a_ca_is_announced(node: NodeProcess, files: Files) -> Non
     told = node.wait_for_event("tls.certificate.ending", used_for="authority of clients")
     assert (told["file"], told["days"]) == (str(short), 6)
     with coord.connect_sync(node.endpoint) as client:
-        assert client.status().errors == ["the authority of clients ends in 6 days"]
+        assert client.status().errors == ["the CA for clients expires in 6 days"]
     assert 'coord_server_certificate_ends_at_seconds{used_for="authority of members"}' in node.http("/metrics")[1]
 
 
@@ -424,7 +424,7 @@ def test_the_expiry_of_a_crl_is_announced_and_sighup_reads_a_new_one(node: NodeP
     node.start(*files.flags(node.name), f"--peer-crl-file={revoked}")
     assert node.wait_for_event("tls.certificate.ending", used_for="list of revoked members")["file"] == str(revoked)
     with coord.connect_sync(node.endpoint) as client:
-        assert client.status().errors == ["the list of revoked members ends in 0 days"]
+        assert client.status().errors == ["the CRL for members expires in 0 days"]
         revoked.write_bytes(files.revoking(days=7))
         node.send(signal.SIGHUP)
         until(lambda: not client.status().errors, 30, "the new list is read")
@@ -453,7 +453,7 @@ def greet(node: NodeProcess, files: Files, pair: tuple[Path, Path], purpose: Pur
     tls = coord.Tls(ca_file=str(files.ca), cert_file=str(pair[0]), key_file=str(pair[1]))
 
     async def ask() -> Welcome | Refusal:
-        link = await open_link("127.0.0.1", node.peer_port, subprotocol=PEER_SUBPROTOCOL, timeout=30, tls=tls.context())
+        link = await open_link("127.0.0.1", node.peer_port, subprotocol=PEER_SUBPROTOCOL, timeout=30, tls=tls)
         async with link:
             link.send(encode_hello(evolve(hello, purpose=purpose, release=OWN)))
             return decode_answer(await link.recv())

@@ -22,7 +22,7 @@ from coord.protocol.ops import Method
 from coord.runtime.poller import Poller
 from coord.server.client_listener import ClientListener
 from coord.transport.link import Link, LinkClosed, LinkFailed
-from coord.transport.websocket.trio_handshake import open_link
+from tests.transport.helpers import open_link
 
 from .fake_node import FakeNode, get, put
 
@@ -39,8 +39,8 @@ class Served:
         self.node = FakeNode()
         self.log = RecordingLog()
         self.metrics = Metrics()
-        self.gateway = ClientListener(self.node, self.log, self.metrics)
-        [self.url] = self.gateway.listen([Url("127.0.0.1", 0)])
+        self.listener = ClientListener(self.node, self.log, self.metrics)
+        [self.url] = self.listener.listen([Url("127.0.0.1", 0)])
 
     async def connect(self) -> Link:
         return await open_link(self.url.host, self.url.port, subprotocol="coord.v1")
@@ -56,7 +56,7 @@ async def served() -> AsyncIterator[Served]:
     made = Served()
     with trio.fail_after(30):
         async with trio.open_nursery() as nursery:
-            await nursery.start(made.gateway.serve)
+            await nursery.start(made.listener.serve)
             yield made
             nursery.cancel_scope.cancel()
 
@@ -73,7 +73,7 @@ def test_serves_with_hello_first() -> None:
         async with served() as made, await made.connect() as link:
             assert decode(await link.recv()) == [0, 1, 0xC0FFEE, 7, "n1", __version__, 1536 * 1024, 128, 1024]
             await works(link)
-            assert made.metrics.client_connections == made.gateway.connections == 1
+            assert made.metrics.client_connections == made.listener.connections == 1
         assert made.log.names[0] == "client.listener.opened"
 
     trio.run(main)
@@ -157,7 +157,7 @@ def test_client_that_never_reads_costs_bounded_memory_and_nobody_else() -> None:
                     deaf.send(get(b"big", number + 1))
                     # Requests that arrive in one read are answered together. This wait lets each one arrive by itself.
                     await works(bystander)
-                connection = list(made.gateway._connections)[-1]
+                connection = list(made.listener._connections)[-1]
                 assert connection.link.buffered_bytes > SEND_BUFFER_HIGH_BYTES / 2
                 assert connection.link.buffered_bytes < SEND_BUFFER_HIGH_BYTES + 2 * 500_000
                 of_the_bystander = 200
@@ -170,16 +170,16 @@ def test_client_that_never_reads_costs_bounded_memory_and_nobody_else() -> None:
 def test_half_open_handshakes_are_bounded() -> None:
     async def main() -> None:
         async with served() as made:
-            made.gateway.handshakes_max = 5
+            made.listener.handshakes_max = 5
             slow = [await made.raw(b"GET / HTTP/1.1\r\n") for _ in range(5)]
-            await until(lambda: made.gateway._pending == 5)
+            await until(lambda: made.listener._pending == 5)
             async with await made.raw() as stream:
                 assert (await stream.receive_some()).startswith(b"HTTP/1.1 503")
             with pytest.raises(LinkFailed) as failed:
                 await made.connect()
             assert failed.value.status in (0, 503)
             await slow.pop().aclose()
-            await until(lambda: made.gateway._pending == 4)
+            await until(lambda: made.listener._pending == 4)
             async with await made.connect() as link:
                 await link.recv()
                 await works(link)
@@ -194,7 +194,7 @@ def test_connections_are_bounded_and_health_is_told_all_the_same() -> None:
 
     async def main() -> None:
         async with served() as made, await made.connect() as first, await made.connect():
-            made.gateway.connections_max = 2
+            made.listener.connections_max = 2
             await first.recv()
             with pytest.raises(LinkFailed, match="status 503: too many connections: this member takes 2"):
                 await made.connect()
@@ -259,11 +259,11 @@ def test_orderly_end() -> None:
         made = Served()
         with trio.fail_after(30):
             async with trio.open_nursery() as nursery:
-                await nursery.start(made.gateway.serve)
+                await nursery.start(made.listener.serve)
                 link = await made.connect()
                 await link.recv()
-                made.gateway.stop_accepting()
-                made.gateway.announce("server stopped")
+                made.listener.stop_accepting()
+                made.listener.announce("server stopped")
                 assert decode(await link.recv()) == [3, "server stopped"]
                 await works(link)
                 made.node.is_lazy = True
@@ -272,7 +272,7 @@ def test_orderly_end() -> None:
                 sink, reply = made.node.waiting[0]
                 sink.reply(reply)
                 async with trio.open_nursery() as closing:
-                    closing.start_soon(made.gateway.close, "server stopped")
+                    closing.start_soon(made.listener.close, "server stopped")
                     assert decode(await link.recv())[5][0][0] == 77
                     with pytest.raises(LinkClosed) as ended:
                         await link.recv()

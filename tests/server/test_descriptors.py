@@ -29,8 +29,8 @@ def test_a_low_soft_limit_is_raised() -> None:
     script = (
         "import resource\n"
         f"resource.setrlimit(resource.RLIMIT_NOFILE, (64, {hard}))\n"
-        "from coord.server.descriptors import take_descriptors\n"
-        "print(take_descriptors().limit, resource.getrlimit(resource.RLIMIT_NOFILE)[0])\n"
+        "from coord.server.descriptors import raise_descriptor_limit\n"
+        "print(raise_descriptor_limit().limit, resource.getrlimit(resource.RLIMIT_NOFILE)[0])\n"
     )
     told = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout.split()
     assert told[0] == told[1]

@@ -1,4 +1,4 @@
-"""What one read can cost at coord's own doors, whatever is in it. Work is counted: each reply takes a millisecond."""
+"""What one read can cost at coord's own routers, whatever is in it. Work is counted: each reply takes a millisecond."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from coord.server.connection import Connection
 from coord.transport.intake import LARGE_MESSAGE_BYTES, Steps, read_in_turns
 from coord.transport.link import CLOSE_TOO_BIG, LinkClosed
 from coord.transport.memory import MemoryWire
-from coord.transport.websocket.trio_handshake import open_link
+from tests.transport.helpers import open_link
 
 from .fake_node import get
 from .test_connection import Bench, bench, on_a_bench

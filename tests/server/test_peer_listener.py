@@ -22,8 +22,8 @@ from coord.protocol.peer.messages import Append
 from coord.server.peer_listener import PeerListener, SocketNetwork
 from coord.testing.sim.network import SimNetwork
 from coord.transport.link import LinkFailed
-from coord.transport.websocket.trio_handshake import open_link
 from tests.node.peer_rig import Place, Rig, beat
+from tests.transport.helpers import open_link
 
 ROOT = Path(__file__).parent.parent.parent
 
@@ -35,14 +35,14 @@ class Member:
         self.rig = Rig(place, number, boot)
         self.rig.peers.network = SocketNetwork()
         self.log = RecordingLog()
-        self.gateway = PeerListener(self.rig.peers, self.log, ())
+        self.listener = PeerListener(self.rig.peers, self.log, ())
         self.scope = trio.CancelScope()
-        [self.url] = self.gateway.listen([Url("127.0.0.1", 0)])
+        [self.url] = self.listener.listen([Url("127.0.0.1", 0)])
 
     async def run(self, task_status: trio.TaskStatus[None]) -> None:
         with self.scope:
             async with trio.open_nursery() as nursery:
-                await nursery.start(self.gateway.serve)
+                await nursery.start(self.listener.serve)
                 nursery.start_soon(self.rig.peers.run)
                 task_status.started()
 
@@ -184,7 +184,7 @@ def test_plain_http(head: bytes, status: bytes, text: bytes) -> None:
 def test_too_many_links_are_turned_away() -> None:
     async def main() -> None:
         async with members(1) as (one,):
-            one.gateway.links_max = 2
+            one.listener.links_max = 2
             held = [await trio.open_tcp_stream("127.0.0.1", one.url.port) for _ in range(2)]
             await trio.sleep(0.05)
             async with await trio.open_tcp_stream("127.0.0.1", one.url.port) as turned_away:

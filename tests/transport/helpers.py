@@ -6,17 +6,26 @@ import socket
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any
 
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
+from coord.limits import HANDSHAKE_TIMEOUT_S, SERVER_MESSAGE_BYTES_MAX
 from coord.transport.link import Link
 from coord.transport.timer import TICK_S
+from coord.transport.websocket import dial
 from coord.transport.websocket.link import WebSocketLink
+from coord.transport.websocket.trio_handshake import trio_handshake
 
 MASK = b"\x01\x02\x03\x04"
 CONT, TEXT, BINARY, CLOSE, PING, PONG = 0, 1, 2, 8, 9, 10
+
+open_link = partial(
+    dial.open_link, timeout=HANDSHAKE_TIMEOUT_S, max_message_bytes=SERVER_MESSAGE_BYTES_MAX, handshake=trio_handshake
+)
+"""Dials as a member does."""
 
 
 def socket_pair() -> tuple[socket.socket, socket.socket]:

@@ -49,7 +49,7 @@ def answer(request: HttpRequest) -> HttpResponse:
 
 
 class ClientGroup:
-    """One connection to a door: the last reply, whether it was admitted, and the refusals that the door reported."""
+    """One connection to a router: the last reply, whether it was admitted, and the refusals that the router reported."""
 
     def __init__(self) -> None:
         self.reply = b""
@@ -80,11 +80,11 @@ async def visit(
     def on_refused(peer: str, status: int, reason: str) -> None:
         seen.refused.append((status, reason))
 
-    door = Router("coord.v1", answer, hosts=hosts, origins=origins, on_refused=on_refused)
+    router = Router("coord.v1", answer, hosts=hosts, origins=origins, on_refused=on_refused)
     async with tcp_pair() as (server, client), trio.open_nursery() as nursery:
 
         async def serve() -> None:
-            link = await door.admit(server)
+            link = await router.route(server)
             if link is not None:
                 seen.admitted = True
                 link.abort()
@@ -189,10 +189,10 @@ def test_refusals_say_what_to_do(data: bytes, status: int, part: bytes) -> None:
 
 def test_message_that_comes_with_the_handshake_is_not_lost() -> None:
     async def main() -> None:
-        door = Router("coord.v1", answer, hosts=())
+        router = Router("coord.v1", answer, hosts=())
         async with tcp_pair() as (server, client):
             client.send(head() + frame(BINARY, b"early"))
-            link = await door.admit(server)
+            link = await router.route(server)
             assert link is not None
             assert await link.recv() == b"early"
             link.abort()
@@ -297,10 +297,10 @@ TAIL = b"Connection: close\r\nX-Content-Type-Options: nosniff\r\nX-Coord: yes\r\
 def test_client_that_leaves_without_a_word_is_no_event() -> None:
     async def main() -> None:
         refused: list[object] = []
-        door = Router("coord.v1", answer, hosts=(), on_refused=lambda *what: refused.append(what))
+        router = Router("coord.v1", answer, hosts=(), on_refused=lambda *what: refused.append(what))
         async with tcp_pair() as (server, client):
             client.close()
-            assert await door.admit(server) is None
+            assert await router.route(server) is None
             assert server.fileno() == -1
         assert refused == []
 
@@ -313,10 +313,10 @@ def test_slow_handshake_is_given_up(data: bytes) -> None:
 
     async def main() -> None:
         refused: list[int] = []
-        door = Router("coord.v1", answer, hosts=(), on_refused=lambda peer, status, _: refused.append(status))
+        router = Router("coord.v1", answer, hosts=(), on_refused=lambda peer, status, _: refused.append(status))
         server, client = socket_pair()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(door.admit, server)
+            nursery.start_soon(router.admit, server)
             client.send(data)
             for _ in range(int(HANDSHAKE_TIMEOUT_S * 2) - 1):
                 await wait_all_tasks_blocked()
@@ -349,7 +349,7 @@ def test_handshakes_that_differ_only_in_their_keys_get_their_own_answers(more: b
 
 def test_admitting_cancelled_at_any_step_leaks_nothing() -> None:
     async def main() -> None:
-        door = Router("coord.v1", answer, hosts=())
+        router = Router("coord.v1", answer, hosts=())
         outcomes = []
         for step in range(1, 25):
             async with tcp_pair() as (server, client):
@@ -363,7 +363,7 @@ def test_admitting_cancelled_at_any_step_leaks_nothing() -> None:
                     # The head comes line by line, or there would be hardly a step to cancel.
                     async with trio.open_nursery() as nursery:
                         nursery.start_soon(send)
-                        link = await door.admit(server)
+                        link = await router.route(server)
                         assert link is not None
                         link.abort()
 
@@ -394,11 +394,11 @@ def test_a_client_that_hangs_up_after_its_refusal_is_refused_once() -> None:
             raise OSError(errno.ENOTCONN, "Transport endpoint is not connected")
 
     told: list[str] = []
-    door = Router("x", lambda _: HttpResponse(200, b""), (), on_refused=lambda peer, status, why: told.append(why))
-    door.is_plain_taken = False
+    router = Router("x", lambda _: HttpResponse(200, b""), (), on_refused=lambda peer, status, why: told.append(why))
+    router.allows_plain = False
     ours, theirs = socket.socketpair()
     with theirs, HungUp(fileno=ours.detach()) as sock:
         sock.setblocking(False)
         theirs.sendall(b"GET / HTTP/1.1\r\n\r\n")
-        trio.run(door.admit, sock)
+        trio.run(router.admit, sock)
     assert told == ["this port takes only TLS: use https://"]

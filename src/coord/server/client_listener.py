@@ -1,10 +1,11 @@
-"""The gateway: listening sockets, handshakes, and an isolated task for each connection."""
+"""The client port: accepts connections of all three protocols, and serves each in an isolated task."""
 
 from __future__ import annotations
 
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -36,18 +37,18 @@ from coord.server.connection import Connection
 from coord.server.listen_sockets import ListenSockets
 from coord.server.pages import Pages
 from coord.transport.budget import BufferBudget
-from coord.transport.http import Allowed, Router
+from coord.transport.http import AllowedNames, Router
 from coord.transport.http2.server import Http2Server
 from coord.transport.link import CLOSE_INTERNAL, CLOSE_RESTART, CLOSE_TRY_LATER, Link, LinkEnd
 from coord.transport.tcp import peer_name
 
-GOODBYE_S: Final = 0.2
-"""How long clients have to go elsewhere, after they were told that the node stops."""
+SHUTDOWN_GRACE_S: Final = 0.2
+"""How long clients have to go elsewhere, after the node has announced its shutdown."""
 
-_BESIDE_REQUEST_BYTES: Final = 512 * 1024
+_GRPC_OVERHEAD_BYTES: Final = 512 * 1024
 """How much larger than its request a message of an etcd client may be. The value is etcd's."""
 _FULL: Final = b"HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
-_EXPELLED_TOGETHER: Final = 50
+_DISCONNECT_BATCH: Final = 50
 """They come back at once, and a handshake with a certificate costs a millisecond or more."""
 _TOO_MANY: Final = "too many connections"
 
@@ -69,21 +70,20 @@ class ClientListener:
     handshakes_max: int = HANDSHAKES_PENDING_MAX
     """These do not count as connections, so health checks are answered even if all connections are taken."""
     tls: Callable[[], ssl.SSLContext] | None = None
-    """Returns the settings for the next connection with TLS. At `http://` URLs, others are taken too."""
-    is_certificate_needed: bool = False
+    """Returns the context for the next connection with TLS. At `http://` URLs, plain ones are accepted too."""
+    requires_certificate: bool = False
     """True if clients need a certificate at `https://` URLs."""
-    is_certificate_a_user: bool = False
+    has_certificate_users: bool = False
     """True if the common name in a certificate is that of a user."""
-    certificates: Iterable[str] = ()
-    """The hosts whose certificates are taken; if empty, all."""
+    allowed_hosts: Iterable[str] = ()
+    """The hosts whose certificates are allowed; if empty, all."""
     connected: ConnectedClients = field(factory=lambda: ConnectedClients(trio.current_time))
-    """Learns who is connected."""
     budget: BufferBudget = field(init=False)
     _heads: FrameHeads = field(init=False)
     _protobuf: ProtobufEncoding = field(init=False)
     _listeners: ListenSockets = field(factory=ListenSockets)
     _connections: dict[Connection | EtcdConnection, None] = field(factory=dict)
-    _pending: int = 0
+    _handshakes: int = 0
     _links: int = 0
     _accepting: trio.CancelScope = field(factory=trio.CancelScope)
     _closing: bool = False
@@ -110,10 +110,10 @@ class ClientListener:
 
     async def serve(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Accept and serve connections until cancelled, or until all are gone after `stop_accepting`."""
-        doors = {is_tls: self._door(is_tls) for is_tls in (False, True)}
+        routers = {is_tls: self._router(is_tls) for is_tls in (False, True)}
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._accept, nursery, doors)
+                nursery.start_soon(self._accept, nursery, routers)
                 for url in self._listeners.urls:
                     self.log("client.listener.opened", url=str(url))
                 task_status.started()
@@ -144,22 +144,22 @@ class ClientListener:
         """Send every client elsewhere, `stop` the node, and close every connection after its last answer."""
         self.stop_accepting()
         self.announce(reason)
-        told = trio.current_time()
+        announced_at = trio.current_time()
         await stop()
         if self._connections:
-            # What a client sends before it has read the goodbye still gets a clear refusal. If it were cut off, the
+            # What a client sends before it has read the notice still gets a clear refusal. If it were cut off, the
             # outcome would be unknown.
-            await trio.sleep_until(told + GOODBYE_S)
+            await trio.sleep_until(announced_at + SHUTDOWN_GRACE_S)
         await self.close(reason)
 
-    async def expel(self, is_unwelcome: Callable[[Link], bool], reason: str) -> None:
+    async def disconnect(self, is_affected: Callable[[Link], bool], reason: str) -> None:
         """Close connections, some at a time, after their clients were told to go elsewhere."""
-        chosen = [connection for connection in self._connections if is_unwelcome(connection.link)]
-        for start in range(0, len(chosen), _EXPELLED_TOGETHER):
-            some = chosen[start : start + _EXPELLED_TOGETHER]
+        chosen = [connection for connection in self._connections if is_affected(connection.link)]
+        for start in range(0, len(chosen), _DISCONNECT_BATCH):
+            some = chosen[start : start + _DISCONNECT_BATCH]
             for connection in some:
                 connection.leave(reason)
-            await trio.sleep(GOODBYE_S)
+            await trio.sleep(SHUTDOWN_GRACE_S)
             for connection in some:
                 self.log("client.connection.dropped", peer=connection.link.peer, reason=reason)
                 connection.flush()
@@ -178,8 +178,8 @@ class ClientListener:
 
     # ---- inside
 
-    def _door(self, is_tls: bool) -> Router:
-        """Return what opens connections, for listeners that take only TLS, or anything."""
+    def _router(self, is_tls: bool) -> Router:
+        """Return the router for `https://` URLs, which allow only TLS, or that for `http://` URLs."""
         pages = Pages(self.node, self.metrics, self.log)
         urls = [url.host for url in self._listeners.urls]
         return Router(
@@ -192,25 +192,25 @@ class ClientListener:
             on_answered=self._on_answered,
             why_full=self._why_full,
             tls=self.tls,
-            is_plain_taken=not is_tls,
-            is_certificate_needed=self.is_certificate_needed and is_tls,
-            allowed=Allowed(self.certificates, flags="--client-cert-allowed"),
+            allows_plain=not is_tls,
+            requires_certificate=self.requires_certificate and is_tls,
+            allowed=AllowedNames(self.allowed_hosts, flags="--client-cert-allowed"),
             http2=ByteLink,
             api=JsonLink,
             is_api=is_api,
         )
 
-    async def _accept(self, nursery: trio.Nursery, doors: Mapping[bool, Router]) -> None:
-        def take(url: Url, sock: socket.socket) -> None:
-            if self._pending >= self.handshakes_max:
-                self._turn_away(sock)
+    async def _accept(self, nursery: trio.Nursery, routers: Mapping[bool, Router]) -> None:
+        def on_accept(url: Url, sock: socket.socket) -> None:
+            if self._handshakes >= self.handshakes_max:
+                self._refuse_socket(sock)
             else:
-                self._pending += 1
-                nursery.start_soon(self._meet, sock, doors[url.is_tls])
+                self._handshakes += 1
+                nursery.start_soon(self._handshake, sock, routers[url.is_tls])
 
         with self._accepting:
             async with trio.open_nursery() as listening:
-                self._listeners.accept(listening, take, self._on_pause)
+                self._listeners.accept(listening, on_accept, self._on_pause)
         self._listeners.close()
 
     def _why_full(self) -> str:
@@ -219,31 +219,27 @@ class ClientListener:
     def _on_pause(self, url: Url, why: str, pause_s: float) -> None:
         self.log("client.listener.paused", url=str(url), error=why, ms=pause_s * 1000)
 
-    def _turn_away(self, sock: socket.socket) -> None:
+    def _refuse_socket(self, sock: socket.socket) -> None:
         self._on_refused(peer_name(sock), 503, f"{_TOO_MANY} without a handshake")
-        try:
+        with suppress(OSError), sock:
             sock.send(_FULL)
-        except OSError:
-            pass
-        finally:
-            sock.close()
 
-    async def _meet(self, sock: socket.socket, door: Router) -> None:
+    async def _handshake(self, sock: socket.socket, router: Router) -> None:
         peer = peer_name(sock)
         try:
-            link = await door.admit(sock)
+            link = await router.route(sock)
         except Exception as error:
             self.log("client.connection.failed", peer=peer, error=repr(error))
             return
         finally:
-            self._pending -= 1
+            self._handshakes -= 1
         if link is not None:
             await self.serve_link(link)
 
     async def _isolate(self, link: Link) -> None:
         """Serve one connection. An error ends this connection alone (law 7)."""
         try:
-            await self._converse(link)
+            await self._serve_connection(link)
         except OSError as error:
             # The kernel was short of something, such as room to wait for this socket.
             self._on_refused(link.peer, 503, error.strerror or str(error))
@@ -252,14 +248,14 @@ class ClientListener:
             self.log("client.connection.failed", peer=link.peer, error=repr(error))
             link.close(CLOSE_INTERNAL, "internal error, see this node's log")
 
-    async def _converse(self, link: Link) -> None:
+    async def _serve_connection(self, link: Link) -> None:
         metrics = self.metrics
         if self._closing:
             link.close(CLOSE_TRY_LATER, errors.server_stopped().text)
             return
-        connection = self._greet(link)
+        connection = self._new_connection(link)
         self._connections[connection] = None
-        self.connected.come(connection)
+        self.connected.add(connection)
         metrics.client_connections_total += 1
         metrics.client_connections = len(self._connections)
         self.log("client.connection.opened", peer=link.peer, connections=len(self._connections))
@@ -269,20 +265,20 @@ class ClientListener:
                 self.log("client.connection.dropped", peer=link.peer, reason=str(end))
         finally:
             del self._connections[connection]
-            self.connected.go(connection)
+            self.connected.remove(connection)
             metrics.client_connections = len(self._connections)
             reason = "" if link.closed is None else str(link.closed)
             self.log("client.connection.closed", peer=link.peer, connections=len(self._connections), reason=reason)
 
-    def _greet(self, link: Link) -> Connection | EtcdConnection:
+    def _new_connection(self, link: Link) -> Connection | EtcdConnection:
         """Return what serves the link, by the protocol that is spoken on it."""
         node, metrics = self.node, self.metrics
-        message_bytes_max = node.max_request_bytes + _BESIDE_REQUEST_BYTES
+        message_bytes_max = node.max_request_bytes + _GRPC_OVERHEAD_BYTES
         # The name in a certificate is that of a user, unless a password or a token comes.
-        login = Login(link.common_name if self.is_certificate_a_user else "", address=link.peer.rpartition(":")[0])
+        login = Login(link.common_name if self.has_certificate_users else "", address=link.peer.rpartition(":")[0])
         if isinstance(link, JsonLink):
-            speaker = JsonServer(message_bytes_max, link.plain)
-            return JsonConnection(link, node, speaker, JsonEncoding(node), metrics, login)
+            server = JsonServer(message_bytes_max, link.plain)
+            return JsonConnection(link, node, server, JsonEncoding(node), metrics, login)
         if isinstance(link, ByteLink):
             return EtcdConnection(link, node, Http2Server(message_bytes_max), self._protobuf, metrics, login)
         link.send(

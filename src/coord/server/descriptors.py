@@ -17,7 +17,7 @@ _WANTED: Final = DESCRIPTORS_OWN + PEER_LINKS_MAX + 2 * HANDSHAKES_PENDING_MAX +
 
 
 @frozen
-class Shares:
+class DescriptorShares:
     """How many of each may be open at a time. The rest of `limit` is for files and for links to other members."""
 
     limit: int
@@ -26,16 +26,16 @@ class Shares:
     connections: int
 
 
-def shares_of(limit: int) -> Shares:
+def shares_of(limit: int) -> DescriptorShares:
     """Return how `limit` descriptors are shared out. If there are few, the node keeps half for itself."""
     left = limit - min(DESCRIPTORS_OWN, limit // 2)
     peer_links = min(PEER_LINKS_MAX, left // 4)
     handshakes = min(HANDSHAKES_PENDING_MAX, (left - peer_links) // 8)
     # Twice, because all admitted handshakes may become connections while the next ones come in.
-    return Shares(limit, peer_links, handshakes, min(CONNECTIONS_MAX, left - peer_links - 2 * handshakes))
+    return DescriptorShares(limit, peer_links, handshakes, min(CONNECTIONS_MAX, left - peer_links - 2 * handshakes))
 
 
-def take_descriptors() -> Shares:
+def raise_descriptor_limit() -> DescriptorShares:
     """Raise this process's limit to what a node can use, as far as allowed, and share it out."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:

@@ -42,15 +42,15 @@ class ListenSockets:
     def accept(
         self,
         nursery: trio.Nursery,
-        take: Callable[[Url, socket.socket], None],
+        on_accept: Callable[[Url, socket.socket], None],
         on_pause: Callable[[Url, str, float], None],
     ) -> None:
-        """Give every connection to `take`, with the URL that it came by. Tasks of `nursery` do this until cancelled.
+        """Pass every connection to `on_accept`, with the URL that it came by, in tasks of `nursery`.
 
         `on_pause(url, why, seconds)` is called when no descriptors are left.
         """
         for url, sock in self._sockets:
-            nursery.start_soon(accept_all, sock, partial(take, url), partial(on_pause, url))
+            nursery.start_soon(accept_all, sock, partial(on_accept, url), partial(on_pause, url))
 
     def close(self) -> None:
         """Close all sockets. Accepted connections go on."""

@@ -1,4 +1,4 @@
-"""Fills a node's gauges when somebody asks for them."""
+"""Fills a node's gauges at each scrape."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def collect(metrics: Metrics, node: Node, log: Log) -> None:
     metrics.network_active_peers = {f"{member:x}": int(node.peers.is_linked(member)) for member in others}
     traffic = node.peers.traffic()
     metrics.network_peer_sent_bytes_total = {f"{member:x}": sent for member, (sent, _) in traffic.items()}
-    metrics.network_peer_received_bytes_total = {f"{member:x}": came for member, (_, came) in traffic.items()}
+    metrics.network_peer_received_bytes_total = {f"{member:x}": received for member, (_, received) in traffic.items()}
     last_index = raft.log.last_index
     metrics.raft_follower_lag_entries = {
         f"{member:x}": last_index - match for member, (match, _, _) in raft.progress().items()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from typing import Final
 from urllib.parse import parse_qs
 
@@ -19,6 +18,7 @@ from coord.observe.process import render_process
 from coord.protocol.features import RELEASES
 from coord.transport.http import HttpRequest, HttpResponse
 
+ONLY_GET: Final = HttpResponse(405, b"only GET is served here\n", headers=(("Allow", "GET, HEAD"),))
 _LIVE_CHECKS: Final = frozenset(("serializable_read",))
 """If these fail, the process should be restarted. A missing leader is no reason for that."""
 _SERVED: Final = b"coord serves /livez /readyz /health /metrics /version, and WebSocket links at /\n"
@@ -46,7 +46,7 @@ class Pages:
     def answer(self, request: HttpRequest) -> HttpResponse:
         """Return the page, or 404, 405 or 426."""
         if request.method not in ("GET", "HEAD"):
-            return HttpResponse(405, b"only GET is served here\n", headers=(("Allow", "GET, HEAD"),))
+            return ONLY_GET
         if request.path == "/":
             text = (
                 "this URL is for WebSocket links, but the request does not ask for one; "
@@ -56,21 +56,13 @@ class Pages:
         root, _, rest = request.path.removeprefix("/").partition("/")
         if root in ("livez", "readyz"):
             return self._health(root, rest, request.query)
-        page = self._pages().get(request.path)
-        if page is None:
-            return HttpResponse(404, _SERVED)
-        return page()
+        if request.path == "/metrics":
+            return HttpResponse(200, (render(self.metrics) + render_process()).encode(), CONTENT_TYPE)
+        if request.path == "/version":
+            return version_page(self.node.cluster_version)
+        return self._legacy_health() if request.path == "/health" else HttpResponse(404, _SERVED)
 
-    def _pages(self) -> dict[str, Callable[[], HttpResponse]]:
-        return {"/metrics": self._metrics, "/version": self._version, "/health": self._old_health}
-
-    def _metrics(self) -> HttpResponse:
-        return HttpResponse(200, (render(self.metrics) + render_process()).encode(), CONTENT_TYPE)
-
-    def _version(self) -> HttpResponse:
-        return version_page(self.node.cluster_version)
-
-    def _old_health(self) -> HttpResponse:
+    def _legacy_health(self) -> HttpResponse:
         """Answer as etcd's /health does: one word, and the reason."""
         checks = self.node.health()
         # etcd's older check leaves this one out: a learner is healthy, though no client should be sent to it.

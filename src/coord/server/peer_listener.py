@@ -1,9 +1,8 @@
-"""The port for members: sockets for links that come in, and for links that go out."""
+"""The peer port, and the dialing of other members."""
 
 from __future__ import annotations
 
 import socket
-import ssl
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, Protocol
 
@@ -23,12 +22,13 @@ from coord.observe.log import Log
 from coord.protocol.features import OLDEST
 from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.server.listen_sockets import ListenSockets
-from coord.server.pages import version_page
-from coord.transport.http import Allowed, HttpRequest, HttpResponse, Router
+from coord.server.pages import ONLY_GET, version_page
+from coord.transport.http import AllowedNames, HttpRequest, HttpResponse, Router
 from coord.transport.link import CLOSE_RESTART, Link, LinkFailed, PingTimeouts
 from coord.transport.tcp import peer_name
 from coord.transport.tls.context import ReloadingContext
-from coord.transport.websocket.trio_handshake import open_link
+from coord.transport.websocket.dial import open_link
+from coord.transport.websocket.trio_handshake import trio_handshake
 
 PEER_PING_TIMEOUTS: Final = PingTimeouts(PEER_PING_IDLE_S, PEER_PING_TIMEOUT_S)
 _HINT: Final = "this is the port for members of the cluster, clients are served at --advertise-client-urls"
@@ -46,27 +46,27 @@ class PeerTls:
     """How members use TLS with each other. Each shows its certificate, and checks the other's."""
 
     accepting: ReloadingContext
-    dialling: ReloadingContext
+    dialing: ReloadingContext
     mode: str
-    """`accept`: take both, and dial without TLS. `prefer`: take both, and dial with TLS first. `require`: only TLS."""
-    allowed: Allowed = field(factory=Allowed)
+    """`accept` and `prefer` allow plain links too, and dial without TLS, or with TLS first. `require`: only TLS."""
+    allowed: AllowedNames = field(factory=AllowedNames)
     _links: list[Link] = field(factory=list)
     """Those with TLS, in both directions."""
 
-    def note(self, link: Link) -> None:
+    def track(self, link: Link) -> None:
         """Remember a link, and forget those that have ended."""
         self._links[:] = [other for other in self._links if other.closed is None]
         self._links.append(link)
 
-    async def expel(self, is_unwelcome: Callable[[Link], bool], reason: str) -> None:
-        """End links. Members connect again at once, if their certificates still count."""
+    async def disconnect(self, is_affected: Callable[[Link], bool], reason: str) -> None:
+        """End links. Members connect again at once, if their certificates are still valid."""
         for link in self._links:
-            if link.closed is None and is_unwelcome(link):
+            if link.closed is None and is_affected(link):
                 link.close(CLOSE_RESTART, reason)
 
     @property
-    def is_plain_taken(self) -> bool:
-        """True if links without TLS are taken."""
+    def allows_plain(self) -> bool:
+        """True if links without TLS are allowed."""
         return self.mode != "require"
 
 
@@ -83,24 +83,19 @@ class SocketNetwork:
         except ValueError as error:
             raise LinkFailed(f"{url} is no URL of a member: {error}") from None
         tls = self.tls
-        try:
-            if tls is None or tls.mode == "accept":
-                return await _open(where, None)
+        if tls is not None and tls.mode != "accept":
             try:
-                link = await _open(where, tls.dialling.context())
-                tls.note(link)
+                link = await _open(where, tls.dialing)
+                tls.track(link)
                 return link
             except LinkFailed as error:
                 # If nobody listens there, this is no matter of TLS (S10).
                 if tls.mode == "require" or error.is_refused:
                     raise
-            return await _open(where, None)
-        except RuntimeError as error:
-            # A name is looked up in a thread, and the system may have none left.
-            raise LinkFailed(f"{url}: {error}") from error
+        return await _open(where, None)
 
 
-async def _open(where: Url, tls: ssl.SSLContext | None) -> Link:
+async def _open(where: Url, tls: ReloadingContext | None) -> Link:
     return await open_link(
         where.host,
         where.port,
@@ -109,6 +104,8 @@ async def _open(where: Url, tls: ssl.SSLContext | None) -> Link:
         max_message_bytes=PEER_FRAME_BYTES_MAX,
         ping_timeouts=PEER_PING_TIMEOUTS,
         tls=tls,
+        handshake=trio_handshake,
+        may_block=False,
     )
 
 
@@ -136,7 +133,7 @@ class PeerListener:
 
     async def serve(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Accept and serve links until cancelled. Raises only errors that end the process."""
-        door = Router(
+        router = Router(
             subprotocol=PEER_SUBPROTOCOL,
             answer=lambda request: _answer(self.cluster_version(), request),
             hosts=(*(url.host for url in self._listeners.urls), *self.hosts),
@@ -146,38 +143,38 @@ class PeerListener:
             on_refused=self._on_refused,
             on_answered=self._on_answered,
             tls=None if self.tls is None else self.tls.accepting.context,
-            is_plain_taken=self.tls is None or self.tls.is_plain_taken,
-            allowed=Allowed() if self.tls is None else self.tls.allowed,
+            allows_plain=self.tls is None or self.tls.allows_plain,
+            allowed=AllowedNames() if self.tls is None else self.tls.allowed,
         )
         try:
             async with trio.open_nursery() as nursery:
 
-                def take(_: Url, sock: socket.socket) -> None:
+                def on_accept(_: Url, sock: socket.socket) -> None:
                     if self._links >= self.links_max:
                         self._on_refused(peer_name(sock), 503, "too many connections")
                         sock.close()
                     else:
                         self._links += 1
-                        nursery.start_soon(self._meet, sock, door)
+                        nursery.start_soon(self._handshake, sock, router)
 
-                self._listeners.accept(nursery, take, self._on_pause)
+                self._listeners.accept(nursery, on_accept, self._on_pause)
                 for url in self._listeners.urls:
                     self.log("peer.listener.opened", url=str(url))
                 task_status.started()
         finally:
             self._listeners.close()
 
-    async def _meet(self, sock: socket.socket, door: Router) -> None:
+    async def _handshake(self, sock: socket.socket, router: Router) -> None:
         peer = peer_name(sock)
         try:
             try:
-                link = await door.admit(sock)
+                link = await router.route(sock)
             except Exception as error:
                 self._on_refused(peer, 500, repr(error))
                 return
             if link is not None:
                 if self.tls is not None:
-                    self.tls.note(link)
+                    self.tls.track(link)
                 await self._serve(link)
         finally:
             self._links -= 1
@@ -203,7 +200,7 @@ class PeerListener:
 def _answer(cluster_version: int, request: HttpRequest) -> HttpResponse:
     """Answer requests that are not WebSocket handshakes."""
     if request.method not in ("GET", "HEAD"):
-        return HttpResponse(405, b"only GET is served here\n", headers=(("Allow", "GET, HEAD"),))
+        return ONLY_GET
     if request.path != "/version":
         return HttpResponse(404, f"{_HINT}; here are /version, and WebSocket links at /\n".encode())
     return version_page(cluster_version)

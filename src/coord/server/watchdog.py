@@ -1,4 +1,4 @@
-"""Tells systemd that the node is well, and notices when the process stood still."""
+"""Feeds the watchdog of systemd, and logs when the process was paused."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from coord.observe.sdnotify import Notifier
 
 _TICK_S = 0.1
 _STATUS_EVERY_TICKS = 10
-_DISK_STUCK_S = 5.0
+_DISK_STALL_S = 5.0
 
 
 @define
@@ -44,9 +44,9 @@ class Watchdog:
 
     def _feed(self) -> None:
         # This uses the node's clock, because Trio's differs from it by a random number of days.
-        stuck_s = self.node.log_writer.writing_for_s(self.node.env.clock())
-        if stuck_s > _DISK_STUCK_S:
-            self.log("loop.watchdog.withheld", reason=f"the log has been writing for {stuck_s:.1f} s")
+        writing_s = self.node.log_writer.writing_for_s(self.node.env.clock())
+        if writing_s > _DISK_STALL_S:
+            self.log("loop.watchdog.withheld", reason=f"the log has been writing for {writing_s:.1f} s")
         else:
             self.notifier.watchdog()
 

@@ -24,9 +24,8 @@ from websockets.utils import accept_key
 
 from coord.limits import CLOSE_TIMEOUT_S, FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT_S, HTTP_HEAD_BYTES_MAX
 from coord.transport.link import CLIENT_PING_TIMEOUTS, Link, PingTimeouts
-from coord.transport.tcp import peer_name
+from coord.transport.tcp import HeadTooLargeError, peer_name, read_head, write_all
 from coord.transport.tls.socket import TlsSocket, secure
-from coord.transport.tcp import HeadTooLargeError, read_head, write_all
 from coord.transport.websocket.link import WebSocketLink
 
 _HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\n"

@@ -99,7 +99,7 @@ async def accept_all(
 
 
 async def _accept_queued(listener: socket.socket, on_accept: Callable[[socket.socket], None]) -> None:
-    """MessageHandler connections until none waits. Raises `OSError`."""
+    """Accept connections until none waits. Raises `OSError`."""
     count, throttle = 1, AcceptThrottle()
     while True:
         for _ in range(count):

@@ -149,5 +149,3 @@ def peer_name(sock: socket.socket) -> str:
 def host_and_port(host: str, port: int) -> str:
     """Return `host:port`, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-

@@ -269,7 +269,7 @@ def test_a_timed_out_write_is_never_applied_once_a_later_one_was() -> None:
             assert await client.put("k", b"v") == 3
             for wire in stuck:
                 wire.client.is_held = False
-                wire.client.carry()
+                wire.client.transmit()
             await settle()
             assert state.revision == 3
             assert state.keys[b"k"][5] == b"v"

@@ -24,22 +24,22 @@ def test_connections_of_one_program_count_together_and_are_remembered_for_an_hou
     now = [0.0]
     connected = ConnectedClients(lambda: now[0])
     first, second, other = ConnectedClient("app", ANN), ConnectedClient("app", ANN), ConnectedClient("", NOBODY)
-    for guest in (first, second, other):
-        connected.come(guest)
-    assert list(connected.visits(but=other)) == [ClientGroup("app", ANN, 2)]
-    connected.go(other)
-    connected.go(first)
+    for client in (first, second, other):
+        connected.add(client)
+    assert list(connected.groups(excluded=other)) == [ClientGroup("app", ANN, 2)]
+    connected.remove(other)
+    connected.remove(first)
     now[0] = 10.0
-    assert list(connected.visits(but=None)) == [ClientGroup("app", ANN, 1), ClientGroup("", NOBODY, 0, 10.0)]
+    assert list(connected.groups(excluded=None)) == [ClientGroup("app", ANN, 1), ClientGroup("", NOBODY, 0, 10.0)]
     now[0] = RECENT_S
-    assert list(connected.visits(but=None)) == [ClientGroup("app", ANN, 1)]
+    assert list(connected.groups(excluded=None)) == [ClientGroup("app", ANN, 1)]
 
 
 def test_a_stream_of_strangers_does_not_fill_the_memory() -> None:
     connected = ConnectedClients(lambda: 0.0)
     for number in range(RECENT_CLIENTS_KEPT + 5):
-        guest = ConnectedClient(str(number), NOBODY)
-        connected.come(guest)
-        connected.go(guest)
-    kept = [visit.program for visit in connected.visits(but=None)]
+        client = ConnectedClient(str(number), NOBODY)
+        connected.add(client)
+        connected.remove(client)
+    kept = [group.program for group in connected.groups(excluded=None)]
     assert (len(kept), kept[0]) == (RECENT_CLIENTS_KEPT, "5")

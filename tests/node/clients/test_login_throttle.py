@@ -12,11 +12,11 @@ from tests.node.held_worker import HeldWorker
 
 def test_addresses_take_turns() -> None:
     worker, order = HeldWorker(), list[str]()
-    turns = LoginThrottle(worker)
+    throttle = LoginThrottle(worker)
 
     def ask(address: str, count: int) -> None:
         for _ in range(count):
-            turns.submit(address, lambda: order.append(address), lambda error: None)
+            throttle.submit(address, lambda: order.append(address), lambda error: None)
 
     ask("a", 4)
     ask("b", 2)
@@ -29,12 +29,12 @@ def test_addresses_take_turns() -> None:
 
 def test_one_address_cannot_take_all_places() -> None:
     worker = HeldWorker()
-    turns = LoginThrottle(worker)
+    throttle = LoginThrottle(worker)
 
     def fill(address: str) -> int:
         for taken in range(LOGINS_PENDING_MAX + 1):
             try:
-                turns.submit(address, list, lambda error: None)
+                throttle.submit(address, list, lambda error: None)
             except ResourceExhausted:
                 return taken
         raise AssertionError("there is no limit")
@@ -50,13 +50,13 @@ def test_one_address_cannot_take_all_places() -> None:
 
 def test_an_address_with_wrong_passwords_waits_for_the_next_second_and_others_do_not() -> None:
     worker, order = HeldWorker(), list[str]()
-    turns = LoginThrottle(worker)
+    throttle = LoginThrottle(worker)
     for _ in range(3 * WRONG_PER_S):
-        turns.submit("guesser", lambda: order.append("guesser"), lambda error: turns.blame("guesser"))
+        throttle.submit("guesser", lambda: order.append("guesser"), lambda error: throttle.count_failure("guesser"))
     for second in (1, 2):
         for _ in range(10):
-            turns.submit("user", lambda: order.append("user"), lambda error: None)
+            throttle.submit("user", lambda: order.append("user"), lambda error: None)
         while worker.jobs:
             worker.work()
         assert (order.count("guesser"), order.count("user")) == (second * WRONG_PER_S, second * 10)
-        turns.tick(second)
+        throttle.tick(second)

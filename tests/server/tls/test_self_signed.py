@@ -14,12 +14,12 @@ import trustme
 from coord.cli.commands.serve import make_certificate
 from coord.config import load
 from coord.errors import ConfigError
-from coord.server.tls.self_signed import OwnCertificate
+from coord.server.tls.self_signed import SelfSignedCertificate
 from coord.tools.certs.files import make_self_signed
 from coord.transport.tls.certificate import read_certificate
 
 
-def own(directory: Path, made: list[list[str]], **flags: Any) -> OwnCertificate:
+def own(directory: Path, made: list[list[str]], **flags: Any) -> SelfSignedCertificate:
     """Return the certificate of a node with these flags. `made` gets the hosts of each one that is made."""
 
     def make(where: Path, hosts: Iterable[str], days: int) -> None:
@@ -27,7 +27,7 @@ def own(directory: Path, made: list[list[str]], **flags: Any) -> OwnCertificate:
         make_self_signed(where, hosts, days)
 
     settings = {"data-dir": str(directory), "auto-tls": True, **flags}
-    return OwnCertificate(load(settings, {}, lambda _: ""), make)
+    return SelfSignedCertificate(load(settings, {}, lambda _: ""), make)
 
 
 def test_it_is_made_once_and_again_for_another_host(tmp_path: Path) -> None:
@@ -56,7 +56,7 @@ def test_it_is_made_anew_before_it_ends_and_by_the_same_authority(tmp_path: Path
         assert bool(made) == is_renewed
     found = read_certificate(*certificate.files)
     assert found is not None
-    assert 729 < (found.ends_at - datetime.now(UTC).timestamp()) / 86_400 <= 730
+    assert 729 < (found.expires_at - datetime.now(UTC).timestamp()) / 86_400 <= 730
     assert (tmp_path / "certificates" / "ca.crt").read_bytes() == authority
 
 

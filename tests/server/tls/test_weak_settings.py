@@ -11,7 +11,7 @@ from trio.testing import MockClock
 from coord.config import ServeConfig, Url
 from coord.observe.log import RecordingLog
 from coord.protocol.entries import Member
-from coord.server.tls.weak_settings import REMIND_S, remind
+from coord.server.tls.weak_settings import WARN_INTERVAL_S, warn_of_weak_settings
 from tests.integration.certificates import Files
 
 
@@ -21,8 +21,8 @@ def told(config: ServeConfig, *hosts: str, hours: float = 0.5) -> list[str]:
     members = [Member(number, host, (f"https://{host}:7380",), ()) for number, host in enumerate(hosts, 1)]
 
     async def main() -> None:
-        with trio.move_on_after(hours * REMIND_S):
-            await remind(config, lambda: members, log)
+        with trio.move_on_after(hours * WARN_INTERVAL_S):
+            await warn_of_weak_settings(config, lambda: members, log)
 
     trio.run(main, clock=MockClock(autojump_threshold=0))
     return [line["reason"] for line in log.of("tls.setting.weak")]

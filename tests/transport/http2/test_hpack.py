@@ -11,7 +11,7 @@ from coord.transport.http2 import huffman
 from coord.transport.http2.frames import ConnectionFault
 from coord.transport.http2.hpack import HeaderTable
 from coord.transport.http2.request_headers import RequestReader
-from coord.transport.http2.response_headers import ending, opening
+from coord.transport.http2.response_headers import header_block, trailer_block
 from tests.transport.http2.helpers import CALL, HEADERS_OF_CALL
 
 NAMES = st.sampled_from([":path", "grpc-timeout", "token", "te", "content-type"]) | st.text("abcxyz-", min_size=1)
@@ -84,6 +84,6 @@ def test_what_is_no_huffman_code_is_refused(data: bytes) -> None:
 @pytest.mark.parametrize("size", [0, 126, 127, 128, 255, 4_000])
 def test_own_blocks_are_read_back(size: int) -> None:
     table = HeaderTable()
-    assert table.decode(opening("x" * size)) == [(":status", "200"), ("content-type", "x" * size)]
-    assert table.decode(ending(7, "x" * size))[0] == ("grpc-status", "7")
+    assert table.decode(header_block("x" * size)) == [(":status", "200"), ("content-type", "x" * size)]
+    assert table.decode(trailer_block(7, "x" * size))[0] == ("grpc-status", "7")
     assert table.changes == 0

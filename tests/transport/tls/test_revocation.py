@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from coord.transport.tls.revocation import read_trust, revocations_end_at
+from coord.transport.tls.revocation import crl_expires_at, read_trust
 
 ONE = b"-----BEGIN CERTIFICATE-----\nAAEC\n-----END CERTIFICATE-----\n"
 OTHER = b"words\r\n-----BEGIN CERTIFICATE-----\r\nAwQF\r\n-----END CERTIFICATE-----\r\n"
@@ -27,9 +27,9 @@ def revoking(*serials: int, ends: datetime | None = None) -> bytes:
 
 def test_an_authority_that_is_gone_withdraws_all_and_another_one_none() -> None:
     both, one = read_trust(ONE + OTHER, b""), read_trust(ONE, b"")
-    assert one.withdraws(7, both)
-    assert not both.withdraws(7, one)
-    assert not read_trust(OTHER + ONE, b"").withdraws(7, both)
+    assert one.revokes(7, both)
+    assert not both.revokes(7, one)
+    assert not read_trust(OTHER + ONE, b"").revokes(7, both)
 
 
 def test_other_blocks_and_half_written_ones_are_left_out() -> None:
@@ -41,19 +41,19 @@ def test_other_blocks_and_half_written_ones_are_left_out() -> None:
 @pytest.mark.parametrize("serial", [0x7F_11_22_33_44_55, 0x80_11_22_33_44_55, 2**159 + 12345, 2**120 - 1])
 def test_a_serial_number_is_found_in_a_list_of_revocations(serial: int) -> None:
     before, now = read_trust(ONE, revoking()), read_trust(ONE, revoking(2**100, serial))
-    assert now.withdraws(serial, before)
-    assert not now.withdraws(serial + 1, before)
-    assert not before.withdraws(serial, before)
+    assert now.revokes(serial, before)
+    assert not now.revokes(serial + 1, before)
+    assert not before.revokes(serial, before)
 
 
 def test_the_list_of_revocations_that_ends_first_counts() -> None:
     """From 2050 on, a time has another form. Many serial numbers make lengths of several bytes."""
     early, late = datetime(2049, 3, 4, 5, 6, 7, tzinfo=UTC), datetime(2071, 1, 2, tzinfo=UTC)
     long = revoking(*range(1, 5_000), ends=late)
-    assert revocations_end_at(long) == late.timestamp()
-    assert revocations_end_at(long + ONE + revoking(ends=early)) == early.timestamp()
+    assert crl_expires_at(long) == late.timestamp()
+    assert crl_expires_at(long + ONE + revoking(ends=early)) == early.timestamp()
 
 
 @pytest.mark.parametrize("content", [b"", b"MA==", b"MAA=", b"MAIwAA==", b"MIT/////", b"MAgwBhcBeBcBeA=="])
 def test_what_is_no_list_of_revocations_has_no_end(content: bytes) -> None:
-    assert revocations_end_at(b"-----BEGIN X509 CRL-----\n%s\n-----END X509 CRL-----\n" % content) is None
+    assert crl_expires_at(b"-----BEGIN X509 CRL-----\n%s\n-----END X509 CRL-----\n" % content) is None

@@ -161,7 +161,7 @@ FAULTS = {
     "not yet valid": Fault(
         "it is not valid yet", "is not valid yet: compare the clocks", not_before=NOW + timedelta(days=1)
     ),
-    "foreign": Fault("does not know the authority", "does not come from an authority that is trusted here"),
+    "foreign": Fault("does not know the CA", "is signed by a CA that is not trusted here"),
 }
 
 
@@ -245,4 +245,4 @@ def test_wrong_files_are_tried_again_though_they_stay_the_same(
         assert renewed.context() is contexts[0], now
     made, now = contexts[1], 20.0
     assert renewed.context() is contexts[1]
-    assert (told, renewed.why_wrong) == (["Permission denied"], "")
+    assert (told, renewed.error) == (["Permission denied"], "")

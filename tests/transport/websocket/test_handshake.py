@@ -6,6 +6,7 @@ import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -13,11 +14,11 @@ import trio_websocket
 from trio.testing import MockClock
 
 from coord.limits import HTTP_HEAD_BYTES_MAX
+from coord.server.peer_listener import SocketNetwork
 from coord.transport.http import HttpRequest, HttpResponse, Router
 from coord.transport.link import Link, LinkClosed, LinkEnd, LinkFailed
 from coord.transport.listener import accept_all, listen
-from coord.transport.websocket.trio_handshake import open_link
-from tests.transport.helpers import cancelled_at, run
+from tests.transport.helpers import cancelled_at, open_link, run
 
 SUBPROTOCOL = "coord.v1"
 
@@ -34,11 +35,11 @@ async def echo_server(refused: list[tuple[int, str]] | None = None) -> AsyncIter
         if refused is not None:
             refused.append((status, reason))
 
-    door = Router(SUBPROTOCOL, answer, hosts=[], on_refused=on_refused)
+    router = Router(SUBPROTOCOL, answer, hosts=[], on_refused=on_refused)
     [listener] = listen("127.0.0.1", 0)
 
     async def serve(sock: socket.socket) -> None:
-        link = await door.admit(sock)
+        link = await router.route(sock)
         if link is not None:
             async with link:
                 try:
@@ -126,8 +127,7 @@ def test_stock_client_sees_why_it_was_closed() -> None:
 
 def test_stock_server() -> None:
     async def handler(request: trio_websocket.WebSocketRequest) -> None:
-        headers = dict(request.headers)
-        assert headers[b"x-coord"] == b"yes"
+        assert request.path == "/"
         connection = await request.accept(subprotocol=SUBPROTOCOL)
         try:
             await connection.ping(b"ping")
@@ -141,7 +141,7 @@ def test_stock_server() -> None:
     async def main() -> None:
         async with trio.open_nursery() as nursery:
             server = await nursery.start(trio_websocket.serve_websocket, handler, "127.0.0.1", 0, None)
-            link = await open_link("127.0.0.1", server.port, subprotocol=SUBPROTOCOL, headers=[(b"X-Coord", b"yes")])
+            link = await open_link("127.0.0.1", server.port, subprotocol=SUBPROTOCOL)
             for size in (0, 1, 125, 126, 65_535, 65_536, 900_000):
                 link.send(b"x" * size)
                 assert await link.recv() == b"x" * size
@@ -168,6 +168,38 @@ def test_frames_that_come_with_the_answer_are_not_lost() -> None:
             assert ended.value.end is LinkEnd.PEER
             link.abort()
             nursery.cancel_scope.cancel()
+
+    run(main)
+
+
+def test_a_host_has_refused_only_if_all_its_addresses_have(monkeypatch: pytest.MonkeyPatch) -> None:
+    """S10: the process may still listen at the address that could not be reached."""
+
+    async def main() -> None:
+        errors = [OSError("no route"), ConnectionRefusedError(), ConnectionRefusedError(), ConnectionRefusedError()]
+
+        async def fail(address: object) -> None:
+            raise errors.pop(0)
+
+        monkeypatch.setattr("coord.transport.tcp.address_of", lambda host, port: [(), ()])
+        monkeypatch.setattr("coord.transport.tcp._connect_to", fail)
+        for is_refused in (False, True):
+            with pytest.raises(LinkFailed) as failed:
+                await open_link("localhost", 1, subprotocol=SUBPROTOCOL)
+            assert failed.value.is_refused == is_refused
+
+    run(main)
+
+
+def test_a_member_without_threads_does_not_wait_for_the_name_server(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise RuntimeError("can't start new thread")
+
+    async def main() -> None:
+        monkeypatch.setattr("coord.transport.resolver._thread", SimpleNamespace(start_new_thread=refuse))
+        monkeypatch.setattr("coord.transport.resolver._is_from_signal_handler", lambda _: False)
+        with pytest.raises(LinkFailed, match="can't start a thread"):
+            await SocketNetwork().dial("http://localhost:1")
 
     run(main)
 

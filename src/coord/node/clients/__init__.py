@@ -1,1 +1,1 @@
-"""Conversations with clients: their requests, and the answers."""
+"""A node's clients, whatever their protocol: their limits, logins and replies."""

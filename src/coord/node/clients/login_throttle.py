@@ -1,8 +1,8 @@
-"""Lets addresses take turns at the thread that hashes passwords.
+"""Throttles logins: addresses take turns at the thread that hashes passwords.
 
 A hash takes 60 ms. So whoever tries thousands of passwords, for as many users, would keep all others from logging in.
 With turns, they wait for one of these. And an address gets few wrong passwords a second hashed, because the thread
-would take a processor from the node.
+would take a CPU from the node.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ Done = Callable[[BaseException | None], None]
 
 @define(eq=False)
 class LoginThrottle:
-    """Owned by the node's loop."""
+    """A fair queue before the worker. The node's loop owns it."""
 
     worker: Worker
     _waiting: dict[str, deque[tuple[Job, Done, float, Sink | None]]] = field(factory=dict)
     """By address, the next one first."""
-    _wrong: Counter[str] = field(factory=Counter)
+    _failures: Counter[str] = field(factory=Counter)
     """The wrong passwords of this second, by address."""
     _count: int = 0
     _is_busy: bool = False
@@ -47,23 +47,23 @@ class LoginThrottle:
             raise errors.too_many_requests()
         self._waiting.setdefault(address, deque()).append((job, done, deadline, sink))
         self._count += 1
-        self._go_on()
+        self._start_next()
 
-    def blame(self, address: str) -> None:
+    def count_failure(self, address: str) -> None:
         """Note that a job of this address has found a wrong password."""
-        self._wrong[address] += 1
+        self._failures[address] += 1
 
     def tick(self, now: float) -> None:
         """Refuse jobs that are late, and let those go on who waited after wrong passwords. Call it every second."""
         for address in list(self._waiting):
             self._refuse(address, lambda deadline, _: deadline <= now)
-        self._wrong.clear()
-        self._go_on()
+        self._failures.clear()
+        self._start_next()
 
     def forget(self, sink: Sink) -> None:
         """Refuse the jobs of a connection that has gone."""
         if self._waiting and sink.login.address in self._waiting:
-            self._refuse(sink.login.address, lambda _, asker: asker is sink)
+            self._refuse(sink.login.address, lambda _, other: other is sink)
 
     def _refuse(self, address: str, is_over: Callable[[float, Sink | None], bool]) -> None:
         jobs = self._waiting[address]
@@ -75,10 +75,10 @@ class LoginThrottle:
         for done in over:
             done(errors.Unavailable("coord: too many passwords from this address wait to be checked: try again"))
 
-    def _go_on(self) -> None:
+    def _start_next(self) -> None:
         if self._is_busy:
             return
-        address = next((one for one in self._waiting if self._wrong[one] < WRONG_PER_S), None)
+        address = next((one for one in self._waiting if self._failures[one] < WRONG_PER_S), None)
         if address is None:
             return
         jobs = self._waiting.pop(address)
@@ -91,6 +91,6 @@ class LoginThrottle:
             self._is_busy = False
             self._count -= 1
             done(error)
-            self._go_on()
+            self._start_next()
 
         self.worker.submit(job, end)

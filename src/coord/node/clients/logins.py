@@ -40,18 +40,17 @@ PAUSE_S_MIN: Final = 0.5
 PAUSE_S_MAX: Final = 60.0
 _CLOCK_SKEW_S: Final = 60.0
 
-Who = tuple[str, str]
-"""A user and an address."""
+UserAddress = tuple[str, str]
 
 
 @define(eq=False)
-class _Try:
+class _Attempt:
     """A password that waits for the thread. All logins that give it meanwhile share one hash."""
 
     logins: int = 0
     generation: int | None = None
     """That of the password, or 0 if it is wrong. The thread sets it."""
-    is_blamed: bool = False
+    is_counted: bool = False
 
 
 @define(eq=False)
@@ -68,25 +67,25 @@ class Logins:
     log: Log
     new_id: Callable[[], int]
     are_members_open: Callable[[], bool]
-    """Tells whether strangers could speak as a member. Then users keep nobody out."""
+    """Returns True if strangers could speak as a member. Then authentication keeps nobody out."""
     token_life_s: float = TOKEN_TTL_S_DEFAULT
     connected: ConnectedClients = field(default=Factory(lambda logins: ConnectedClients(logins.clock), takes_self=True))
     _secret: bytes = b""
     """The key of these digests. It is drawn when the first password comes."""
     _known: dict[str, dict[int, bytes]] = field(factory=dict)
     """For each user that has logged in, a digest of each of its passwords, by generation."""
-    _failures: OrderedDict[Who, tuple[int, float]] = field(factory=OrderedDict)
+    _failures: OrderedDict[UserAddress, tuple[int, float]] = field(factory=OrderedDict)
     """By user and address: the wrong passwords in a row, and when the next one may be tried."""
-    _tries: dict[Who, dict[bytes, _Try]] = field(factory=dict)
+    _attempts: dict[UserAddress, dict[bytes, _Attempt]] = field(factory=dict)
     """The passwords that have no answer yet."""
-    _lines: dict[str, tuple[int, float]] = field(factory=dict)
-    """By user: how many unknown passwords wait for a read round, and until when at most."""
+    _awaiting_read_index: dict[str, tuple[int, float]] = field(factory=dict)
+    """By user: how many unknown passwords wait for a ReadIndex round, and until when at most."""
     hashes: int = 0
     """The passwords that were hashed, for metrics."""
     throttle: LoginThrottle = field(default=Factory(lambda logins: LoginThrottle(logins.worker), takes_self=True))
 
     def admits(self, sink: Sink, ids: Ids) -> bool:
-        """Return whether a client may write while users count. If not, refuse its writes."""
+        """Return whether a client may write while authentication is enabled. If not, refuse its writes."""
         try:
             self.machine.auth.check_login(sink.login)
         except ApiError as error:
@@ -97,7 +96,7 @@ class Logins:
         return True
 
     def admit(self, login: Login) -> None:
-        """See `LoginsPort`."""
+        """Raise `ApiError` if authentication is enabled and this login is not valid."""
         if self.machine.auth.is_enabled:
             try:
                 self.machine.auth.check_login(login)
@@ -108,12 +107,12 @@ class Logins:
     # ---- passwords
 
     def has_password(self, name: str) -> bool:
-        """See `LoginsPort`."""
+        """Return True if there is such a user, with a password."""
         user = self.machine.auth.users.get(name)
         return user is not None and bool(user.password)
 
     def log_in(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        """Take a user with a password, or with the token of an earlier login. The answer is a new token.
+        """Log a user in with a password, or with the token of an earlier login. The answer is a new token.
 
         The connection belongs to the user from then on.
         """
@@ -123,53 +122,53 @@ class Logins:
             raise InvalidArgument("coord: the user name or the password is too long")
         if token:
             login = self.verify_token(token[0], sink.login.address)
-            if login.name != name:  # or users do not count, and the token proves nothing
+            if login.name != name:  # or authentication is disabled, and the token proves nothing
                 raise self._refused(name, sink.login.address, invalid_token())
             sink.login = login
             self.outbox.reply(sink, reply_value(request_id, self.machine.revision, self._token(sink.login)))
             return
-        self._hold_back((name, sink.login.address))
+        self._check_backoff((name, sink.login.address))
         digest = self._digest(password)
-        look: Serve = partial(self._look, sink, request_id, deadline, name, password, digest)
+        authenticate: Serve = partial(self._authenticate, sink, request_id, deadline, name, password, digest)
         user = self.machine.auth.users.get(name)
-        is_known = user is not None and bool(self._recall(name, digest, user.passwords))
+        is_known = user is not None and bool(self._cached_generation(name, digest, user.passwords))
         if user is not None and not is_known:
-            look = self._in_line(name, deadline, look)
-        read = Read(sink, request_id, deadline, look, method=Method.AUTHENTICATE)
-        # A crowd needs no read rounds. If its password has just changed, these logins end as their tokens would. But a
+            authenticate = self._count_waiting(name, deadline, authenticate)
+        read = Read(sink, request_id, deadline, authenticate, method=Method.AUTHENTICATE)
+        # A crowd needs no ReadIndex. If its password has just changed, these logins end as their tokens would. But a
         # right password must not overtake the guesses before it, or they would not count.
-        is_quick = is_known and self._lines.get(name, (0, 0.0))[1] < self.clock()
-        if self.reader.can_read_index and not is_quick:
+        skips_read_index = is_known and self._awaiting_read_index.get(name, (0, 0.0))[1] < self.clock()
+        if self.reader.can_read_index and not skips_read_index:
             self.reader.linearizable(read)
         else:
-            # Whoever looks after a cluster without a leader must be able to log in.
+            # Whoever repairs a cluster without a leader must be able to log in.
             self.reader.serializable(read)
 
-    def _in_line(self, name: str, deadline: float, look: Serve) -> Serve:
-        """Note that a password waits for a round, until the returned function is called or its time is up."""
-        count, until = self._lines.get(name, (0, 0.0))
-        self._lines[name] = count + 1, max(until, deadline)
+    def _count_waiting(self, name: str, deadline: float, authenticate: Serve) -> Serve:
+        """Note that a password waits for a ReadIndex round, until the returned function is called or its time is up."""
+        count, until = self._awaiting_read_index.get(name, (0, 0.0))
+        self._awaiting_read_index[name] = count + 1, max(until, deadline)
 
         def serve() -> Any:
-            count, until = self._lines.pop(name)
+            count, until = self._awaiting_read_index.pop(name)
             if count > 1:
-                self._lines[name] = count - 1, until
-            return look()
+                self._awaiting_read_index[name] = count - 1, until
+            return authenticate()
 
         return serve
 
-    def _hold_back(self, who: Who, open_tries: int = 0) -> None:
-        """Refuse who has to wait after wrong passwords. Raises `ApiError`.
+    def _check_backoff(self, who: UserAddress, open_attempts: int = 0) -> None:
+        """Refuse a user and address that must wait after wrong passwords. Raises `ApiError`.
 
-        Tries without an answer count as wrong. Else thousands could be sent before the first one fails.
+        Attempts without an answer count as wrong. Else thousands could be sent before the first one fails.
         """
         count, until = self._failures.get(who, (0, 0.0))
         wait_s = until - self.clock()
-        if wait_s > 0 or (open_tries and count + open_tries >= FREE_FAILURES):
+        if wait_s > 0 or (open_attempts and count + open_attempts >= FREE_FAILURES):
             text = f"coord: too many wrong passwords for user {who[0]!r}: try again in {max(ceil(wait_s), 1)} s"
             raise self._refused(*who, ResourceExhausted(text))
 
-    def _look(
+    def _authenticate(
         self, sink: Sink, request_id: int, deadline: float, name: str, password: str, digest: bytes
     ) -> bytes | None:
         auth, who = self.machine.auth, (name, sink.login.address)
@@ -178,59 +177,61 @@ class Logins:
             return encode("")  # clients may name their user before there is one
         # The time of an answer must not tell whether there is such a user. So a wrong password is always hashed.
         passwords = {0: DUMMY_HASH} if user is None else user.passwords
-        tries, key = self._tries.get(who, {}), digest + encode(list(passwords))
-        self._hold_back(who, 0 if key in tries else len(tries))
-        if generation := self._recall(name, digest, passwords):
-            return self._decide(sink, name, generation)
-        tried = tries.get(key) or _Try()
+        attempts, key = self._attempts.get(who, {}), digest + encode(list(passwords))
+        self._check_backoff(who, 0 if key in tries else len(attempts))
+        if generation := self._cached_generation(name, digest, passwords):
+            return self._finish_login(sink, name, generation)
+        attempt = attempts.get(key) or _Attempt()
 
         def check() -> bytes:
-            if tried.generation is None:
-                tried.generation = self._check(name, password, digest, passwords)
-            return b"%d" % tried.generation
+            if attempt.generation is None:
+                attempt.generation = self._hash_and_compare(name, password, digest, passwords)
+            return b"%d" % attempt.generation
 
         def end() -> None:
-            if tried.generation == 0 and not tried.is_blamed:
-                tried.is_blamed = True
-                self.throttle.blame(sink.login.address)
-            tried.logins -= 1
-            if not tried.logins:
-                del tries[key]
-                if tried.generation is None:
+            if attempt.generation == 0 and not attempt.is_counted:
+                attempt.is_counted = True
+                self.throttle.count_failure(sink.login.address)
+            attempt.logins -= 1
+            if not attempt.logins:
+                del attempts[key]
+                if attempt.generation is None:
                     self._count_unhashed(who)
-            if not tries:
-                del self._tries[who]
+            if not attempts:
+                del self._attempts[who]
 
         try:
-            self._work(sink, request_id, deadline, check, lambda found: self._decide(sink, name, int(found)), end)
+            self._run_in_thread(
+                sink, request_id, deadline, check, lambda found: self._finish_login(sink, name, int(found)), end
+            )
         except ResourceExhausted:
-            if key not in tries:
+            if key not in attempts:
                 self._count_unhashed(who)
             raise
-        tried.logins += 1
-        tries[key], self._tries[who] = tried, tries
+        attempt.logins += 1
+        attempts[key], self._attempts[who] = attempt, attempts
         return None
 
     def _digest(self, password: str) -> bytes:
         self._secret = self._secret or self._random(32)
         return hmac.digest(self._secret, password.encode(), "sha256")
 
-    def _recall(self, name: str, digest: bytes, passwords: dict[int, str]) -> int:
+    def _cached_generation(self, name: str, digest: bytes, passwords: dict[int, str]) -> int:
         """Return the generation of a password if it was right once, or 0."""
         known = self._known.get(name, {})
         return next((one for one in passwords if hmac.compare_digest(known.get(one, b""), digest)), 0)
 
-    def _check(self, name: str, password: str, digest: bytes, passwords: dict[int, str]) -> int:
+    def _hash_and_compare(self, name: str, password: str, digest: bytes, passwords: dict[int, str]) -> int:
         """Return the generation of a password, or 0 if it is wrong. This runs in the thread."""
         # A login of this user from another address may have been checked meanwhile.
-        fitting = (one for one, hashed in passwords.items() if is_password(password, hashed or DUMMY_HASH))
-        found = self._recall(name, digest, passwords) or next(fitting, 0)
+        matching = (one for one, hashed in passwords.items() if is_password(password, hashed or DUMMY_HASH))
+        found = self._cached_generation(name, digest, passwords) or next(matching, 0)
         if found:
             known = self._known.get(name, {})
             self._known[name] = {one: known[one] for one in passwords if one in known} | {found: digest}
         return found
 
-    def _decide(self, sink: Sink, name: str, generation: int) -> bytes:
+    def _finish_login(self, sink: Sink, name: str, generation: int) -> bytes:
         """Let a user in whose password has this generation. With 0, it is wrong."""
         who = name, sink.login.address
         if not generation:
@@ -241,12 +242,12 @@ class Logins:
         sink.login = Login(name, generation, sink.login.address)
         return encode(self._token(sink.login))
 
-    def _count_unhashed(self, who: Who) -> None:
+    def _count_unhashed(self, who: UserAddress) -> None:
         """Count a password that found no room or turn. A known one needs neither, so the refusal calls it wrong."""
         if who[0] in self._known:
             self._count_failure(who)
 
-    def _count_failure(self, who: Who) -> None:
+    def _count_failure(self, who: UserAddress) -> None:
         count = self._failures.pop(who, (0, 0.0))[0] + 1
         pause_s = min(PAUSE_S_MIN * 2 ** min(count - FREE_FAILURES, 16), PAUSE_S_MAX)
         self._failures[who] = count, self.clock() + pause_s if count >= FREE_FAILURES else 0.0
@@ -258,9 +259,11 @@ class Logins:
         if self.machine.auth.is_enabled:
             self.machine.auth.check(sink.login.name, Method.PASSWORD_HASH, arguments)
         salt = self._random(SALT_BYTES)
-        self._work(sink, request_id, deadline, lambda: encode(hash_password(arguments[0], salt)), lambda made: made)
+        self._run_in_thread(
+            sink, request_id, deadline, lambda: encode(hash_password(arguments[0], salt)), lambda made: made
+        )
 
-    def _work(
+    def _run_in_thread(
         self,
         sink: Sink,
         request_id: int,
@@ -294,19 +297,19 @@ class Logins:
         self.throttle.forget(sink)
 
     def list_clients(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        """Answer with who is connected here, or was lately."""
+        """Answer with who is connected here, or was recently."""
 
         def serve() -> bytes:
             users = self.machine.auth.users
             asked = users.get(arguments[0]) if arguments else None
             clients = []
-            for visit in self.connected.visits(but=sink):
-                login = visit.login
+            for group in self.connected.groups(excluded=sink):
+                login = group.login
                 user = users.get(login.name)
                 if not arguments or login.name == arguments[0]:
                     is_old = user is not None and 0 < login.generation == user.old_generation
-                    times = visit.connections, int(visit.left_s)
-                    clients.append([login.name, login.address, visit.program, *times, user is not None, is_old])
+                    times = group.connections, int(group.closed_ago_s)
+                    clients.append([login.name, login.address, group.program, *times, user is not None, is_old])
             return encode([asked is not None and asked.old_generation > 0, clients])
 
         self.reader.serializable(
@@ -319,8 +322,8 @@ class Logins:
         auth = self.machine.auth
         if not auth.is_enabled:
             return ""
-        ends = int(self.wall_clock() + self.token_life_s)
-        return tokens.sign(auth.token_key, [self.machine.cluster_id, login.name, login.generation, ends])
+        expires_at = int(self.wall_clock() + self.token_life_s)
+        return tokens.sign(auth.token_key, [self.machine.cluster_id, login.name, login.generation, expires_at])
 
     def verify_token(self, token: str, address: str) -> Login:
         """Return whom a token belongs to. Raises `ApiError`."""
@@ -329,8 +332,11 @@ class Logins:
             return Login(address=address)
         name = ""
         try:
-            cluster, name, generation, ends = tokens.read(auth.token_key, token)
-            if cluster != self.machine.cluster_id or ends + min(_CLOCK_SKEW_S, self.token_life_s) < self.wall_clock():
+            cluster, name, generation, expires_at = tokens.read(auth.token_key, token)
+            if (
+                cluster != self.machine.cluster_id
+                or expires_at + min(_CLOCK_SKEW_S, self.token_life_s) < self.wall_clock()
+            ):
                 raise invalid_token()
             login = Login(name, generation, address)
             auth.check_login(login)
@@ -359,7 +365,7 @@ class Logins:
     # ---- changes of users
 
     def resolve(self, op: int, arguments: list[Any]) -> tuple[Any, ...] | None:
-        """Return what this node decides for a change of users (S15): a refusal, a new key for tokens, or nothing."""
+        """Return what the proposer resolves for a change of users (S15): a refusal, a new key for tokens, or nothing."""
         if op != Op.AUTH_ENABLE:
             return None
         if self.are_members_open() and not (arguments and arguments[0]):

@@ -19,7 +19,7 @@ from coord.protocol.ops import Method, Op
 
 _CANCEL: Final = int(Method.CANCEL)
 _STATUS: Final = int(Method.STATUS)
-_UNJUDGED: Final = 0
+_NO_REVISION: Final = 0
 """The revision in an error reply to a request that neither the log nor a reader has seen (S19)."""
 _UNKNOWN: Final = "unknown"
 _METHOD_NAMES: Final = {int(method): method.name.lower() for method in Method}
@@ -92,14 +92,14 @@ class ClientSink(ABC):
             self.node.request(self, request_id, method, timeout_ms, arguments)
 
     def refuse(self, ids: Iterable[int], error: ApiError) -> None:
-        """Answer requests that are wrong. The node does not see them."""
+        """Answer requests that are invalid. The node does not see them."""
         self.reject(ids, error)
 
     def reject(self, ids: Iterable[int], error: ApiError) -> None:
         """Answer requests that the node does not see."""
         self.has_refused = True
         for request_id in ids:
-            self.reply(reply_error(request_id, _UNJUDGED, error))
+            self.reply(reply_error(request_id, _NO_REVISION, error))
 
     def end(self) -> None:
         """Drop everything that is under way for a client that has gone."""
@@ -118,16 +118,16 @@ class ClientSink(ABC):
 
     @abstractmethod
     def reply(self, reply: bytes) -> None:
-        """See `Sink.reply`."""
+        """Buffer a reply, and take its id out of `open`."""
 
     @abstractmethod
     def notify(self, notification: bytes) -> None:
-        """See `Sink.notify`."""
+        """Buffer a notification."""
 
     @abstractmethod
     def flush(self) -> None:
-        """See `Sink.flush`."""
+        """Send what is buffered."""
 
     @abstractmethod
     def is_slow(self) -> bool:
-        """See `Sink.is_slow`."""
+        """Return True if so much waits to be sent that watchers and ranges should wait."""

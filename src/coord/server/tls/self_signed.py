@@ -11,26 +11,26 @@ from attrs import frozen
 
 from coord.config import ServeConfig
 from coord.errors import ConfigError
-from coord.transport.tls.certificate import plain_host, read_certificate
+from coord.transport.tls.certificate import normalize_host, read_certificate
 
 RENEW_DAYS: Final = 30
 _DAY_S: Final = 86_400.0
 
-Make = Callable[[Path, Iterable[str], int], None]
+MakeCertificate = Callable[[Path, Iterable[str], int], None]
 """Makes a certificate for these hosts and days, and writes it into the directory. Raises `ConfigError`."""
 
 
 def make_none(directory: Path, hosts: Iterable[str], days: int) -> None:
-    """Stand for `Make` in programs that run a node without `coord serve`."""
+    """Stand in for `MakeCertificate` in programs that run a node without `coord serve`."""
     raise ConfigError("only `coord serve` makes certificates: give --cert-file and --key-file")
 
 
 @frozen
-class OwnCertificate:
-    """A certificate in the node's data directory. An authority beside it stays, so clients trust later ones too."""
+class SelfSignedCertificate:
+    """A certificate in the node's data directory. The CA beside it stays, so clients trust later ones too."""
 
     config: ServeConfig
-    make: Make
+    make: MakeCertificate
 
     @property
     def files(self) -> tuple[str, str]:
@@ -43,27 +43,27 @@ class OwnCertificate:
         return self.config.has_own_client_certificate or self.config.has_own_peer_certificate
 
     def prepare(self) -> None:
-        """Make one for the start of the node, unless there is one for its hosts. Raises `ConfigError`."""
+        """MakeCertificate one for the start of the node, unless there is one for its hosts. Raises `ConfigError`."""
         self.renew(self._hosts())
 
     def renew(self, hosts: frozenset[str] = frozenset()) -> None:
-        """Make another if it is used, and ends soon or lacks one of these hosts. Raises `ConfigError`."""
-        if self.is_used and not self._is_good(hosts):
+        """MakeCertificate another if it is used, and expires soon or lacks one of these hosts. Raises `ConfigError`."""
+        if self.is_used and not self._is_valid(hosts):
             self.make(self._directory, sorted(self._hosts()), 365 * self.config.self_signed_cert_validity_years)
 
     @property
     def _directory(self) -> Path:
         return Path(self.config.data_dir).absolute() / "certificates"
 
-    def _is_good(self, hosts: frozenset[str]) -> bool:
+    def _is_valid(self, hosts: frozenset[str]) -> bool:
         try:
             found = read_certificate(*self.files)
         except OSError:
             return False
-        return found is not None and found.ends_at > time.time() + RENEW_DAYS * _DAY_S and hosts <= found.hosts
+        return found is not None and found.expires_at > time.time() + RENEW_DAYS * _DAY_S and hosts <= found.hosts
 
     def _hosts(self) -> frozenset[str]:
         """Return by which hosts clients and members call this node."""
         config = self.config
         urls = (*config.listen_client_urls, *config.advertise_client_urls, *config.initial_advertise_peer_urls)
-        return frozenset(plain_host(url.host) for url in urls if not url.is_unspecified)
+        return frozenset(normalize_host(url.host) for url in urls if not url.is_unspecified)

@@ -12,11 +12,11 @@ from coord.config import ServeConfig
 from coord.errors import ConfigError
 from coord.observe.log import Log
 from coord.server.peer_listener import PeerTls
-from coord.server.tls.monitor import Expel, Watched
-from coord.server.tls.self_signed import OwnCertificate
-from coord.transport.http import Allowed
+from coord.server.tls.monitor import Disconnect, MonitoredFiles
+from coord.server.tls.self_signed import SelfSignedCertificate
+from coord.transport.http import AllowedNames
 from coord.transport.tls.certificate import read_certificate
-from coord.transport.tls.context import ReloadingContext, ServerTls, Tls, refuse_revoked
+from coord.transport.tls.context import ReloadingContext, ServerTls, Tls, load_crl
 
 
 @frozen
@@ -25,65 +25,71 @@ class NodeTls:
 
     clients: ReloadingContext | None
     members: PeerTls | None
-    own: OwnCertificate
+    self_signed: SelfSignedCertificate
     settings: dict[str, ServerTls]
 
-    def watched(self, expel_clients: Expel) -> list[Watched]:
-        """Return what is to be looked after. `expel_clients` ends links of clients."""
+    def monitored(self, disconnect_clients: Disconnect) -> list[MonitoredFiles]:
+        """Return the files to monitor. `disconnect_clients` ends links of clients."""
         found = []
         if self.clients is not None:
-            found.append(Watched("clients", self.settings["clients"], self.clients, expel_clients))
+            found.append(MonitoredFiles("clients", self.settings["clients"], self.clients, disconnect_clients))
         if self.members is not None:
-            found.append(Watched("members", self.settings["members"], self.members.accepting, self.members.expel))
+            found.append(
+                MonitoredFiles("members", self.settings["members"], self.members.accepting, self.members.disconnect)
+            )
             if calling := self.settings.get("calls"):
-                found.append(Watched("calls", calling, self.members.dialling, self.members.expel, is_of_caller=True))
+                found.append(
+                    MonitoredFiles("calls", calling, self.members.dialing, self.members.disconnect, as_client=True)
+                )
         return found
 
 
-def open_tls(config: ServeConfig, own: OwnCertificate, log: Log) -> NodeTls:
+def open_tls(config: ServeConfig, self_signed: SelfSignedCertificate, log: Log) -> NodeTls:
     """Read all files for TLS, and make those that the node has to make.
 
-    Raises `ConfigError` if a file is wrong. If one becomes wrong later, the node goes on with what it has, and logs it.
+    Raises `ConfigError` if a file is invalid. If one becomes so later, the node logs it and goes on with what it has.
     """
 
-    def told(why: str) -> None:
+    def on_error(why: str) -> None:
         log("tls.files.refused", reason=why)
 
-    own.prepare()
-    settings = _settings(config, own)
+    self_signed.prepare()
+    settings = _settings(config, self_signed)
     clients = settings.get("clients")
     try:
-        accepting = None if clients is None else _renewed(clients.context, clients, told)
-        members = _for_members(settings, config, told)
+        accepting = None if clients is None else _reloading(clients.context, clients, on_error)
+        members = _for_members(settings, config, on_error)
     except ValueError as error:
         raise ConfigError(f"TLS cannot be used: {error}") from None
-    return NodeTls(accepting, members, own, settings)
+    return NodeTls(accepting, members, self_signed, settings)
 
 
-def _settings(config: ServeConfig, own: OwnCertificate) -> dict[str, ServerTls]:
+def _settings(config: ServeConfig, self_signed: SelfSignedCertificate) -> dict[str, ServerTls]:
     """Return the settings for clients, for members who call, and for this node's calls, where there is TLS."""
-    is_only_newest = config.tls_min_version == "tls1.3"
+    requires_tls_1_3 = config.tls_min_version == "tls1.3"
     found = {}
     if config.cert_file or config.has_own_client_certificate:
-        cert_file, key_file = own.files if config.has_own_client_certificate else (config.cert_file, config.key_file)
+        cert_file, key_file = (
+            self_signed.files if config.has_own_client_certificate else (config.cert_file, config.key_file)
+        )
         found["clients"] = ServerTls(
             cert_file=cert_file,
             key_file=key_file,
             trusted_ca_file=config.trusted_ca_file,
             crl_file=config.client_crl_file,
-            is_only_newest=is_only_newest,
+            requires_tls_1_3=requires_tls_1_3,
         )
     if config.peer_cert_file or config.has_own_peer_certificate:
-        is_own = config.has_own_peer_certificate
-        cert_file, key_file = own.files if is_own else (config.peer_cert_file, config.peer_key_file)
+        is_self_signed = config.has_own_peer_certificate
+        cert_file, key_file = self_signed.files if is_self_signed else (config.peer_cert_file, config.peer_key_file)
         found["members"] = ServerTls(
             cert_file=cert_file,
             key_file=key_file,
             # Nobody signed the certificates that members make for themselves: there is nothing to check them against.
-            trusted_ca_file="" if is_own else config.peer_trusted_ca_file,
-            is_between_members=True,
+            trusted_ca_file="" if is_self_signed else config.peer_trusted_ca_file,
+            requires_certificate=True,
             crl_file=config.peer_crl_file,
-            is_only_newest=is_only_newest,
+            requires_tls_1_3=requires_tls_1_3,
         )
     if config.peer_client_cert_file:
         cert_file, key_file = config.peer_client_cert_file, config.peer_client_key_file
@@ -91,43 +97,45 @@ def _settings(config: ServeConfig, own: OwnCertificate) -> dict[str, ServerTls]:
     return found
 
 
-def _for_members(settings: dict[str, ServerTls], config: ServeConfig, told: Callable[[str], None]) -> PeerTls | None:
+def _for_members(
+    settings: dict[str, ServerTls], config: ServeConfig, on_error: Callable[[str], None]
+) -> PeerTls | None:
     accepting = settings.get("members")
     if accepting is None:
         return None
     calling, has_second = settings.get("calls", accepting), "calls" in settings
     ca_file = calling.trusted_ca_file
-    dialling = Tls(cert_file=calling.cert_file, key_file=calling.key_file, ca_file=ca_file, verify=bool(ca_file))
+    dialing = Tls(cert_file=calling.cert_file, key_file=calling.key_file, ca_file=ca_file, verify=bool(ca_file))
 
     def make() -> ssl.SSLContext:
-        return refuse_revoked(dialling.context(), calling.crl_file)
+        return load_crl(dialing.context(), calling.crl_file)
 
     return PeerTls(
-        _renewed(accepting.context, accepting, told),
-        _renewed(make, calling, told if has_second else lambda _: None, is_of_caller=True),
+        _reloading(accepting.context, accepting, on_error),
+        _reloading(make, calling, on_error if has_second else lambda _: None, as_client=True),
         config.peer_tls,
-        Allowed(config.peer_cert_allowed_hostname, frozenset(config.peer_cert_allowed_cn), "--peer-cert-allowed"),
+        AllowedNames(config.peer_cert_allowed_hostname, frozenset(config.peer_cert_allowed_cn), "--peer-cert-allowed"),
     )
 
 
-def _renewed(
-    make: Callable[[], ssl.SSLContext], settings: ServerTls, told: Callable[[str], None], *, is_of_caller: bool = False
+def _reloading(
+    make: Callable[[], ssl.SSLContext], settings: ServerTls, on_error: Callable[[str], None], *, as_client: bool = False
 ) -> ReloadingContext:
-    """Return settings that follow their files. A certificate that counts is never replaced by one that does not."""
-    ends_at = 0.0
+    """Return a context that follows its files. A valid certificate is never replaced by an invalid one."""
+    expires_at = 0.0
 
     def make_checked() -> ssl.SSLContext:
-        nonlocal ends_at
+        nonlocal expires_at
         context = make()
         try:
-            found = read_certificate(settings.cert_file, settings.key_file, is_of_caller=is_of_caller)
+            found = read_certificate(settings.cert_file, settings.key_file, as_client=as_client)
         except OSError:
             found = None
-        if found is None and ends_at > time.time():
+        if found is None and expires_at > time.time():
             raise ValueError(
-                f"{settings.cert_file}: it does not count now, by its dates or its uses: 'coord cert show' says why"
+                f"{settings.cert_file}: it is not valid now, by its dates or its uses: 'coord cert show' says why"
             )
-        ends_at = 0.0 if found is None else found.ends_at
+        expires_at = 0.0 if found is None else found.expires_at
         return context
 
-    return ReloadingContext(make_checked, settings.files, told)
+    return ReloadingContext(make_checked, settings.files, on_error)

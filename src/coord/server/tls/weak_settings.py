@@ -1,4 +1,4 @@
-"""Reminds operators of settings that weaken TLS. Most are meant for a move, and are easily forgotten after it."""
+"""Warns of settings that weaken TLS. Most are meant for a migration, and are easily forgotten after it."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ from coord.observe.log import Log
 from coord.protocol.entries import Member
 from coord.transport.tls.certificate import read_certificate
 
-REMIND_S: Final = 3_600.0
+WARN_INTERVAL_S: Final = 3_600.0
 
 
-async def remind(config: ServeConfig, members: Callable[[], Collection[Member]], log: Log) -> None:
+async def warn_of_weak_settings(config: ServeConfig, members: Callable[[], Collection[Member]], log: Log) -> None:
     """Log what is weak, now and every hour. A slow key for clients is logged once."""
-    with suppress(OSError):  # wrong files have an event of their own
+    with suppress(OSError):  # invalid files have an event of their own
         found = read_certificate(config.cert_file, config.key_file) if config.cert_file else None
         if found is not None and found.slow_key:
             log("tls.key.slow", file=config.key_file, kind=found.slow_key)
     while True:
         for reason in _weaknesses(config, members()):
             log("tls.setting.weak", reason=reason)
-        await trio.sleep(REMIND_S)
+        await trio.sleep(WARN_INTERVAL_S)
 
 
 def _weaknesses(config: ServeConfig, members: Collection[Member]) -> Iterator[str]:
@@ -38,7 +38,7 @@ def _weaknesses(config: ServeConfig, members: Collection[Member]) -> Iterator[st
         return
     if config.peer_tls != "require":
         yield f"with --peer-tls={config.peer_tls}, somebody in between can force links without TLS: go on to 'require'"
-    with suppress(OSError):  # wrong files have an event of their own
+    with suppress(OSError):  # invalid files have an event of their own
         found = read_certificate(config.peer_cert_file, config.peer_key_file)
         for name in shared_wildcards(found.hosts if found else (), members):
             yield f"a certificate for {name} passes for several members: give each one a certificate for its own host"

@@ -209,7 +209,7 @@ class SimNetwork:
             if link.is_held != is_held:
                 link.is_held = is_held
                 if not is_held:
-                    link.carry()
+                    link.transmit()
         self._changed.set()
         self._changed = trio.Event()
 

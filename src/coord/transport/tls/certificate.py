@@ -42,7 +42,10 @@ def read_certificate(cert_file: str, key_file: str, *, as_client: bool = False) 
     verifier.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     verifier.load_verify_locations(cert_file)
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client_side, server_side = client.wrap_bio(to_client, to_server), server.wrap_bio(to_server, to_client, server_side=True)
+    client_side, server_side = (
+        client.wrap_bio(to_client, to_server),
+        server.wrap_bio(to_server, to_client, server_side=True),
+    )
     try:
         for side in (client_side, server_side) * 2:
             with suppress(ssl.SSLWantReadError):

@@ -121,7 +121,9 @@ class TlsSocket(socket.socket):
                 # An alert tells the other side why.
                 self._push()
                 is_verify_error = isinstance(error, ssl.SSLCertVerificationError)
-                raise _failure(error, self._host, _describe_certificate(self._tls) if is_verify_error else "") from error
+                raise _failure(
+                    error, self._host, _describe_certificate(self._tls) if is_verify_error else ""
+                ) from error
             else:
                 self._push()
                 self._check_expiry()

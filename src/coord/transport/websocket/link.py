@@ -13,9 +13,7 @@ from typing import Final
 
 from websockets.exceptions import PayloadTooBig
 from websockets.frames import Opcode
-from websockets.protocol import Protocol
-from websockets.protocol import Side
-from websockets.protocol import State
+from websockets.protocol import Protocol, Side, State
 
 from coord.limits import (
     CONTROL_FRAMES_PER_SECOND,
@@ -260,6 +258,10 @@ class WebSocketLink(SocketStream):
     def on_tick(self, tick: int) -> None:
         """End the link if a message is not complete in time, and check the other timeouts."""
         self._control_frames = 0
-        if self.closed is None and self._partial_since is not None and tick - self._partial_since > _MESSAGE_COMPLETE_TICKS:
+        if (
+            self.closed is None
+            and self._partial_since is not None
+            and tick - self._partial_since > _MESSAGE_COMPLETE_TICKS
+        ):
             self._fail(CLOSE_POLICY, f"a message was not completed in {MESSAGE_COMPLETE_TIMEOUT_S:g} s")
         super().on_tick(tick)

@@ -103,5 +103,3 @@ async def trio_handshake(sock: socket.socket, host: str, port: int, subprotocol:
     if failure is not None:
         raise failure
     return agreed == subprotocol, answer, received
-
-

@@ -11,8 +11,7 @@ from urllib.parse import urlsplit
 from attrs import define, field, frozen
 
 from coord.runtime.current import current_loop
-from coord.transport.tcp import connect
-from coord.transport.tcp import write_all
+from coord.transport.tcp import connect, write_all
 
 HEAD_BYTES_MAX: Final = 8 * 1024
 """How much of the answer to an HTTP check is read."""
