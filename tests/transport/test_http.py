@@ -49,7 +49,7 @@ def answer(request: HttpRequest) -> HttpResponse:
 
 
 class ClientGroup:
-    """One connection to a router: the last reply, whether it was admitted, and the refusals that the router reported."""
+    """One connection to a router: the last reply, whether it was admitted, and the refusals that were reported."""
 
     def __init__(self) -> None:
         self.reply = b""

@@ -123,7 +123,7 @@ class ClientListener:
     async def serve_link(self, link: Link) -> None:
         """Serve one client until its link ends, then close the link."""
         self._links += 1
-        link.budget = self.budget
+        link.budget = self.budget  # type: ignore[misc]  # `Link` has no slots, its subclasses do
         try:
             async with link:
                 await self._isolate(link)

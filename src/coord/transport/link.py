@@ -161,7 +161,7 @@ class Link(ABC):
         """
 
     async def deliver(self, handle: MessageHandler, pause_bytes: int = SEND_BUFFER_HARD_BYTES) -> LinkClosed:
-        """Pass the messages of each read to `handle` until the link ends. Return how it ended. Raises what `handle` raises.
+        """Pass the messages of each read to `handle` until the link ends, and return how. Raises what it raises.
 
         If more than `pause_bytes` wait to be sent, nothing is read until half of them are gone. So a peer that does not
         read its answers cannot send more requests.

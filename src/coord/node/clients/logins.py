@@ -178,7 +178,7 @@ class Logins:
         # The time of an answer must not tell whether there is such a user. So a wrong password is always hashed.
         passwords = {0: DUMMY_HASH} if user is None else user.passwords
         attempts, key = self._attempts.get(who, {}), digest + encode(list(passwords))
-        self._check_backoff(who, 0 if key in tries else len(attempts))
+        self._check_backoff(who, 0 if key in attempts else len(attempts))
         if generation := self._cached_generation(name, digest, passwords):
             return self._finish_login(sink, name, generation)
         attempt = attempts.get(key) or _Attempt()
@@ -365,7 +365,7 @@ class Logins:
     # ---- changes of users
 
     def resolve(self, op: int, arguments: list[Any]) -> tuple[Any, ...] | None:
-        """Return what the proposer resolves for a change of users (S15): a refusal, a new key for tokens, or nothing."""
+        """Return what the proposer resolves for a change of users (S15): a refusal, a new key for tokens, or None."""
         if op != Op.AUTH_ENABLE:
             return None
         if self.are_members_open() and not (arguments and arguments[0]):

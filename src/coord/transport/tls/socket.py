@@ -94,7 +94,7 @@ class TlsSocket(socket.socket):
     """
 
     def __init__(self, sock: socket.socket, context: ssl.SSLContext, host: str | None) -> None:
-        """MessageHandler over `sock`. `host` is the name that the certificate must have; None means that this is the server."""
+        """Take over `sock`. `host` is the name that the certificate must have; None means that this is the server."""
         family, kind, number = sock.family, sock.type, sock.proto
         super().__init__(family, kind, number, sock.detach())
         self.setblocking(False)
