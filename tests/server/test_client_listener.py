@@ -172,14 +172,14 @@ def test_half_open_handshakes_are_bounded() -> None:
         async with served() as made:
             made.listener.handshakes_max = 5
             slow = [await made.raw(b"GET / HTTP/1.1\r\n") for _ in range(5)]
-            await until(lambda: made.listener._pending == 5)
+            await until(lambda: made.listener._handshakes == 5)
             async with await made.raw() as stream:
                 assert (await stream.receive_some()).startswith(b"HTTP/1.1 503")
             with pytest.raises(LinkFailed) as failed:
                 await made.connect()
             assert failed.value.status in (0, 503)
             await slow.pop().aclose()
-            await until(lambda: made.listener._pending == 4)
+            await until(lambda: made.listener._handshakes == 4)
             async with await made.connect() as link:
                 await link.recv()
                 await works(link)

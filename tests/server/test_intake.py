@@ -128,7 +128,7 @@ def test_large_messages_are_decoded_one_after_the_other_and_hold_up_no_others() 
 @on_a_bench
 async def test_a_large_message_is_decoded_only_in_its_own_steps_and_keeps_its_place(bench: Bench) -> None:
     large = get(bytes(LARGE_MESSAGE_BYTES), 2)
-    assert not isinstance(next(Connection._take_all(Mock(), [large])), float | None)
+    assert not isinstance(next(Connection._handle_messages(Mock(), [large])), float | None)
     bench.client.send_many([get(b"k", 1), large])
     replies = await bench.replies(get(b"k", 3))
     while len(replies) < 3:

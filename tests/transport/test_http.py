@@ -316,7 +316,7 @@ def test_slow_handshake_is_given_up(data: bytes) -> None:
         router = Router("coord.v1", answer, hosts=(), on_refused=lambda peer, status, _: refused.append(status))
         server, client = socket_pair()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(router.admit, server)
+            nursery.start_soon(router.route, server)
             client.send(data)
             for _ in range(int(HANDSHAKE_TIMEOUT_S * 2) - 1):
                 await wait_all_tasks_blocked()
@@ -400,5 +400,5 @@ def test_a_client_that_hangs_up_after_its_refusal_is_refused_once() -> None:
     with theirs, HungUp(fileno=ours.detach()) as sock:
         sock.setblocking(False)
         theirs.sendall(b"GET / HTTP/1.1\r\n\r\n")
-        trio.run(router.admit, sock)
+        trio.run(router.route, sock)
     assert told == ["this port takes only TLS: use https://"]

@@ -43,11 +43,11 @@ class SelfSignedCertificate:
         return self.config.has_own_client_certificate or self.config.has_own_peer_certificate
 
     def prepare(self) -> None:
-        """MakeCertificate one for the start of the node, unless there is one for its hosts. Raises `ConfigError`."""
+        """Make one for the start of the node, unless there is one for its hosts. Raises `ConfigError`."""
         self.renew(self._hosts())
 
     def renew(self, hosts: frozenset[str] = frozenset()) -> None:
-        """MakeCertificate another if it is used, and expires soon or lacks one of these hosts. Raises `ConfigError`."""
+        """Make another if it is used, and expires soon or lacks one of these hosts. Raises `ConfigError`."""
         if self.is_used and not self._is_valid(hosts):
             self.make(self._directory, sorted(self._hosts()), 365 * self.config.self_signed_cert_validity_years)
 
