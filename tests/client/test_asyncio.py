@@ -26,7 +26,7 @@ ONE = "n1:1"
 Story = Callable[[Client, MachineNode], Awaitable[None]]
 
 
-def told(story: Story) -> None:
+def run_story(story: Story) -> None:
     async def main() -> None:
         node = MachineNode()
         async with ASYNCIO.open_nursery() as nursery:
@@ -71,7 +71,7 @@ def test_a_lost_lock_cancels_its_block_with_all_tasks_in_it_and_lets_them_clean_
         assert task.cancelling() == 0
         await asyncio.sleep(1)
 
-    told(story)
+    run_story(story)
 
 
 def test_a_timeout_ends_a_wait_for_a_lock_and_leaves_no_key() -> None:
@@ -83,7 +83,7 @@ def test_a_timeout_ends_a_wait_for_a_lock_and_leaves_no_key() -> None:
             assert len(node.keys_below(b"a/")) == 1
             await asyncio.sleep(1)
 
-    told(story)
+    run_story(story)
 
 
 def test_a_cancelled_task_gives_its_lock_back() -> None:
@@ -101,7 +101,7 @@ def test_a_cancelled_task_gives_its_lock_back() -> None:
         assert node.keys_below(b"a/") == []
         assert node.leases_left == []
 
-    told(story)
+    run_story(story)
 
 
 @pytest.mark.parametrize("steps", range(12))
@@ -117,7 +117,7 @@ def test_an_item_that_was_taken_when_time_was_up_is_returned(steps: int) -> None
         is_left = bool(node.keys_below(b"jobs/"))
         assert outcome == b"one" or (isinstance(outcome, asyncio.CancelledError) and is_left)
 
-    told(story)
+    run_story(story)
 
 
 def test_a_client_may_be_closed_by_another_task_as_fixtures_do_it() -> None:
@@ -190,7 +190,7 @@ def test_a_client_whose_tasks_were_cancelled_is_closed() -> None:
         with pytest.raises(ClientClosed):
             await client.put("k", b"v")
 
-    told(story)
+    run_story(story)
 
 
 def test_settings_end_though_their_client_was_closed_before_their_task_began() -> None:
@@ -223,7 +223,7 @@ def test_cleanup_that_anyio_shields_is_not_cancelled_after_a_lock() -> None:
         assert node.keys_below(b"a/") == []
         assert node.keys_below(b"cleaned/") == [b"cleaned/up"]
 
-    told(story)
+    run_story(story)
 
 
 @pytest.mark.parametrize("text", ["Cancelled by cancel scope 7f00", "Cancelled via cancel scope 7f00 by <Task>"])
@@ -236,7 +236,7 @@ def test_a_cancellation_of_anyio_is_not_repeated_in_either_wording(text: str) ->
         await asyncio.sleep(1)
         assert asyncio.current_task().uncancel() == 0
 
-    told(story)
+    run_story(story)
 
 
 async def wait_for_a_lock(session: coord.Session) -> None:
@@ -277,7 +277,7 @@ def test_a_loss_during_the_release_of_another_lock_is_not_swallowed_by_the_next_
         assert not went_on
         assert asyncio.current_task().cancelling() == 0
 
-    told(story)
+    run_story(story)
 
 
 @pytest.mark.parametrize("then", [wait_for_a_lock, wait_under_a_timeout])
@@ -294,7 +294,7 @@ def test_a_cancellation_of_the_task_is_not_swallowed_by_the_next_timeout(then) -
         await asyncio.wait([task])
         assert task.cancelled()
 
-    told(story)
+    run_story(story)
 
 
 @pytest.mark.parametrize("is_dropped", [True, False])
@@ -321,7 +321,7 @@ def test_a_generator_that_ends_in_another_task_releases_its_lock_and_spares_the_
             await hold()
         assert seen == [[]]
 
-    told(story)
+    run_story(story)
 
 
 async def export(session: coord.Session) -> AsyncGenerator[int]:
@@ -347,7 +347,7 @@ def test_a_block_that_reads_from_a_generator_with_a_lock_is_notified_of_its_own_
             await asyncio.sleep(1)
             assert node.keys_below(b"export/") == []
 
-    told(story)
+    run_story(story)
 
 
 def test_a_task_can_take_the_lock_of_a_generator_that_it_has_just_dropped() -> None:
@@ -358,7 +358,7 @@ def test_a_task_can_take_the_lock_of_a_generator_that_it_has_just_dropped() -> N
             assert [row async for row in export(session)] == [1, 2]
             assert node.keys_below(b"export/") == []
 
-    told(story)
+    run_story(story)
 
 
 def test_a_loop_that_is_closed_by_hand_does_not_complain_of_the_timer_of_links() -> None:

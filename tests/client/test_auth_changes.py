@@ -28,8 +28,8 @@ async def set_password(root: Client, name: str, password: str, *old: OldPassword
     )
 
 
-def play(scene: Callable[[Cluster, Client], Awaitable[None]]) -> None:
-    """Play a scene in a cluster with the users root, ann and bob, whose password is `old`. Users do not count yet."""
+def play(scenario: Callable[[Cluster, Client], Awaitable[None]]) -> None:
+    """Play a scenario in a cluster with the users root, ann and bob, whose password is `old`. Authentication is off."""
 
     async def main() -> None:
         async with open_cluster(3, seed=1, founds_newest=True) as cluster:
@@ -41,7 +41,7 @@ def play(scene: Callable[[Cluster, Client], Awaitable[None]]) -> None:
                     await nobody._driver.send(requests.auth_change(Op.USER_ADD, name, hashed("old")), None)
                     await nobody.user_grant(name, role)
             async with cluster.client("admin", user="root", password="old") as root:
-                await scene(cluster, root)
+                await scenario(cluster, root)
 
     run_seeded(1, main)
 
@@ -75,7 +75,7 @@ class Load:
 
 
 def test_clients_write_and_watch_while_authentication_is_enabled_and_members_restart() -> None:
-    async def scene(cluster: Cluster, root: Client) -> None:
+    async def scenario(cluster: Cluster, root: Client) -> None:
         async with (
             cluster.client("a", user="ann", password="old") as ann,
             cluster.client("b", user="bob", password="old") as bob,
@@ -104,11 +104,11 @@ def test_clients_write_and_watch_while_authentication_is_enabled_and_members_res
             await all_go_on()
             nursery.cancel_scope.cancel()
 
-    play(scene)
+    play(scenario)
 
 
 def test_programs_with_the_old_password_go_on_until_it_is_ended() -> None:
-    async def scene(cluster: Cluster, root: Client) -> None:
+    async def scenario(cluster: Cluster, root: Client) -> None:
         await root.auth_enable(insecure=True)
         async with trio.open_nursery() as nursery, cluster.client("1", user="bob", password="old") as first:
             load = Load(first, "app/bob")
@@ -133,13 +133,13 @@ def test_programs_with_the_old_password_go_on_until_it_is_ended() -> None:
             await load.go_on()
             nursery.cancel_scope.cancel()
 
-    play(scene)
+    play(scenario)
 
 
 def test_leases_end_in_time_whoever_may_log_in() -> None:
     """etcd's leases never ended when the login of the member that ends them had run out."""
 
-    async def scene(cluster: Cluster, root: Client) -> None:
+    async def scenario(cluster: Cluster, root: Client) -> None:
         async def is_gone(key: str) -> bool:
             return (await root.get(key)) is None
 
@@ -161,4 +161,4 @@ def test_leases_end_in_time_whoever_may_log_in() -> None:
             for key in ("app/before", "app/while"):
                 assert await is_gone(key), key
 
-    play(scene)
+    play(scenario)

@@ -21,12 +21,12 @@ from .fake_node import FakeNode, Session
 from .trio_fakes import Network, a_client, a_network, run, settle
 
 ONE = "n1:1"
-CROWD = bytes(FAN_OUT_BYTES)
+LARGE_VALUE = bytes(FAN_OUT_BYTES)
 """A value so large that its notification may be for many watches."""
 
 
 @define(eq=False)
-class Scene:
+class Scenario:
     """A client with a watch of `k` and two calls that the node has not answered yet."""
 
     network: Network
@@ -37,7 +37,7 @@ class Scene:
 
     @property
     def session(self) -> Session:
-        """The connection that carries the watch."""
+        """The connection that serves the watch."""
         return next(session for session in self.node.sessions if session.watches)
 
     async def call_twice(self) -> None:
@@ -56,27 +56,27 @@ class Scene:
 
 
 @asynccontextmanager
-async def a_scene(nursery: trio.Nursery) -> AsyncIterator[Scene]:
+async def a_scenario(nursery: trio.Nursery) -> AsyncIterator[Scenario]:
     network = a_network(nursery, ONE)
     async with a_client(network) as client, client.watch("k") as watch:
         await client.put("other", b"0")
-        scene = Scene(network, network.nodes[ONE], client, watch)
-        scene.node.is_silent = True
+        scenario = Scenario(network, network.nodes[ONE], client, watch)
+        scenario.node.is_silent = True
         async with trio.open_nursery() as inner:
-            inner.start_soon(scene.call_twice)
-            inner.start_soon(scene.call_twice)
+            inner.start_soon(scenario.call_twice)
+            inner.start_soon(scenario.call_twice)
             await settle()
-            yield scene
+            yield scenario
             await settle()
             inner.cancel_scope.cancel()
 
 
-def note_sends(scene: Scene) -> None:
+def note_sends(scenario: Scenario) -> None:
     """Record each message that the client sends."""
-    for _, wire in scene.network.wires:
+    for _, wire in scenario.network.wires:
 
         def send(message: bytes, honest: object = wire.client.send) -> None:
-            scene.happened.append("sent")
+            scenario.happened.append("sent")
             honest(message)  # type: ignore[operator]
 
         wire.client.send = send  # type: ignore[method-assign]
@@ -84,40 +84,40 @@ def note_sends(scene: Scene) -> None:
 
 def test_events_are_not_held_back_if_no_caller_was_answered() -> None:
     async def test(nursery: trio.Nursery) -> None:
-        async with a_scene(nursery) as scene, trio.open_nursery() as watching:
-            watching.start_soon(scene.follow)
+        async with a_scenario(nursery) as scenario, trio.open_nursery() as watching:
+            watching.start_soon(scenario.follow)
             await settle()
-            driver = scene.client._driver
+            driver = scenario.client._driver
             channel = next(channel for channel in driver._channels.values() if channel.connection.subscriptions)
             messages: list[bytes] = []
-            scene.session.send = messages.append
+            scenario.session.send = messages.append
             for _ in range(3):
-                scene.node.put(b"k", CROWD)
+                scenario.node.put(b"k", LARGE_VALUE)
             for message in messages:
                 driver._receive(channel, [message])
                 assert not channel.held
                 await settle()
-            assert scene.happened == ["watched"] * 3
+            assert scenario.happened == ["watched"] * 3
             watching.cancel_scope.cancel()
 
     run(test)
 
 
-@pytest.mark.parametrize("size", ["crowd", "few"])
+@pytest.mark.parametrize("size", ["many", "few"])
 def test_the_next_call_is_sent_before_many_watchers_are_woken(size: str) -> None:
     async def test(nursery: trio.Nursery) -> None:
         # Trio runs tasks that wake together in random order, hence the repetitions.
         for _ in range(20):
-            async with a_scene(nursery) as scene, trio.open_nursery() as watching:
-                watching.start_soon(scene.follow)
+            async with a_scenario(nursery) as scenario, trio.open_nursery() as watching:
+                watching.start_soon(scenario.follow)
                 await settle()
-                note_sends(scene)
-                scene.answer()
-                scene.node.put(b"k", CROWD if size == "crowd" else b"")
+                note_sends(scenario)
+                scenario.answer()
+                scenario.node.put(b"k", LARGE_VALUE if size == "many" else b"")
                 await settle()
                 watching.cancel_scope.cancel()
-                order = [what for what in scene.happened if what != "answered"]
-                assert order == (["sent", "watched"] if size == "crowd" else ["watched", "sent"])
+                order = [what for what in scenario.happened if what != "answered"]
+                assert order == (["sent", "watched"] if size == "many" else ["watched", "sent"])
 
     run(test)
 
@@ -126,22 +126,22 @@ def test_messages_behind_held_events_keep_their_order() -> None:
     """S30: a progress answer promises that every earlier event was delivered, so it is handled after them."""
 
     async def test(nursery: trio.Nursery) -> None:
-        async with a_scene(nursery) as scene, trio.open_nursery() as asking:
+        async with a_scenario(nursery) as scenario, trio.open_nursery() as asking:
             asked: list[int] = []
 
             async def ask() -> None:
-                asked.append(await scene.watch.request_progress())
-                asked.extend(batch.revision for batch in scene.watch.take())
+                asked.append(await scenario.watch.request_progress())
+                asked.extend(batch.revision for batch in scenario.watch.take())
 
             asking.start_soon(ask)
             await settle()
-            progress = scene.session.withheld.pop()
-            scene.answer()
-            scene.node.put(b"k", CROWD)
-            revision = scene.node.revision
+            progress = scenario.session.withheld.pop()
+            scenario.answer()
+            scenario.node.put(b"k", LARGE_VALUE)
+            revision = scenario.node.revision
             progress[1:] = [revision, revision]
-            scene.session.send_replies([progress])
-            scene.node.put(b"k", CROWD)
+            scenario.session.send_replies([progress])
+            scenario.node.put(b"k", LARGE_VALUE)
             await settle()
             assert asked == [revision, revision, revision, revision + 1]
 
@@ -150,43 +150,43 @@ def test_messages_behind_held_events_keep_their_order() -> None:
 
 def test_messages_that_arrive_while_events_are_held_keep_their_order() -> None:
     async def test(nursery: trio.Nursery) -> None:
-        async with a_scene(nursery) as scene:
-            driver, messages = scene.client._driver, list[bytes]()
+        async with a_scenario(nursery) as scenario:
+            driver, messages = scenario.client._driver, list[bytes]()
             channel = next(channel for channel in driver._channels.values() if channel.connection.subscriptions)
-            scene.session.send = messages.append
-            scene.answer()
+            scenario.session.send = messages.append
+            scenario.answer()
             for _ in range(2):
-                scene.node.put(b"k", CROWD)
-            last = scene.node.revision
+                scenario.node.put(b"k", LARGE_VALUE)
+            last = scenario.node.revision
             replies, *events = messages
             driver._receive(channel, [replies])
             driver._receive(channel, [events[0]])
             assert channel.held == [events[0]]
             driver._receive(channel, [events[1]])
             await settle()
-            assert [batch.revision for batch in scene.watch.take()] == [last - 1, last]
+            assert [batch.revision for batch in scenario.watch.take()] == [last - 1, last]
 
     run(test)
 
 
 def test_events_that_came_before_the_end_of_the_connection_are_seen() -> None:
     async def test(nursery: trio.Nursery) -> None:
-        async with a_scene(nursery) as scene:
-            scene.network.down.add(ONE)
-            scene.answer()
-            scene.node.put(b"k", CROWD)
-            for _, wire in scene.network.wires:
+        async with a_scenario(nursery) as scenario:
+            scenario.network.down.add(ONE)
+            scenario.answer()
+            scenario.node.put(b"k", LARGE_VALUE)
+            for _, wire in scenario.network.wires:
                 wire.server.close()
             await settle()
-            assert [batch.revision for batch in scene.watch.take()] == [scene.node.revision]
+            assert [batch.revision for batch in scenario.watch.take()] == [scenario.node.revision]
 
     run(test)
 
 
 def test_malformed_events_end_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     async def test(nursery: trio.Nursery) -> None:
-        async with a_scene(nursery) as scene:
-            dialled = len(scene.network.dialled)
+        async with a_scenario(nursery) as scenario:
+            dialed = len(scenario.network.dialed)
             whys: list[str] = []
             failed = Rotation.failed
 
@@ -195,31 +195,31 @@ def test_malformed_events_end_the_connection(monkeypatch: pytest.MonkeyPatch) ->
                 failed(self, endpoint, why, is_standby=is_standby)
 
             monkeypatch.setattr(Rotation, "failed", note)
-            node, kind = scene.node, int(ServerMessage.NOTIFICATIONS)
-            session = scene.session
-            scene.answer()
-            session.send(encode([kind, node.cluster_id, node.member_id, 3, 0, [[0, 7, CROWD]]]))
+            node, kind = scenario.node, int(ServerMessage.NOTIFICATIONS)
+            session = scenario.session
+            scenario.answer()
+            session.send(encode([kind, node.cluster_id, node.member_id, 3, 0, [[0, 7, LARGE_VALUE]]]))
             await trio.sleep(5)
             assert [why for why in whys if "not a message of coord.v1" in why]
-            assert len(scene.network.dialled) > dialled
-            scene.node.put(b"k", b"")
+            assert len(scenario.network.dialed) > dialed
+            scenario.node.put(b"k", b"")
             await settle()
-            assert [batch.revision for batch in scene.watch.take()] == [scene.node.revision]
+            assert [batch.revision for batch in scenario.watch.take()] == [scenario.node.revision]
 
     run(test)
 
 
 def test_events_do_not_wait_for_a_node_that_does_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
     async def test(nursery: trio.Nursery) -> None:
-        async with a_scene(nursery) as scene:
+        async with a_scenario(nursery) as scenario:
             # With this limit, the send buffer always counts as full.
             monkeypatch.setattr(driver_module, "SEND_BUFFER_HIGH_BYTES", -1)
-            scene.answer()
-            scene.node.put(b"k", CROWD)
+            scenario.answer()
+            scenario.node.put(b"k", LARGE_VALUE)
             for _ in range(2):
                 await settle()
-                assert len(scene.watch.take()) == 1
-                scene.node.put(b"k", CROWD)
+                assert len(scenario.watch.take()) == 1
+                scenario.node.put(b"k", LARGE_VALUE)
 
     run(test)
 

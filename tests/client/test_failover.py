@@ -38,15 +38,15 @@ def test_a_standby_takes_over_without_dialing() -> None:
         async with a_client(network) as client:
             first = await use(network, client)
             await settle()
-            assert len(network.dialled) == 2
+            assert len(network.dialed) == 2
             network.cut(first)
             started = trio.current_time()
             second = await use(network, client)
-            assert second == network.dialled[1] != first
+            assert second == network.dialed[1] != first
             assert trio.current_time() == started
             # The client then prepares a spare connection, and not to the dead node.
             await trio.sleep(30)
-            assert network.dialled[-1] not in (first, second)
+            assert network.dialed[-1] not in (first, second)
 
     run(test)
 
@@ -111,7 +111,7 @@ def test_without_any_node_calls_end_at_their_timeout_and_say_why() -> None:
             assert "refused" in str(caught.value)
             # The tries become rarer, but do not stop.
             await trio.sleep(60)
-            assert 30 < len(network.dialled) < 200
+            assert 30 < len(network.dialed) < 200
             network.down.clear()
             assert await client.put("k", b"v") == 2
 
@@ -157,7 +157,7 @@ def test_after_a_failover_a_silent_endpoint_delays_no_call() -> None:
         async with a_client(network) as client:
             first = await use(network, client)
             await settle()
-            second = next(name for name in network.dialled if name != first)
+            second = next(name for name in network.dialed if name != first)
             (third,) = set(NAMES) - {first, second}
             network.stopped.add(third)
             network.down.add(first)
@@ -249,9 +249,9 @@ def test_the_leader_is_found_among_three_and_followed_when_it_changes(leader: st
             await client.get("k")
             await trio.sleep(1)
             assert await use(network, client) == other
-            dialled = len(network.dialled)
+            dialed = len(network.dialed)
             await trio.sleep(100)
-            assert len(network.dialled) == dialled, "it rests once it is there"
+            assert len(network.dialed) == dialed, "it rests once it is there"
             assert len([1 for node in network.nodes.values() for _ in node.sessions]) == 2
             network.cut(other)
             assert await use(network, client) != other
@@ -265,7 +265,7 @@ def test_a_standby_with_pending_calls_is_not_replaced_by_the_leader() -> None:
         async with a_client(network) as client:
             first = await use(network, client)
             await settle()
-            second = network.dialled[1]
+            second = network.dialed[1]
             third = next(name for name in NAMES if name not in (first, second))
             node = network.nodes[first]
             async with client.watch("k") as watch:

@@ -67,9 +67,9 @@ def test_a_session_in_danger_and_its_loss_are_logged(caplog: pytest.LogCaptureFi
 
     with caplog.at_level(logging.WARNING, "coord.client"):
         run_scenario(scenario)
-    told_lines = [record.getMessage() for record in caplog.records]
-    assert any("is in danger: lost in" in line for line in told_lines)
-    assert sum("is lost: no renewal" in line for line in told_lines) == 1
+    lines = [record.getMessage() for record in caplog.records]
+    assert any("is in danger: lost in" in line for line in lines)
+    assert sum("is lost: no renewal" in line for line in lines) == 1
 
 
 def test_a_program_without_logging_prints_nothing(capfd: pytest.CaptureFixture[str]) -> None:

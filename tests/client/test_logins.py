@@ -26,8 +26,8 @@ def hashed(password: str) -> str:
     return bcrypt.hashpw(password.encode(), bcrypt.gensalt(4)).decode()
 
 
-def play(scene: Callable[[Cluster, Client], Awaitable[None]], **options: Any) -> None:
-    """Play a scene in a cluster of many users with the password `old`. The client is root's."""
+def play(scenario: Callable[[Cluster, Client], Awaitable[None]], **options: Any) -> None:
+    """Play a scenario in a cluster of many users with the password `old`. The client is root's."""
 
     async def main() -> None:
         async with open_cluster(3, seed=1, founds_newest=True, **options) as cluster:
@@ -42,7 +42,7 @@ def play(scene: Callable[[Cluster, Client], Awaitable[None]], **options: Any) ->
                 await nobody.user_grant("root", "root")
                 await nobody.auth_enable(insecure=True)
             async with cluster.client("admin", user="root", password="old") as root:
-                await scene(cluster, root)
+                await scenario(cluster, root)
 
     run_seeded(1, main)
 
@@ -61,7 +61,7 @@ def test_a_node_that_restarts_hashes_no_password_again(monkeypatch: pytest.Monke
     monkeypatch.setattr("coord.client.reconnect.TOKEN_TTL_S_DEFAULT", 20.0)
     monkeypatch.setattr("coord.node.clients.logins._CLOCK_SKEW_S", 0.0)
 
-    async def scene(cluster: Cluster, root: Client) -> None:
+    async def scenario(cluster: Cluster, root: Client) -> None:
         async with AsyncExitStack() as stack:
             clients = [
                 await stack.enter_async_context(cluster.client("c", user=str(one), password="old"))
@@ -78,11 +78,11 @@ def test_a_node_that_restarts_hashes_no_password_again(monkeypatch: pytest.Monke
                 await put_by_all(clients)
             assert hashes(cluster) == 0
 
-    play(scene, token_life_s=20.0)
+    play(scenario, token_life_s=20.0)
 
 
 def test_a_client_whose_password_was_set_again_comes_back_by_itself() -> None:
-    async def scene(cluster: Cluster, root: Client) -> None:
+    async def scenario(cluster: Cluster, root: Client) -> None:
         async with cluster.client("c", user="1", password="old") as client:
             await client.put("k", b"1")
             await root._driver.send(requests.auth_change(Op.USER_PASSWORD, "1", hashed("old")), None)
@@ -96,4 +96,4 @@ def test_a_client_whose_password_was_set_again_comes_back_by_itself() -> None:
             with pytest.raises(Unauthenticated):
                 await client.put("k", b"3")
 
-    play(scene)
+    play(scenario)

@@ -62,19 +62,19 @@ def test_a_watch_that_was_not_entered_does_not_hang() -> None:
 
 @pytest.mark.parametrize("timeout", ["5", "5s"])
 def test_a_timeout_is_a_number_of_seconds(timeout: Any) -> None:
-    told = "a timeout is a number of seconds, such as 5 or 0.5, not '5"
-    with coord.connect_sync(ENDPOINT, timeout=timeout) as client, pytest.raises(TypeError, match=told):
+    message = "a timeout is a number of seconds, such as 5 or 0.5, not '5"
+    with coord.connect_sync(ENDPOINT, timeout=timeout) as client, pytest.raises(TypeError, match=message):
         client.get("k")
-    with coord.connect_sync(ENDPOINT) as client, pytest.raises(TypeError, match=told):
+    with coord.connect_sync(ENDPOINT) as client, pytest.raises(TypeError, match=message):
         client.get("k", timeout=timeout)
 
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, "n1:1")
-        with pytest.raises(TypeError, match=told):
+        with pytest.raises(TypeError, match=message):
             async with a_client(network, timeout=timeout):
                 pass
         async with a_client(network) as client:
-            with pytest.raises(TypeError, match=told):
+            with pytest.raises(TypeError, match=message):
                 await client.put("k", b"v", timeout=timeout)
 
     run(test)
@@ -101,18 +101,18 @@ def test_another_run_of_trio_is_refused_and_costs_the_client_nothing() -> None:
                 client.session().__aenter__,
                 client.discover("api").__aenter__,
             ]
-            told: list[str] = []
+            errors: list[str] = []
 
             async def use_all() -> None:
                 for use in uses:
                     with pytest.raises(RuntimeError, match=r"another trio\.run or asyncio") as refused:
                         await use()
-                    told.append(str(refused.value))
+                    errors.append(str(refused.value))
 
             thread = threading.Thread(target=trio.run, args=(use_all,))
             thread.start()
             thread.join(10)
-            assert len(told) == len(uses)
+            assert len(errors) == len(uses)
             assert await client.put("k", b"v")
             assert (await anext(watch)).events[0].kv.value == b"v"
 

@@ -34,8 +34,8 @@ ASK: list[Ask] = [
 ]
 
 
-def told_by_trio(node: FakeNode, text: str, ask: Callable[[Any], Awaitable[Any]]) -> str:
-    told = []
+def error_on_trio(node: FakeNode, text: str, ask: Callable[[Any], Awaitable[Any]]) -> str:
+    errors = []
 
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, NODE)
@@ -44,13 +44,13 @@ def told_by_trio(node: FakeNode, text: str, ask: Callable[[Any], Awaitable[Any]]
             node.refusals = [Unimplemented(text)]
             with pytest.raises(Unimplemented) as error:
                 await ask(client)
-            told.append(str(error.value))
+            errors.append(str(error.value))
 
     run(test)
-    return told[0]
+    return errors[0]
 
 
-def told_by_blocking(node: FakeNode, text: str, ask: Ask) -> str:
+def error_of_blocking(node: FakeNode, text: str, ask: Ask) -> str:
     with listening(node) as (listener,), coord.connect_sync(listener.endpoint, exactly_once=False) as client:
         node.refusals = [Unimplemented(text)]
         with pytest.raises(Unimplemented) as error:
@@ -58,28 +58,28 @@ def told_by_blocking(node: FakeNode, text: str, ask: Ask) -> str:
         return str(error.value)
 
 
-TELLS = pytest.mark.parametrize("told", [told_by_trio, told_by_blocking])
+BOTH_CLIENTS = pytest.mark.parametrize("error_of", [error_on_trio, error_of_blocking])
 
 
-@TELLS
+@BOTH_CLIENTS
 @pytest.mark.parametrize("ask", ASK)
 @pytest.mark.parametrize("text", UNKNOWN)
 def test_an_older_node_is_named_with_its_release_and_the_one_that_is_needed(
-    told: Callable[..., str], ask: Ask, text: str
+    error_of: Callable[..., str], ask: Ask, text: str
 ) -> None:
-    assert re.fullmatch(OLDER % re.escape(text), told(FakeNode(name="n2"), text, ask))
+    assert re.fullmatch(OLDER % re.escape(text), error_of(FakeNode(name="n2"), text, ask))
 
 
-@TELLS
-def test_an_older_leader_behind_another_node_is_named(told: Callable[..., str]) -> None:
-    text = told(FakeNode(name="n2", release=__version__), "no member calls method 55", ASK[0])
+@BOTH_CLIENTS
+def test_an_older_leader_behind_another_node_is_named(error_of: Callable[..., str]) -> None:
+    text = error_of(FakeNode(name="n2", release=__version__), "no member calls method 55", ASK[0])
     assert text.startswith("coord: the leader runs an earlier release than n2, and this call needs coord")
 
 
-@TELLS
+@BOTH_CLIENTS
 @pytest.mark.parametrize("release", [__version__, "0.2.9", "0.10.0", "1.0"])
-def test_the_error_of_a_current_node_is_not_changed(told: Callable[..., str], release: str) -> None:
-    assert told(FakeNode(release=release), UNKNOWN[0], ASK[0]) == UNKNOWN[0]
+def test_the_error_of_a_current_node_is_not_changed(error_of: Callable[..., str], release: str) -> None:
+    assert error_of(FakeNode(release=release), UNKNOWN[0], ASK[0]) == UNKNOWN[0]
 
 
 def test_a_watch_names_an_older_node_too() -> None:

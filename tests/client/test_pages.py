@@ -143,10 +143,11 @@ def test_after_a_compaction_a_whole_range_restarts_and_pages_raise() -> None:
         read(read_all("k", {"prefix": True, "revision": REVISION}), store.fetch)
 
 
-def a_machine(chance: random.Random) -> StateMachine:
+def a_machine(randomness: random.Random) -> StateMachine:
     machine = StateMachine(MemoryBackend())
     writes = [
-        [0, int(Op.PUT), None, [b"k%03d" % chance.randrange(300), b"%d" % chance.randrange(50)]] for _ in range(600)
+        [0, int(Op.PUT), None, [b"k%03d" % randomness.randrange(300), b"%d" % randomness.randrange(50)]]
+        for _ in range(600)
     ]
     frame = Frame(0, 0, "", NOTHING, encode(writes))
     machine.apply(1, 1, encode_writes(WritesHeader(0, 0, 128), [frame]))
@@ -156,8 +157,8 @@ def a_machine(chance: random.Random) -> StateMachine:
 @pytest.mark.parametrize("seed", range(3))
 def test_a_list_in_pages_is_what_a_node_answers_at_once(seed: int) -> None:
     """The pages together equal a node's single answer, for each order, limit and filter."""
-    chance = random.Random(seed)
-    machine = a_machine(chance)
+    randomness = random.Random(seed)
+    machine = a_machine(randomness)
 
     def fetch(start: bytes, options: RangeOptions) -> RangeResponse:
         records, more, count = run(machine.range(parse_range(range_arguments(start, options, 0))))
@@ -167,13 +168,13 @@ def test_a_list_in_pages_is_what_a_node_answers_at_once(seed: int) -> None:
     for _ in range(150):
         options: Any = {
             "range_end": b"l",
-            "limit": chance.choice((0, 0, 1, 100, 260, 299, 1000)),
-            "sort_order": chance.choice(list(SortOrder)),
-            "sort_target": chance.choice(list(SortTarget)),
-            "keys_only": chance.random() < 0.2,
-            "min_mod_revision": chance.choice((0, 0, 0, 300)),
-            "max_create_revision": chance.choice((0, 0, 0, 200)),
-            "revision": chance.choice((0, 0, 500)),
+            "limit": randomness.choice((0, 0, 1, 100, 260, 299, 1000)),
+            "sort_order": randomness.choice(list(SortOrder)),
+            "sort_target": randomness.choice(list(SortTarget)),
+            "keys_only": randomness.random() < 0.2,
+            "min_mod_revision": randomness.choice((0, 0, 0, 300)),
+            "max_create_revision": randomness.choice((0, 0, 0, 200)),
+            "revision": randomness.choice((0, 0, 500)),
         }
         assert read(read_all(b"k", dict(options)), fetch) == fetch(b"k", options), options  # type: ignore[arg-type]
 

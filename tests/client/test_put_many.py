@@ -1,4 +1,4 @@
-"""Many puts in one call: frames, write numbers, single failures, and what is refused before anything is sent."""
+"""Many puts in one call: frames, sequence numbers, single failures, and what is refused before anything is sent."""
 
 from __future__ import annotations
 
@@ -144,7 +144,7 @@ def test_cancelled_and_closed() -> None:
             node.is_silent = False
             assert not client._core.active.pending  # type: ignore[union-attr]
             await client.put("next", b"")
-            # All write numbers are settled, so they do not block later writes.
+            # All sequence numbers are closed, so they do not block later writes.
             assert client._core.sequencer.sequence.capacity == CLIENT_WINDOW
         with pytest.raises(ClientClosed):
             await client.put_many(pairs(2))

@@ -244,7 +244,7 @@ def test_progress_comes_after_the_events_it_vouches_for() -> None:
             session.send_notifications([[1, list(session.watches), 2]])
             node.put(b"k", b"2")
             assert revisions(await take(watch, 2)) == [4, 5]
-            # After a break, the answer comes from the connection that then carries the watch.
+            # After a break, the answer comes from the connection that then serves the watch.
             name = next(name for name, wire in network.wires if wire.server.send == session.send)
             node.put(b"k", b"3")
             network.cut(name)

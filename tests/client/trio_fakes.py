@@ -32,12 +32,12 @@ class Network:
         self.ping_timeouts: PingTimeouts | None = None
         """How long the clients' links trust a quiet node; None means for ever."""
         self.wires: list[tuple[str, MemoryWire]] = []
-        self.dialled: list[str] = []
+        self.dialed: list[str] = []
 
     async def dial(self, endpoint: Endpoint, timeout: float) -> Link:
         await trio.lowlevel.checkpoint()
         name = str(endpoint)
-        self.dialled.append(name)
+        self.dialed.append(name)
         if name in self.swallowing:
             await trio.sleep(timeout)
             raise LinkFailed(f"{name}: no answer within {timeout:g} s")
@@ -68,7 +68,7 @@ class Network:
                 wire.hold()
 
     def resume(self, name: str) -> None:
-        """Resume a stopped process. Connections that were dialled meanwhile are never answered."""
+        """Resume a stopped process. Connections that were dialed meanwhile are never answered."""
         self.stopped.discard(name)
         for where, wire in self.wires:
             if where == name:

@@ -192,7 +192,7 @@ class Client(Methods):
         """Watch a key or an interval from revision `since` on; 0 means from now on.
 
         `no_put` and `no_delete` leave these events out. `prev_kv` adds the previous pair to each event. With
-        `progress_notify`, an idle watch gets an empty batch now and then, which tells its revision.
+        `progress_notify`, an idle watch gets an empty batch now and then, with the current revision.
 
         Use it with `async with`. `timeout` is for entering the block.
         """

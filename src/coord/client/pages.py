@@ -76,7 +76,7 @@ class Cursor:
         return cls(start, kept, page, max(options.get("limit", 0), 0))
 
     def next_page(self) -> Reader[RangeResponse]:
-        """Read the next page. In the last page, `more` tells whether the limit left keys out."""
+        """Read the next page. In the last page, `more` says whether the limit left keys out."""
         while True:
             limit = min(self._keys, self.left or self._keys)
             try:

@@ -1,6 +1,6 @@
 """The responses to the calls of a client.
 
-Every response has a `header`, which tells the member that answered and the revision of the store. The short methods
+Every response has a `header`, with the member that answered and the revision of the store. The short methods
 `put`, `get` and `delete` return only the value that is usually needed.
 """
 
@@ -285,7 +285,7 @@ class ConnectedClient:
 
 @frozen
 class ClientListResponse:
-    """The clients of one member. `has_old_password` tells whether the user that was asked for has one."""
+    """The clients of one member. `has_old_password` says whether the user that was asked for has one."""
 
     header: Header
     has_old_password: bool

@@ -37,7 +37,7 @@ def test_a_failover_is_counted() -> None:
         async with a_client(network) as client, client.watch("k"):
             await settle()
             before = dict(client.counters)
-            active = network.dialled[0]
+            active = network.dialed[0]
             network.nodes[active].is_silent = True
             nursery.start_soon(client.get, "k")
             await settle()

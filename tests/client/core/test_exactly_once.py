@@ -115,9 +115,9 @@ def test_a_third_endpoint_is_tried_when_both_connections_are_silent() -> None:
         async with a_client(network) as client:
             await client.put("k", b"before")
             await settle()
-            for name in network.dialled:
+            for name in network.dialed:
                 network.stop(name)
-            assert len(set(network.dialled)) == 2
+            assert len(set(network.dialed)) == 2
             assert await client.put("k", b"v", timeout=8.0) == 3
             assert len(state.applied) == 2
 

@@ -35,16 +35,16 @@ def in_child(work: Callable[[], object]) -> str:
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
         signal.alarm(20)
         try:
-            told = str(work())
+            report = str(work())
         except BaseException as error:
-            told = repr(error)
-        os.write(writing, told.encode())
+            report = repr(error)
+        os.write(writing, report.encode())
         os._exit(0)
     os.close(writing)
     os.waitpid(child, 0)
-    told = os.read(reading, 10_000).decode()
+    report = os.read(reading, 10_000).decode()
     os.close(reading)
-    return told
+    return report
 
 
 def test_each_child_has_sessions_and_items_of_its_own() -> None:

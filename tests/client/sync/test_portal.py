@@ -26,7 +26,7 @@ def carrier_of(client: BlockingClient) -> Portal:
 
 def test_a_portal_that_fails_ends_all_waiting_callers_with_the_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     reported: list[object] = []
-    monkeypatch.setattr(threading, "excepthook", lambda told: reported.append(told.exc_value))
+    monkeypatch.setattr(threading, "excepthook", lambda hook: reported.append(hook.exc_value))
     broken = MemoryError("no memory left")
 
     def fail() -> None:

@@ -47,7 +47,7 @@ class Call:
     attempts: int = 0
     refusal: ApiError | None = None
     timeout: float = NEVER
-    """The caller's timeout in seconds; a node is told a little less."""
+    """The caller's timeout in seconds; a node gets a little less."""
     guard: Guard | None = None
     """For a write: the key that it depends on (S27)."""
     attempt_timeout_s: float = NEVER

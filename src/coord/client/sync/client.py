@@ -174,7 +174,7 @@ class BlockingClient(BlockingMethods):
         """Watch a key or an interval from revision `since` on; 0 means from now on.
 
         `no_put` and `no_delete` leave these events out. `prev_kv` adds the previous pair to each event. With
-        `progress_notify`, an idle watch gets an empty batch now and then, which tells its revision.
+        `progress_notify`, an idle watch gets an empty batch now and then, with the current revision.
 
         Returns once a node has created the watch, within `timeout` seconds.
         """
