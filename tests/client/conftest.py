@@ -17,7 +17,7 @@ ON_ALL = {
     "test_put_many", "test_recipes_cancelled", "test_no_leader", "test_exactly_once", "test_queue", "test_registration",
     "test_runner", "test_settings", "test_sharing", "test_silent_node", "test_watches",
 }  # fmt: skip
-
+assert ON_ALL.issubset(path.stem for path in HERE.rglob("test_*.py")), "a renamed file would run on Trio alone"
 
 OF_TRIO = {
     "test_one_task_step_for_all",

@@ -15,8 +15,8 @@ from coord.protocol.ops import Notification
 from coord.transport.link import CLOSE_TRY_LATER, Link
 from coord.transport.memory import MemoryWire
 
-from . import test_blocking
 from .fake_node import FakeNode
+from .sync import test_client as test_blocking
 from .threaded_fakes import listening
 from .trio_fakes import Network, a_client, a_network, run, settle
 

@@ -83,7 +83,7 @@ class Watch(EnteredAsync):
             await self.wait()
         return subscription.batches.popleft()
 
-    async def next_update(self) -> list[Batch]:
+    async def news(self) -> list[Batch]:
         """Wait until there are batches, or `is_live` has changed; return the batches, perhaps none."""
         subscription = self._subscription
         if not subscription.batches and self.is_live is self._was_live:

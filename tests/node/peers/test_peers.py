@@ -201,12 +201,12 @@ def test_link_that_flaps_is_dialled_ever_more_rarely() -> None:
     async def story(place: Place) -> None:
         [one] = await place.start(1)
         await place.start(2)
-        before = place.network.dialled
+        before = place.network.dialed
         for _ in range(1_000):
             place.network.reset("n1", "n2")
             await sleep(0.01)
         # Ten seconds, in which each of the two may dial every 25 ms; a hot loop would dial 2000 times.
-        assert place.network.dialled - before < 810
+        assert place.network.dialed - before < 810
         assert ("broken", 2, True) not in one.names("broken")
 
     play(story)

@@ -78,6 +78,7 @@ class SimNetwork:
     on_send: Callable[[MemoryLink, bytes], None] = lambda link, message: None
     """Called with each message that leaves its process."""
     ports: dict[str, Port] = field(factory=dict)
+    dialed: int = 0
     _links: dict[MemoryLink, str] = field(factory=dict)
     """Both ends of every link that may still carry something, with the port that was dialed."""
     _cuts: set[tuple[str, str]] = field(factory=set)
@@ -177,6 +178,7 @@ class SimNetwork:
         port = self.ports.get(url)
         if port is None:
             raise LinkFailed(f"{url}: connection refused", is_refused=True)
+        self.dialed += 1
         kind = _SimByteLink if subprotocol == HTTP2 else _SimLink
         near = kind(self, name, port.owner, subprotocol, ping_timeouts or self.ping_timeouts)
         far = kind(self, port.owner, name, subprotocol, ping_timeouts or self.ping_timeouts)

@@ -65,7 +65,7 @@ class RangeCache:
         self._driver.require_own_run()
         try:
             if self._watch is not None:
-                self._state.apply(await self._watch.next_update())
+                self._state.apply(await self._watch.news())
                 return
             await self._list(None)
         except ClientClosed:
