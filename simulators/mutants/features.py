@@ -107,7 +107,7 @@ MUTANTS: Final = (
         "S30",
         (
             Patch(
-                "coord.node.watches.broadcaster", "if not watch_set.is_closed and (reason :=", "if False and (reason :="
+                "coord.node.watches.broadcaster", "if watch.is_open and (reason :=", "if False and (reason :="
             ),
         ),
         SEEDS_MAX,

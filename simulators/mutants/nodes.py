@@ -304,8 +304,8 @@ MUTANTS: Final = (
         "S23",
         (
             "coord.node.leases.lessor",
-            "            if remaining_ms := self.machine.lease_remaining_ms(lease):\n",
-            "            if remaining_ms := 0:\n",
+            "(remaining_ms := self.machine.lease_remaining_ms(lease)):\n",
+            "(remaining_ms := 0):\n",
         ),
         setting="dead leaders",
     ),

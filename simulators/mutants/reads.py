@@ -34,9 +34,9 @@ MUTANTS: Final = (
         "let renewals wait for apply",
         "S22",
         "a_revoke_is_committed_but_not_applied",
-        "dispatch",
-        "        if self.leases.is_leading:\n            return self.lookahead",
-        "        if False:\n            return self.lookahead",
+        "leases.lookahead",
+        "        if not self.lessor.led_term:\n",
+        "        if True:\n",
     ),
     _mutant(
         "be ready by heartbeats alone",

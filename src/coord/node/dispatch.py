@@ -219,13 +219,8 @@ class Dispatcher:
             raise InvalidArgument("lease-keep-alive needs a list of lease ids")
         read = Read(sink, request_id, deadline, lambda: self._renew(read, arguments))
         read.method, read.arguments = Method.LEASE_KEEP_ALIVE, arguments
-        read.is_due = partial(self._may_renew, ids, sink.login.name)
+        read.is_due = self.lookahead.due_check(ids, sink.login.name)
         self._on_leader(read, arguments)
-
-    def _may_renew(self, leases: list[int], user: str, index: int) -> bool:
-        if self.leases.is_leading:
-            return self.lookahead.can_renew(leases, user, index)
-        return self.machine.applied_index >= index
 
     def _on_leader(self, read: Read, arguments: list[Any]) -> None:
         """Serve a read on the leader, because only the leader counts the time of leases."""
@@ -239,7 +234,7 @@ class Dispatcher:
         self.leader_proxy.forward(sink, request_id, deadline, method, arguments)
 
     def _renew(self, read: Read, arguments: list[Any]) -> bytes | None:
-        if not self.leases.is_leading:
+        if not self.leases.led_term:
             self._forward(read.sink, read.request_id, read.deadline, Method.LEASE_KEEP_ALIVE, arguments)
             return None
         ids = self.lookahead.not_ending(arguments[0])

@@ -174,7 +174,7 @@ def test_a_lease_that_goes_while_its_checkpoint_is_under_way_leaves_nothing() ->
         assert await client.request(Method.LEASE_KEEP_ALIVE, [[7]]) == [[7, 4]]
         assert node.machine.lease_remaining_ms(7) == 0
         lessor = node.leases
-        assert not any((lessor._with_checkpoint, lessor._clearing, lessor._to_clear, lessor._ended, lessor._expiring))
+        assert not any((lessor._with_checkpoint, lessor._clearing, lessor._to_clear, lessor._overdue, lessor._expiring))
 
     play(scenario)
 
@@ -232,13 +232,13 @@ def test_sessions_that_renew_in_time_cost_no_entries() -> None:
     rig = leading(ttl_s=9, count=10_000)
     leases = list(range(8, 10_008))
     looks = 0
-    take = rig.lessor._timers.take
+    take = rig.lessor._timers.pop_due
 
     class Counting:
         def __getattr__(self, name: str) -> object:
             return getattr(counted, name)
 
-        def take(self, now: float, most: int) -> list[int]:
+        def pop_due(self, now: float, most: int) -> list[int]:
             nonlocal looks
             taken = take(now, most)
             looks += len(taken)

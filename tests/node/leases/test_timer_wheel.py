@@ -9,49 +9,49 @@ from coord.node.leases.timer_wheel import TimerWheel
 
 def test_nothing_is_due_early_and_all_within_a_tick() -> None:
     chance = Random(1)
-    looks = TimerWheel(0.1)
-    looks.begin(1000.0)
+    wheel = TimerWheel(0.1)
+    wheel.reset(1000.0)
     due = {lease: 1000.0 + chance.uniform(0, 20) for lease in range(500)}
     for lease, at in due.items():
-        looks.set(lease, at)
+        wheel.set(lease, at)
     for lease in range(0, 500, 5):
-        looks.discard(lease)
+        wheel.discard(lease)
         del due[lease]
     for lease in range(1, 500, 5):
         due[lease] += 1
-        looks.set(lease, due[lease])
+        wheel.set(lease, due[lease])
     taken: dict[int, float] = {}
     for tick in range(250):
         now = 1000.0 + tick / 10
-        taken.update((lease, now) for lease in looks.take(now, 1000))
+        taken.update((lease, now) for lease in wheel.pop_due(now, 1000))
     assert taken.keys() == due.keys()
     assert all(-1e-9 <= taken[lease] - at <= 0.2 for lease, at in due.items())
-    assert len(looks) == 0
-    assert not looks._boxes
+    assert len(wheel) == 0
+    assert not wheel._buckets
 
 
 def test_what_is_late_or_too_much_at_once_is_due_at_the_next_call() -> None:
-    looks = TimerWheel(0.1)
-    looks.begin(50.0)
+    wheel = TimerWheel(0.1)
+    wheel.reset(50.0)
     for lease in range(10):
-        looks.set(lease, 50.5)
-    looks.set(10, 3.0)
-    assert looks.take(50.0, 4) == [10]
-    assert looks.take(50.4, 4) == []
-    first = looks.take(60.0, 4)
+        wheel.set(lease, 50.5)
+    wheel.set(10, 3.0)
+    assert wheel.pop_due(50.0, 4) == [10]
+    assert wheel.pop_due(50.4, 4) == []
+    first = wheel.pop_due(60.0, 4)
     assert len(first) == 4
-    looks.set(first[0], 3.0)
-    rest = [looks.take(60.0, 4), looks.take(60.0, 4), looks.take(60.0, 4)]
+    wheel.set(first[0], 3.0)
+    rest = [wheel.pop_due(60.0, 4), wheel.pop_due(60.0, 4), wheel.pop_due(60.0, 4)]
     assert [len(taken) for taken in rest] == [4, 3, 0]
     assert sorted([*first[1:], *rest[0], *rest[1]]) == list(range(10))
 
 
 def test_a_new_beginning_forgets_all() -> None:
-    looks = TimerWheel(0.1)
-    looks.begin(50.0)
-    looks.set(1, 51.0)
-    looks.begin(7.0)
-    assert looks.take(52.0, 9) == []
-    looks.begin(7.0)
-    looks.set(2, 8.0)
-    assert looks.take(8.1, 9) == [2]
+    wheel = TimerWheel(0.1)
+    wheel.reset(50.0)
+    wheel.set(1, 51.0)
+    wheel.reset(7.0)
+    assert wheel.pop_due(52.0, 9) == []
+    wheel.reset(7.0)
+    wheel.set(2, 8.0)
+    assert wheel.pop_due(8.1, 9) == [2]

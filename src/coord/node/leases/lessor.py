@@ -1,11 +1,14 @@
-"""The lessor counts time on the leader, and proposes expiries. A lease expires only through the log (S22).
+"""The lessor counts the time of leases on the leader, and proposes expiries. A lease expires only through the log
+(S22).
 
 Renewals are not log entries. But for a lease that missed a renewal, the leader writes a *checkpoint* into the log: the
 time that is left. The next leader counts from it (S23). If there is a checkpoint, applied or proposed, a renewal is
 acknowledged only after the entry that clears it is committed. Otherwise the lease could end early (P10). A session that
 renews with half of its TTL left never has a checkpoint, and costs no entry.
 
-A member that no longer leads acknowledges nothing, and passes requests on (S9).
+A new leader renews leases as soon as it has committed an entry (`elected`), although it may need seconds to apply what
+earlier leaders left. It counts only after that (`promote`), so each lease still has at least what a renewal promised.
+A member that no longer leads acknowledges nothing, and forwards requests (S9).
 """
 
 from __future__ import annotations
@@ -33,15 +36,15 @@ _STALL_S = 0.05
 _CHECKPOINT_AGAIN_S = 1.0
 """A lease gets another checkpoint after this time, or after an eighth of its TTL if that is longer (S23)."""
 _CONFIRM_S = 5.0
-"""A round that is not confirmed after this time is asked for again."""
+"""A ReadIndex that is not confirmed after this time is requested again."""
 
 
 @define
 class Lessor:
     """The deadline of each lease, in seconds of `clock`. Only the leader has them, in memory.
 
-    Each lease waits in one of three places: for its next look, in `_ended` for a round that begins after its deadline,
-    or in `_expiring` for the entry that ends it.
+    Each lease waits in one of three places: in `_timers` for its next check, in `_overdue` for a ReadIndex that begins
+    after its deadline, or in `_expiring` for the entry that ends it.
     """
 
     machine: StateMachine
@@ -49,7 +52,7 @@ class Lessor:
     log: Log
     propose: Callable[[bytes], bool]
     start_read_index: Callable[[Callable[[], None]], None]
-    """Calls back after a read round that starts from now on is confirmed."""
+    """Calls back after a ReadIndex that starts from now on is confirmed."""
     term: Callable[[], int]
     interval_s: float
     wall_clock: Callable[[], float] = time
@@ -62,8 +65,8 @@ class Lessor:
     _stalls_before: dict[int, float] = field(factory=dict)
     """The total of stalls when each deadline was set."""
     _timers: TimerWheel = field(init=False)
-    _ended: dict[int, float] = field(factory=dict)
-    """Leases that were past their deadline at their last look, with its time. A renewal still saves them."""
+    _overdue: dict[int, float] = field(factory=dict)
+    """Leases that were past their deadline at their last check, with its time. A renewal still saves them."""
     _expiring: set[int] = field(factory=set)
     _with_checkpoint: set[int] = field(factory=set)
     """Leases for which a new leader may find a checkpoint: one is applied or proposed, and not cleared yet."""
@@ -74,46 +77,53 @@ class Lessor:
     _confirming_until: float = 0.0
     _last_tick: float | None = None
     is_leading: bool = False
-    """True if this member leads and has applied everything of earlier leaders. Then it counts, and may renew."""
-    _led_term: int = 0
+    """True if this member leads and has applied everything of earlier leaders. Then it counts."""
+    led_term: int = 0
+    """The term in which this member leads, or 0. While it is set, leases may be renewed."""
 
     def __attrs_post_init__(self) -> None:
         self._timers = TimerWheel(self.interval_s)
+
+    def elected(self) -> None:
+        """Begin to renew leases. This member leads, and has committed an entry of its term."""
+        self.demote()
+        self.led_term = self.term()
 
     def promote(self) -> None:
         """Begin to count, or begin again. Every lease gets its full TTL from now, or what its checkpoint left it (S23).
 
         Everything that earlier leaders logged is applied. So a checkpoint is no older than the last acknowledged
-        renewal. What it left, counted from now, ends no earlier than it would have for the leader that wrote it.
+        renewal, unless this leader is clearing it. What it left, counted from now, ends no earlier than it would have
+        for the leader that wrote it.
         """
-        self.demote()
+        if self.is_leading or self.led_term != self.term():
+            self.elected()
         self.is_leading = True
-        self._led_term = self.term()
         self._last_tick = self.clock()
         now = self.clock()
-        self._timers.begin(now)
+        self._timers.reset(now)
         for lease, ttl_s in self.machine.leases():
-            if remaining_ms := self.machine.lease_remaining_ms(lease):
+            if lease not in self._clearing and (remaining_ms := self.machine.lease_remaining_ms(lease)):
                 self._set(lease, now + remaining_ms / 1000)
                 self._with_checkpoint.add(lease)
-                self._look_again(lease, now)
+                self._check_again(lease, now)
             else:
                 self._count(lease, now + ttl_s)
         self.log("lease.clock.started", leases=len(self._deadlines), checkpointed=len(self._with_checkpoint))
 
     def demote(self) -> None:
         """Stop counting. Only the leader's clock says what expires."""
-        self.is_leading = False
+        self.is_leading, self.led_term = False, 0
         self._deadlines.clear()
         self._stalls_before.clear()
-        self._timers.begin(0.0)
-        for leases in (self._ended, self._expiring, self._with_checkpoint, self._clearing, self._to_clear):
+        self._timers.reset(0.0)
+        for leases in (self._overdue, self._expiring, self._with_checkpoint, self._clearing, self._to_clear):
             leases.clear()
         self._confirming_until = 0.0
 
     def on_applied(self, applied: ApplyResult) -> None:
-        """Follow grants, revocations and checkpoints."""
-        if not self.is_leading:
+        """Follow grants, revokes and checkpoints. What earlier leaders logged is left to `promote`."""
+        if not self.is_leading and self.machine.applied_term != self.led_term:
             return
         for lease in applied.leases_revoked:
             self._forget(lease)
@@ -125,7 +135,7 @@ class Lessor:
         for lease in applied.leases_kept:
             if lease in self._expiring:
                 self._expiring.discard(lease)
-                self._ended[lease] = now
+                self._overdue[lease] = now
         for lease, remaining_ms in applied.leases_checkpointed:
             if not remaining_ms:
                 self._with_checkpoint.discard(lease)
@@ -135,11 +145,11 @@ class Lessor:
         """Learn of checkpoints that are committed but not applied. Every later leader applies them before it counts."""
         for lease, remaining_ms in checkpoints:
             # An earlier entry may be for an earlier lease with this id.
-            if not remaining_ms and term == self._led_term and self._clearing.get(lease, math.inf) <= seen_index:
+            if not remaining_ms and term == self.led_term and self._clearing.get(lease, math.inf) <= seen_index:
                 self._with_checkpoint.discard(lease)
 
     def tick(self) -> None:
-        """Look at the leases that are due, and start a round if some have ended. Call it every `interval_s`.
+        """Check the leases that are due, and start a ReadIndex if some are overdue. Call it every `interval_s`.
 
         Also call it after each stall. Several stalls between two calls would count as one.
         """
@@ -147,24 +157,24 @@ class Lessor:
         late_s = now - self._last_tick - self.interval_s if self._last_tick is not None else 0.0
         self._last_tick = now
         if late_s > _STALL_S:
-            # S22: clients could not renew while this process stood still, so that time does not count against them.
+            # S22: clients could not renew while this process stalled, so that time does not count against them.
             self._stalls.add(late_s)
             self.log("lease.clock.delayed", ms=round(late_s * 1000, 1))
         if not self.is_leading:
             return
-        self._look()
-        if self._ended and now >= self._confirming_until and not self.machine.is_corrupt:
-            # S22: the round begins after the deadlines. Every keep-alive that arrives before it is confirmed is handled
-            # first, because both share the reader's queue. Leases that end during the round wait for the next.
+        self._check_due()
+        if self._overdue and now >= self._confirming_until and not self.machine.is_corrupt:
+            # S22: the ReadIndex begins after the deadlines. Every keep-alive that arrives before it is confirmed is
+            # handled first, because both share the reader's queue. Leases that end meanwhile wait for the next.
             self._confirming_until = now + _CONFIRM_S
-            self.start_read_index(partial(self._expire, self._led_term, now))
+            self.start_read_index(partial(self._expire, self.led_term, now))
 
     def turn(self) -> bool:
         """Clear the checkpoints that renewals of this pass wait for, in as few entries as possible."""
         while self._to_clear:
             leases = list(islice(self._to_clear, LEASES_CHECKPOINTED_PER_ENTRY))
             if not self._propose(EntryKind.CHECKPOINT, [[lease, 0] for lease in leases]):
-                break  # no room: the next pass tries again, and the renewals have their deadlines
+                break  # the queue is full: the next pass tries again, and the renewals have their deadlines
             for lease in leases:
                 del self._to_clear[lease]
             self.log("lease.checkpoint.cleared", leases=len(leases))
@@ -175,9 +185,9 @@ class Lessor:
         """How many leases are counted."""
         return len(self._deadlines)
 
-    def is_counted(self, lease: int) -> bool:
-        """Tell whether the time of a lease is counted here."""
-        return lease in self._deadlines
+    def inherit_checkpoints(self, leases: Iterable[int]) -> None:
+        """Learn before `promote` that earlier leaders have left checkpoints of these leases, applied or not."""
+        self._with_checkpoint.update(lease for lease in leases if lease not in self._clearing)
 
     def is_expiring(self, leases: Sequence[int]) -> int:
         """Return the first of `leases` whose expiry is proposed, or 0."""
@@ -201,7 +211,7 @@ class Lessor:
         return found[0]
 
     def is_clearing(self, lease: int) -> bool:
-        """Tell whether a lease's checkpoint is being cleared, since this member leads."""
+        """Return True if a lease's checkpoint is being cleared, since this member leads."""
         return lease in self._clearing and lease in self._with_checkpoint
 
     def renew(self, leases: Sequence[int]) -> list[list[int]]:
@@ -239,33 +249,33 @@ class Lessor:
         self._timers.set(lease, deadline - self.machine.lease_ttl(lease) / 2)
 
     def _extend(self, lease: int, deadline: float) -> None:
-        # Only the next look finds the new deadline, so a renewal costs no more than this.
+        # Only the next check finds the new deadline, so a renewal costs no more than this.
         self._set(lease, deadline)
-        if lease in self._ended:
-            del self._ended[lease]
+        if lease in self._overdue:
+            del self._overdue[lease]
             self._count(lease, deadline)
 
     def _forget(self, lease: int) -> None:
         self._timers.discard(lease)
-        for table in (self._deadlines, self._stalls_before, self._ended, self._clearing, self._to_clear):
+        for table in (self._deadlines, self._stalls_before, self._overdue, self._clearing, self._to_clear):
             table.pop(lease, None)
         self._expiring.discard(lease)
         self._with_checkpoint.discard(lease)
 
-    def _look(self) -> None:
-        """Look at the leases that are due: past their deadline, past half of their time, or with an old checkpoint."""
+    def _check_due(self) -> None:
+        """Check the leases that are due: past their deadline, past half of their time, or with an old checkpoint."""
         now = self.clock()
         missed: list[int] = []
         ttl_s = self.machine.lease_ttl
-        for lease in self._timers.take(now, LEASES_PER_TICK):
+        for lease in self._timers.pop_due(now, LEASES_PER_TICK):
             deadline = self._deadline(lease)
             half = deadline - ttl_s(lease) / 2
             if deadline <= now:
-                self._ended[lease] = now
+                self._overdue[lease] = now
             elif half >= now:
                 self._timers.set(lease, half)
             elif lease in self._clearing:
-                self._look_again(lease, now)
+                self._check_again(lease, now)
             else:
                 missed.append(lease)
         for first in range(0, len(missed), LEASES_CHECKPOINTED_PER_ENTRY):
@@ -280,32 +290,32 @@ class Lessor:
             self.checkpointed += len(leases)
             self.log("lease.checkpoint.proposed", leases=len(leases))
             for lease in leases:
-                self._look_again(lease, now)
+                self._check_again(lease, now)
         else:
             for lease in leases:
                 self._timers.set(lease, now)
 
-    def _look_again(self, lease: int, now: float) -> None:
-        """Look again at a lease that missed a renewal when it ends, or when its checkpoint is old."""
+    def _check_again(self, lease: int, now: float) -> None:
+        """Check a lease that missed a renewal again when it ends, or when its checkpoint is old."""
         again = now + max(self.machine.lease_ttl(lease) / 8, _CHECKPOINT_AGAIN_S)
         self._timers.set(lease, min(self._deadline(lease), again))
 
-    def _propose(self, kind: EntryKind, what: Iterable[object]) -> bool:
+    def _propose(self, kind: EntryKind, items: Iterable[object]) -> bool:
         # The term in which this member leads, not the newest that Raft knows: a late entry is void, whoever leads then.
-        body = encode([self._led_term, self.machine.applied_index, list(what)])
+        body = encode([self.led_term, self.machine.applied_index, list(items)])
         return self.propose(encode_entry(kind, [int(self.wall_clock() * 1000)], body))
 
     def _expire(self, term: int, now: float) -> None:
-        """Propose the expiry of leases that had ended at `now`, when the round was asked for in `term`."""
-        if not self.is_leading or term != self._led_term or term != self.term():
+        """Propose the expiry of leases that had ended at `now`, when the ReadIndex was requested in `term`."""
+        if not self.is_leading or term != self.led_term or term != self.term():
             return
         self._confirming_until = 0.0
-        ended = (lease for lease, found_at in self._ended.items() if found_at <= now)
+        ended = (lease for lease, found_at in self._overdue.items() if found_at <= now)
         due = list(islice(ended, LEASES_EXPIRED_PER_ENTRY))
-        # If there is no room, they stay for the next round.
+        # If the queue is full, they stay for the next ReadIndex.
         if due and self._propose(EntryKind.EXPIRY, due):
             for lease in due:
-                del self._ended[lease]
+                del self._overdue[lease]
             self._expiring.update(due)
             self.expired += len(due)
             self.log("lease.batch.expired", leases=len(due))

@@ -1,4 +1,4 @@
-"""Looks through the entries that are committed but not applied, for what concerns the renewal of leases.
+"""Decides when a renewal can be answered, by a lookahead into the entries that are committed but not applied.
 
 A large delete takes seconds to apply, and leases must be renewed meanwhile. So a renewal does not wait for entries that
 cannot change its answer (S22). Whether a write will succeed is not known here: a renewal waits for it in any case.
@@ -7,8 +7,9 @@ cannot change its answer (S22). Whether a write will succeed is not known here: 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from enum import Enum, auto
+from functools import partial
 from typing import Any, Final
 
 from attrs import define, field
@@ -17,6 +18,7 @@ from coord.codec import decode_trusted
 from coord.errors import ApiError
 from coord.limits import TURN_BUDGET_S
 from coord.mvcc.machine import StateMachine
+from coord.mvcc.slicing import SliceBudget
 from coord.node.leases.lessor import Lessor
 from coord.protocol.bodies import check_body, is_run
 from coord.protocol.check import check_write
@@ -31,6 +33,7 @@ class _Effect(Enum):
 
     ENDS_LEASE = auto()
     GRANTS_LEASE = auto()
+    CHECKPOINTS_LEASE = auto()
     ATTACHES_KEY = auto()
     """Whoever renews a lease must be allowed to write all of its keys."""
     RESTRICTS_USER = auto()
@@ -48,6 +51,8 @@ _OF_FIRST_ARGUMENT: Final[dict[int, _Effect]] = {
 _OF_ALL: Final[dict[int, _Effect]] = {Op.LEASE_GRANT: _Effect.GRANTS_LEASE, Op.AUTH_ENABLE: _Effect.ENABLES_AUTH}
 _MAY_ENABLE_AUTH: Final = (_Effect.ENABLES_AUTH, _Effect.RESTRICTS_ALL)
 _SEVERAL: Final = ""
+_SLICES_PER_TURN: Final = 4
+"""Of checking permissions. A renewal takes one, so that a large one does not hold up the others."""
 
 
 @define
@@ -60,6 +65,7 @@ class Lookahead:
     wake: Callable[[], None]
     lessor: Lessor
     _seen: int = 0
+    _slices_left: int = _SLICES_PER_TURN
     _effects: OrderedDict[tuple[_Effect, Any], tuple[int, str]] = field(factory=OrderedDict)
     """By effect and its subject: the last entry that has it, and the user behind all such entries. Oldest first."""
 
@@ -68,7 +74,7 @@ class Lookahead:
         applied, effects = self.machine.applied_index, self._effects
         while effects and next(iter(effects.values()))[0] <= applied:
             effects.popitem(last=False)
-        self._seen = max(self._seen, applied)
+        self._seen, self._slices_left = max(self._seen, applied), _SLICES_PER_TURN
         ends = self.clock() + TURN_BUDGET_S
         # The log begins behind the applied index while a snapshot is installed.
         while self.log.base_index <= self._seen < self.log.committed:
@@ -80,29 +86,55 @@ class Lookahead:
             self._read(term, data)
         return self._seen
 
-    def can_renew(self, leases: Sequence[int], user: str, index: int) -> bool:
-        """Return True if a renewal can be answered now, after a round that was confirmed at `index`. Call `look` first.
+    def due_check(self, leases: Sequence[int], user: str) -> Callable[[int], bool]:
+        """Return a function that says whether a renewal can be answered now. Call `scan` before it in each turn.
 
-        The answer is then the one that it would get with `index` applied.
+        Its argument is the confirmed ReadIndex. The answer is then the one that the renewal would get with that
+        applied.
         """
+        auth = self.machine.auth
+        steps = auth.prepare(user, Method.LEASE_KEEP_ALIVE, [leases], SliceBudget()) if auth.is_enabled else None
+        return partial(self._can_renew, leases, user, steps)
+
+    def _can_renew(self, leases: Sequence[int], user: str, steps: Iterator[None] | None, index: int) -> bool:
+        machine, effects = self.machine, self._effects
+        if steps is not None and not machine.auth.is_prepared(user, leases) and not self._advance(steps):
+            return False
+        if not self.lessor.led_term:
+            return machine.applied_index >= index
         if self._seen < self.log.committed:
             return False
         # The other leases of a request wait for one that ends, unless that takes long. Clients ask again for the rest.
-        living = self.not_ending(leases)
-        if not living or (len(living) < len(leases) and not self.machine.is_applying):
+        live = self.not_ending(leases)
+        if not live or (len(live) < len(leases) and not machine.is_applying):
             return False
-        if self.machine.applied_index >= index and not self.machine.is_applying:
+        if machine.applied_index < index or machine.is_applying:
+            if (_Effect.GRANTS_LEASE, None) in effects and not all(map(machine.is_lease_applied, live)):
+                return False
+            if not self._keeps_permissions(leases, user):
+                return False
+        if not self.lessor.is_leading:
+            self.lessor.inherit_checkpoints(filter(self._has_checkpoint, live))
+        return True
+
+    def _has_checkpoint(self, lease: int) -> bool:
+        is_pending = (_Effect.CHECKPOINTS_LEASE, lease) in self._effects
+        return bool(self.machine.lease_ttl(lease) if is_pending else self.machine.lease_remaining_ms(lease))
+
+    def _advance(self, steps: Iterator[None]) -> bool:
+        """Run one slice of checking permissions, if this turn has one left. Return True after the last (S39)."""
+        if self._slices_left and next(steps, self) is self:
             return True
-        if (_Effect.GRANTS_LEASE, None) in self._effects and not all(map(self.lessor.is_counted, living)):
-            return False
-        return self._keeps_rights(leases, user)
+        self._slices_left = max(0, self._slices_left - 1)
+        self.wake()
+        return False
 
     def not_ending(self, leases: Sequence[int]) -> Sequence[int]:
         """Return the leases without a committed revoke or expiry. S22: nobody may rely on the others."""
         effects = self._effects
         return [lease for lease in leases if (_Effect.ENDS_LEASE, lease) not in effects] if effects else leases
 
-    def _keeps_rights(self, leases: Sequence[int], user: str) -> bool:
+    def _keeps_permissions(self, leases: Sequence[int], user: str) -> bool:
         """Return True if the user may renew these leases now, and also after all committed entries."""
         auth, effects = self.machine.auth, self._effects
         if (_Effect.ENABLES_AUTH, None) in effects:
@@ -132,6 +164,9 @@ class Lookahead:
             proposed_in, seen_index, checkpoints = decode_trusted(body)
             if proposed_in == term:
                 self.lessor.on_committed(term, seen_index, checkpoints)
+                for lease, remaining_ms in checkpoints:
+                    if remaining_ms:
+                        self._note(_Effect.CHECKPOINTS_LEASE, lease)
         elif kind == EntryKind.IMPORT_STEP:
             self._note(_Effect.GRANTS_LEASE)
             self._note(_Effect.RESTRICTS_ALL)
@@ -144,8 +179,8 @@ class Lookahead:
         if is_run(frame.decoded):
             return
         for write in frame.decoded:
-            # A wide transaction takes long to check. It can only attach keys, which matters only with users.
-            if (write[1] == Op.TXN and not self._may_have_users()) or check_write(write, max_txn_ops) is not None:
+            # A wide transaction takes long to check. It can only attach keys, which matters only with authentication.
+            if (write[1] == Op.TXN and not self._may_have_auth()) or check_write(write, max_txn_ops) is not None:
                 continue
             _, op, _, arguments = write
             if op in _OF_FIRST_ARGUMENT:
@@ -156,7 +191,7 @@ class Lookahead:
                 for _, lease in leased(op, arguments):
                     self._note(_Effect.ATTACHES_KEY, lease, frame.principal)
 
-    def _may_have_users(self) -> bool:
+    def _may_have_auth(self) -> bool:
         return self.machine.auth.is_enabled or any((one, None) in self._effects for one in _MAY_ENABLE_AUTH)
 
     def _note(self, effect: _Effect, subject: Any = None, user: str = _SEVERAL) -> None:

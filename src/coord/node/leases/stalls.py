@@ -1,4 +1,4 @@
-"""Keeps how long the process has stood still. Clients could not renew their leases meanwhile (S22)."""
+"""Tracks how long the process has stalled. Clients could not renew their leases meanwhile (S22)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Stalls:
         self.total_s += length_s
         longest = self._longest
         while longest and (longest[-1][1] <= length_s or len(longest) >= _KEPT):
-            # Without room, a stall counts as long as the one before it. That never shortens a lease.
+            # When the list is full, a stall counts as long as the one before it. That never shortens a lease.
             length_s = max(length_s, longest.pop()[1])
         longest.append((self.total_s, length_s))
 

@@ -1,7 +1,7 @@
-"""Keeps when each lease has to be looked at next.
+"""A timer wheel: when each lease must be checked next.
 
-Each tick has a box of leases, so a look costs the same however many leases there are. With a heap, ten thousand
-sessions that renew three times a TTL would take a hundred thousand needless comparisons.
+Each tick has a bucket of leases, so a timer costs the same however many leases there are. With a heap, ten thousand
+sessions that renew three times a TTL would pop_due a hundred thousand needless comparisons.
 """
 
 from __future__ import annotations
@@ -17,51 +17,51 @@ class TimerWheel:
 
     interval_s: float
     _tick_of: dict[int, int] = field(factory=dict)
-    _boxes: dict[int, dict[int, None]] = field(factory=dict)
+    _buckets: dict[int, dict[int, None]] = field(factory=dict)
     _next: int = 0
-    """The first tick that has not been looked at."""
+    """The first tick that has not been handled."""
 
     def __len__(self) -> int:
         return len(self._tick_of)
 
-    def begin(self, now: float) -> None:
+    def reset(self, now: float) -> None:
         """Forget all leases, and begin at `now`."""
         self._tick_of.clear()
-        self._boxes.clear()
+        self._buckets.clear()
         self._next = floor(now / self.interval_s)
 
     def set(self, lease: int, at: float) -> None:
-        """Look at a lease once, at the first tick at or after `at` that is still to come."""
+        """Set the timer of a lease to the first future tick at or after `at`."""
         if lease in self._tick_of:
             self.discard(lease)
         tick = max(ceil(at / self.interval_s), self._next)
         self._tick_of[lease] = tick
-        box = self._boxes.get(tick)
-        if box is None:
-            box = self._boxes[tick] = {}
-        box[lease] = None
+        bucket = self._buckets.get(tick)
+        if bucket is None:
+            bucket = self._buckets[tick] = {}
+        bucket[lease] = None
 
     def discard(self, lease: int) -> None:
         """Remove a lease."""
         tick = self._tick_of.pop(lease, None)
         if tick is not None:
-            box = self._boxes[tick]
-            del box[lease]
-            if not box:
-                del self._boxes[tick]
+            bucket = self._buckets[tick]
+            del bucket[lease]
+            if not bucket:
+                del self._buckets[tick]
 
-    def take(self, now: float, most: int) -> list[int]:
-        """Remove and return up to `most` leases that are due. The rest is due at the next call."""
+    def pop_due(self, now: float, limit: int) -> list[int]:
+        """Remove and return up to `limit` leases that are due. The rest is due at the next call."""
         last = floor(now / self.interval_s)
-        taken: list[int] = []
+        due: list[int] = []
         while self._next <= last:
-            box = self._boxes.get(self._next, {})
-            while box and len(taken) < most:
-                lease, _ = box.popitem()
+            bucket = self._buckets.get(self._next, {})
+            while bucket and len(due) < limit:
+                lease, _ = bucket.popitem()
                 del self._tick_of[lease]
-                taken.append(lease)
-            if box:
+                due.append(lease)
+            if bucket:
                 break
-            self._boxes.pop(self._next, None)
+            self._buckets.pop(self._next, None)
             self._next += 1
-        return taken
+        return due

@@ -31,6 +31,7 @@ from coord.limits import (
 )
 from coord.mvcc.apply_result import RawEvent
 from coord.mvcc.machine import StateMachine
+from coord.mvcc.slicing import SliceBudget
 from coord.node.clients.outbox import Outbox
 from coord.node.ports import Log, Sink
 from coord.node.watches.delivery import Delivery
@@ -42,6 +43,7 @@ from coord.node.watches.watcher import Watch, WatcherGroup, WatchSet
 
 _DETACHED_PER_CLOCK_CHECK = 256
 _UNSYNCED_PER_STEP = 4096
+_DENIAL_WORK = 10
 
 
 @define
@@ -72,6 +74,8 @@ class Broadcaster:
     _unsent_revision: int = 0
     _search: Generator[None, None, None] | None = None
     """Finds the watches for a large revision, which stays first in the inbox meanwhile."""
+    _permission_check: Generator[None, None, None] | None = None
+    """The rest of `cancel_denied`. No event is sent before it has ended, and no new entry is applied."""
     _is_behind: bool = False
     """True if the last turn has left something in the inbox."""
     _compacted_at_start: list[Watch] = field(factory=list)
@@ -97,7 +101,8 @@ class Broadcaster:
     @property
     def is_full(self) -> bool:
         """True if the applier should wait, because the watches do not keep up. No client can bring that about."""
-        return self._is_behind and len(self._inbox) > WATCH_INBOX_REVISIONS_MAX and not self.is_paused
+        is_long = self._is_behind and len(self._inbox) > WATCH_INBOX_REVISIONS_MAX
+        return (is_long or self._permission_check is not None) and not self.is_paused
 
     @property
     def _sent_revision(self) -> int:
@@ -196,6 +201,9 @@ class Broadcaster:
         if self._leaving:
             self._detach_leaving()
         was_full = self.is_full
+        if self._permission_check is not None and next(self._permission_check, self) is not self:
+            return True
+        self._permission_check = None
         if self._inbox or self._unsent:
             self._send_inbox()
         for watch in self._compacted_at_start:
@@ -233,15 +241,26 @@ class Broadcaster:
 
     def cancel_denied(self, denial_of: Callable[[Watch], str]) -> None:
         """Cancel the watches that have lost their permission. `denial_of` returns the reason, or an empty string."""
+        if self.watch_count:
+            self._permission_check = self._cancel_denied(denial_of)
+            self.wake()
+
+    def _cancel_denied(self, denial_of: Callable[[Watch], str]) -> Generator[None, None, None]:
+        """Check all watches in slices (S39)."""
+        budget = SliceBudget()
         for sink, watch_set in list(self._watch_sets.items()):
             for watch in list(watch_set.watches.values()):
-                if not watch_set.is_closed and (reason := denial_of(watch)):
+                if budget.should_yield(1):
+                    yield
+                while not self.machine.auth.merge_slice(sink.login.name):
+                    yield
+                if watch.is_open and (reason := denial_of(watch)):
+                    budget.work += _DENIAL_WORK
                     self.log("watch.stream.denied", watch=watch.id, reason=reason)
                     # S30: a sink may end with all its watches when it is notified. If this one were among them, it
                     # would be subtracted twice, and at a count of 0 the node makes no events for the others.
                     self._remove(watch)
                     self.delivery.send_canceled(sink, [watch], 0, reason)
-        self.wake()
 
     def tick(self) -> None:
         """Check whether slow clients have read. Nothing else reports that."""

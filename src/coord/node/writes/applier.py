@@ -33,7 +33,7 @@ from coord.store.port import StorePort
 
 @define
 class Applier:
-    """Applies committed entries. `on_applied` tells leases, watches and compaction what changed."""
+    """Applies committed entries. `on_applied` notifies leases, watches and compaction."""
 
     machine: StateMachine
     store: StorePort
@@ -51,9 +51,9 @@ class Applier:
     outbox: Outbox
     audit: Audit
     archive: Callable[[Entry], None] | None = None
-    """Takes each entry after it was applied."""
+    """Receives each entry after it was applied."""
     must_wait: Callable[[], bool] = lambda: False
-    """Tells whether too many events wait to be sent. Their sender wakes the loop when that is over."""
+    """Returns whether too many events wait to be sent. Their sender wakes the loop when that is over."""
     applied_entries: int = 0
     is_held: bool = False
     """True while a snapshot replaces the state. Nothing is applied then."""
@@ -83,7 +83,7 @@ class Applier:
         return len(self._queue)
 
     def turn(self) -> bool:
-        """Apply entries until the turn's time is up. Return True if more wait and can go on."""
+        """Apply entries until the turn's time is up. Return True if more wait and can be applied."""
         if not self._queue or self.is_held or (self._steps is None and self.must_wait()):
             return False
         ends = self.clock() + TURN_BUDGET_S
@@ -98,8 +98,7 @@ class Applier:
             if is_sliced or self.clock() >= ends:
                 break
             if not self._was_awaited and self._queue:
-                # Nobody waits here for this entry, but a client that was just answered elsewhere may need this
-                # processor.
+                # Nobody waits here for this entry, but a client that was just answered elsewhere may need this CPU.
                 os.sched_yield()
         if index:
             self.raft.applied(index)
@@ -172,7 +171,7 @@ class Applier:
     def _answer_later(self, physical: set[int], answers: list[Answer], waiter: Waiter, sink: Sink, first: int) -> None:
         """Answer a frame of an entry with a compaction. A physical compaction is answered when the rows are gone.
 
-        S30: a member that learns of a compaction tells its watches how far they have come. If the answer came earlier
+        S30: a member that learns of a compaction sends its watches a progress notification. If the answer came earlier
         and the member then died, the watches would resume below the compacted revision.
         """
         for position, (request_id, _) in enumerate(waiter.ids, first):

@@ -1,4 +1,4 @@
-"""Logs who changed what, or tried to, and who was refused. Values, passwords and tokens are left out."""
+"""The audit log: who changed what, or tried to, and who was refused. Values, passwords and tokens are left out."""
 
 from __future__ import annotations
 
@@ -26,16 +26,16 @@ from coord.protocol.requests import SHAPES, accessed
 _KEYS_SHOWN: Final = 16
 _LINE_WORK: Final = 10
 _DONE: Final = "done"
-_OF_THE_LEADER: Final[dict[int, str]] = {EntryKind.EXPIRY: "lease_expire", EntryKind.IMPORT_STEP: "import"}
+_LEADER_OPERATIONS: Final[dict[int, str]] = {EntryKind.EXPIRY: "lease_expire", EntryKind.IMPORT_STEP: "import"}
 """Entries that change keys while no client asks."""
 
 
 @define
 class Audit:
-    """Learns of entries that are applied, and of requests that are refused.
+    """Logs applied entries and refused requests.
 
-    With `is_full`, it logs each change that this member's clients have made or were refused. Else it logs only who
-    lacks a right.
+    With `is_full`, it logs each change that this member's clients have made or were refused. Otherwise it logs only
+    denied permissions.
     """
 
     log: Log
@@ -47,7 +47,7 @@ class Audit:
     outbox: Outbox
     wake: Callable[[], None]
     is_stuck: Callable[[], bool] | None = None
-    """Tells whether the log loses lines. With None, writes go on then."""
+    """Returns whether the log loses lines. With None, writes are accepted even then."""
 
     def allows_writes(self, sink: Sink, ids: Ids) -> bool:
         """Return whether writes may be made. Refuse them if a strict audit could not log them."""
@@ -71,35 +71,35 @@ class Audit:
         if waiters is not None:
             made: Iterable[tuple[Frame, str]] = [(waiter.frame, waiter.address) for waiter in waiters]
         elif self.is_full and applied.origin == self.member_id and applied.index > self.replay_to:
-            # Nobody waits any more. But nobody escapes the audit by hanging up.
+            # Nobody waits any more. But nobody escapes the audit by disconnecting.
             _, header, body = decode_entry(data)
             made = [(frame, "") for frame in read_writes(header, body)[1]]
         else:
-            if self.is_full and applied.kind in _OF_THE_LEADER and self.is_leader():
+            if self.is_full and applied.kind in _LEADER_OPERATIONS and self.is_leader():
                 for revision, events in applied.events:
-                    yield from self._change(
-                        applied.importer, "", _OF_THE_LEADER[applied.kind], _keys_of(events), revision, _DONE
+                    yield from self._log_change(
+                        applied.importer, "", _LEADER_OPERATIONS[applied.kind], _keys_of(events), revision, _DONE
                     )
             return
         changes = {change.revision: change for change in applied.changes if isinstance(change, Changes)}
         for frame, address, write, answer in _written(made, applied.answers):
             if self.is_full:
-                yield from self._write(changes, frame.principal, address, write, answer)
+                yield from self._log_write(changes, frame.principal, address, write, answer)
             elif not answer[1] and (error := _error(answer))[0] == Code.PERMISSION_DENIED:
                 self.log("client.write.denied", peer=address, user=frame.principal, reason=error[1])
                 yield
 
     def log_admin_request(self, login: Login, method: int, arguments: Sequence[Any]) -> None:
-        """Log an order that is no write of keys: to change the members, or to copy everything."""
+        """Log a request to change the members, or to copy everything."""
         if self.is_full and login.address:
-            told = [str(one) for one in arguments]
+            texts = [str(one) for one in arguments]
             self.log(
-                "client.order.given", user=login.name, peer=login.address, operation=SHAPES[method].name, asked=told
+                "client.order.given", user=login.name, peer=login.address, operation=SHAPES[method].name, asked=texts
             )
 
     def log_denied(self, login: Login, method: int, error: ApiError) -> None:
         """Log that a request which is no write was refused, if that is because of its user."""
-        # Without an address, another member has passed the request on, and logs this itself. So do `Logins`.
+        # Without an address, another member has forwarded the request, and logs this itself. So do `Logins`.
         if login.address and method != Method.AUTHENTICATE and is_auth_error(error):
             shape = SHAPES.get(method)
             self.log(
@@ -110,7 +110,7 @@ class Audit:
                 reason=error.text,
             )
 
-    def _write(
+    def _log_write(
         self, changes: dict[int, Changes], user: str, address: str, write: list[Any], answer: Answer
     ) -> Iterator[None]:
         _, op, _, arguments = write
@@ -119,13 +119,13 @@ class Audit:
             return
         name = SHAPES[op].name if op in SHAPES else str(op)
         if not is_done and _error(answer)[1] != GONE_TEXT:
-            yield from self._change(user, address, name, [], revision, _error(answer)[1])
+            yield from self._log_change(user, address, name, [], revision, _error(answer)[1])
         elif op == Op.LEASE_REVOKE:
-            yield from self._change(user, address, name, _keys_of(changes.get(revision, ())), revision, _DONE)
+            yield from self._log_change(user, address, name, _keys_of(changes.get(revision, ())), revision, _DONE)
         else:
-            yield from self._change(user, address, name, _about(op, arguments), revision, _DONE)
+            yield from self._log_change(user, address, name, _subjects(op, arguments), revision, _DONE)
 
-    def _change(
+    def _log_change(
         self, user: str, address: str, name: str, keys: Iterable[str], revision: int, outcome: str
     ) -> Iterator[None]:
         """Log a change, with more lines if it has many keys."""
@@ -161,21 +161,21 @@ def _error(answer: Answer) -> list[Any]:
 
 
 def _keys_of(events: Iterable[RawEvent]) -> Iterator[str]:
-    return (_shown(key, key + b"\0") for key, *_ in events)
+    return (_format_interval(key, key + b"\0") for key, *_ in events)
 
 
-def _about(op: int, arguments: list[Any]) -> list[str]:
+def _subjects(op: int, arguments: list[Any]) -> list[str]:
     """Return the keys that a write touches, or the users and roles that it changes."""
     if op == Op.IMPORT_PART:
         # Its keys are logged when they are written.
-        return [name for other in arguments[3] if other[0] != Op.DELETE_RANGE for name in _about(*other)]
+        return [name for other in arguments[3] if other[0] != Op.DELETE_RANGE for name in _subjects(*other)]
     if op in AUTH_CHANGES:
         # The second argument can be the hash of a password.
         return list(arguments[:1]) if op in (Op.USER_ADD, Op.USER_PASSWORD) else [str(one) for one in arguments[:2]]
-    return list(dict.fromkeys(_shown(start, end) for _, (start, end) in accessed(op, arguments)))
+    return list(dict.fromkeys(_format_interval(start, end) for _, (start, end) in accessed(op, arguments)))
 
 
-def _shown(start: bytes, end: bytes | None) -> str:
+def _format_interval(start: bytes, end: bytes | None) -> str:
     first = start.decode("utf-8", "backslashreplace")
     if end == start + b"\0":
         return first

@@ -1,8 +1,8 @@
 """The consensus actor owns Raft, and turns clients' writes into log entries.
 
-Each turn handles everything that waits, messages of other members first, and starts one read round for all reads. Then
-it hands on Raft's `Ready`: messages to the peers, entries to the log writer, committed entries to the applier, and
-confirmed rounds to the reader.
+Each turn handles everything that waits, messages of other members first, and starts one ReadIndex for all reads. Then
+it dispatches Raft's `Ready`: messages to the peers, entries to the log writer, committed entries to the applier, and
+confirmed ReadIndex rounds to the reader.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from coord.mvcc.txn import has_put
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error
 from coord.node.ports import Log, Sink
-from coord.node.writes.copy_limiter import Copied, CopyLimiter, divided
+from coord.node.writes.copy_limiter import Copied, CopyLimiter, split_frame
 from coord.node.writes.forwarder import Forwarder
 from coord.node.writes.waiters import Waiter, Waiters, Waiting
 from coord.protocol.bodies import is_run, writes_of
@@ -42,7 +42,7 @@ from coord.raft.ready import Ready
 from coord.raft.types import Entry, HardState
 from coord.types import Role
 
-_NEEDING: Final[dict[int, tuple[Feature, str]]] = {
+_REQUIRED_FEATURE: Final[dict[int, tuple[Feature, str]]] = {
     **dict.fromkeys(AUTH_CHANGES, (USERS, "users")),
     **dict.fromkeys(IMPORTING, (IMPORTS, "imports of this size or with leases")),
 }
@@ -56,7 +56,7 @@ def _grows(write: list[Any]) -> bool:
 
 @define
 class WriteSettings:
-    """What the node needs to check its clients' writes and settle them (S15)."""
+    """What the node needs to check its clients' writes and resolve them (S15)."""
 
     first_number: int
     """Frame numbers start above this. None is used twice, not even after a restart (S14)."""
@@ -92,23 +92,23 @@ class Consensus:
     wake: Callable[[], None]
     handlers: ReadyHandlers
     start_read_index: Callable[[], int]
-    """Returns the id of a new round if reads wait for one, else 0."""
+    """Returns the id of a new ReadIndex round if reads wait for one, else 0."""
     has_space: Callable[[int], bool]
-    """Tells whether the store may grow by so many bytes. Called only for frames that do that."""
+    """Returns whether the store may grow by so many bytes. Called only for frames that do that."""
     outbox: Outbox
     waiters: Waiters
     forwarder: Forwarder
     resolve_auth_change: Callable[[int, list[Any]], tuple[Any, ...] | None] = lambda op, arguments: None
-    """Returns what is settled for a change of users, if anything."""
-    check_feature: Callable[[Feature, str], ApiError | None] = lambda feature, what: None
-    """Returns the refusal for writes that need a feature which is not on yet."""
+    """Returns what is resolved for a change of users, if anything."""
+    check_feature: Callable[[Feature, str], ApiError | None] = lambda feature, name: None
+    """Returns the refusal for writes that need a feature which is not enabled yet."""
     value_bytes: Callable[[bytes], int] = lambda key: 0
     """Returns about the size of a key's value."""
     refused: int = 0
     leader_changes: int = 0
     is_stopping: bool = False
     _last_number: int = field(init=False)
-    _copies: Copies = field(init=False)
+    _copies: CopyLimiter = field(init=False)
     _known_leader: int = 0
     _is_tick_due: bool = False
     _inbox: deque[tuple[Sink, int, int, Ids, bytes, list[Any]]] = field(factory=deque)
@@ -160,9 +160,9 @@ class Consensus:
         else:
             self.enqueue(self.raft.step, message)
 
-    def enqueue(self, step: Callable[..., object], *what: Any) -> None:
-        """Queue `step(*what)` after everything that other members have sent."""
-        self._from_peers.append((step, what))
+    def enqueue(self, step: Callable[..., object], *arguments: Any) -> None:
+        """Queue `step(*arguments)` after everything that other members have sent."""
+        self._from_peers.append((step, arguments))
         self.wake()
 
     def tick(self) -> None:
@@ -173,15 +173,15 @@ class Consensus:
             return
         # Most ticks change nothing. A pass over all actors for each tick would be half the cost of an idle node.
         self.raft.tick()
-        if self.hand_on():
+        if self.dispatch_ready():
             self.wake()
 
     def turn(self) -> bool:
-        """Handle what waits, then hand on one `Ready`. Return True if messages are left."""
+        """Handle what waits, then dispatch one `Ready`. Return True if messages are left."""
         raft = self.raft
         is_drained = self._drain_peers()
         if self._completions:
-            self._take_completions()
+            self._handle_completions()
         if self._is_tick_due and is_drained:
             # S11: first the whole inbox, which may show that the leader lives. A stall counts as one tick.
             self._is_tick_due = False
@@ -189,29 +189,29 @@ class Consensus:
         if self._internal:
             self._propose_internal()
         if self._inbox:
-            self._take_all()
+            self._submit_writes()
         self.forwarder.turn()
         if round_id := self.start_read_index():
             raft.read_index(round_id)
-        self.hand_on()
+        self.dispatch_ready()
         return not is_drained
 
     def finish_log_writes(self) -> bool:
-        """Hand on the results of a log write that finished within this pass."""
+        """Dispatch the results of a log write that finished within this pass."""
         if self._completions:
-            self._take_completions()
-            self.hand_on()
+            self._handle_completions()
+            self.dispatch_ready()
         return False
 
-    def hand_on(self) -> bool:
-        """Hand on Raft's `Ready`. Return False if there was none."""
+    def dispatch_ready(self) -> bool:
+        """Dispatch Raft's `Ready`. Return False if there was none."""
         ready = self.raft.ready()
         if ready is None:
             return False
-        self._hand_on(ready)
+        self._dispatch(ready)
         if ready.snapshots_wanted:
             # A snapshot that cannot be sent is reported at once, and then Raft may want something else.
-            self.hand_on()
+            self.dispatch_ready()
         leader = self.raft.leader_id
         if leader not in (0, self._known_leader):
             self._known_leader = leader
@@ -224,11 +224,11 @@ class Consensus:
         self.forwarder.expire(now)
 
     def forget(self, sink: Sink) -> None:
-        """Send no more answers to `sink`. Its writes go on."""
+        """Send no more answers to `sink`. Its writes are still applied."""
         self.waiters.forget(sink)
         self.forwarder.forget(sink)
 
-    def _hand_on(self, ready: Ready) -> None:
+    def _dispatch(self, ready: Ready) -> None:
         handlers = self.handlers
         for name, fields in ready.notes:
             self.log(name, **fields)
@@ -256,13 +256,13 @@ class Consensus:
             return True
         ends = self.clock() + TURN_BUDGET_S
         while self._from_peers:
-            step, what = self._from_peers.popleft()
-            step(*what)
+            step, arguments = self._from_peers.popleft()
+            step(*arguments)
             if self.clock() >= ends:
                 break
         return not self._from_peers
 
-    def _take_completions(self) -> None:
+    def _handle_completions(self) -> None:
         while self._completions:
             self.raft.persisted(*self._completions.popleft())
 
@@ -273,7 +273,7 @@ class Consensus:
         while self._internal and self.raft.propose(self._internal[0]) is not None:
             self._internal.popleft()
 
-    def _take_all(self) -> None:
+    def _submit_writes(self) -> None:
         now = self.clock()
         default = now + self.settings.request_timeout_s
         latest = now + REQUEST_TIMEOUT_MS_MAX / 1000
@@ -284,36 +284,36 @@ class Consensus:
         self._copies.begin()
         while self._inbox:
             sink, client, low, ids, body, decoded = self._inbox.popleft()
-            settled, copied = self._judge(sink, ids, decoded, len(body))
-            if settled is None:
+            resolved, copied = self._admit(sink, ids, decoded, len(body))
+            if resolved is None:
                 continue
             waiting: Waiting
             if isinstance(ids, IdRun):
                 waiting = IdRun(ids.ids, deadline(ids.each))
             else:
                 waiting = [(request_id, deadline(timeout_ms)) for request_id, timeout_ms in ids]
-            frame = Frame(client, low, sink.login.name, settled, body, decoded, is_checked=True)
+            frame = Frame(client, low, sink.login.name, resolved, body, decoded, is_checked=True)
             whole = Waiter(0, sink, waiting, frame, sink.login.address)
-            for waiter in divided(whole, copied) if copied else (whole,):
+            for waiter in split_frame(whole, copied) if copied else (whole,):
                 waiter.number = self._last_number = self._last_number + 1
                 self.forwarder.submit(waiter)
 
-    def _judge(
+    def _admit(
         self, sink: Sink, ids: Ids, decoded: list[Any], size: int
     ) -> tuple[Resolutions | None, dict[int, Copied] | None]:
-        """Return what is settled for a frame, and what its writes copy. If none can be proposed, answer them."""
+        """Return what is resolved for a frame, and what its writes copy. If none can be proposed, answer them."""
         refusal = self._refusal(size)
         if refusal is not None:
             self.refused += len(ids)
             self.outbox.refuse(sink, ids, refusal)
             return None, None
-        settled, copied = self._settle(decoded, len(ids), size)
-        if len(settled) == len(ids) and all(what[0] == Resolved.REFUSED for what in settled.values()):
+        resolved, copied = self._resolve(decoded, len(ids), size)
+        if len(resolved) == len(ids) and all(one[0] == Resolved.REFUSED for one in resolved.values()):
             # No entry is needed: what the check refuses once, it refuses always.
             for position, (request_id, _) in enumerate(ids):
-                self.outbox.reply(sink, reply_error(request_id, 0, ApiError.from_wire(settled[position][1])))
+                self.outbox.reply(sink, reply_error(request_id, 0, ApiError.from_wire(resolved[position][1])))
             return None, None
-        return settled, copied
+        return resolved, copied
 
     def _refusal(self, size: int) -> ApiError | None:
         if self.is_stopping:
@@ -323,10 +323,10 @@ class Consensus:
             return errors.too_many_requests()
         return None
 
-    def _settle(self, decoded: list[Any], count: int, size: int) -> tuple[Resolutions, dict[int, Copied] | None]:
-        """Check each of `count` writes, and settle what depends on this node, by position (S15).
+    def _resolve(self, decoded: list[Any], count: int, size: int) -> tuple[Resolutions, dict[int, Copied] | None]:
+        """Check each of `count` writes, and resolve what depends on this node, by position (S15).
 
-        S16: without space, only writes that grow the store are refused. Deletes in the same frame go on.
+        S16: without space, only writes that grow the store are refused. Deletes in the same frame are not.
         """
         has_space: bool | None = None
         max_txn_ops = self.settings.max_txn_ops
@@ -337,24 +337,24 @@ class Consensus:
             has_space = self.has_space(size + 256 * count)
             if has_space:
                 return NOTHING, None
-        settled: dict[int, tuple[Any, ...]] = {}
+        resolved: dict[int, tuple[Any, ...]] = {}
         for position, write in enumerate(writes_of(decoded)):
             error = check_write(write, max_txn_ops)
             if size_max is not None and len(encode(write)) > size_max:
                 error = errors.request_too_large()
-            if error is None and write[1] in _NEEDING:
-                error = self.check_feature(*_NEEDING[write[1]])
+            if error is None and write[1] in _REQUIRED_FEATURE:
+                error = self.check_feature(*_REQUIRED_FEATURE[write[1]])
             if error is None and _grows(write):
                 if has_space is None:
                     has_space = self.has_space(size + 256 * count)
                 error = None if has_space else errors.no_space()
             if error is not None:
-                settled[position] = (Resolved.REFUSED, error.to_wire())
+                resolved[position] = (Resolved.REFUSED, error.to_wire())
             elif write[1] == Op.LEASE_GRANT:
                 arguments = write[3]
                 lease = arguments[1] if len(arguments) > 1 else 0
                 ttl_s = max(arguments[0], self.settings.lease_ttl_s_min)
-                settled[position] = (Resolved.LEASE, lease or self.new_lease_id(), ttl_s)
-            elif write[1] in AUTH_CHANGES and (what := self.resolve_auth_change(write[1], write[3])) is not None:
-                settled[position] = what
-        return settled, self._copies.judge(decoded, settled) if has_space and not is_run(decoded) else None
+                resolved[position] = (Resolved.LEASE, lease or self.new_lease_id(), ttl_s)
+            elif write[1] in AUTH_CHANGES and (resolution := self.resolve_auth_change(write[1], write[3])) is not None:
+                resolved[position] = resolution
+        return resolved, self._copies.check(decoded, resolved) if has_space and not is_run(decoded) else None

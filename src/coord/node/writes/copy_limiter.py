@@ -1,8 +1,8 @@
 """Bounds what the puts with `ignore_value` of one entry copy (S39).
 
-Such a put is a few bytes long, and stores its key's value once more. So one frame can write gigabytes, which every
-member must hold until the entry is whole. Apply cannot refuse it, because older releases would not (S15). The proposer
-spreads such puts over several entries, and counts their values against the quota.
+Such a put is a few bytes long, and stores its key's value once more. So one frame can write gigabytes. Apply cannot
+refuse it, because older releases would not (S15). So the proposer counts the values against the quota. It also spreads
+such puts over several entries, because a member of 0.2 holds all that an entry writes in memory.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class Copied(NamedTuple):
 
 @define
 class CopyLimiter:
-    """Judges the frames of one turn. Call `begin` before each turn."""
+    """Checks the frames of one turn. Call `begin` before each turn."""
 
     value_bytes: Callable[[bytes], int]
     has_space: Callable[[int], bool]
@@ -53,19 +53,19 @@ class CopyLimiter:
         if self._pending_bytes is not None:
             self._sizes, self._read_bytes, self._pending_bytes = {}, 0, None
 
-    def judge(self, writes: Sequence[list[Any]], settled: dict[int, Any]) -> dict[int, Copied]:
-        """Return what checked writes copy, by position. Refuse in `settled` those that copy too much."""
+    def check(self, writes: Sequence[list[Any]], resolved: dict[int, Any]) -> dict[int, Copied]:
+        """Return what checked writes copy, by position. Refuse in `resolved` those that copy too much."""
         copied: dict[int, Copied] = {}
         for position, (_, op, _, arguments) in enumerate(writes):
-            if position in settled or not (keys := _copied_keys(op, arguments)):
+            if position in resolved or not (keys := _copied_keys(op, arguments)):
                 continue
             if self._pending_bytes is None:
                 self._pending_bytes = sum(waiter.copied_bytes for waiter in self.pending())
             size_bytes = sum(map(self._size, keys))
             if size_bytes > ENTRY_COPIED_BYTES_MAX:
-                settled[position] = (Resolved.REFUSED, _TOO_MUCH.to_wire())
+                resolved[position] = (Resolved.REFUSED, _TOO_MUCH.to_wire())
             elif not self.has_space(self._pending_bytes + size_bytes):
-                settled[position] = (Resolved.REFUSED, errors.no_space().to_wire())
+                resolved[position] = (Resolved.REFUSED, errors.no_space().to_wire())
             else:
                 self._pending_bytes += size_bytes
                 copied[position] = Copied(size_bytes, len(keys) * self.max_request_bytes)
@@ -80,7 +80,7 @@ class CopyLimiter:
         return self._sizes[key]
 
 
-def divided(whole: Waiter, copied: dict[int, Copied]) -> Iterator[Waiter]:
+def split_frame(whole: Waiter, copied: dict[int, Copied]) -> Iterator[Waiter]:
     """Yield the parts of a frame, each of which copies no more than an entry may, or has one write that copies."""
     begin = size_bytes = worst_bytes = 0
     for position, one in copied.items():
@@ -96,8 +96,8 @@ def _part(whole: Waiter, begin: int, end: int, size_bytes: int, worst_bytes: int
     frame = whole.frame
     if end - begin < len(whole.ids):
         body = encode(frame.decoded[begin:end])
-        settled: Resolutions = {at - begin: frame.resolved[at] for at in range(begin, end) if at in frame.resolved}
-        frame = frame._replace(resolved=settled, body=body, decoded=decode_trusted(body))
+        resolved: Resolutions = {at - begin: frame.resolved[at] for at in range(begin, end) if at in frame.resolved}
+        frame = frame._replace(resolved=resolved, body=body, decoded=decode_trusted(body))
     return Waiter(0, whole.sink, list(whole.ids)[begin:end], frame, whole.address, size_bytes, worst_bytes)
 
 

@@ -60,9 +60,9 @@ class Forwarder:
     max_txn_ops: int
     """Part of every entry, so that all members apply the same limit (S15)."""
     has_capacity: Callable[[], bool] = lambda: True
-    """Tells whether the log has room for entries that other members forward. Until it has, they wait here."""
+    """Returns whether the log can take entries that other members forward. Until it can, they wait here."""
     is_leaving: Callable[[int], bool] = lambda member: False
-    """Tells whether the entry that removes a member may be in the log. The member would not learn of later outcomes."""
+    """Returns whether a member's removal may be in the log. The member would not learn of later outcomes."""
     wall_clock: Callable[[], float] = time
     proposed_count: int = 0
     """Entries that were proposed here or sent to the leader."""
@@ -71,13 +71,13 @@ class Forwarder:
     _target: int = 0
     """The leader to which the sent entries went."""
     _waits_since: float | None = None
-    _again_at: float = 0.0
-    _heard: set[int] = field(factory=set)
+    _retry_at: float = 0.0
+    _refused_by: set[int] = field(factory=set)
     """Members that refused an entry, and have not been told that this member knows."""
     _refusing: set[int] = field(factory=set)
     """Members that had an entry refused here, and have not said that they know."""
     _held: deque[Propose] = field(factory=deque)
-    """Forwarded entries that wait for room. Each member bounds what it sends without an answer."""
+    """Forwarded entries that wait for capacity. Each member bounds what it sends without an answer."""
     _refusal: ApiError | None = None
     """If set, frames no longer wait for a leader, and this answers those that are not proposed."""
 
@@ -114,10 +114,10 @@ class Forwarder:
         if self._held:
             self._propose_held()
         raft = self.raft
-        if self.waiters.sent and (self._target != raft.leader_id or self._target in self._heard):
+        if self.waiters.sent and (self._target != raft.leader_id or self._target in self._refused_by):
             # Later frames must not overtake what the former leader may still refuse. It has a limited time to answer,
             # even if no frame follows. Otherwise callers would wait until the link to a stalled leader is given up.
-            if not raft.leader_id or self._is_patient():
+            if not raft.leader_id or self._awaits_former_leader():
                 return
             self.waiters.lose_sent(_UNANSWERED)
         self._waits_since = None
@@ -129,9 +129,9 @@ class Forwarder:
                 place = raft.propose(proposal.data, raft.member_id)
                 if place is None:
                     break
-                self._take(proposal)
+                self._dequeue(proposal)
                 self.waiters.place(proposal, *place)
-        elif raft.leader_id and self.clock() >= self._again_at and self.is_linked(raft.leader_id):
+        elif raft.leader_id and self.clock() >= self._retry_at and self.is_linked(raft.leader_id):
             self._forward(raft.leader_id)
 
     def proposed(self, message: Proposed) -> None:
@@ -152,18 +152,18 @@ class Forwarder:
                 self.waiters.answer(waiter, self._refusal)
             return
         # These were not proposed, so they go again, before all later frames.
-        self._heard.add(message.sender)
-        self._again_at = self.clock() + self.retry_s
+        self._refused_by.add(message.sender)
+        self._retry_at = self.clock() + self.retry_s
         self._queue = deque(sorted((*refused, *self._queue), key=lambda waiter: waiter.number))
         self._queue_bytes += sum(len(waiter.frame.body) for waiter in refused)
 
     def propose_for(self, message: Propose) -> None:
-        """Propose what another member forwards, and tell it the result."""
+        """Propose what another member forwards, and send it the result."""
         self._held.append(message)
         self._propose_held()
 
     def _propose_held(self) -> None:
-        # Law 4: the others can commit while this member's disk stands still. Their clients write on, so nothing else
+        # Law 4: the others can commit while this member's disk stalls. Their clients keep writing, so nothing else
         # would bound the log.
         while self._held and (self.raft.role is not Role.LEADER or self.has_capacity()):
             self._propose(self._held.popleft())
@@ -220,7 +220,7 @@ class Forwarder:
             if waiter.sink is sink:
                 waiter.sink = None
 
-    def _is_patient(self) -> bool:
+    def _awaits_former_leader(self) -> bool:
         now = self.clock()
         if self._waits_since is None:
             self._waits_since = now
@@ -228,8 +228,8 @@ class Forwarder:
 
     def _forward(self, leader: int) -> None:
         messages: list[PeerMessage] = []
-        if leader in self._heard:
-            self._heard.discard(leader)
+        if leader in self._refused_by:
+            self._refused_by.discard(leader)
             messages.append(Propose(self.raft.member_id, leader, ()))
         self._target = leader
         batch: list[tuple[int, bytes]] = []
@@ -239,7 +239,7 @@ class Forwarder:
             data = proposal.data
             if self.waiters.sent and self.waiters.sent_load.bytes + len(data) > FORWARD_BYTES_MAX:
                 break
-            self._take(proposal)
+            self._dequeue(proposal)
             if batch and size + len(data) > APPEND_BYTES_MAX:
                 messages.append(Propose(self.raft.member_id, leader, batch))
                 batch, size = [], 0
@@ -252,7 +252,7 @@ class Forwarder:
             self.send(messages)
 
     def _merge(self) -> Proposal:
-        """Return the entry that the next frames of the queue make up. They stay in the queue until `_take`."""
+        """Return the entry that the next frames of the queue make up. They stay in the queue until `_dequeue`."""
         queue = self._queue
         count = size = copied = 0
         for waiter in islice(queue, ENTRY_FRAMES_MAX):
@@ -271,7 +271,7 @@ class Forwarder:
         header = WritesHeader(self.raft.member_id, waiters[0].number, self.max_txn_ops, time_ms)
         return Proposal(waiters, header, encode_writes(header, [waiter.frame for waiter in waiters]))
 
-    def _take(self, proposal: Proposal) -> None:
+    def _dequeue(self, proposal: Proposal) -> None:
         self.proposed_count += 1
         for waiter in proposal.waiters:
             self._queue.popleft()

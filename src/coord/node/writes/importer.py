@@ -1,4 +1,4 @@
-"""Lets the parts of committed imports be applied, while this member leads. See `mvcc.imports`."""
+"""Proposes an entry for each part of a committed import, while this member leads. See `mvcc.imports`."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from attrs import define
 from coord.mvcc.machine import StateMachine
 from coord.protocol.entries import encode_import_step
 
-AGAIN_S: Final = 1.0
+_RETRY_S: Final = 1.0
 
 
 @define(eq=False)
 class Importer:
-    """Owned by the node's loop. One part is under way at a time, so that the writes of clients come in between."""
+    """One part is in flight at a time, so that the writes of clients come in between."""
 
     machine: StateMachine
     is_leading: Callable[[], bool]
@@ -31,7 +31,7 @@ class Importer:
             return False
         due, now = min(self.machine.imports.due()), self.clock()
         # An alarm or another leader may have made the entry void. A second one for the same part does nothing.
-        is_under_way = due == self._proposed and now - self._proposed_at < AGAIN_S
-        if not is_under_way and self.propose(encode_import_step(*due, int(self.wall_clock() * 1000))):
+        is_in_flight = due == self._proposed and now - self._proposed_at < _RETRY_S
+        if not is_in_flight and self.propose(encode_import_step(*due, int(self.wall_clock() * 1000))):
             self._proposed, self._proposed_at = due, now
         return False

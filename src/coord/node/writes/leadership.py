@@ -24,21 +24,23 @@ class Leadership:
     propose: Callable[[bytes], bool]
     new_id: Callable[[], int]
     founders: Callable[[], list[Member]]
+    on_elected: Callable[[], None]
+    """Called when this member leads and has committed an entry of its term. `on_become_leader` follows its apply."""
     on_become_leader: Callable[[], None]
     on_step_down: Callable[[], None]
     writing_for_s: Callable[[], float]
     """How long the current write to this member's disk has taken so far."""
     disk_timeout_s: float
-    """A leader hands over if one write to its disk takes longer."""
+    """A leader transfers leadership if one write to its disk takes longer."""
     client_records_max: int
-    """Goes into the first entry of a new cluster, so that all members forget the same clients (S17)."""
+    """Goes into the first entry of a new cluster, so that all members evict the same clients (S17)."""
     is_leading: bool = False
     """This member leads, has committed an entry of its own term, and has applied everything before that entry."""
     is_stopping: bool = False
     _led_term: int = 0
-    _founded_term: int = 0
-    _handed_over_at_s: float = 0.0
-    """How long the write had taken when this leader last tried to hand over."""
+    _bootstrapped_term: int = 0
+    _transferred_at_s: float = 0.0
+    """How long the write had taken when this leader last tried to transfer leadership."""
 
     @property
     def is_single_voter(self) -> bool:
@@ -51,27 +53,31 @@ class Leadership:
         raft = self.raft
         if raft.role is Role.FOLLOWER and not self.is_stopping and self.is_single_voter:
             self._campaign()
-        if self.is_leading and (raft.role is not Role.LEADER or raft.term != self._led_term):
-            self.is_leading = False
+        if self._led_term and (raft.role is not Role.LEADER or raft.term != self._led_term):
+            self.is_leading, self._led_term = False, 0
             self.on_step_down()
+        if raft.role is Role.LEADER and not self._led_term and raft.log.term_at(raft.log.committed) == raft.term:
+            self._led_term = raft.term
+            self.on_elected()
+            self.wake()
         # An entry of this term is applied, and so is everything that former leaders committed.
         if raft.role is Role.LEADER and not self.is_leading and self.machine.applied_term == raft.term:
             self._begin()
         if self.is_leading and not self.is_single_voter:
-            self._judge_disk()
+            self._check_disk()
         return False
 
-    def _judge_disk(self) -> None:
-        """Hand over when this member's disk hangs.
+    def _check_disk(self) -> None:
+        """Transfer leadership when this member's disk hangs.
 
         The others can commit, but this member's clients would wait for ever. Heartbeats need no disk, so nobody else
         would campaign.
         """
         took_s = self.writing_for_s()
         if took_s < self.disk_timeout_s:
-            self._handed_over_at_s = 0.0
-        elif took_s >= self._handed_over_at_s + self.disk_timeout_s:
-            self._handed_over_at_s = took_s
+            self._transferred_at_s = 0.0
+        elif took_s >= self._transferred_at_s + self.disk_timeout_s:
+            self._transferred_at_s = took_s
             self.log("raft.leader.stuck", ms=round(took_s * 1000, 1))
             self.raft.transfer()
             self.wake()
@@ -85,17 +91,16 @@ class Leadership:
 
     def _begin(self) -> None:
         if not self.machine.cluster_id:
-            self._found()
+            self._bootstrap()
             return
-        self._led_term = self.raft.term
         self.is_leading = True
         self.on_become_leader()
 
-    def _found(self) -> None:
+    def _bootstrap(self) -> None:
         """Propose the first entry of a new cluster: its random id and its members (S1)."""
-        if self._founded_term == self.raft.term:
+        if self._bootstrapped_term == self.raft.term:
             return
-        self._founded_term = self.raft.term
+        self._bootstrapped_term = self.raft.term
         members = self.founders()
         self.propose(encode_cluster(self.new_id(), self.client_records_max, members))
         self.log("cluster.identity.created", members=[member.id for member in members])

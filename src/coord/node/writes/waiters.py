@@ -1,4 +1,4 @@
-"""Keeps who waits for which entry.
+"""Tracks which clients wait for which entry.
 
 An entry holds frames of one or more clients, and all of them wait for it. On its way to the leader it is *sent*, and
 known by the number in its header, which is never used twice. Once a leader has appended it, it is *placed*, and known
@@ -22,8 +22,6 @@ from coord.protocol.entries import Frame, WritesHeader
 from coord.protocol.id_run import IdRun
 from coord.protocol.ops import EntryKind
 
-Data = bytes
-"""An encoded entry."""
 ANSWERED: Final = -1
 """Replaces a request id that is answered. A client's id is never negative."""
 _TIMED_OUT = OutcomeUnknown("etcdserver: request timed out: the write may still be applied")
@@ -43,14 +41,14 @@ class Waiter:
     ids: Waiting
     frame: Frame
     address: str = ""
-    """Where the client is. It may hang up before the answer."""
+    """The client's address. It may disconnect before the answer."""
     copied_bytes: int = 0
     copied_bytes_max: int = 0
-    """What its puts with `ignore_value` copy, probably and at most (`copies.py`)."""
+    """What its puts with `ignore_value` copy, probably and at most (`copy_limiter.py`)."""
 
     @property
     def is_answered(self) -> bool:
-        """True if nobody waits any more. The writes may go on."""
+        """True if nobody waits any more. The writes may still be applied."""
         return self.sink is None or all(request_id == ANSWERED for request_id, _ in self.ids)
 
     @property
@@ -76,7 +74,7 @@ class Proposal:
 
     waiters: Sequence[Waiter]
     header: WritesHeader
-    data: Data
+    data: bytes
     term: int = 0
     index: int = 0
 
@@ -92,7 +90,7 @@ class Proposal:
 
     @property
     def is_answered(self) -> bool:
-        """True if nobody waits any more. The writes may go on."""
+        """True if nobody waits any more. The writes may still be applied."""
         return all(waiter.is_answered for waiter in self.waiters)
 
 
@@ -109,14 +107,14 @@ class Load:
         self.bytes += len(proposal.data)
 
     def remove(self, proposal: Proposal) -> None:
-        """Take off a proposal that was removed."""
+        """Subtract a proposal that was removed."""
         self.frames -= len(proposal.waiters)
         self.bytes -= len(proposal.data)
 
 
 @define
 class Waiters:
-    """All entries that are on their way. Each is in `placed` or in `sent`."""
+    """All entries in flight. Each is in `placed` or in `sent`."""
 
     outbox: Outbox
     placed: dict[int, Proposal] = field(factory=dict)
@@ -132,7 +130,7 @@ class Waiters:
 
     @property
     def frames(self) -> int:
-        """How many frames are on their way."""
+        """How many frames are in flight."""
         return self.placed_load.frames + self.sent_load.frames
 
     def place(self, proposal: Proposal, term: int, index: int) -> None:
@@ -155,7 +153,7 @@ class Waiters:
             self.sent_load.remove(proposal)
         return proposal
 
-    def take_applied(self, number: int, data: Data) -> Proposal | None:
+    def take_applied(self, number: int, data: bytes) -> Proposal | None:
         """Remove and return an entry that was sent, and is applied here before the leader said where it is."""
         proposal = self.take_sent(number)
         if proposal is not None and proposal.data != data:
@@ -163,7 +161,7 @@ class Waiters:
             return None
         return proposal
 
-    def take_placed(self, term: int, index: int, data: Data) -> Proposal | None:
+    def take_placed(self, term: int, index: int, data: bytes) -> Proposal | None:
         """Remove and return the proposal of exactly this entry, if there is one."""
         proposal = self.placed.pop(index, None)
         # S13: another member said where the entry is. It may have meant an entry with the same number from an earlier
@@ -216,7 +214,7 @@ class Waiters:
                 self._drop(proposal)
 
     def forget(self, sink: Sink) -> None:
-        """Send no more answers to `sink`. Its writes go on."""
+        """Send no more answers to `sink`. Its writes are still applied."""
         for proposal in self if self.applying is None else (*self, self.applying):
             for waiter in proposal.waiters:
                 if waiter.sink is sink:
@@ -226,11 +224,11 @@ class Waiters:
         """Answer all open requests of `waiter` with `error`, or only those past their deadline at `now`."""
         if waiter.sink is None:
             return
-        over = [one for one, deadline in waiter.ids if one != ANSWERED and (now is None or deadline <= now)]
-        if over:
-            for request_id in over:
+        due = [one for one, deadline in waiter.ids if one != ANSWERED and (now is None or deadline <= now)]
+        if due:
+            for request_id in due:
                 self.outbox.reply(waiter.sink, reply_error(request_id, 0, error))
-            answered = set(over)
+            answered = set(due)
             waiter.ids = [(ANSWERED if one in answered else one, deadline) for one, deadline in waiter.ids]
 
     def _answer_all(self, proposal: Proposal, error: ApiError, now: float | None = None) -> None:
