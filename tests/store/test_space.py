@@ -178,7 +178,13 @@ def sync(store: Store) -> None:
     store.synced(job)
 
 
-def test_the_reserve_is_held_released_and_restored(open_lmdb: Open, directory: Path) -> None:
+def test_the_reserve_is_held_released_and_restored(
+    open_lmdb: Open, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A disk that holds only this store: other processes change the free space of the real one.
+    monkeypatch.setattr(
+        RealDisk, "free_bytes", lambda self, path: 1024 * MIB - sum(file.stat().st_size for file in directory.iterdir())
+    )
     reserve = directory / "reserve"
     store = open_lmdb(map_bytes=32 * MIB, reserve_bytes=8 * MIB)
     assert reserve.stat().st_size == 8 * MIB

@@ -10,9 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coord.errors import DamageError, DataDirError
+from coord.limits import MIB
 from coord.raft.types import Entry, HardState
 from coord.wal.batch import MalformedBatch, SnapshotMark, batch_bytes, frame_batch, read_batch
-from coord.wal.segment import Header, read_segment, segment_name, segment_number
+from coord.wal.segment import Header, _end_before_zeros, read_segment, segment_name, segment_number
 
 WORDS = st.integers(0, 2**64 - 1)
 STATES = st.builds(HardState, WORDS, WORDS, WORDS)
@@ -158,3 +159,10 @@ def test_a_segment_with_any_byte_changed_is_damage_or_a_prefix() -> None:
         else:
             assert len(entries) == 3
             assert contents.later is None
+
+
+@pytest.mark.parametrize("zeros", [0, 1, MIB - 1, MIB, MIB + 1, 2 * MIB])
+@pytest.mark.parametrize("used", [0, 1, MIB, MIB + 1])
+def test_trailing_zeros_are_skipped_exactly(used: int, zeros: int) -> None:
+    data = b"\1".rjust(used, b"\0")[:used] + bytes(zeros)
+    assert _end_before_zeros(data) == used

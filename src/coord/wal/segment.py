@@ -16,7 +16,7 @@ from attrs import field, frozen
 from crc32c import crc32c
 
 from coord.errors import DamageError, DataDirError
-from coord.limits import WAL_BLOCK_BYTES
+from coord.limits import MIB, WAL_BLOCK_BYTES
 from coord.raft.types import HardState
 from coord.wal.batch import Batch, MalformedBatch, names_segment, read_batch
 
@@ -176,9 +176,18 @@ def read_segment(path: object, data: bytes) -> Contents:
         batches.append(batch)
         end += batch.blocks_bytes
     is_torn = end < len(view) and names_segment(view, end, header.number)
-    dirty_end = max(len(data.rstrip(b"\0")), end)
+    dirty_end = max(_end_before_zeros(data), end)
     later = _find_later(path, view, header, end, dirty_end)
     return Contents(path, data, header, batches, end, dirty_end, later, is_torn)
+
+
+def _end_before_zeros(data: bytes) -> int:
+    """Return where the trailing zeros begin. `rstrip` alone takes 0.2 s for an empty segment."""
+    zeros, end = bytes(MIB), len(data)
+    while data.endswith(zeros, 0, end):
+        end -= MIB
+    start = max(0, end - MIB)
+    return start + len(data[start:end].rstrip(b"\0"))
 
 
 def _batches(path: object, view: memoryview, header: Header) -> Iterator[Batch]:

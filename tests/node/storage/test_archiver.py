@@ -298,7 +298,7 @@ def test_a_node_with_a_rolled_back_disk_archives_its_new_log(tmp_path: Path) -> 
 
     async def after(host: SimHost, node: Node) -> None:
         await scenario(host, node)
-        assert "because its data directory was put back to an older copy: make a backup" in errors_of(node)[0]
+        assert "because its data directory was rolled back to an older copy: make a backup" in errors_of(node)[0]
         seen.extend(node.raft.log.slice(node.raft.log.base_index + 1, node.machine.applied_index))
 
     play(after, host)

@@ -18,11 +18,10 @@ from coord.node.members.bootstrap import forget_old_cluster
 from coord.protocol.cluster_ids import is_successor
 from coord.store.offline.reader import open_survivor
 from coord.store.offline.recover import force_new_cluster
-from coord.wal.recovery import recover
 from tests.killing import kill_at_every_step
 from tests.mvcc.rig import Rig
 
-from .directories import OTHERS, OWN, SEGMENT_BYTES, install_unswitched, keys_of, make_directory, random64, started
+from .directories import OTHERS, OWN, install_unswitched, keys_of, make_directory, random64, started
 
 
 def recovered(path: Path) -> None:
@@ -111,10 +110,7 @@ def test_nothing_is_recovered_twice(tmp_path: Path) -> None:
     assert {**contents(tmp_path / "data"), "lock": b""} == {**before, "lock": b""}
 
 
-def test_a_recovery_that_is_killed_leaves_the_old_cluster_or_the_new_one(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("coord.store.offline.recover.recover_log", partial(recover, segment_bytes=SEGMENT_BYTES))
+def test_a_recovery_that_is_killed_leaves_the_old_cluster_or_the_new_one(tmp_path: Path) -> None:
     rig = make_directory(tmp_path / "made")
     path = tmp_path / "data"
     shutil.copytree(tmp_path / "made", path)

@@ -12,7 +12,6 @@ import pytest
 
 from coord.disk import RealDisk
 from coord.errors import DamageError, DataDirError
-from coord.limits import KIB
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.restore import JUMP
 from coord.protocol.cluster_ids import is_successor
@@ -158,10 +157,7 @@ def test_a_damaged_file_leaves_nothing(made: tuple[Path, Rig], tmp_path: Path) -
     assert sorted(path.name for path in tmp_path.rglob("*")) == ["cut", "data"]
 
 
-def test_a_killed_restore_leaves_nothing_or_a_whole_directory(
-    made: tuple[Path, Rig], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("coord.store.offline.restore.recover", partial(recover, segment_bytes=64 * KIB))
+def test_a_killed_restore_leaves_nothing_or_a_whole_directory(made: tuple[Path, Rig], tmp_path: Path) -> None:
     path = tmp_path / "data"
     path.mkdir()
     outcomes = []

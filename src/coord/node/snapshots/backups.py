@@ -33,8 +33,7 @@ from coord.store.snapshot.file import Pause
 from coord.store.snapshot.jobs import Translate, clean_snapshots
 
 WAIT_S: Final = 1.0
-"""After this time, a client that waits for a fragment gets an empty one, and asks again. The worker may be busy for
-minutes."""
+"""After this time, a waiting client gets an empty fragment, and asks again. The worker may be busy for minutes."""
 
 Requester = tuple[Sink, int]
 """A connection and the id of its request."""
