@@ -149,10 +149,10 @@ class ServiceView:
         if self._how_to_enter:
             warnings.warn(self._why_none(), RuntimeWarning, stacklevel=3)
         else:
-            self._follow_here()
+            self._resume()
 
-    def _follow_here(self) -> None:
-        """Make sure that the view follows the cluster."""
+    def _resume(self) -> None:
+        """Follow the cluster again after a fork. Only the blocking client can."""
 
     def _update(self, kvs: Mapping[bytes, KeyValue]) -> bool:
         """Adopt the instances in `kvs`, which are all keys below the prefix. Return whether they have changed.

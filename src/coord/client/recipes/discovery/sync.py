@@ -74,7 +74,7 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
         - `random`: any of them.
         - `least_used`: the one that the fewest blocks of `use` have; if there are several, in turn.
         """
-        self._start()
+        self._resume()
         with self._informer.condition:
             return super().pick(policy, where=where)
 
@@ -83,7 +83,7 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
         self, policy: Policy = "least_used", *, where: Callable[[Instance], bool] | None = None
     ) -> Iterator[Instance]:
         """Pick an instance for a `with` block, which counts for `least_used` while it runs. Raises `NoInstance`."""
-        self._start()
+        self._resume()
         with self._informer.condition:
             # Count it before another thread can pick.
             using = super().use(policy, where=where)
@@ -107,7 +107,7 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
 
         Raises `TimeoutError` after `timeout` seconds; None waits forever.
         """
-        self._start()
+        self._resume()
         known = self._version if since is None else since
 
         has_waited = False
@@ -124,7 +124,7 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
         self._informer.wait(is_changed, timeout, timeout_text, "the view of the service was closed")
         return self._instances
 
-    def _start(self) -> None:
+    def _resume(self) -> None:
         if not self._how_to_enter:
             self._informer.start()
 

@@ -136,11 +136,11 @@ class SettingsView(Generic[Model]):
         """The newest valid settings. This never waits."""
         if self._how_to_enter:
             raise RuntimeError(f"the settings are not known until they are entered: write `{self._how_to_enter}`")
-        self._follow_here()
+        self._resume()
         return self._current
 
-    def _follow_here(self) -> None:
-        """Make sure that the settings follow the cluster."""
+    def _resume(self) -> None:
+        """Follow the cluster again after a fork. Only the blocking client can."""
 
     def _require_new(self) -> None:
         if not self._how_to_enter:

@@ -70,9 +70,11 @@ class BlockingSettings(SettingsView[Model], AbstractContextManager["BlockingSett
         current = self.current
         known = current if known is None else known
         timeout_text = f"the settings below {self._prefix_text} have not changed"
-        self._informer.start()
         self._informer.wait(lambda: self._current != known, timeout, timeout_text, "the settings were closed")
         return self._current
+
+    def _resume(self) -> None:
+        self._informer.start()
 
     def _refresh(self) -> bool:
         return self._update(self._informer.cache.kvs)
