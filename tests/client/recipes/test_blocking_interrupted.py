@@ -26,7 +26,7 @@ pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptio
 
 CLIENT = str(Path(coord.__file__).parent / "client")
 GONE_S = 2.0
-PYTHONS = "call BlockingSession.__exit__"
+BEFORE_EXIT = "call BlockingLeaseHolder.__exit__"
 """An interrupt here comes before any code of the client could end the session, so the lease is still kept alive.
 
 No lock depends on that lease any more.
@@ -74,7 +74,7 @@ def interrupted_everywhere(scenario: Callable[[BlockingClient], None], *, others
                         scenario(client)
                     if not interrupter.where:
                         break
-                    leases = 3 if interrupter.where.startswith(PYTHONS) else 2
+                    leases = 3 if interrupter.where.startswith(BEFORE_EXIT) else 2
                     give_up = time.monotonic() + GONE_S
                     while (left := left_behind(node, others, leases)) and time.monotonic() < give_up:
                         time.sleep(0.002)

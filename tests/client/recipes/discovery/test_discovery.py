@@ -104,17 +104,16 @@ def test_a_task_may_wait_for_a_view_that_is_entered_later() -> None:
     run(test)
 
 
-def test_nothing_is_missed_between_the_read_and_the_watch() -> None:
+def test_nothing_is_missed_between_the_read_and_the_watch(monkeypatch: pytest.MonkeyPatch) -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network) as client:
-            watch = client.watch
 
-            def watch_late(*arguments: Any, **options: Any) -> coord.Watch:
+            def watch_late(*arguments: Any) -> coord.Watch:
                 register(network.nodes[ONE], 7, "a:1")
-                return watch(*arguments, **options)
+                return coord.Watch(*arguments)
 
-            client.watch = watch_late  # type: ignore[method-assign]
+            monkeypatch.setattr("coord.client.recipes.cache.aio.Watch", watch_late)
             async with client.discover("api") as api:
                 with trio.fail_after(1):
                     assert len(await api.changed(0)) == 1
