@@ -1,1 +1,1 @@
-"""Simulates the client under random faults, on each of the event loops that can carry it."""
+"""Simulates the client under random faults, on each of the event loops that can drive it."""

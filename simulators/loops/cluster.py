@@ -32,13 +32,13 @@ OPS_MAX: Final = 128
 _PUT: Final = 0
 
 
-class Mood(Enum):
+class Mode(Enum):
     """What the nodes do with requests."""
 
     SERVING = "serving"
     REFUSING = "refusing"
     """There is no leader, and nothing is done."""
-    UNSURE = "unsure"
+    LEADER_CHANGING = "unsure"
     """The leader changes. A node cannot know whether a write is applied."""
 
 
@@ -47,14 +47,14 @@ class Cluster:
     """The state that all nodes share. `history` has the events of each revision."""
 
     now: Callable[[], float]
-    chance: Random
+    randomness: Random
     clients_max: int
     machine: StateMachine = field(factory=lambda: StateMachine(MemoryBackend()))
     history: list[tuple[int, list[Any]]] = field(factory=list)
-    conversations: list[Conversation] = field(factory=list)
+    connections: list[Connection] = field(factory=list)
     leader_id: int = 1
-    mood: Mood = Mood.SERVING
-    ends: dict[int, float] = field(factory=dict)
+    mode: Mode = Mode.SERVING
+    lease_ends: dict[int, float] = field(factory=dict)
     """When each lease ends."""
     _leases_granted: int = 0
 
@@ -63,37 +63,37 @@ class Cluster:
         self.apply(encode_entry(EntryKind.CLUSTER, None, encode([CLUSTER, self.clients_max, [member.to_wire()]])))
 
     def apply(self, entry: bytes) -> ApplyResult:
-        """Apply an entry, and tell the watches of its events."""
+        """Apply an entry, and send its events to the watches."""
         applied = self.machine.apply(self.machine.applied_index + 1, TERM, entry)
         for lease, ttl_s in applied.leases_granted:
-            self.ends[lease] = self.now() + ttl_s
+            self.lease_ends[lease] = self.now() + ttl_s
         for lease in applied.leases_revoked:
-            self.ends.pop(lease, None)
+            self.lease_ends.pop(lease, None)
         for revision, raw in applied.events:
             events = [[kind, decode(record), None] for _, kind, record, _ in raw]
             self.history.append((revision, events))
-            for conversation in tuple(self.conversations):
-                conversation.tell(revision, events)
+            for connection in tuple(self.connections):
+                connection.notify(revision, events)
         return applied
 
     def write(self, client: int, low: int, body: bytes, writes: Sequence[Any]) -> list[tuple[int, bool, bytes]]:
         """Apply a frame of writes, and return their answers."""
-        settled = {}
-        for place, (_, op, _, arguments) in enumerate(writes):
+        resolved = {}
+        for index, (_, op, _, arguments) in enumerate(writes):
             if op == Op.LEASE_GRANT:
                 self._leases_granted += 1
-                settled[place] = (int(Resolved.LEASE), arguments[1] or self._leases_granted, arguments[0])
-        frame = Frame(client, low, "", settled, body)
+                resolved[index] = (int(Resolved.LEASE), arguments[1] or self._leases_granted, arguments[0])
+        frame = Frame(client, low, "", resolved, body)
         return self.apply(encode_writes(WritesHeader(7, 1, OPS_MAX), [frame])).answers
 
-    def write_itself(self, op: int, *arguments: Any) -> Any:
+    def write_directly(self, op: int, *arguments: Any) -> Any:
         """Do a write that comes from no simulated client. Return its result."""
         write = [0, op, None, list(arguments)]
         ((_, is_done, payload),) = self.write(0, 0, encode_body([write]), [write])
         assert is_done, payload
         return decode(payload)
 
-    def ask(self, method: int, arguments: list[Any]) -> Any:
+    def read(self, method: int, arguments: list[Any]) -> Any:
         """Answer a request that writes nothing."""
         if method == Method.RANGE:
             records, more, count = run(self.machine.range(parse_range(arguments)))
@@ -102,12 +102,12 @@ class Cluster:
             return decode(run(self.machine.read_txn(arguments, OPS_MAX)[0]()))
         assert method == Method.LEASE_KEEP_ALIVE, method
         kept = [(lease, self.machine.lease_ttl(lease)) for lease in arguments[0]]
-        self.ends.update({lease: self.now() + ttl_s for lease, ttl_s in kept if ttl_s > 0})
+        self.lease_ends.update({lease: self.now() + ttl_s for lease, ttl_s in kept if ttl_s > 0})
         return [[lease, ttl_s] for lease, ttl_s in kept]
 
     def expire(self, until: float) -> list[int]:
         """End the leases whose time is over at `until`, and return them."""
-        over = [lease for lease, end in self.ends.items() if end <= until]
+        over = [lease for lease, end in self.lease_ends.items() if end <= until]
         if over:
             self.apply(encode_entry(EntryKind.EXPIRY, None, encode([TERM, self.machine.applied_index, over])))
         return over
@@ -122,13 +122,13 @@ class Cluster:
         ]
 
     def pairs(self, prefix: bytes = b"") -> list[tuple[bytes, bytes]]:
-        """Return the living keys that begin with `prefix`, with their values."""
-        pairs = self.ask(Method.RANGE, [b"\0", b"\0"])[0]
+        """Return the existing keys that begin with `prefix`, with their values."""
+        pairs = self.read(Method.RANGE, [b"\0", b"\0"])[0]
         return [(pair[0], pair[5]) for pair in pairs if pair[0].startswith(prefix)]
 
 
 @define(eq=False)
-class Conversation:
+class Connection:
     """One connection to a node: `send` takes a message for the client."""
 
     cluster: Cluster
@@ -139,12 +139,12 @@ class Conversation:
 
     def open(self) -> None:
         """Greet the client."""
-        self.cluster.conversations.append(self)
+        self.cluster.connections.append(self)
         self.send(protocol.hello(CLUSTER, self.member_id, f"n{self.member_id}", "0.1.0", 1 << 20, OPS_MAX))
 
     def close(self) -> None:
         """Forget the connection and its watches."""
-        self.cluster.conversations.remove(self)
+        self.cluster.connections.remove(self)
 
     def receive(self, data: bytes) -> None:
         """Do what a message asks for."""
@@ -160,15 +160,15 @@ class Conversation:
 
     def _write(self, message: protocol.Writes) -> None:
         cluster, ids = self.cluster, [one for one, _ in message.ids]
-        mood, refusal = cluster.mood, no_leader()
-        if mood is Mood.UNSURE:
+        mode, refusal = cluster.mode, no_leader()
+        if mode is Mode.LEADER_CHANGING:
             refusal = OutcomeUnknown("coord: the leader has changed")
-        if mood is Mood.SERVING or (mood is Mood.UNSURE and cluster.chance.random() < 0.5):
+        if mode is Mode.SERVING or (mode is Mode.LEADER_CHANGING and cluster.randomness.random() < 0.5):
             answers = cluster.write(message.client, message.low, message.body, writes_of(message.decoded))
-            if mood is Mood.SERVING:
+            if mode is Mode.SERVING:
                 for one, (revision, is_done, payload) in zip(ids, answers, strict=True):
-                    told = [decode(payload)] if is_done else [None, decode(payload.removeprefix(NULL))]
-                    self._replies.append([one, revision, *told])
+                    result = [decode(payload)] if is_done else [None, decode(payload.removeprefix(NULL))]
+                    self._replies.append([one, revision, *result])
                 return
         self._replies += [[one, 0, None, refusal.to_wire()] for one in ids]
 
@@ -178,7 +178,7 @@ class Conversation:
             return
         if method == Method.WATCH_CANCEL:
             self.watches.pop(arguments[0], None)
-        elif cluster.mood is not Mood.SERVING:
+        elif cluster.mode is not Mode.SERVING:
             self._replies.append([number, 0, None, no_leader().to_wire()])
         elif method == Method.WATCH_CREATE:
             start, watch_id = arguments[2] or revision + 1, arguments[3]
@@ -186,21 +186,21 @@ class Conversation:
             self._replies.append([number, revision, [watch_id, start]])
             first = bisect_left(cluster.history, start, key=itemgetter(0))
             for past, events in cluster.history[first:]:
-                self._tell(watch_id, past, events)
+                self._notify_watch(watch_id, past, events)
         elif method == Method.WATCH_PROGRESS:
             self._replies.append([number, revision, revision])
         else:
             try:
-                self._replies.append([number, revision, cluster.ask(method, arguments)])
+                self._replies.append([number, revision, cluster.read(method, arguments)])
             except ApiError as error:
                 self._replies.append([number, revision, None, error.to_wire()])
 
-    def tell(self, revision: int, events: list[Any]) -> None:
+    def notify(self, revision: int, events: list[Any]) -> None:
         """Send the events of a revision to the watches that want them."""
         for watch_id in self.watches:
-            self._tell(watch_id, revision, events)
+            self._notify_watch(watch_id, revision, events)
 
-    def _tell(self, watch_id: int, revision: int, events: list[Any]) -> None:
+    def _notify_watch(self, watch_id: int, revision: int, events: list[Any]) -> None:
         key, end, _, _, no_put, no_delete, *_ = self.watches[watch_id]
         wanted = [
             event
@@ -217,7 +217,7 @@ class Conversation:
             self._send(ServerMessage.REPLIES, replies)
 
     def _send(self, kind: ServerMessage, items: list[Any]) -> None:
-        leader_id = self.cluster.leader_id if self.cluster.mood is Mood.SERVING else 0
+        leader_id = self.cluster.leader_id if self.cluster.mode is Mode.SERVING else 0
         self.send(encode([int(kind), CLUSTER, self.member_id, TERM, leader_id, items]))
 
 

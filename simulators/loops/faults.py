@@ -1,4 +1,4 @@
-"""What goes wrong in a simulation. Each fault lasts a while, and ends by itself."""
+"""The faults of a simulation. Each fault lasts a while, and ends by itself."""
 
 from __future__ import annotations
 
@@ -9,69 +9,69 @@ from typing import Final
 from attrs import define
 
 from coord.protocol.ops import Op
-from simulators.loops.cluster import Mood
-from simulators.loops.forking import fork_and_look
+from simulators.loops.cluster import Mode
+from simulators.loops.forking import fork_and_check
 from simulators.loops.world import Owner, World
 
 LOCKS: Final = ("a", "b")
 """The locks of all programs."""
-_LASTS_S: Final = (0.01, 0.1, 0.4, 1.2, 6.0)
+_DURATIONS_S: Final = (0.01, 0.1, 0.4, 1.2, 6.0)
 
 Fault = Callable[[World, Random], Awaitable[None]]
 
 
-async def _break_links(world: World, chance: Random) -> None:
-    name = chance.choice(world.network.names)
+async def _break_links(world: World, randomness: Random) -> None:
+    name = randomness.choice(world.network.names)
     for wire in world.network.of(name):
         wire.reset()
 
 
-async def _lose_answers(world: World, chance: Random) -> None:
+async def _lose_answers(world: World, randomness: Random) -> None:
     """The node does what it is asked, and its answers are lost with the connection."""
-    wires = world.network.of(chance.choice(world.network.names))
+    wires = world.network.of(randomness.choice(world.network.names))
     for wire in wires:
         wire.server.is_held = True
-    await world.loop.sleep(chance.choice(_LASTS_S))
+    await world.loop.sleep(randomness.choice(_DURATIONS_S))
     for wire in wires:
         wire.reset()
 
 
-async def _hold_back(world: World, chance: Random) -> None:
+async def _hold_back(world: World, randomness: Random) -> None:
     """A node is silent. What it was sent before reaches it later, in spite of all that happened meanwhile."""
-    network, name = world.network, chance.choice(world.network.names)
+    network, name = world.network, randomness.choice(world.network.names)
     if name in network.silent:
         return
     network.silent.add(name)
     for wire in network.of(name):
         wire.hold()
-    await world.loop.sleep(chance.choice(_LASTS_S))
+    await world.loop.sleep(randomness.choice(_DURATIONS_S))
     network.silent.discard(name)
     for wire in network.of(name):
         wire.release()
 
 
-async def _kill(world: World, chance: Random) -> None:
-    network, name = world.network, chance.choice(world.network.names)
+async def _kill(world: World, randomness: Random) -> None:
+    network, name = world.network, randomness.choice(world.network.names)
     network.down.add(name)
     for wire in network.of(name):
         wire.reset()
-    await world.loop.sleep(chance.choice(_LASTS_S))
+    await world.loop.sleep(randomness.choice(_DURATIONS_S))
     network.down.discard(name)
 
 
-async def _lose_the_leader(world: World, chance: Random) -> None:
+async def _lose_the_leader(world: World, randomness: Random) -> None:
     cluster = world.cluster
-    cluster.mood = chance.choice((Mood.REFUSING, Mood.UNSURE))
-    await world.loop.sleep(chance.choice(_LASTS_S))
-    cluster.mood, cluster.leader_id = Mood.SERVING, chance.randint(1, len(world.network.names))
+    cluster.mode = randomness.choice((Mode.REFUSING, Mode.LEADER_CHANGING))
+    await world.loop.sleep(randomness.choice(_DURATIONS_S))
+    cluster.mode, cluster.leader_id = Mode.SERVING, randomness.randint(1, len(world.network.names))
 
 
-async def _revoke(world: World, chance: Random) -> None:
+async def _revoke(world: World, randomness: Random) -> None:
     """An operator ends a lease."""
-    if leases := sorted(world.cluster.ends):
-        lease = chance.choice(leases)
+    if leases := sorted(world.cluster.lease_ends):
+        lease = randomness.choice(leases)
         world.revoked.add(lease)
-        world.cluster.write_itself(Op.LEASE_REVOKE, lease)
+        world.cluster.write_directly(Op.LEASE_REVOKE, lease)
 
 
 @define(eq=False)
@@ -82,28 +82,28 @@ class _Rival:
     is_lost: bool = False
 
 
-async def _pause(world: World, chance: Random) -> None:
+async def _pause(world: World, randomness: Random) -> None:
     """The process is paused. Leases end meanwhile, and another process takes the locks."""
-    cluster, seconds = world.cluster, chance.choice((0.2, 2.0, 6.0, 30.0))
+    cluster, seconds = world.cluster, randomness.choice((0.2, 2.0, 6.0, 30.0))
     ended = cluster.expire(world.loop.now() + seconds)
     world.happened["leases that ended during a pause"] += len(ended)
     rivals: list[Owner] = []
     for name in LOCKS:
-        if not cluster.pairs(name.encode() + b"/") and chance.random() < 0.7:
-            lease = cluster.write_itself(Op.LEASE_GRANT, 3600, 0)[0]
-            cluster.write_itself(Op.PUT, b"%s/%x" % (name.encode(), lease), b"", lease)
+        if not cluster.pairs(name.encode() + b"/") and randomness.random() < 0.7:
+            lease = cluster.write_directly(Op.LEASE_GRANT, 3600, 0)[0]
+            cluster.write_directly(Op.PUT, b"%s/%x" % (name.encode(), lease), b"", lease)
             rivals.append(Owner(name, lease, _Rival(cluster.machine.revision)))
     world.run.jump(seconds)
     world.paused_s += seconds
     for rival in rivals:
         world.own(rival)
-    await world.loop.sleep(chance.choice((0.0, 0.5, 3.0)))
+    await world.loop.sleep(randomness.choice((0.0, 0.5, 3.0)))
     for rival in rivals:
         assert isinstance(rival.owned, _Rival)
         rival.owned.is_lost = True
-        if rival.lease in cluster.ends:
-            cluster.write_itself(Op.PUT, b"effect/" + rival.name.encode(), b"%d" % rival.owned.fence)
-            cluster.write_itself(Op.LEASE_REVOKE, rival.lease)
+        if rival.lease in cluster.lease_ends:
+            cluster.write_directly(Op.PUT, b"effect/" + rival.name.encode(), b"%d" % rival.owned.fence)
+            cluster.write_directly(Op.LEASE_REVOKE, rival.lease)
 
 
 FAULTS: Final[dict[str, Fault]] = {
@@ -117,16 +117,16 @@ FAULTS: Final[dict[str, Fault]] = {
 }
 
 
-async def strike(world: World, chance: Random, names: tuple[str, ...], until: float) -> None:
+async def strike(world: World, randomness: Random, names: tuple[str, ...], until: float) -> None:
     """Cause one fault after the other. The process forks before each."""
     while world.loop.now() < until:
-        await world.loop.sleep(chance.expovariate(3.0))
-        fork_and_look(world)
-        name = chance.choice(names)
+        await world.loop.sleep(randomness.expovariate(3.0))
+        fork_and_check(world)
+        name = randomness.choice(names)
         world.trace("fault", name=name)
         world.happened[name] += 1
         world.faults_open += 1
-        await FAULTS[name](world, chance)
+        await FAULTS[name](world, randomness)
         world.faults_open -= 1
         world.calm_since = world.loop.now()
         world.trace("fault is over", name=name)

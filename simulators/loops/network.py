@@ -12,7 +12,7 @@ from coord.runtime.current import current_loop
 from coord.runtime.loop import Nursery
 from coord.transport.link import Link, LinkClosed, LinkFailed
 from coord.transport.memory import MemoryWire
-from simulators.loops.cluster import Cluster, Conversation
+from simulators.loops.cluster import Cluster, Connection
 
 TICK_S: Final = 1 / 1024
 """Delays are multiples of this. Sums of them are exact, so that often several things happen at the same moment."""
@@ -24,7 +24,7 @@ class Network:
 
     cluster: Cluster
     nursery: Nursery
-    chance: Random
+    randomness: Random
     names: tuple[str, ...]
     wires: list[tuple[str, MemoryWire]] = field(factory=list)
     down: set[str] = field(factory=set)
@@ -35,10 +35,10 @@ class Network:
     async def dial(self, endpoint: Endpoint, timeout: float) -> Link:
         """Open a link, as a client does."""
         loop, name = current_loop(), str(endpoint)
-        await loop.sleep(min(self.chance.choice((0, 1, 20)) * TICK_S, timeout))
+        await loop.sleep(min(self.randomness.choice((0, 1, 20)) * TICK_S, timeout))
         if name in self.down:
             raise LinkFailed(f"{name}: connection refused", is_refused=True)
-        wire = MemoryWire(client="client", server=name, delay_s=self.chance.choice((0, 1, 1, 2, 5, 30)) * TICK_S)
+        wire = MemoryWire(client="client", server=name, delay_s=self.randomness.choice((0, 1, 1, 2, 5, 30)) * TICK_S)
         self.wires.append((name, wire))
         if name in self.silent:
             wire.hold()
@@ -46,14 +46,14 @@ class Network:
         return wire.client
 
     async def _serve(self, name: str, wire: MemoryWire) -> None:
-        conversation = Conversation(self.cluster, self.names.index(name) + 1, wire.server.send)
-        conversation.open()
+        connection = Connection(self.cluster, self.names.index(name) + 1, wire.server.send)
+        connection.open()
         try:
             while True:
                 for message in await wire.server.recv_many():
-                    conversation.receive(message)
+                    connection.receive(message)
         except LinkClosed:
-            conversation.close()
+            connection.close()
             self.wires.remove((name, wire))
 
     def of(self, name: str) -> list[MemoryWire]:

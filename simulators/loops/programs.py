@@ -38,7 +38,7 @@ _CLEANUP_S: Final = 3.0
 _REFUSALS: Final = (Unavailable, DeadlineExceeded, ConnectionFailed)
 
 
-class Fate(Enum):
+class Outcome(Enum):
     """What a program knows of its write."""
 
     DONE = "done"
@@ -53,12 +53,12 @@ class Attempt:
 
     key: bytes
     number: int
-    fate: Fate = Fate.CANCELLED
+    outcome: Outcome = Outcome.CANCELLED
     revision: int = 0
 
 
 @define(eq=False)
-class Book:
+class CallLog:
     """What the programs did, and what they saw."""
 
     attempts: list[Attempt] = field(factory=list)
@@ -67,12 +67,12 @@ class Book:
     added: dict[bytes, bool] = field(factory=dict)
     """For each item, whether it is known to be in the queue."""
     taken: Counter[bytes] = field(factory=Counter)
-    doubtful_gets: int = 0
+    gets_in_doubt: int = 0
 
 
-async def limited(world: World, chance: Random, limit_s: float, work: Callable[[], Awaitable[None]]) -> bool:
+async def limited(world: World, randomness: Random, limit_s: float, work: Callable[[], Awaitable[None]]) -> bool:
     """Cancel `work` after `limit_s`. Return whether that happened before its end."""
-    way = chance.randrange(3)
+    way = randomness.randrange(3)
     if world.on == "asyncio" and way == 0:
         try:
             async with asyncio.timeout(limit_s):
@@ -98,24 +98,24 @@ class Program:
     """One client, and the tasks that share it."""
 
     world: World
-    book: Book
-    chance: Random
+    call_log: CallLog
+    randomness: Random
     name: str
     timeout: float
     tasks: int
 
-    async def live(self) -> None:
+    async def run(self) -> None:
         """Open clients, one after the other, until the end."""
         world, run = self.world, 0
         while not world.is_over:
             run += 1
-            lasts_s = self.chance.choice((2.0, 10.0, 1000.0))
+            lasts_s = self.randomness.choice((2.0, 10.0, 1000.0))
             try:
                 async with connect(
                     world.network.names,
                     timeout=self.timeout,
                     name=self.name,
-                    random=fork(self.chance),
+                    random=fork(self.randomness),
                     dial=world.network.dial,
                     clock=world.loop.clock(),
                 ) as client:
@@ -123,73 +123,75 @@ class Program:
                     await self._use(client, f"{self.name}.{run}", world.loop.now() + lasts_s)
                     world.drivers.remove(client._driver)
             except ConnectionFailed:
-                world.happened["connects in vain"] += 1
+                world.happened["failed connects"] += 1
 
     async def _use(self, client: Client, run: str, until: float) -> None:
         def is_over() -> bool:
             return self.world.is_over or self.world.loop.now() >= until
 
         async with self.world.loop.nursery() as nursery:
-            for place in range(self.tasks):
-                nursery.start_soon(self._count, client, fork(self.chance), f"{run}.{place}", is_over)
+            for index in range(self.tasks):
+                nursery.start_soon(self._count, client, fork(self.randomness), f"{run}.{index}", is_over)
             take = partial(self._queue, client.queue(QUEUE))
             others = (self._lock, self._lock, take, take, self._follow)
             # A client that makes one call at a time gets no help from the next call if it forgets to send one.
-            for work in others if self.chance.random() < 0.7 else ():
-                nursery.start_soon(work, client, fork(self.chance), is_over)
+            for work in others if self.randomness.random() < 0.7 else ():
+                nursery.start_soon(work, client, fork(self.randomness), is_over)
 
-    async def _pause(self, chance: Random) -> None:
+    async def _pause(self, randomness: Random) -> None:
         # Full ticks, so that a caller is often cancelled at the very moment when it is answered.
-        ticks = self.world.loop.now() // TICK_S + chance.choice((0, 1, 8, 200, 1000))
+        ticks = self.world.loop.now() // TICK_S + randomness.choice((0, 1, 8, 200, 1000))
         await self.world.loop.sleep_until((ticks + 1) * TICK_S)
 
     # ---- counting
 
-    async def _count(self, client: Client, chance: Random, name: str, is_over: Callable[[], bool]) -> None:
+    async def _count(self, client: Client, randomness: Random, name: str, is_over: Callable[[], bool]) -> None:
         key, number, lowest = b"count/%s" % name.encode(), 0, 0
         while not is_over():
-            await self._pause(chance)
+            await self._pause(randomness)
             number += 1
             some = [Attempt(key, number)]
-            if chance.random() < 0.2:
-                some = [Attempt(b"%s/%d" % (key, place), number) for place in range(3)]
-            self.book.attempts += some
-            await self._write(client, chance, some)
+            if randomness.random() < 0.2:
+                some = [Attempt(b"%s/%d" % (key, index), number) for index in range(3)]
+            self.call_log.attempts += some
+            await self._write(client, randomness, some)
             if some[0].key != key:
                 continue
-            if some[0].fate is Fate.DONE:
+            if some[0].outcome is Outcome.DONE:
                 lowest = number
-            if chance.random() < 0.3:
+            if randomness.random() < 0.3:
                 with suppress(*_REFUSALS):
                     pair = await client.get(key)
                     found = 0 if pair is None else int(pair.value)
                     if not lowest <= found <= number:
-                        self.world.complain(f"{key!r} is {found}, not {lowest} to {number}")
+                        self.world.report_violation(f"{key!r} is {found}, not {lowest} to {number}")
 
-    async def _write(self, client: Client, chance: Random, some: list[Attempt]) -> None:
+    async def _write(self, client: Client, randomness: Random, some: list[Attempt]) -> None:
         world = self.world
         began_s = world.running_s
-        limit_s = chance.choice(_LIMITS_S) if chance.random() < 0.3 else _UNLIMITED_S
-        timeout = self.timeout if chance.random() < 0.7 else self.timeout / 2
-        is_cancelled = await limited(world, chance, limit_s, lambda: self._try(client, chance, some, timeout))
+        limit_s = randomness.choice(_LIMITS_S) if randomness.random() < 0.3 else _UNLIMITED_S
+        timeout = self.timeout if randomness.random() < 0.7 else self.timeout / 2
+        is_cancelled = await limited(world, randomness, limit_s, lambda: self._try(client, randomness, some, timeout))
         lasted_s = world.running_s - began_s
         if lasted_s > min(limit_s, timeout) + TICK_S:
-            world.complain(f"{some[0]} took {lasted_s:g} s, with a timeout of {timeout:g} and limit {limit_s:g}")
-        if not is_cancelled and some[0].fate is Fate.CANCELLED:
-            world.complain(f"{some[0]} ended as if it was cancelled")
-        if world.calm_s() > RECOVERS_S and not is_cancelled and any(one.fate is not Fate.DONE for one in some):
-            world.complain(f"{some[0]} failed after {world.calm_s():g} s without a fault")
+            world.report_violation(
+                f"{some[0]} took {lasted_s:g} s, with a timeout of {timeout:g} and limit {limit_s:g}"
+            )
+        if not is_cancelled and some[0].outcome is Outcome.CANCELLED:
+            world.report_violation(f"{some[0]} ended as if it was cancelled")
+        if world.calm_s() > RECOVERS_S and not is_cancelled and any(one.outcome is not Outcome.DONE for one in some):
+            world.report_violation(f"{some[0]} failed after {world.calm_s():g} s without a fault")
         for attempt in some:
-            world.happened[f"writes {attempt.fate.value}"] += 1
-            world.trace(attempt.fate.value, key=attempt.key, number=attempt.number, revision=attempt.revision)
+            world.happened[f"writes {attempt.outcome.value}"] += 1
+            world.trace(attempt.outcome.value, key=attempt.key, number=attempt.number, revision=attempt.revision)
 
-    async def _try(self, client: Client, chance: Random, some: list[Attempt], timeout: float) -> None:
+    async def _try(self, client: Client, randomness: Random, some: list[Attempt], timeout: float) -> None:
         value = b"%d" % some[0].number
         outcomes: list[int | Exception]
         try:
             if len(some) > 1:
                 outcomes = list(await client.put_many([(one.key, value) for one in some], timeout=timeout))
-            elif chance.random() < 0.3:
+            elif randomness.random() < 0.3:
                 outcomes = [(await client.txn(then=[op.put(some[0].key, value)], timeout=timeout)).header.revision]
             else:
                 outcomes = [await client.put(some[0].key, value, timeout=timeout)]
@@ -199,15 +201,15 @@ class Program:
             outcomes = [error] * len(some)
         for attempt, outcome in zip(some, outcomes, strict=True):
             if isinstance(outcome, OutcomeUnknown):
-                attempt.fate = Fate.UNKNOWN
+                attempt.outcome = Outcome.UNKNOWN
             elif isinstance(outcome, _REFUSALS):
-                attempt.fate = Fate.REFUSED
+                attempt.outcome = Outcome.REFUSED
             elif isinstance(outcome, Exception):
-                self.world.complain(f"{attempt} was answered {outcome!r}")
+                self.world.report_violation(f"{attempt} was answered {outcome!r}")
             else:
-                attempt.fate, attempt.revision = Fate.DONE, outcome
+                attempt.outcome, attempt.revision = Outcome.DONE, outcome
 
-    async def _limited(self, chance: Random, limit_s: float, work: Callable[[], Awaitable[None]]) -> None:
+    async def _limited(self, randomness: Random, limit_s: float, work: Callable[[], Awaitable[None]]) -> None:
         """Do `work` once, or again and again until it is cancelled.
 
         A cancellation may come while something must be finished. It must take effect after that.
@@ -216,54 +218,54 @@ class Program:
         async def repeat() -> None:
             await work()
             while limit_s < _UNLIMITED_S:
-                await self._pause(chance)
+                await self._pause(randomness)
                 await work()
 
         began_s = self.world.running_s
-        await limited(self.world, chance, limit_s, repeat)
+        await limited(self.world, randomness, limit_s, repeat)
         late_s = self.world.running_s - began_s - limit_s
         if late_s > self.timeout + _CLEANUP_S:
-            self.world.complain(f"{work} went on for {late_s:g} s after it was cancelled")
+            self.world.report_violation(f"{work} went on for {late_s:g} s after it was cancelled")
 
     # ---- locks
 
-    async def _lock(self, client: Client, chance: Random, is_over: Callable[[], bool]) -> None:
+    async def _lock(self, client: Client, randomness: Random, is_over: Callable[[], bool]) -> None:
         world = self.world
         while not is_over():
-            await self._pause(chance)
+            await self._pause(randomness)
             began_quiet = world.is_quiet
             with suppress(CoordError):
                 async with client.session(ttl=TTL_S) as session:
                     await client.put(b"keep/%x" % session.lease, b"", lease=session.lease)
-                    for _ in range(chance.randint(1, 5)):
-                        limit_s = chance.choice((*_LIMITS_S, 2.0)) if chance.random() < 0.3 else _UNLIMITED_S
-                        await self._limited(chance, limit_s, lambda: self._own(client, session, chance))
+                    for _ in range(randomness.randint(1, 5)):
+                        limit_s = randomness.choice((*_LIMITS_S, 2.0)) if randomness.random() < 0.3 else _UNLIMITED_S
+                        await self._limited(randomness, limit_s, lambda: self._own(client, session, randomness))
                     if session.is_lost:
                         world.happened["sessions lost"] += 1
                         if began_quiet:
-                            world.complain(f"a session was lost, and no fault was left: {session.why_lost}")
+                            world.report_violation(f"a session was lost, and no fault was left: {session.why_lost}")
 
-    async def _own(self, client: Client, session: Session, chance: Random) -> None:
-        name = chance.choice(LOCKS)
+    async def _own(self, client: Client, session: Session, randomness: Random) -> None:
+        name = randomness.choice(LOCKS)
         with suppress(CoordError):
-            async with session.lock(name, wait=chance.choice((None, 0.0, 0.5, 3.0))) as lock:
+            async with session.lock(name, wait=randomness.choice((None, 0.0, 0.5, 3.0))) as lock:
                 owner = Owner(name, session.lease, lock)
                 self.world.own(owner)
-                for _ in range(chance.randint(1, 3)):
+                for _ in range(randomness.randint(1, 3)):
                     await client.put(b"effect/" + name.encode(), b"%d" % lock.fence, fence=lock)
-                    self.world.look_at(owner)
-                    await self._pause(chance)
-                    self.world.look_at(owner)
+                    self.world.check_owner(owner)
+                    await self._pause(randomness)
+                    self.world.check_owner(owner)
 
     # ---- watches and queues
 
-    async def _follow(self, client: Client, chance: Random, is_over: Callable[[], bool]) -> None:
+    async def _follow(self, client: Client, randomness: Random, is_over: Callable[[], bool]) -> None:
         """Follow all counts, by one watch after the other."""
         since = self.world.cluster.machine.revision + 1
         events: list[tuple[int, bytes, bytes]] = []
-        self.book.seen.append((since, events))
+        self.call_log.seen.append((since, events))
 
-        async def look(last: float = math.inf) -> None:
+        async def receive(last: float = math.inf) -> None:
             nonlocal since
             async with client.watch("count/", prefix=True, since=since) as batches:
                 while since <= last:
@@ -273,34 +275,34 @@ class Program:
 
         while not is_over():
             with suppress(*_REFUSALS):
-                await limited(self.world, chance, chance.choice((*_LIMITS_S, 1.0, 5.0)), look)
+                await limited(self.world, randomness, randomness.choice((*_LIMITS_S, 1.0, 5.0)), receive)
         last = max((revision for revision, _, _ in self.world.cluster.events(b"count/")), default=0)
         with suppress(*_REFUSALS), self.world.loop.within(self.timeout):
-            await look(last)
+            await receive(last)
         if self.world.is_quiet and since <= last:
-            self.world.complain(f"a watch did not get beyond revision {since} of {last}")
+            self.world.report_violation(f"a watch did not get beyond revision {since} of {last}")
 
-    async def _queue(self, queue: Queue, _: Client, chance: Random, is_over: Callable[[], bool]) -> None:
+    async def _queue(self, queue: Queue, _: Client, randomness: Random, is_over: Callable[[], bool]) -> None:
         """Put items and take some. The tasks of a program take turns."""
-        world, book = self.world, self.book
+        world, call_log = self.world, self.call_log
 
         async def take() -> None:
-            book.doubtful_gets += 1
+            call_log.gets_in_doubt += 1
             try:
-                book.taken[await queue.get()] += 1
-                book.doubtful_gets -= 1
+                call_log.taken[await queue.get()] += 1
+                call_log.gets_in_doubt -= 1
             except OutcomeUnknown:
                 world.happened["gets of unknown outcome"] += 1
             except BaseException:
-                book.doubtful_gets -= 1
+                call_log.gets_in_doubt -= 1
                 raise
 
         while not is_over():
-            await self._pause(chance)
-            item = b"%d" % len(book.added)
-            book.added[item] = False
+            await self._pause(randomness)
+            item = b"%d" % len(call_log.added)
+            call_log.added[item] = False
             with suppress(*_REFUSALS):
                 await queue.put(item)
-                book.added[item] = True
+                call_log.added[item] = True
             with suppress(*_REFUSALS):
-                await self._limited(chance, chance.choice((*_LIMITS_S, 2.0)), take)
+                await self._limited(randomness, randomness.choice((*_LIMITS_S, 2.0)), take)

@@ -31,7 +31,7 @@ from coord.testing.deterministic import Trace, fork
 from simulators.loops.cluster import Cluster
 from simulators.loops.faults import FAULTS, strike
 from simulators.loops.network import Network
-from simulators.loops.programs import QUEUE, TTL_S, Attempt, Book, Fate, Program
+from simulators.loops.programs import QUEUE, TTL_S, Attempt, CallLog, Outcome, Program
 from simulators.loops.virtual import RUNS
 from simulators.loops.world import World
 from simulators.seeds import play
@@ -43,7 +43,7 @@ QUIET_S: Final = 1.5 * TTL_S
 ENDS_WITHIN_S: Final = 10.0 * TTL_S
 MUST_HAPPEN: Final = (
     *FAULTS,
-    *(f"writes {fate.value}" for fate in Fate),
+    *(f"writes {outcome.value}" for outcome in Outcome),
     "cancelled writes that happened",
     "forks of an owner",
     "items taken",
@@ -74,19 +74,19 @@ class Plan:
     @staticmethod
     def of(seed: int, on: str) -> Plan:
         """Draw a plan. Each seed has another subset of the faults."""
-        chance = random.Random(seed)
-        programs = chance.randint(1, 3)
+        randomness = random.Random(seed)
+        programs = randomness.randint(1, 3)
         return Plan(
             seed=seed,
             on=on,
-            seconds=chance.choice((3.0, 6.0, 12.0)),
-            nodes=chance.randint(1, 3),
+            seconds=randomness.choice((3.0, 6.0, 12.0)),
+            nodes=randomness.randint(1, 3),
             programs=programs,
-            tasks=chance.choice((1, 1, 2, 5)),
-            timeout=chance.choice((1.0, 3.0, 10.0)),
-            faults=tuple(name for name in FAULTS if chance.random() < 0.5) or tuple(FAULTS),
-            tracks=chance.randint(1, 3),
-            clients_max=chance.choice((2, 10_000, 10_000)),
+            tasks=randomness.choice((1, 1, 2, 5)),
+            timeout=randomness.choice((1.0, 3.0, 10.0)),
+            faults=tuple(name for name in FAULTS if randomness.random() < 0.5) or tuple(FAULTS),
+            tracks=randomness.randint(1, 3),
+            clients_max=randomness.choice((2, 10_000, 10_000)),
         )
 
 
@@ -102,8 +102,8 @@ class Report:
 
     def __str__(self) -> str:
         verdict = "ok" if not self.found else "FAILED"
-        told = ", ".join(f"{name}: {count}" for name, count in sorted(self.happened.items()))
-        return f"seed {self.plan.seed} on {self.plan.on}: {verdict}, {told}; trace {self.digest[:12]}"
+        counts = ", ".join(f"{name}: {count}" for name, count in sorted(self.happened.items()))
+        return f"seed {self.plan.seed} on {self.plan.on}: {verdict}, {counts}; trace {self.digest[:12]}"
 
 
 def run(seed: int, show: Callable[[str], None] | None = None, on: str = "trio", plan: Plan | None = None) -> Report:
@@ -117,36 +117,36 @@ def run(seed: int, show: Callable[[str], None] | None = None, on: str = "trio", 
 
 async def _play(report: Report, trace: Trace) -> None:
     plan, loop = report.plan, current_loop()
-    chance, virtual = random.Random(plan.seed), RUNS[plan.on]
+    randomness, virtual = random.Random(plan.seed), RUNS[plan.on]
     async with loop.nursery() as servers:
-        cluster = Cluster(loop.now, fork(chance), plan.clients_max)
-        network = Network(cluster, servers, fork(chance), tuple(f"n{place + 1}:1" for place in range(plan.nodes)))
-        world, book = World(plan.on, virtual, cluster, network, fork(chance), trace), Book()
+        cluster = Cluster(loop.now, fork(randomness), plan.clients_max)
+        network = Network(cluster, servers, fork(randomness), tuple(f"n{index + 1}:1" for index in range(plan.nodes)))
+        world, call_log = World(plan.on, virtual, cluster, network, fork(randomness), trace), CallLog()
         servers.start_soon(_expire_leases, cluster)
         tasks_before = virtual.count_tasks()
         with loop.scope() as limit:
             async with loop.nursery() as nursery:
-                for place in range(plan.programs):
-                    program = Program(world, book, fork(chance), f"p{place}", plan.timeout, plan.tasks)
-                    nursery.start_soon(program.live)
-                await _trouble(world, plan)
+                for index in range(plan.programs):
+                    program = Program(world, call_log, fork(randomness), f"p{index}", plan.timeout, plan.tasks)
+                    nursery.start_soon(program.run)
+                await _inject_faults(world, plan)
                 limit.deadline = loop.now() + ENDS_WITHIN_S
         if limit.cancelled_caught:
-            world.complain("the programs do not end")
+            world.report_violation("the programs do not end")
         await loop.sleep(1.0)
         if (left := virtual.count_tasks() - tasks_before) > 0:
-            world.complain(f"{left} tasks are left")
-        _judge(world, book)
-        report.found, report.happened = world.wrong, world.happened
+            world.report_violation(f"{left} tasks are left")
+        _check(world, call_log)
+        report.found, report.happened = world.violations, world.happened
         servers.cancel_scope.cancel()
 
 
-async def _trouble(world: World, plan: Plan) -> None:
+async def _inject_faults(world: World, plan: Plan) -> None:
     """Cause faults, and then let the programs run without any."""
     until = world.loop.now() + plan.seconds
     async with world.loop.nursery() as nursery:
         for _ in range(plan.tracks):
-            nursery.start_soon(strike, world, fork(world.chance), plan.faults, until)
+            nursery.start_soon(strike, world, fork(world.randomness), plan.faults, until)
     await world.loop.sleep(CALM_S)
     world.is_quiet = True
     world.trace("quiet")
@@ -164,69 +164,73 @@ async def _expire_leases(cluster: Cluster) -> None:
 # ---- verdict
 
 
-def _judge(world: World, book: Book) -> None:
+def _check(world: World, call_log: CallLog) -> None:
     cluster = world.cluster
-    if links := len(cluster.conversations):
-        world.complain(f"{links} connections are left")
-    if cluster.ends:
-        world.complain(f"leases are left: {sorted(cluster.ends)}")
+    if links := len(cluster.connections):
+        world.report_violation(f"{links} connections are left")
+    if cluster.lease_ends:
+        world.report_violation(f"leases are left: {sorted(cluster.lease_ends)}")
     for key, _ in cluster.pairs():
         if not key.startswith((b"count/", b"effect/", b"%s/" % QUEUE.encode())):
-            world.complain(f"{key!r} is left")
-    _judge_counts(world, book.attempts)
-    _judge_effects(world)
-    _judge_watches(world, book)
-    _judge_queue(world, book)
+            world.report_violation(f"{key!r} is left")
+    _check_counts(world, call_log.attempts)
+    _check_effects(world)
+    _check_watches(world, call_log)
+    _check_queue(world, call_log)
 
 
-def _judge_counts(world: World, attempts: list[Attempt]) -> None:
-    """Check that each write was applied at most once, and as its caller was told."""
+def _check_counts(world: World, attempts: list[Attempt]) -> None:
+    """Check that each write was applied at most once, and as its answer said."""
     applied: dict[tuple[bytes, int], list[int]] = defaultdict(list)
     last: Counter[bytes] = Counter()
     for revision, key, value in world.cluster.events(b"count/"):
         applied[key, int(value)].append(revision)
         if int(value) < last[key]:
-            world.complain(f"{key!r} went back from {last[key]} to {int(value)} at revision {revision}")
+            world.report_violation(f"{key!r} went back from {last[key]} to {int(value)} at revision {revision}")
         last[key] = int(value)
     for attempt in attempts:
-        revisions, fate = applied[attempt.key, attempt.number], attempt.fate
+        revisions, outcome = applied[attempt.key, attempt.number], attempt.outcome
         if len(revisions) > 1:
-            world.complain(f"{attempt} was applied at the revisions {revisions}")
-        if fate is Fate.DONE and revisions != [attempt.revision]:
-            world.complain(f"{attempt} was acknowledged, and applied at {revisions}")
-        if fate is Fate.REFUSED and revisions:
-            world.complain(f"{attempt} was applied at {revisions}")
-        world.happened["cancelled writes that happened"] += fate is Fate.CANCELLED and bool(revisions)
+            world.report_violation(f"{attempt} was applied at the revisions {revisions}")
+        if outcome is Outcome.DONE and revisions != [attempt.revision]:
+            world.report_violation(f"{attempt} was acknowledged, and applied at {revisions}")
+        if outcome is Outcome.REFUSED and revisions:
+            world.report_violation(f"{attempt} was applied at {revisions}")
+        world.happened["cancelled writes that happened"] += outcome is Outcome.CANCELLED and bool(revisions)
 
 
-def _judge_effects(world: World) -> None:
+def _check_effects(world: World) -> None:
     """S27: fenced writes are in the order of their fences, whatever their owners believed."""
     fences: Counter[bytes] = Counter()
     for revision, key, value in world.cluster.events(b"effect/"):
         if int(value) < fences[key]:
-            world.complain(f"{key!r}: fence {int(value)} after {fences[key]} at revision {revision}")
+            world.report_violation(f"{key!r}: fence {int(value)} after {fences[key]} at revision {revision}")
         fences[key] = int(value)
 
 
-def _judge_watches(world: World, book: Book) -> None:
+def _check_watches(world: World, call_log: CallLog) -> None:
     happened = world.cluster.events(b"count/")
-    for since, events in book.seen:
+    for since, events in call_log.seen:
         until = events[-1][0] if events else 0
         expected = [event for event in happened if since <= event[0] <= until]
         if events != expected:
             wrong = next((pair for pair in zip(events, expected, strict=False) if pair[0] != pair[1]), "one is shorter")
-            world.complain(f"a watch from revision {since} was given {len(events)} of {len(expected)} events: {wrong}")
+            world.report_violation(
+                f"a watch from revision {since} was given {len(events)} of {len(expected)} events: {wrong}"
+            )
 
 
-def _judge_queue(world: World, book: Book) -> None:
+def _check_queue(world: World, call_log: CallLog) -> None:
     left = Counter(value for _, value in world.cluster.pairs(QUEUE.encode() + b"/"))
-    world.happened["items taken"] += book.taken.total()
-    for item, count in (book.taken + left).items():
-        if count > 1 or item not in book.added:
-            world.complain(f"{item!r} was taken {book.taken[item]} times, and is in the queue {left[item]} times")
-    lost = [item for item, is_added in book.added.items() if is_added and not book.taken[item] + left[item]]
-    if len(lost) > book.doubtful_gets:
-        world.complain(f"{lost} are lost, and {book.doubtful_gets} gets are in doubt")
+    world.happened["items taken"] += call_log.taken.total()
+    for item, count in (call_log.taken + left).items():
+        if count > 1 or item not in call_log.added:
+            world.report_violation(
+                f"{item!r} was taken {call_log.taken[item]} times, and is in the queue {left[item]} times"
+            )
+    lost = [item for item, is_added in call_log.added.items() if is_added and not call_log.taken[item] + left[item]]
+    if len(lost) > call_log.gets_in_doubt:
+        world.report_violation(f"{lost} are lost, and {call_log.gets_in_doubt} gets are in doubt")
 
 
 def main(arguments: list[str] | None = None) -> int:

@@ -1,4 +1,4 @@
-"""The event loops that can carry a client, all in virtual time: the clock jumps ahead when every task waits."""
+"""The event loops that can drive a client, all in virtual time: the clock jumps ahead when every task waits."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ NOTHING_LEFT: Final = "every task waits, and for nothing that will happen"
 
 PASSES_MAX: Final = 20_000
 """More passes at one moment are a loop without an end."""
-LASTS_S_MAX: Final = 7_200.0
+DURATION_S_MAX: Final = 7_200.0
 """In virtual time. A broken event loop can lose the timer that was to end a run, so this limit needs none."""
 
 
@@ -32,11 +32,11 @@ class _Passes:
         self._moment, self._count = -1.0, 0
 
     def count(self, now: float) -> None:
-        """Note a pass. Raises `AssertionError` if there are too many, or if it is too late."""
+        """Count a pass. Raises `AssertionError` if there are too many, or if it is too late."""
         self._count = self._count + 1 if now == self._moment else 0
         self._moment = now
-        assert self._count < PASSES_MAX, "the tasks go on for ever at one moment"
-        assert now < LASTS_S_MAX, f"the run has not ended after {LASTS_S_MAX:g} s"
+        assert self._count < PASSES_MAX, "the tasks go on forever at one moment"
+        assert now < DURATION_S_MAX, f"the run has not ended after {DURATION_S_MAX:g} s"
 
 
 # ---- asyncio
@@ -75,7 +75,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self.settling: list[Event] = []
         """Set when all tasks wait."""
         self.instruments: list[Any] = []
-        """Told of each step of a task, like Trio's instruments."""
+        """Notified of each step of a task, like Trio's instruments."""
         super().__init__(selector)
 
     def time(self) -> float:
@@ -85,7 +85,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def call_soon(  # type: ignore[override]  # typeshed binds the types of the arguments to each other
         self, callback: Any, *args: Any, context: Any = None
     ) -> asyncio.Handle:
-        """Call a function in the next pass, and tell the instruments if it is a step of a task."""
+        """Call a function in the next pass, and notify the instruments if it is a step of a task."""
         task = getattr(callback, "__self__", None)
         if not self.instruments or not isinstance(task, asyncio.Task):
             return super().call_soon(callback, *args, context=context)
@@ -125,7 +125,7 @@ class VirtualScheduler(Scheduler):
         self.settling: list[Event] = []
         """Set when all tasks wait."""
         self.instruments: list[Any] = []
-        """Told of each step of a task, like Trio's instruments."""
+        """Notified of each step of a task, like Trio's instruments."""
 
     def now(self) -> float:
         """Return the virtual time."""

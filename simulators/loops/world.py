@@ -40,14 +40,14 @@ class Owner:
 
 @define(eq=False)
 class World:
-    """A cluster, the network before it, and notes on what the programs do."""
+    """A cluster, the network in front of it, and records of what the programs do."""
 
     on: str
     """The name of the event loop."""
     run: VirtualRun
     cluster: Cluster
     network: Network
-    chance: Random
+    randomness: Random
     trace: Trace
     loop: Loop = field(factory=current_loop)
     over: Event = field(factory=lambda: current_loop().event())
@@ -64,7 +64,7 @@ class World:
     owners: list[Owner] = field(factory=list)
     drivers: list[Driver] = field(factory=list)
     """Those of the clients that are open."""
-    wrong: list[str] = field(factory=list)
+    violations: list[str] = field(factory=list)
     happened: Counter[str] = field(factory=Counter)
 
     @property
@@ -81,10 +81,10 @@ class World:
         """Return how long there has been no fault."""
         return 0.0 if self.faults_open else self.loop.now() - self.calm_since
 
-    def complain(self, what: str) -> None:
-        """Note an error."""
-        self.trace("wrong", told=what)
-        self.wrong.append(what)
+    def report_violation(self, what: str) -> None:
+        """Record a violation."""
+        self.trace("violation", text=what)
+        self.violations.append(what)
 
     def own(self, owner: Owner) -> None:
         """Add an owner. By their own clocks, no two own a lock at once (S24)."""
@@ -92,9 +92,9 @@ class World:
         self.happened["locks owned"] += 1
         self.owners = [one for one in self.owners if not one.owned.is_lost]
         self.owners.append(owner)
-        self.look_at(owner)
+        self.check_owner(owner)
 
-    def look_at(self, owner: Owner) -> None:
+    def check_owner(self, owner: Owner) -> None:
         """Check that a lock has no second owner, if this one still believes that it is theirs."""
         if owner.owned.is_lost or owner.lease in self.revoked:
             return
@@ -102,4 +102,4 @@ class World:
             is_rival = other is not owner and other.name == owner.name and not other.owned.is_lost
             if is_rival and other.lease not in self.revoked:
                 fences = sorted((owner.owned.fence, other.owned.fence))
-                self.complain(f"two own {owner.name} at once, with the fences {fences}")
+                self.report_violation(f"two own {owner.name} at once, with the fences {fences}")

@@ -88,7 +88,7 @@ MUTANTS: Final = (
             "    if is_in_doubt:\n        why",
             "    if is_in_doubt and refusal is None:\n        why",
         ),
-        setting="a_second_sending_is_refused",
+        setting="a_retry_is_refused",
         seeds_max=5,
     ),
     _mutant(
@@ -153,7 +153,7 @@ MUTANTS: Final = (
             "            is_removed = is_removed or await self._remove(claimant, when_sent)\n",
             "            self.nursery.start_soon(self._remove, claimant, None)\n            is_removed = True\n",
         ),
-        setting="a_wait_in_vain_leaves_nothing",
+        setting="a_wait_that_times_out_leaves_no_key",
         seeds_max=5,
     ),
     _mutant(
@@ -209,7 +209,7 @@ MUTANTS: Final = (
             "            attempt_deadline=now + attempt_timeout,\n",
             "            attempt_deadline=now + attempt_timeout if is_write else NEVER,\n",
         ),
-        setting="the_node_that_it_talks_to_stands_still",
+        setting="the_node_of_a_session_stalls",
         seeds_max=5,
     ),
     _mutant(
@@ -223,14 +223,14 @@ MUTANTS: Final = (
             "                    watched.state.advance(reply[1])\n"
             "                if call.subscription is not None and not",
         ),
-        setting="watches_in_a_crowd_are_given_everything",
+        setting="watches_that_share_a_connection_miss_nothing",
         seeds_max=5,
     ),
     _mutant(
         "go on from the last event, however long ago",
         "S30",
         ("coord.client.core.watch_state", "if revision >= self.next_revision and not self._fragments:", "if False:"),
-        setting="a_watch_without_news_outlives_compactions",
+        setting="an_idle_watch_outlives_compactions",
         seeds_max=5,
     ),
     _mutant(
@@ -263,26 +263,30 @@ OWNERS: Final = ("pause program", "cut off", "kill program", "drop all answers",
 def hunt(seed: int, setting: str) -> Hunted:
     """Run one seed of a simulator of programs, or a scene."""
     from simulators.nodes import scenes as cluster_scenes
-    from simulators.programs import exactly_once_scenarios as once_scenes
-    from simulators.programs import exactly_once_sim as once_sim
-    from simulators.programs import recipe_scenarios as recipe_scenes
-    from simulators.programs import recipe_sim
-    from simulators.programs import watch_scenarios as watch_scenes
+    from simulators.programs import (
+        exactly_once_scenarios,
+        exactly_once_sim,
+        recipe_scenarios,
+        recipe_sim,
+        watch_scenarios,
+    )
 
-    report: once_sim.Report | recipe_sim.Report
+    report: exactly_once_sim.Report | recipe_sim.Report
     try:
-        if scene := {**once_scenes.SCENES, **recipe_scenes.SCENES, **watch_scenes.SCENES}.get(setting):
-            cluster_scenes.play(scene, seed, **once_scenes.OPTIONS.get(setting, {}))
+        if scene := {**exactly_once_scenarios.SCENARIOS, **recipe_scenarios.SCENARIOS, **watch_scenarios.SCENARIOS}.get(
+            setting
+        ):
+            cluster_scenes.play(scene, seed, **exactly_once_scenarios.OPTIONS.get(setting, {}))
             return Hunted(1, "")
         if setting == "owners":
             drawn = recipe_sim.Plan.of(seed)
             drawn.faults, drawn.tracks, drawn.seconds = OWNERS, 3, 20.0
             report = recipe_sim.run(seed, plan=drawn)
         else:
-            report = once_sim.run(seed, plan=_plan(seed, setting))
+            report = exactly_once_sim.run(seed, plan=_plan(seed, setting))
     except Exception as error:
         return Hunted(0, f"a run failed: {error!r}")
-    found = [what for what in report.found if not what.startswith(once_sim.VACUOUS)]
+    found = [what for what in report.found if not what.startswith(exactly_once_sim.VACUOUS)]
     return Hunted(report.lines, found[0] if found else "")
 
 

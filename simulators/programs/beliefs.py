@@ -50,7 +50,7 @@ class Observer:
     """The faults have ended."""
     is_quiet: bool = False
     """The faults have ended, and so have their effects."""
-    wrong: list[str] = field(factory=list)
+    violations: list[str] = field(factory=list)
     happened: Counter[str] = field(factory=Counter)
     running: dict[str, str] = field(factory=dict)
     """The current run of each program."""
@@ -60,11 +60,11 @@ class Observer:
     """Items that were taken from the queue."""
     put: dict[bytes, bool] = field(factory=dict)
     """For each item, whether it is known to be in the queue."""
-    doubtful_gets: int = 0
-    heard: dict[str, int] = field(factory=dict)
-    """For each run, the last fence of the election's owner that it was told."""
+    gets_in_doubt: int = 0
+    seen_fences: dict[str, int] = field(factory=dict)
+    """For each run, the last fence of the election's owner that it observed."""
     views: dict[str, Callable[[], list[str]]] = field(factory=dict)
-    """For each run, the addresses in its view of the registry."""
+    """For each run, the addresses in its view of the service."""
     visits: list[tuple[str, list[float]]] = field(factory=list)
     """Visits to the double barrier, with the times of arrival and leaving. A killed program never left."""
 
@@ -73,10 +73,10 @@ class Observer:
         """True when programs should end."""
         return self.over.is_set()
 
-    def complain(self, what: str) -> None:
-        """Note an error."""
-        self.trace("wrong", told=what)
-        self.wrong.append(what)
+    def report_violation(self, what: str) -> None:
+        """Record a violation."""
+        self.trace("violation", text=what)
+        self.violations.append(what)
 
     def enter(self, belief: Belief) -> None:
         """Add an owner. By their own deadlines, no two may own what only one may (S24). Fences only grow (S27)."""
@@ -86,31 +86,31 @@ class Observer:
         living = set(self.running.values())
         self.beliefs = [one for one in self.beliefs if one.run in living and not one.owned.is_lost]
         others = [one for one in self.beliefs if one.name == belief.name]
-        room = SHARED.get(belief.kind, 0)
-        if len([one for one in others if one.kind == belief.kind]) >= max(room, 1) or any(
+        capacity = SHARED.get(belief.kind, 0)
+        if len([one for one in others if one.kind == belief.kind]) >= max(capacity, 1) or any(
             one.kind != belief.kind for one in others
         ):
-            self.complain(f"{belief.run} owns {belief.name} as {belief.kind} while {_told(others)}")
+            self.report_violation(f"{belief.run} owns {belief.name} as {belief.kind} while {_describe(others)}")
         self.beliefs.append(belief)
-        if not room:
+        if not capacity:
             if belief.owned.fence <= self.last_fence.get(belief.name, 0):
-                self.complain(f"{belief.name}: fence {belief.owned.fence} after {self.last_fence[belief.name]}")
+                self.report_violation(f"{belief.name}: fence {belief.owned.fence} after {self.last_fence[belief.name]}")
             self.last_fence[belief.name] = belief.owned.fence
 
-    def hear(self, run: str, fence: int) -> None:
-        """Check what a program was told of an election's owner. It must not be older than what it was told before."""
-        self.happened["owners told of"] += 1
-        if fence < self.heard.get(run, 0):
-            self.complain(f"{run} was told of fence {fence} after {self.heard[run]}")
-        self.heard[run] = fence
+    def saw_leader(self, run: str, fence: int) -> None:
+        """Check the owner that a program observed. It must not be older than the one that it observed before."""
+        self.happened["owners observed"] += 1
+        if fence < self.seen_fences.get(run, 0):
+            self.report_violation(f"{run} observed fence {fence} after {self.seen_fences[run]}")
+        self.seen_fences[run] = fence
 
-    def come(self, run: str) -> list[float]:
+    def arrive(self, run: str) -> list[float]:
         """Add a visit to the double barrier, with its time of arrival. The time of leaving is added later."""
         visit = [trio.current_time()]
         self.visits.append((run, visit))
         return visit
 
-    def meet(self, run: str, visit: list[float]) -> None:
+    def check_entry(self, run: str, visit: list[float]) -> None:
         """Check a visitor that was let in: another one was there while it waited, or had left a key.
 
         That can have been itself. If it got no answer at its last visit, its key stayed until the lease ended.
@@ -118,8 +118,8 @@ class Observer:
         self.happened["met"] += 1
         since = visit[0] - (0.0 if self.is_quiet else LEFT_S)
         if not any(when is not visit and (len(when) == 1 or when[1] >= since) for _, when in self.visits):
-            self.complain(f"{run} was let in though nobody else was there")
+            self.report_violation(f"{run} was let in though nobody else was there")
 
 
-def _told(beliefs: list[Belief]) -> str:
+def _describe(beliefs: list[Belief]) -> str:
     return ", ".join(f"{one.run} does as {one.kind}" for one in beliefs)

@@ -1,4 +1,4 @@
-"""Short scenes about exactly once: the fate of one write. They have the form of `nodes.scenes`."""
+"""Short scenarios about exactly once: the outcome of one write. They have the form of `nodes.scenes`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ async def answers_are_dropped(cluster: Cluster) -> None:
     """The request arrives, but its answer does not. It is sent again through another member, and answered."""
     leader, *_ = await others(cluster)
     async with cluster.client(ME) as client:
-        await _settle(cluster, client)
+        await _warm_up(cluster, client)
         cluster.cut(leader, ME)
         assert await client.put("k", b"v") == await _revision_of(cluster, b"k")
         _assert_sent_twice(cluster)
@@ -31,7 +31,7 @@ async def the_leader_dies_between_append_and_reply(cluster: Cluster) -> None:
     """The others have the write, but cannot report it in time. The next leader finds it in its log."""
     leader, one, other = await others(cluster)
     async with cluster.client(ME) as client:
-        await _settle(cluster, client)
+        await _warm_up(cluster, client)
         for name in (one, other):
             cluster.slow(name, leader, 0.5)
 
@@ -50,7 +50,7 @@ async def a_follower_is_paused_with_a_forwarded_write_inside(cluster: Cluster) -
     """The follower has forwarded the write, and is paused before it can answer."""
     leader, one, other = await others(cluster)
     async with cluster.client(ME, endpoints=[one, other], timeout=20.0) as client:
-        await _settle(cluster, client)
+        await _warm_up(cluster, client)
         asked = _active(client)
         log = cluster.node(leader).raft.log
         last_index = log.last_index
@@ -71,24 +71,24 @@ async def a_follower_is_paused_with_a_forwarded_write_inside(cluster: Cluster) -
 
 
 async def a_request_is_overtaken_by_later_ones(cluster: Cluster) -> None:
-    """The first sending arrives after the second was answered, and after its key was deleted."""
+    """The first send arrives after the second was answered, and after its key was deleted."""
     async with cluster.client(ME) as client:
-        await _settle(cluster, client)
+        await _warm_up(cluster, client)
         slow = _active(client)
         cluster.slow(ME, slow, 3.0)
         await client.put("k", b"v")
         assert await client.delete("k") == 1
         before = len(replay(cluster.ledger).writes)
         await cluster.advance(4.0)
-        assert len(replay(cluster.ledger).writes) > before, "the first sending has not arrived"
+        assert len(replay(cluster.ledger).writes) > before, "the first send has not arrived"
         assert await client.get("k") is None
 
 
 async def a_second_sending_is_refused(cluster: Cluster) -> None:
-    """S19: a member without a leader refuses the second sending. This says nothing of the first, which was applied."""
+    """S19: a member without a leader refuses the second send. This says nothing of the first, which was applied."""
     leader, one, other = await others(cluster)
     async with cluster.client(ME, endpoints=[leader, one], timeout=3.0) as client:
-        await _settle(cluster, client)
+        await _warm_up(cluster, client)
         cluster.cut(leader, ME)
         unknown = False
 
@@ -110,10 +110,10 @@ async def a_second_sending_is_refused(cluster: Cluster) -> None:
 
 
 async def a_forgotten_client_is_in_doubt(cluster: Cluster) -> None:
-    """S17: the record that would recognize the second sending is gone. What was never sent gets a new id."""
+    """S17: the record that would recognize the second send is gone. What was never sent gets a new id."""
     leader, *_ = await others(cluster)
     async with cluster.client(ME) as client, cluster.client("another") as another:
-        await _settle(cluster, client)
+        await _warm_up(cluster, client)
         cluster.cut(leader, ME)
 
         async def forget() -> None:
@@ -136,9 +136,9 @@ async def a_forgotten_client_is_in_doubt(cluster: Cluster) -> None:
         assert revision == await _revision_of(cluster, b"later")
 
 
-SCENES: Final[dict[str, Scene]] = {
-    scene.__name__: scene
-    for scene in (
+SCENARIOS: Final[dict[str, Scene]] = {
+    scenario.__name__: scenario
+    for scenario in (
         answers_are_dropped,
         the_leader_dies_between_append_and_reply,
         a_follower_is_paused_with_a_forwarded_write_inside,
@@ -150,7 +150,7 @@ SCENES: Final[dict[str, Scene]] = {
 OPTIONS: Final[dict[str, dict[str, int]]] = {"a_forgotten_client_is_in_doubt": {"client_records_max": 1}}
 
 
-async def _settle(cluster: Cluster, client: Client) -> None:
+async def _warm_up(cluster: Cluster, client: Client) -> None:
     """Let a client register, and find the connections that it will use."""
     await client.put("first", b"v")
     await cluster.advance(1.0)
@@ -165,7 +165,7 @@ def _active(client: Client) -> str:
 
 async def _revision_of(cluster: Cluster, key: bytes) -> int:
     """Return the revision of a key that was written once."""
-    async with cluster.client("judge") as client:
+    async with cluster.client("checker") as client:
         pair = await client.get(key)
     assert pair is not None, f"{key!r} is lost"
     assert pair.version == 1, f"{key!r} was written {pair.version} times"
@@ -173,6 +173,6 @@ async def _revision_of(cluster: Cluster, key: bytes) -> int:
 
 
 def _assert_sent_twice(cluster: Cluster) -> None:
-    """Check that the scene happened as described: the log has one number twice."""
+    """Check that the scenario happened as described: the log has one sequence number twice."""
     sent = Counter((one.client, one.number) for one in replay(cluster.ledger).writes if one.number)
     assert max(sent.values()) > 1, "nothing was sent twice"

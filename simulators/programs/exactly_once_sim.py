@@ -46,26 +46,26 @@ from simulators.nodes.faults import FAULTS, Fault, Nemesis
 from simulators.programs.link_faults import LINK_FAULTS
 from simulators.seeds import play
 
-VACUOUS: Final = "too little happened to judge it by"
-LASTS_S_MAX: Final = 120.0
+VACUOUS: Final = "too little happened to prove anything"
+DURATION_S_MAX: Final = 120.0
 """In virtual time. A longer run hangs."""
-STRIKES: Final[dict[str, Fault]] = {
+ALL_FAULTS: Final[dict[str, Fault]] = {
     **FAULTS,
     **{name: CHANGES[name] for name in ("move", "stop", "roll", "silence")},
     **LINK_FAULTS,
 }
-PATIENT_S: Final = 30.0
+LONG_TIMEOUT_S: Final = 30.0
 """A call that waits this long outlives every fault, and is answered."""
 DONE_MIN: Final = 5
 """A run with fewer successful calls proves nothing."""
 MUST_HAPPEN: Final = (
-    "answers that came after another sending",
+    "answers that came after a retry",
     "calls of unknown outcome",
     "calls of unknown outcome that happened",
     "calls that were cancelled",
     "clients that were forgotten",
     "elections",
-    "writes that stand in the log twice",
+    "writes that are in the log twice",
 )
 SEEDS_TELLING: Final = 40
 """In this many seeds, everything must happen at least once."""
@@ -73,7 +73,7 @@ _REFUSALS: Final = (Unavailable, DeadlineExceeded, ConnectionFailed)
 """Errors of calls that had no effect."""
 
 
-class Fate(Enum):
+class Outcome(Enum):
     """What a program knows of its call."""
 
     OPEN = "open"
@@ -90,22 +90,22 @@ class Attempt:
 
     key: bytes
     what: str
-    fate: Fate = Fate.OPEN
+    outcome: Outcome = Outcome.OPEN
     revision: int = 0
     """The revision in the answer."""
     error: str = ""
 
 
 @define(eq=False)
-class Book:
+class CallLog:
     """All calls of the programs."""
 
-    chance: random.Random
+    randomness: random.Random
     trace: Callable[..., None]
     ends_at: float
     attempts: list[Attempt] = field(factory=list)
-    increments: Counter[Fate] = field(factory=Counter)
-    wrong: list[str] = field(factory=list)
+    increments: Counter[Outcome] = field(factory=Counter)
+    violations: list[str] = field(factory=list)
     """Errors that programs noticed."""
 
     def begin(self, what: str) -> Attempt:
@@ -139,27 +139,27 @@ class Plan:
     @property
     def is_certain(self) -> bool:
         """Every call must be answered: it waits long enough, and no client is forgotten."""
-        return self.timeout >= PATIENT_S and self.options["client_records_max"] > self.seconds * 100
+        return self.timeout >= LONG_TIMEOUT_S and self.options["client_records_max"] > self.seconds * 100
 
     @staticmethod
     def of(seed: int) -> Plan:
         """Draw a plan. Each seed has another subset of the faults, and other sizes."""
-        chance = random.Random(seed)
-        programs = chance.randint(2, 4)
+        randomness = random.Random(seed)
+        programs = randomness.randint(2, 4)
         return Plan(
             seed=seed,
-            size=chance.choice((3, 3, 3, 5)),
-            seconds=chance.choice((4.0, 6.0, 8.0)),
+            size=randomness.choice((3, 3, 3, 5)),
+            seconds=randomness.choice((4.0, 6.0, 8.0)),
             programs=programs,
-            tasks=chance.choice((1, 3, 10)),
-            timeout=chance.choice((1.0, 3.0, 5.0, PATIENT_S)),
-            faults=tuple(name for name in STRIKES if chance.random() < 0.5),
-            tracks=chance.choice((1, 2, 3)),
+            tasks=randomness.choice((1, 3, 10)),
+            timeout=randomness.choice((1.0, 3.0, 5.0, LONG_TIMEOUT_S)),
+            faults=tuple(name for name in ALL_FAULTS if randomness.random() < 0.5),
+            tracks=randomness.choice((1, 2, 3)),
             options={
-                "snapshot_count": chance.choice((10, 200, 10_000)),
-                "catch_up_entries": chance.choice((20, 5000)),
+                "snapshot_count": randomness.choice((10, 200, 10_000)),
+                "catch_up_entries": randomness.choice((20, 5000)),
                 # With so few records, a client is forgotten as soon as others come.
-                "client_records_max": chance.choice((1, programs, 10_000, 10_000)),
+                "client_records_max": randomness.choice((1, programs, 10_000, 10_000)),
             },
         )
 
@@ -176,92 +176,96 @@ class Report:
 
     def __str__(self) -> str:
         verdict = "ok" if not self.found else "FAILED"
-        told = ", ".join(f"{name}: {count}" for name, count in sorted(self.happened.items()))
-        return f"seed {self.plan.seed}: {verdict}, {self.plan.size} members, {told}; trace {self.digest[:12]}"
+        counts = ", ".join(f"{name}: {count}" for name, count in sorted(self.happened.items()))
+        return f"seed {self.plan.seed}: {verdict}, {self.plan.size} members, {counts}; trace {self.digest[:12]}"
 
 
 def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None = None) -> Report:
     """Run a seed and check it. Raises unexpected errors of nodes and clients."""
     report = Report(plan or Plan.of(seed))
-    trace = run_traced(seed, lambda trace: _play(report, trace), LASTS_S_MAX, show)
+    trace = run_traced(seed, lambda trace: _play(report, trace), DURATION_S_MAX, show)
     report.digest, report.lines = trace.digest, trace.lines
     return report
 
 
 async def _play(report: Report, trace: Trace) -> None:
     plan = report.plan
-    chance = random.Random(plan.seed)
+    randomness = random.Random(plan.seed)
     async with open_cluster(plan.size, seed=plan.seed, trace=trace, **plan.options) as cluster:
-        book = Book(fork(chance), trace, trio.current_time() + plan.seconds)
-        nemesis = Nemesis(cluster, fork(chance), {name: STRIKES[name] for name in plan.faults}, book.ends_at)
+        call_log = CallLog(fork(randomness), trace, trio.current_time() + plan.seconds)
+        nemesis = Nemesis(cluster, fork(randomness), {name: ALL_FAULTS[name] for name in plan.faults}, call_log.ends_at)
         async with trio.open_nursery() as nursery:
-            for place in range(plan.programs):
-                nursery.start_soon(_supervise, cluster, book, fork(chance), f"p{place}", plan)
+            for index in range(plan.programs):
+                nursery.start_soon(_supervise, cluster, call_log, fork(randomness), f"p{index}", plan)
             await nemesis.run(plan.tracks)
-            await trio.sleep_until(book.ends_at)
+            await trio.sleep_until(call_log.ends_at)
             nursery.cancel_scope.cancel()
-        report.found += await converge(cluster, World(cluster.processes, History(), fork(chance), trace, book.ends_at))
+        report.found += await converge(
+            cluster, World(cluster.processes, History(), fork(randomness), trace, call_log.ends_at)
+        )
         # Every call has ended by then, because it is repeated only until its timeout.
         for program in cluster.programs.by_name.values():
             with trio.move_on_after(2 * plan.timeout + 1.0):
                 await program.ended.wait()
         if not report.found:
-            await _judge(report, cluster, book)
+            await _check(report, cluster, call_log)
 
 
 # -- programs ---------------------------------------------------------------------------------------------------------
 
 
-async def _supervise(cluster: Cluster, book: Book, chance: random.Random, name: str, plan: Plan) -> None:
+async def _supervise(cluster: Cluster, call_log: CallLog, randomness: random.Random, name: str, plan: Plan) -> None:
     """Run a program, and start it again after it was killed."""
-    while not book.is_over:
-        await cluster.launch(name, _work, cluster, book, fork(chance), plan).ended.wait()
+    while not call_log.is_over:
+        await cluster.launch(name, _work, cluster, call_log, fork(randomness), plan).ended.wait()
         await trio.sleep(0.2)
 
 
-async def _work(cluster: Cluster, book: Book, chance: random.Random, plan: Plan) -> None:
-    while not book.is_over:
+async def _work(cluster: Cluster, call_log: CallLog, randomness: random.Random, plan: Plan) -> None:
+    while not call_log.is_over:
         # Sometimes a program opens a new client, which registers again.
-        ends_at = min(trio.current_time() + chance.uniform(0.5, 10), book.ends_at)
+        ends_at = min(trio.current_time() + randomness.uniform(0.5, 10), call_log.ends_at)
         try:
             async with cluster.client(timeout=plan.timeout) as client, trio.open_nursery() as nursery:
                 for _ in range(plan.tasks):
-                    nursery.start_soon(_write, client, book, fork(chance), ends_at)
+                    nursery.start_soon(_write, client, call_log, fork(randomness), ends_at)
         except ConnectionFailed:
             continue
 
 
-async def _write(client: Client, book: Book, chance: random.Random, ends_at: float) -> None:
+async def _write(client: Client, call_log: CallLog, randomness: random.Random, ends_at: float) -> None:
     while trio.current_time() < ends_at:
-        await trio.sleep(chance.expovariate(15))
-        if chance.random() < 0.2:
-            await _increment(client, book)
+        await trio.sleep(randomness.expovariate(15))
+        if randomness.random() < 0.2:
+            await _increment(client, call_log)
             continue
-        what = chance.choice(tuple(_CALLS))
-        attempt = book.begin(what)
-        limit_s = chance.choice((0.01, 0.1, 1.0)) if chance.random() < 0.15 else 60.0
+        what = randomness.choice(tuple(_CALLS))
+        attempt = call_log.begin(what)
+        limit_s = randomness.choice((0.01, 0.1, 1.0)) if randomness.random() < 0.15 else 60.0
         with trio.move_on_after(limit_s) as limit:
-            await _try(client, book, attempt)
+            await _try(client, call_log, attempt)
         if limit.cancelled_caught:
-            attempt.fate = Fate.CANCELLED
-        book.trace("ended", key=attempt.key, fate=attempt.fate.value, revision=attempt.revision, error=attempt.error)
+            attempt.outcome = Outcome.CANCELLED
+        call_log.trace(
+            "ended", key=attempt.key, outcome=attempt.outcome.value, revision=attempt.revision, error=attempt.error
+        )
 
 
-async def _try(client: Client, book: Book, attempt: Attempt) -> None:
+async def _try(client: Client, call_log: CallLog, attempt: Attempt) -> None:
     try:
         attempt.revision = await _CALLS[attempt.what](client, attempt.key)
-        attempt.fate = Fate.DONE
+        attempt.outcome = Outcome.DONE
     except OutcomeUnknown as error:
-        attempt.fate, attempt.error = Fate.UNKNOWN, error.text
+        attempt.outcome, attempt.error = Outcome.UNKNOWN, error.text
     except _REFUSALS as error:
-        attempt.fate, attempt.error = Fate.REFUSED, str(error)
-    except (ApiError, _Mistaken) as error:
+        attempt.outcome, attempt.error = Outcome.REFUSED, str(error)
+    except (ApiError, _WrongAnswer) as error:
         # No other call writes this key, so any refusal by the cluster is an error.
-        attempt.fate, attempt.error = Fate.UNKNOWN, str(error)
-        book.wrong.append(f"{attempt.what} of {attempt.key!r} was answered {error!r}")
+        attempt.outcome, attempt.error = Outcome.UNKNOWN, str(error)
+        call_log.violations.append(f"{attempt.what} of {attempt.key!r} was answered {error!r}")
 
 
-class _Mistaken(CoordError):
+class _WrongAnswer(CoordError):
     """The answer does not fit a write that was applied once."""
 
 
@@ -275,22 +279,22 @@ async def _create(client: Client, key: bytes) -> int:
         when=[coord.version(key) == 0], then=[op.put(key, b"v")], orelse=[op.get(key, keys_only=True)]
     )
     if not made.succeeded:
-        raise _Mistaken(f"it is there already: {made.responses}")
+        raise _WrongAnswer(f"it is there already: {made.responses}")
     return int(made.header.revision)
 
 
 async def _create_large(client: Client, key: bytes) -> int:
-    """The answer is too large to be recorded. A second sending only gets its revision."""
+    """The answer is too large to be recorded. A second send only gets its revision."""
     large = [op.put(key + b"/large", b"v" * 1500), op.get(key + b"/large")]
     try:
         made = await client.txn(when=[coord.version(key) == 0], then=[op.put(key, b"v"), *large])
     except AnswerGone as gone:
         revision, succeeded = gone.details
         if not succeeded:
-            raise _Mistaken("it is there already") from None
+            raise _WrongAnswer("it is there already") from None
         return int(revision)
     if not made.succeeded:
-        raise _Mistaken("it is there already")
+        raise _WrongAnswer("it is there already")
     return int(made.header.revision)
 
 
@@ -304,84 +308,87 @@ async def _grant(client: Client, key: bytes) -> int:
 _CALLS: Final = {"put": _put, "create": _create, "create large": _create_large, "grant": _grant}
 
 
-async def _increment(client: Client, book: Book) -> None:
-    fate = Fate.OPEN
-    book.increments[fate] += 1
+async def _increment(client: Client, call_log: CallLog) -> None:
+    outcome = Outcome.OPEN
+    call_log.increments[outcome] += 1
     try:
         await client.update("counter", lambda value: b"%d" % (int(value or b"0") + 1))
-        fate = Fate.DONE
+        outcome = Outcome.DONE
     except OutcomeUnknown:
-        fate = Fate.UNKNOWN
+        outcome = Outcome.UNKNOWN
     except _REFUSALS:
-        fate = Fate.REFUSED
-    book.increments[Fate.OPEN] -= 1
-    book.increments[fate] += 1
+        outcome = Outcome.REFUSED
+    call_log.increments[Outcome.OPEN] -= 1
+    call_log.increments[outcome] += 1
 
 
 # -- verdict ----------------------------------------------------------------------------------------------------------
 
 
-async def _judge(report: Report, cluster: Cluster, book: Book) -> None:
-    async with cluster.client("judge") as client:
+async def _check(report: Report, cluster: Cluster, call_log: CallLog) -> None:
+    async with cluster.client("checker") as client:
         pairs = await client.range_response("once/", prefix=True)
         counter = await client.get("counter")
     plan, played = report.plan, replay(cluster.ledger)
     report.found += check_end(cluster, played)
-    report.found += book.wrong
+    report.found += call_log.violations
     versions = {pair.key: (pair.version, pair.mod_revision) for pair in pairs.kvs if not pair.key.endswith(b"/large")}
-    for attempt in book.attempts:
+    for attempt in call_log.attempts:
         version, revision = versions.pop(attempt.key, (0, 0))
-        if wrong := _misdeed(attempt, version, revision):
-            report.found.append(f"{attempt.what} of {attempt.key!r} {wrong} ({attempt.fate.value}: {attempt.error})")
-        elif plan.is_certain and attempt.fate in (Fate.UNKNOWN, Fate.REFUSED):
+        if wrong := _violation_in(attempt, version, revision):
+            report.found.append(f"{attempt.what} of {attempt.key!r} {wrong} ({attempt.outcome.value}: {attempt.error})")
+        elif plan.is_certain and attempt.outcome in (Outcome.UNKNOWN, Outcome.REFUSED):
             report.found.append(f"{attempt.what} of {attempt.key!r} was given up: {attempt.error}")
-        report.happened[f"{attempt.what} done"] += attempt.fate is Fate.DONE
-        report.happened["calls of unknown outcome that happened"] += attempt.fate is Fate.UNKNOWN and version == 1
+        report.happened[f"{attempt.what} done"] += attempt.outcome is Outcome.DONE
+        report.happened["calls of unknown outcome that happened"] += attempt.outcome is Outcome.UNKNOWN and version == 1
     report.found += [f"nobody wrote {key!r}" for key in versions]
     count = int(counter.value) if counter else 0
-    least, doubtful = book.increments[Fate.DONE], book.increments[Fate.UNKNOWN] + book.increments[Fate.OPEN]
+    least, doubtful = (
+        call_log.increments[Outcome.DONE],
+        call_log.increments[Outcome.UNKNOWN] + call_log.increments[Outcome.OPEN],
+    )
     if not least <= count <= least + doubtful:
         report.found.append(f"{least} increments are done and {doubtful} in doubt, and the counter says {count}")
-    _tally(report, cluster, book, played)
+    _tally(report, cluster, call_log, played)
 
 
-def _misdeed(attempt: Attempt, version: int, revision: int) -> str:
+def _violation_in(attempt: Attempt, version: int, revision: int) -> str:
     """Return the error in the result of a call, or an empty string."""
     if version > 1:
         return f"was done {version} times"
-    match attempt.fate:
-        case Fate.DONE if not version:
+    match attempt.outcome:
+        case Outcome.DONE if not version:
             return "is lost"
-        case Fate.DONE if attempt.revision != revision:
+        case Outcome.DONE if attempt.revision != revision:
             return f"was answered revision {attempt.revision}, but was done at {revision}"
-        case Fate.REFUSED if version:
+        case Outcome.REFUSED if version:
             return "was refused, but was done"
     return ""
 
 
-def _tally(report: Report, cluster: Cluster, book: Book, played: Replay) -> None:
-    fates = Counter(attempt.fate for attempt in book.attempts)
+def _tally(report: Report, cluster: Cluster, call_log: CallLog, played: Replay) -> None:
+    outcomes = Counter(attempt.outcome for attempt in call_log.attempts)
     sent = Counter((one.client, one.number) for one in played.writes if one.number)
-    done_keys = {attempt.key for attempt in book.attempts if attempt.fate is Fate.DONE}
+    done_keys = {attempt.key for attempt in call_log.attempts if attempt.outcome is Outcome.DONE}
     twice = {pair for pair, count in sent.items() if count > 1}
     answered_twice = {
         one.arguments[0] for one in played.writes if (one.client, one.number) in twice and one.op == Op.PUT
     } & done_keys
     report.happened += Counter(
         {
-            "calls done": fates[Fate.DONE],
-            "calls of unknown outcome": fates[Fate.UNKNOWN],
-            "calls that were refused": fates[Fate.REFUSED],
-            "calls that were cancelled": fates[Fate.CANCELLED],
-            "calls that never ended": fates[Fate.OPEN],
-            "increments done": book.increments[Fate.DONE],
-            "writes that stand in the log twice": len(twice),
-            "answers that came after another sending": len(answered_twice),
-            "clients that were forgotten": sum("no longer has this client" in one.error for one in book.attempts),
+            "calls done": outcomes[Outcome.DONE],
+            "calls of unknown outcome": outcomes[Outcome.UNKNOWN],
+            "calls that were refused": outcomes[Outcome.REFUSED],
+            "calls that were cancelled": outcomes[Outcome.CANCELLED],
+            "calls that never ended": outcomes[Outcome.OPEN],
+            "increments done": call_log.increments[Outcome.DONE],
+            "writes that are in the log twice": len(twice),
+            "answers that came after a retry": len(answered_twice),
+            "clients that were forgotten": sum("no longer has this client" in one.error for one in call_log.attempts),
             "elections": cluster.happened["raft.election.won"],
         }
     )
-    if fates[Fate.DONE] < DONE_MIN:
+    if outcomes[Outcome.DONE] < DONE_MIN:
         report.found.append(f"{VACUOUS}: {report}")
 
 

@@ -8,7 +8,7 @@ import trio
 
 from simulators.nodes.faults import Fault, Nemesis
 
-LASTS_S: Final = ((0.05, 0.5), (0.5, 4.0), (5.0, 12.0))
+DURATIONS_S: Final = ((0.05, 0.5), (0.5, 4.0), (5.0, 12.0))
 """How long a program is cut off: as long as a call, or longer than the TTL of a lease."""
 
 
@@ -21,13 +21,13 @@ def _program(nemesis: Nemesis) -> str | None:
 
 async def _drop_answers(nemesis: Nemesis) -> None:
     """Deliver requests, but no answers. Then mostly break the link, so that the answers are lost."""
-    cluster, chance = nemesis.cluster, nemesis.chance
-    program, member = _program(nemesis), chance.choice(cluster.names)
+    cluster, randomness = nemesis.cluster, nemesis.chance
+    program, member = _program(nemesis), randomness.choice(cluster.names)
     if program is None:
         return
     cluster.cut(member, program)
     await nemesis.last(0.05, 3.0)
-    if chance.random() < 0.7:
+    if randomness.random() < 0.7:
         cluster.reset(member, program)
     cluster.network.heal(member, program)
 
@@ -45,13 +45,13 @@ async def _drop_all_answers(nemesis: Nemesis) -> None:
 
 
 async def _drop_requests(nemesis: Nemesis) -> None:
-    cluster, chance = nemesis.cluster, nemesis.chance
-    program, member = _program(nemesis), chance.choice(cluster.names)
+    cluster, randomness = nemesis.cluster, nemesis.chance
+    program, member = _program(nemesis), randomness.choice(cluster.names)
     if program is None:
         return
     cluster.cut(program, member)
     await nemesis.last(0.05, 3.0)
-    if chance.random() < 0.3:
+    if randomness.random() < 0.3:
         cluster.reset(member, program)
     cluster.network.heal(program, member)
 
@@ -65,12 +65,12 @@ async def _reset_links(nemesis: Nemesis) -> None:
 
 async def _delay(nemesis: Nemesis) -> None:
     """Delay one link, so that messages on another overtake it."""
-    cluster, chance = nemesis.cluster, nemesis.chance
-    program, member = _program(nemesis), chance.choice(cluster.names)
+    cluster, randomness = nemesis.cluster, nemesis.chance
+    program, member = _program(nemesis), randomness.choice(cluster.names)
     if program is None:
         return
-    pair = chance.choice(((program, member), (member, program)))
-    cluster.slow(*pair, chance.choice((0.1, 0.4, 1.5)))
+    pair = randomness.choice(((program, member), (member, program)))
+    cluster.slow(*pair, randomness.choice((0.1, 0.4, 1.5)))
     await nemesis.last(0.3, 4.0)
     cluster.slow(*pair, 0.0)
 
@@ -84,7 +84,7 @@ async def _pause_program(nemesis: Nemesis) -> None:
 
     async def body() -> None:
         cluster.pause(name)
-        await nemesis.last(*nemesis.chance.choice(LASTS_S))
+        await nemesis.last(*nemesis.chance.choice(DURATIONS_S))
         cluster.resume(name)
 
     await nemesis.while_touching(name, body)
@@ -105,7 +105,7 @@ async def _cut_off(nemesis: Nemesis) -> None:
     for member in cluster.names:
         cluster.cut(name, member)
         cluster.cut(member, name)
-    await nemesis.last(*nemesis.chance.choice(LASTS_S))
+    await nemesis.last(*nemesis.chance.choice(DURATIONS_S))
     cluster.network.heal(name, None)
     cluster.network.heal(None, name)
 

@@ -29,17 +29,17 @@ _QUEUE_WAIT_S: Final = 1.0
 
 
 @define(eq=False)
-class Life:
+class ProgramRun:
     """One run of a program."""
 
     cluster: Cluster
     observer: Observer
-    chance: random.Random
+    randomness: random.Random
     name: str
     run: str
     kinds: tuple[str, ...]
 
-    async def live(self) -> None:
+    async def main(self) -> None:
         """Open clients and sessions, one after the other, and use them until the end."""
         while not self.observer.is_over:
             try:
@@ -57,9 +57,9 @@ class Life:
             self.observer.views[self.run] = lambda: sorted(instance.address for instance in view)
             nursery.start_soon(self._serve, registering)
             nursery.start_soon(self._observe, client)
-            if self.chance.random() < 0.5:
+            if self.randomness.random() < 0.5:
                 nursery.start_soon(self._queue, client)
-            if self.chance.random() < 0.5:
+            if self.randomness.random() < 0.5:
                 nursery.start_soon(self._meet, client)
             while not self.observer.is_over:
                 with suppress(CoordError):
@@ -72,13 +72,13 @@ class Life:
     # -- owning
 
     async def _contend(self, client: Client, session: Session) -> None:
-        kind = self.chance.choice(self.kinds)
+        kind = self.randomness.choice(self.kinds)
         name = "rw" if kind in ("read", "write") else kind
-        wait = self.chance.choice((None, 0.0, 0.5, 3.0, 20.0))
-        limit_s = self.chance.choice((0.004, 0.05, 1.0)) if self.chance.random() < 0.2 else 60.0
+        wait = self.randomness.choice((None, 0.0, 0.5, 3.0, 20.0))
+        limit_s = self.randomness.choice((0.004, 0.05, 1.0)) if self.randomness.random() < 0.2 else 60.0
         with trio.move_on_after(limit_s):
             try:
-                async with owning_of(session, kind, name, wait, self.run) as owned:
+                async with lock_context(session, kind, name, wait, self.run) as owned:
                     self.observer.enter(Belief(owned, name, kind, self.run))
                     await self._work(client, owned, name, kind)
             except LockTimeout:
@@ -88,30 +88,30 @@ class Life:
                 self.observer.happened["ownerships lost"] += 1
             except SessionLost:
                 pass
-        await trio.sleep(self.chance.choice((0.0, 0.1, 0.6)))
+        await trio.sleep(self.randomness.choice((0.0, 0.1, 0.6)))
 
     async def _work(self, client: Client, owned: Any, name: str, kind: str) -> None:
         if kind in ("lock", "write", "lead"):
-            for _ in range(self.chance.randint(1, 3)):
+            for _ in range(self.randomness.randint(1, 3)):
                 await self._do(client, owned, name)
-        if isinstance(owned, Leadership) and self.chance.random() < 0.3:
+        if isinstance(owned, Leadership) and self.randomness.random() < 0.3:
             await owned.proclaim(self.run.encode())
-            if self.chance.random() < 0.5:
+            if self.randomness.random() < 0.5:
                 self.observer.happened["resigned"] += 1
                 await owned.resign()
-        await trio.sleep(self.chance.choice((0.0, 0.05, 0.5) if self.observer.is_calm else (0.0, 0.5, 3.0, 8.0)))
+        await trio.sleep(self.randomness.choice((0.0, 0.05, 0.5) if self.observer.is_calm else (0.0, 0.5, 3.0, 8.0)))
         owned.check()
 
     async def _do(self, client: Client, owned: Any, name: str) -> None:
         """Do what only an owner may do, by a put or by either branch of a transaction."""
         key, value = EFFECT + name, b"%d" % owned.fence
-        if self.chance.random() < 0.5:
+        if self.randomness.random() < 0.5:
             await client.put(key, value, fence=owned)
         else:
             is_first = coord.version(key) == 0
             await client.txn(when=[is_first], then=[op.put(key, value)], orelse=[op.put(key, value)], fence=owned)
         self.observer.happened["effects"] += 1
-        await trio.sleep(self.chance.choice((0.0, 0.02, 0.3)))
+        await trio.sleep(self.randomness.choice((0.0, 0.02, 0.3)))
 
     def _assert_left(self, session: Session, key: bytes) -> None:
         """S26: a wait that gave up leaves no key, unless the cluster did not answer."""
@@ -122,7 +122,7 @@ class Life:
         newest = max((node.machine for node in nodes), key=lambda machine: machine.applied_index)
         # A member that has applied everything committed knows of every acknowledged removal.
         if newest.applied_index >= len(self.cluster.ledger.entries) and key in newest.lease_keys(session.lease):
-            self.observer.complain(f"{self.run} waited in vain, and left {key!r}")
+            self.observer.report_violation(f"{self.run} timed out, and left {key!r}")
 
     # -- the others
 
@@ -133,34 +133,34 @@ class Life:
                 await self.observer.over.wait()
         finally:
             if not self.observer.is_over and self.observer.running.get(self.name) == self.run:
-                self.observer.complain(f"{self.run} was to be registered until the end, and is not")
+                self.observer.report_violation(f"{self.run} was to be registered until the end, and is not")
 
     async def _observe(self, client: Client) -> None:
         async with trio.open_nursery() as nursery:
 
-            async def hear() -> None:
+            async def follow() -> None:
                 while True:
                     with suppress(CoordError):
                         async with client.observe(LEAD) as owners:
                             async for owner in owners:
                                 if owner is not None:
-                                    self.observer.hear(self.run, owner.fence)
+                                    self.observer.saw_leader(self.run, owner.fence)
 
-            nursery.start_soon(hear)
+            nursery.start_soon(follow)
             await self.observer.over.wait()
             nursery.cancel_scope.cancel()
 
     async def _meet(self, client: Client) -> None:
-        """Meet another program, repeatedly. A program that waits in vain leaves."""
+        """Meet another program, repeatedly. A program whose wait times out leaves."""
         while not self.observer.is_over:
-            await trio.sleep(self.chance.choice((0.1, 1.0)))
+            await trio.sleep(self.randomness.choice((0.1, 1.0)))
             with suppress(CoordError):
                 async with client.session(ttl=TTL_S) as session:
-                    visit = self.observer.come(self.run)
+                    visit = self.observer.arrive(self.run)
                     try:
-                        with trio.move_on_after(self.chance.choice((0.02, 3.0))):
+                        with trio.move_on_after(self.randomness.choice((0.02, 3.0))):
                             async with session.double_barrier(PARTY, 2):
-                                self.observer.meet(self.run, visit)
+                                self.observer.check_entry(self.run, visit)
                     finally:
                         visit.append(trio.current_time())
 
@@ -172,19 +172,19 @@ class Life:
             with suppress(CoordError):
                 await queue.put(item)
                 observer.put[item] = True
-            observer.doubtful_gets += 1
+            observer.gets_in_doubt += 1
             try:
                 with trio.move_on_after(_QUEUE_WAIT_S):
                     observer.consumed[await queue.get()] += 1
-                observer.doubtful_gets -= 1
+                observer.gets_in_doubt -= 1
             except OutcomeUnknown:
                 observer.happened["gets of unknown outcome"] += 1
             except CoordError:
-                observer.doubtful_gets -= 1
-            await trio.sleep(self.chance.choice((0.2, 1.0)))
+                observer.gets_in_doubt -= 1
+            await trio.sleep(self.randomness.choice((0.2, 1.0)))
 
 
-def owning_of(
+def lock_context(
     session: Session, kind: str, name: str, wait: float | None, value: str
 ) -> AbstractAsyncContextManager[Any]:
     """Return what a program enters to own `name`."""

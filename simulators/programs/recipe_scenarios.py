@@ -1,4 +1,4 @@
-"""Short scenes about sessions and what they own. They have the form of `nodes.scenes`."""
+"""Short scenarios about sessions and what they own. They have the form of `nodes.scenes`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ HOLDER: Final = "holder"
 
 
 async def an_acknowledgement_is_late(cluster: Cluster) -> None:
-    """S20, S24: a renewal that is acknowledged late counts from its sending.
+    """S20, S24: a renewal that is acknowledged late counts from when it was sent.
 
     The next owner does not overlap with the first.
     """
@@ -53,7 +53,7 @@ async def an_acknowledgement_is_late(cluster: Cluster) -> None:
     async with cluster.client() as client, client.session(TTL_S) as other, other.lock(LOCK, wait=4 * TTL_S) as lock:
         observer.running["next"] = "next"
         observer.enter(Belief(lock, LOCK, "lock", "next"))
-    assert not observer.wrong, observer.wrong[0]
+    assert not observer.violations, observer.violations[0]
 
 
 async def the_holders_machine_sleeps(cluster: Cluster) -> None:
@@ -82,7 +82,7 @@ async def the_holders_machine_sleeps(cluster: Cluster) -> None:
             observer.enter(Belief(lock, LOCK, "lock", "next"))
     finally:
         clock.time = real  # type: ignore[attr-defined]
-    assert not observer.wrong, observer.wrong[0]
+    assert not observer.violations, observer.violations[0]
 
 
 class _Machine:
@@ -91,11 +91,9 @@ class _Machine:
     slept_s = 0.0
 
     def clock_gettime(self, which: int) -> float:
-        """See `time`."""
         return trio.current_time() if which == clock.BOOT_TIME else self.monotonic()
 
     def monotonic(self) -> float:
-        """See `time`."""
         return trio.current_time() - self.slept_s
 
 
@@ -125,7 +123,7 @@ async def a_retried_write_is_answered_from_the_record(cluster: Cluster) -> None:
     await program.ended.wait()
 
 
-async def the_node_that_it_talks_to_stands_still(cluster: Cluster) -> None:
+async def the_node_of_a_session_stalls(cluster: Cluster) -> None:
     """S30: the session makes no other call that would show its client the failure."""
     async with cluster.client() as client, client.session(TTL_S) as session:
         await cluster.advance(2.0)
@@ -140,7 +138,7 @@ async def the_node_that_it_talks_to_stands_still(cluster: Cluster) -> None:
             await cluster.advance(TTL_S)
 
 
-async def a_wait_in_vain_leaves_nothing(cluster: Cluster) -> None:
+async def a_wait_that_times_out_leaves_no_key(cluster: Cluster) -> None:
     """S26: the key is gone when the call returns, and the next program need not wait for it."""
     async with (
         cluster.client() as one,
@@ -249,14 +247,14 @@ async def a_program_is_cancelled_from_outside(cluster: Cluster) -> None:
         assert not [pair.key async for pair in other.range("", prefix=True)], "a contender, or the item"
 
 
-SCENES: Final[dict[str, Scene]] = {
-    scene.__name__: scene
-    for scene in (
+SCENARIOS: Final[dict[str, Scene]] = {
+    scenario.__name__: scenario
+    for scenario in (
         an_acknowledgement_is_late,
         the_holders_machine_sleeps,
         a_retried_write_is_answered_from_the_record,
-        the_node_that_it_talks_to_stands_still,
-        a_wait_in_vain_leaves_nothing,
+        the_node_of_a_session_stalls,
+        a_wait_that_times_out_leaves_no_key,
         a_late_put_is_fenced,
         a_late_transaction_is_fenced,
         an_instance_outlives_its_session,

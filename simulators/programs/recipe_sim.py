@@ -36,16 +36,16 @@ from simulators.nodes.end import check_end, converge
 from simulators.nodes.faults import FAULTS, Fault, Nemesis
 from simulators.programs.beliefs import Observer
 from simulators.programs.link_faults import LINK_FAULTS
-from simulators.programs.recipe_programs import EFFECT, LEAD, SERVICE, TTL_S, Life, drain
+from simulators.programs.recipe_programs import EFFECT, LEAD, SERVICE, TTL_S, ProgramRun, drain
 from simulators.seeds import play
 
-LASTS_S_MAX: Final = 300.0
+DURATION_S_MAX: Final = 300.0
 """In virtual time. A longer run hangs."""
 QUIET_S: Final = 2.0 * TTL_S
 """Without faults. All their effects have ended by then."""
 ENDS_WITHIN_S: Final = 6.0 * TTL_S
 """For every program. It may be waiting for a lock whose owner has died."""
-STRIKES: Final[dict[str, Fault]] = {
+ALL_FAULTS: Final[dict[str, Fault]] = {
     **FAULTS,
     **{name: CHANGES[name] for name in ("move", "stop", "silence")},
     **LINK_FAULTS,
@@ -65,7 +65,7 @@ MUST_HAPPEN: Final = (
     "sessions lost",
     "effects",
     "items taken",
-    "owners told of",
+    "owners observed",
     "met",
     "elections",
     "leases expired",
@@ -90,20 +90,20 @@ class Plan:
     @staticmethod
     def of(seed: int) -> Plan:
         """Draw a plan. Each seed has another subset of the faults."""
-        chance = random.Random(seed)
-        tracks = chance.choice((0, 1, 2, 2))
-        drawn = tuple(name for name in STRIKES if chance.random() < 0.5)
+        randomness = random.Random(seed)
+        tracks = randomness.choice((0, 1, 2, 2))
+        drawn = tuple(name for name in ALL_FAULTS if randomness.random() < 0.5)
         return Plan(
             seed=seed,
-            seconds=chance.choice((10.0, 20.0, 30.0)),
-            programs=chance.randint(3, 5),
-            kinds=chance.choice(KINDS),
+            seconds=randomness.choice((10.0, 20.0, 30.0)),
+            programs=randomness.randint(3, 5),
+            kinds=randomness.choice(KINDS),
             faults=drawn if tracks else ONE_BY_ONE,
             tracks=tracks,
             options={
-                "snapshot_count": chance.choice((30, 10_000)),
-                "catch_up_entries": chance.choice((20, 5000)),
-                "client_records_max": chance.choice((2, 10_000, 10_000)),
+                "snapshot_count": randomness.choice((30, 10_000)),
+                "catch_up_entries": randomness.choice((20, 5000)),
+                "client_records_max": randomness.choice((2, 10_000, 10_000)),
             },
         )
 
@@ -120,37 +120,37 @@ class Report:
 
     def __str__(self) -> str:
         verdict = "ok" if not self.found else "FAILED"
-        told = ", ".join(f"{name}: {count}" for name, count in sorted(self.happened.items()))
-        return f"seed {self.plan.seed}: {verdict}, {told}; trace {self.digest[:12]}"
+        counts = ", ".join(f"{name}: {count}" for name, count in sorted(self.happened.items()))
+        return f"seed {self.plan.seed}: {verdict}, {counts}; trace {self.digest[:12]}"
 
 
 def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None = None) -> Report:
     """Run a seed and check it. Raises unexpected errors of nodes and clients."""
     report = Report(plan or Plan.of(seed))
-    trace = run_traced(seed, lambda trace: _play(report, trace), LASTS_S_MAX, show)
+    trace = run_traced(seed, lambda trace: _play(report, trace), DURATION_S_MAX, show)
     report.digest, report.lines = trace.digest, trace.lines
     return report
 
 
 async def _play(report: Report, trace: Trace) -> None:
     plan = report.plan
-    chance = random.Random(plan.seed)
+    randomness = random.Random(plan.seed)
     async with open_cluster(3, seed=plan.seed, trace=trace, **plan.options) as cluster:
         faults_end_at = trio.current_time() + plan.seconds
         observer = Observer(trace)
-        nemesis = Nemesis(cluster, fork(chance), {name: STRIKES[name] for name in plan.faults}, faults_end_at)
+        nemesis = Nemesis(cluster, fork(randomness), {name: ALL_FAULTS[name] for name in plan.faults}, faults_end_at)
         async with trio.open_nursery() as nursery:
-            for place in range(plan.programs):
-                nursery.start_soon(_supervise, cluster, observer, fork(chance), f"p{place}", plan.kinds)
+            for index in range(plan.programs):
+                nursery.start_soon(_supervise, cluster, observer, fork(randomness), f"p{index}", plan.kinds)
             await (nemesis.run(plan.tracks) if plan.tracks else _strike_one_by_one(nemesis))
             await trio.sleep_until(faults_end_at)
             observer.is_calm = True
-            world = World(cluster.processes, History(), fork(chance), trace, faults_end_at)
+            world = World(cluster.processes, History(), fork(randomness), trace, faults_end_at)
             report.found += await converge(cluster, world)
-            await _see_them_get_on(report, cluster, observer)
+            await _check_progress(report, cluster, observer)
             observer.over.set()
             nursery.cancel_scope.cancel()
-        await _see_the_end(report, cluster, observer)
+        await _check_cleanup(report, cluster, observer)
 
 
 async def _strike_one_by_one(nemesis: Nemesis) -> None:
@@ -160,20 +160,20 @@ async def _strike_one_by_one(nemesis: Nemesis) -> None:
 
 
 async def _supervise(
-    cluster: Cluster, observer: Observer, chance: random.Random, name: str, kinds: tuple[str, ...]
+    cluster: Cluster, observer: Observer, randomness: random.Random, name: str, kinds: tuple[str, ...]
 ) -> None:
     """Run a program, and start it again after it was killed."""
     for count in range(1_000):
         if observer.is_over:
             return
         run = observer.running[name] = f"{name}.{count}"
-        life = Life(cluster, observer, fork(chance), name, run, kinds)
-        await cluster.launch(name, life.live).ended.wait()
+        program = ProgramRun(cluster, observer, fork(randomness), name, run, kinds)
+        await cluster.launch(name, program.main).ended.wait()
         del observer.running[name]
         await trio.sleep(0.5)
 
 
-async def _see_them_get_on(report: Report, cluster: Cluster, observer: Observer) -> None:
+async def _check_progress(report: Report, cluster: Cluster, observer: Observer) -> None:
     await cluster.advance(QUIET_S)
     observer.is_quiet = True
     before = sum(count for name, count in observer.happened.items() if name.endswith("owned"))
@@ -183,18 +183,18 @@ async def _see_them_get_on(report: Report, cluster: Cluster, observer: Observer)
         report.found.append(f"{after - before} became owners in {QUIET_S:g} s without a fault")
     led = observer.last_fence.get(LEAD, 0)
     await cluster.advance(1.0)
-    async with cluster.client("judge") as client, client.discover(SERVICE) as service:
-        observer.views["judge"] = lambda: sorted(instance.address for instance in service)
-        for run in (*observer.running.values(), "judge"):
+    async with cluster.client("checker") as client, client.discover(SERVICE) as service:
+        observer.views["checker"] = lambda: sorted(instance.address for instance in service)
+        for run in (*observer.running.values(), "checker"):
             if (found := observer.views[run]()) != sorted(observer.running):
                 report.found.append(f"{sorted(observer.running)} are to be registered, and {run} sees {found}")
-            if run != "judge" and observer.heard.get(run, 0) < led:
+            if run != "checker" and observer.seen_fences.get(run, 0) < led:
                 report.found.append(
-                    f"{run} was told of fence {observer.heard.get(run, 0)} last, and {led} owned long ago"
+                    f"{run} observed fence {observer.seen_fences.get(run, 0)} last, and {led} owned long ago"
                 )
 
 
-async def _see_the_end(report: Report, cluster: Cluster, observer: Observer) -> None:
+async def _check_cleanup(report: Report, cluster: Cluster, observer: Observer) -> None:
     for name, program in cluster.programs.by_name.items():
         with trio.move_on_after(ENDS_WITHIN_S) as limit:
             await program.ended.wait()
@@ -203,12 +203,12 @@ async def _see_the_end(report: Report, cluster: Cluster, observer: Observer) -> 
     await cluster.advance(1.0)
     links = sum(member.host.listener.connections for member in cluster.members.values())
     watches = sum(cluster.node(name).watches.watch_count for name in cluster.names)
-    async with cluster.client("judge") as client:
+    async with cluster.client("checker") as client:
         await drain(client, lambda item: observer.consumed.update([item]))
         left = [pair.key async for pair in client.range("", prefix=True, keys_only=True)]
         leases = await client.leases()
-        await _judge_effects(report, client)
-    report.found += observer.wrong
+        await _check_effects(report, client)
+    report.found += observer.violations
     if not report.plan.tracks:
         # S30: if a client's node dies or is silent, it finds another in time.
         lost = {name: count for name, count in observer.happened.items() if name.endswith("lost") and count}
@@ -216,7 +216,7 @@ async def _see_the_end(report: Report, cluster: Cluster, observer: Observer) -> 
     report.found += [f"{links} links are left"] * (links > 0) + [f"{watches} watches are left"] * (watches > 0)
     report.found += [f"leases are left: {leases}"] * bool(leases)
     report.found += [f"{key!r} is left" for key in left if not key.startswith(EFFECT.encode()) and key != b"last"]
-    _judge_queue(report, observer)
+    _check_queue(report, observer)
     played = replay(cluster.ledger)
     report.found += check_end(cluster, played)
     report.happened = observer.happened + Counter(
@@ -228,7 +228,7 @@ async def _see_the_end(report: Report, cluster: Cluster, observer: Observer) -> 
     )
 
 
-async def _judge_effects(report: Report, client: Client) -> None:
+async def _check_effects(report: Report, client: Client) -> None:
     """S27: fenced writes are in the order of their fences, whatever their owners believed."""
     newest = await client.range_response(EFFECT, prefix=True)
     if not newest.kvs:
@@ -246,13 +246,13 @@ async def _judge_effects(report: Report, client: Client) -> None:
                 return
 
 
-def _judge_queue(report: Report, observer: Observer) -> None:
+def _check_queue(report: Report, observer: Observer) -> None:
     twice = [item for item, count in observer.consumed.items() if count > 1]
     report.found += [f"{item!r} was taken {observer.consumed[item]} times" for item in twice]
     report.found += [f"nobody put {item!r}" for item in observer.consumed if item not in observer.put]
     lost = [item for item, is_put in observer.put.items() if is_put and not observer.consumed[item]]
-    if len(lost) > observer.doubtful_gets:
-        report.found.append(f"{lost} are lost, and {observer.doubtful_gets} gets are in doubt")
+    if len(lost) > observer.gets_in_doubt:
+        report.found.append(f"{lost} are lost, and {observer.gets_in_doubt} gets are in doubt")
 
 
 def main(arguments: list[str] | None = None) -> int:

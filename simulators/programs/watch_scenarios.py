@@ -1,4 +1,4 @@
-"""Short scenes about the watches of real clients. They have the form of `nodes.scenes`.
+"""Short scenarios about the watches of real clients. They have the form of `nodes.scenes`.
 
 The check of watches compares all received events with the committed entries. None may be missing.
 """
@@ -26,7 +26,7 @@ OFTEN: Final = "work/"
 
 
 @define(eq=False)
-class Followed:
+class Watches:
     """A client's watches, with all that they received."""
 
     client: Client
@@ -35,7 +35,7 @@ class Followed:
     _open: list[tuple[Watch, WatchRecord]] = field(factory=list)
 
     async def watch(self, prefix: str, since: int = 0) -> None:
-        """Watch a prefix until the end of the scene."""
+        """Watch a prefix until the end of the scenario."""
         key = prefix.encode()
         record = self.history.watch(WatchRecord(prefix, key, key[:-1] + b"0", since, self.history.tick()))
         watch = await self.watches.enter_async_context(self.client.watch(prefix, prefix=True, since=since))
@@ -50,11 +50,11 @@ class Followed:
                 while not record.received or record.received[-1].revision < last:  # type: ignore[union-attr]
                     batch = await watch.__anext__()
                     events = [_wire(event) for event in batch.events]
-                    told = WatchEvents(batch.revision, events) if events else WatchProgress(batch.revision)
-                    record.received.append(told)
+                    item = WatchEvents(batch.revision, events) if events else WatchProgress(batch.revision)
+                    record.received.append(item)
 
     @property
-    def carriers(self) -> list[str]:
+    def serving_members(self) -> list[str]:
         """The members that serve the watches."""
         return [one.endpoint.host for one in self.client._core.connections if one.subscriptions]
 
@@ -81,35 +81,35 @@ async def a_watch_without_news_outlives_compactions(cluster: Cluster) -> None:
         cluster.heal()
 
     async with cluster.client("follower") as client, AsyncExitStack() as stack:
-        followed = Followed(client, stack)
-        await followed.watch(SELDOM)
+        watches = Watches(client, stack)
+        await watches.watch(SELDOM)
         for ends in (restart, kill, isolate, lose_the_leader, restart):
             await _be_busy_and_compact(cluster)
-            await ends(*followed.carriers)
+            await ends(*watches.serving_members)
             await _write(cluster, SELDOM)
-            await followed.catch_up()
-        _judge(cluster, followed)
+            await watches.catch_up()
+        _check(cluster, watches)
 
 
 async def watches_in_a_crowd_are_given_everything(cluster: Cluster) -> None:
     """S30: events of one watch, or answers to calls, say nothing of another watch that is behind."""
     async with cluster.client("follower") as client, AsyncExitStack() as stack:
-        followed = Followed(client, stack)
-        await followed.watch(SELDOM)
-        await followed.watch(OFTEN)
+        watches = Watches(client, stack)
+        await watches.watch(SELDOM)
+        await watches.watch(OFTEN)
         for round_ in range(6):
             await client.put(OFTEN + "mine", b"%d" % round_)
             async with trio.open_nursery() as nursery:
                 for number in range(10):
                     nursery.start_soon(client.put, f"{(OFTEN, SELDOM)[number % 2]}{number}", b"v")
                 # Its earlier events come from history, while the other watches get new ones.
-                nursery.start_soon(followed.watch, SELDOM, max(int(client.revision), 2))
+                nursery.start_soon(watches.watch, SELDOM, max(int(client.revision), 2))
             if round_ % 2:
-                for carrier in followed.carriers:
-                    cluster.reset("follower", carrier)
+                for member in watches.serving_members:
+                    cluster.reset("follower", member)
             await _write(cluster, SELDOM)
-            await followed.catch_up()
-        _judge(cluster, followed)
+            await watches.catch_up()
+        _check(cluster, watches)
 
 
 async def progress_waits_for_the_start_of_a_watch(cluster: Cluster) -> None:
@@ -129,11 +129,11 @@ async def progress_waits_for_the_start_of_a_watch(cluster: Cluster) -> None:
             nursery.start_soon(write_slowly)
             with suppress(ApiError):
                 await raw.progress()
-            told = [int(await watch.request_progress(timeout=30))]
+            reported = [int(await watch.request_progress(timeout=30))]
         await raw.progress()
-        told += [item.revision for item in record.received if isinstance(item, WatchProgress)]
-        assert len(told) > 1
-        assert min(told) >= start - 1, f"a watch from revision {start} was told {told}"
+        reported += [item.revision for item in record.received if isinstance(item, WatchProgress)]
+        assert len(reported) > 1
+        assert min(reported) >= start - 1, f"a watch from revision {start} got progress {reported}"
 
 
 async def _be_busy_and_compact(cluster: Cluster) -> None:
@@ -150,8 +150,8 @@ async def _write(cluster: Cluster, prefix: str) -> None:
         await client.put(prefix + "key", b"v")
 
 
-def _judge(cluster: Cluster, followed: Followed) -> None:
-    found = check_watches(followed.history, replay(cluster.ledger).model)
+def _check(cluster: Cluster, watches: Watches) -> None:
+    found = check_watches(watches.history, replay(cluster.ledger).model)
     assert not found, found
 
 
@@ -163,9 +163,9 @@ def _pair(pair: KeyValue) -> list[Any]:
     return list(pair)
 
 
-SCENES: Final[dict[str, Scene]] = {
-    scene.__name__: scene
-    for scene in (
+SCENARIOS: Final[dict[str, Scene]] = {
+    scenario.__name__: scenario
+    for scenario in (
         a_watch_without_news_outlives_compactions,
         watches_in_a_crowd_are_given_everything,
         progress_waits_for_the_start_of_a_watch,

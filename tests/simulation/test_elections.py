@@ -98,7 +98,7 @@ def elect(seed: int, faults: int) -> None:
         await cluster.advance(6.0 * TTL_S)
         assert story.seen[-1] is None, "in the end everybody has left, and it is seen"
         story.check_seen()
-        assert story.observer.wrong == []
+        assert story.observer.violations == []
         async with cluster.client() as client:
             assert [pair async for pair in client.range("a/", prefix=True)] == []
             assert await client.leases() == []

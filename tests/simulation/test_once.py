@@ -7,8 +7,8 @@ from collections import Counter
 import pytest
 
 from simulators.nodes.scenes import play
-from simulators.programs.exactly_once_scenarios import OPTIONS, SCENES
-from simulators.programs.exactly_once_sim import MUST_HAPPEN, PATIENT_S, SEEDS_TELLING, Plan, Report, run
+from simulators.programs.exactly_once_scenarios import OPTIONS, SCENARIOS
+from simulators.programs.exactly_once_sim import LONG_TIMEOUT_S, MUST_HAPPEN, SEEDS_TELLING, Plan, Report, run
 from tests.long_runs import long_run
 from tests.simulation.conftest import Reports
 
@@ -22,9 +22,9 @@ RARE = {
 """Too rare for so few seeds. The command expects them over many seeds."""
 
 
-@pytest.mark.parametrize("name", SCENES)
+@pytest.mark.parametrize("name", SCENARIOS)
 def test_one_write(name: str) -> None:
-    play(SCENES[name], **OPTIONS.get(name, {}))
+    play(SCENARIOS[name], **OPTIONS.get(name, {}))
 
 
 def played(seed: int) -> Report:
@@ -32,7 +32,7 @@ def played(seed: int) -> Report:
     plan.size, plan.seconds, plan.tasks = 3, 4.0, 3
     if seed % 2:
         # Every call must get its answer.
-        plan.timeout, plan.options["client_records_max"] = PATIENT_S, 10_000
+        plan.timeout, plan.options["client_records_max"] = LONG_TIMEOUT_S, 10_000
     else:
         # Many writes have an unknown outcome, and the cluster forgets clients.
         plan.timeout, plan.programs, plan.options["client_records_max"] = 1.0, 4, 2

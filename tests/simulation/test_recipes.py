@@ -12,7 +12,7 @@ from coord.client.client import Client
 from coord.errors import LockTimeout
 from coord.testing import Cluster
 from simulators.nodes.scenes import play
-from simulators.programs.recipe_scenarios import SCENES
+from simulators.programs.recipe_scenarios import SCENARIOS
 from simulators.programs.recipe_sim import KINDS, MUST_HAPPEN, ONE_BY_ONE, SEEDS_TELLING, Plan, Report, run
 from tests.long_runs import long_run
 from tests.simulation.conftest import Reports
@@ -23,9 +23,9 @@ RARE = {"ownerships lost", "sessions lost", "resigned"}
 """Too rare for so few seeds. The command expects them over many seeds."""
 
 
-@pytest.mark.parametrize("name", SCENES)
+@pytest.mark.parametrize("name", SCENARIOS)
 def test_a_rule_holds(name: str) -> None:
-    play(SCENES[name])
+    play(SCENARIOS[name])
 
 
 def played(seed: int) -> Report:

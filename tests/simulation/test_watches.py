@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from simulators.nodes.scenes import play
-from simulators.programs.watch_scenarios import SCENES
+from simulators.programs.watch_scenarios import SCENARIOS
 
 
 @pytest.mark.parametrize("seed", range(2))
-@pytest.mark.parametrize("name", SCENES)
+@pytest.mark.parametrize("name", SCENARIOS)
 def test_a_watch_is_given_everything(name: str, seed: int) -> None:
-    play(SCENES[name], seed)
+    play(SCENARIOS[name], seed)
