@@ -6,12 +6,13 @@ from abc import ABC, abstractmethod
 from random import Random
 
 from coord.client.clock import Clock
+from coord.client.forks import Unpicklable
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.txn import integer
 from coord.types import LEASE_ID_MAX, LeaseId
 
 
-class LeaseState(ABC):
+class LeaseState(Unpicklable, ABC):
     """The lease of a session. It counts as lost until the session is entered by the statement `keyword`."""
 
     def __init__(self, clock: Clock, ttl_s: int, keyword: str) -> None:

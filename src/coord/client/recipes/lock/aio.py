@@ -10,6 +10,7 @@ from contextvars import ContextVar
 from types import TracebackType
 from typing import TypeVar
 
+from coord.client.forks import Unpicklable
 from coord.client.recipes.lease.aio import LeaseHolder
 from coord.client.recipes.lock.state import Held, Reusable, timeout_text
 from coord.client.recipes.lock.steps import Contender
@@ -297,7 +298,7 @@ def is_in_async_generator() -> bool:
     return frame is not None
 
 
-class KeyWatchers:
+class KeyWatchers(Unpicklable):
     """Starts a task that watches the key of each lock that is still held one pass of the event loop later.
 
     Many blocks have ended by then, and need no task. Waking this one task costs a tenth of starting another.
