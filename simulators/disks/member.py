@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from attrs import evolve, frozen
 
-from coord.node.identity.hello_check import LocalView, Responder, boot_id_of, judge, rejudge
+from coord.node.identity.hello_check import LocalView, Responder, boot_id_of, check_hello, recheck_hello
 from coord.protocol.entries import Member as Row
 from coord.protocol.peer.hello import Hello, Refusal, RefusalCode
 from coord.protocol.peer.knowledge import EntryId, Knowledge
@@ -235,14 +235,14 @@ def verdict(local: Member, sender: Member, before: Member | None, fault: Fault) 
     `before` is `local` at the moment when it asked again, and `sender` answered. It is None if no answer came.
     """
     knowledge = view(sender).knowledge
-    life = sender.disk.incarnation, 1 if sender.has_old_boot else 3, 1
-    hello = Hello(0, 1, sender.id, (), *life, local.id, "", (), knowledge.last[1], knowledge=knowledge)
+    boot_id = sender.disk.incarnation, 1 if sender.has_old_boot else 3, 1
+    hello = Hello(0, 1, sender.id, (), *boot_id, local.id, "", (), knowledge.last[1], knowledge=knowledge)
     now = _local_view(local, fault)
     if before is None and fault is Fault.STALE_EVIDENCE:
-        answer = judge(hello, now)
+        answer = check_hello(hello, now)
     else:
-        resident = None if before is None else Responder("", boot_id_of(hello), knowledge)
-        answer = rejudge(hello, _local_view(before or local, fault), now, resident)
+        responder = None if before is None else Responder("", boot_id_of(hello), knowledge)
+        answer = recheck_hello(hello, _local_view(before or local, fault), now, responder)
     return answer.code if isinstance(answer, Refusal) else None
 
 
@@ -265,7 +265,7 @@ def _local_view(member: Member, fault: Fault) -> LocalView:
         acknowledged={other: place for other, _, place in disk.acknowledged},
         rolled_back={other: tuple(under for one, under in disk.rolled_back if one == other) for other in IDS},
         went_on_without=_log_of(disk).went_on_without,
-        can_do_without=lambda other: 2 * len((seen.rolled_back | {other}) & voters) < len(voters),
+        has_majority_without=lambda other: 2 * len((seen.rolled_back | {other}) & voters) < len(voters),
         counts_rolled_back=member.counts_rolled_back,
         applied_index=disk.commit,
     )

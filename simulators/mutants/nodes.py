@@ -23,7 +23,7 @@ MUTANTS: Final = (
     _mutant(
         "accept a changed incarnation",
         "S1",
-        ("coord.node.identity.hello_check", "    if life[0] != expected and", "    if False and"),
+        ("coord.node.identity.hello_check", "    if boot_id[0] != expected and", "    if False and"),
         setting="a_wiped_member_votes",
         seeds_max=5,
     ),
@@ -32,12 +32,12 @@ MUTANTS: Final = (
         "S1",
         (
             "coord.node.identity.hello_check",
-            "    if resident is not None and resident.life != life and (is_rejoining",
+            "    if responder is not None and responder.boot_id != boot_id and (is_rejoining",
             "    if False and (is_rejoining",
         ),
         (
             "coord.node.peers.links",
-            "if isinstance(answer, Welcome) and resident is not None and resident.life == boot_id_of(hello)",
+            "if isinstance(answer, Welcome) and responder is not None and responder.boot_id == boot_id_of(hello)",
             "if isinstance(answer, Welcome) and hello.member",
         ),
         setting="a_copy_of_a_member_starts_elsewhere",

@@ -286,7 +286,7 @@ class Dispatcher:
         if self.leader_proxy.is_leader:
             if self.machine.auth.is_enabled:
                 self.machine.auth.check(sink.login.name, method, arguments)
-            self.changes.take(sink, request_id, deadline, method, arguments)
+            self.changes.submit(sink, request_id, deadline, method, arguments)
         else:
             self.leader_proxy.forward(sink, request_id, deadline, method, arguments)
 

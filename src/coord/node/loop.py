@@ -5,7 +5,7 @@ all turns in a fixed order, once per pass of Trio's scheduler. So connections th
 batch, one write to the log, and one frame of replies each.
 
 If one task reads all connections, the turns run in its step, after the last connection. A separate step would take a
-tenth of a lone request's time.
+tenth of a single request's time.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ class Loop:
         self._poller: Poller | None = None
         self._task: trio.lowlevel.Task | None = None
         self._is_dirty = False
-        self._is_promised = False
-        """True if the turns run once everything that has come is read."""
+        self._is_scheduled = False
+        """True if the poller runs the turns once it has read all sockets."""
         self._failure: BaseException | None = None
         self.passes = 0
         self.stalls = 0
@@ -47,12 +47,12 @@ class Loop:
     def wake(self) -> None:
         """Run the turns soon, because an inbox was filled."""
         self._is_dirty = True
-        if self._task is None or self._is_promised:
+        if self._task is None or self._is_scheduled:
             return
         if self._poller is None:
             self._poller = existing_poller()
-        self._is_promised = self._poller is not None and self._poller.after_reading(self._keep_promise)
-        if not self._is_promised:
+        self._is_scheduled = self._poller is not None and self._poller.after_reading(self._run_after_reading)
+        if not self._is_scheduled:
             task, self._task = self._task, None
             trio.lowlevel.reschedule(task)
 
@@ -82,7 +82,7 @@ class Loop:
                 self._on_stall(turn.__qualname__, ended - began)
             began = ended
 
-    def _keep_promise(self) -> None:
+    def _run_after_reading(self) -> None:
         """Run the turns in the task that reads the sockets. Their errors end the node, not that task."""
         # The loop may have been cancelled meanwhile.
         if self._task is not None:
@@ -92,7 +92,7 @@ class Loop:
             except BaseException as error:
                 self._failure = error
                 self._is_dirty = True
-        self._is_promised = False
+        self._is_scheduled = False
         if self._is_dirty:
             self.wake()
 

@@ -1,4 +1,4 @@
-"""The settings of a node, and what it takes from outside."""
+"""The options of a node, and its environment."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from coord.limits import (
     TOKEN_TTL_S_DEFAULT,
     WATCH_PROGRESS_INTERVAL_S_DEFAULT,
 )
-from coord.node.ports import Log, Network, PeerMemory, Worker
+from coord.node.ports import Directory, Log, Network, Worker
 from coord.protocol.entries import Member
 from coord.protocol.release import OWN, Release
 from coord.raft.types import Configuration
 from coord.store.snapshot.jobs import Translate
 
 TICKS_PER_HEARTBEAT = 5
-"""Raft's ticks are short, because the prompt campaigns of voters are two of them apart (S10)."""
+"""Raft's ticks are short, because the fast elections of voters are two of them apart (S10)."""
 _FRAME_BITS = 40
 
 
@@ -47,7 +47,7 @@ class Options:
     nonce: int = 1
     """These three name one start of one data directory (S1)."""
     listen_urls: tuple[str, ...] = ()
-    """Where this node listens for members. Another member's log names these URLs if this one looks like a copy."""
+    """Where this node listens for members. Another member's log names these URLs if this one looks like a clone."""
     bootstrap_id: int = 0
     """Equal for members with the same flags. 0 for a member that joined an existing cluster."""
     is_joining: bool = False
@@ -71,7 +71,7 @@ class Options:
     """The cluster version that the data directory needs."""
     finish_upgrade_after_s: float = FINISH_UPGRADE_AFTER_S_DEFAULT
     has_peer_tls: bool = False
-    """Members let nobody speak to them without a certificate of the cluster."""
+    """Peer links need a certificate of the cluster's CA."""
     token_life_s: float = TOKEN_TTL_S_DEFAULT
     """How long a login lasts for connections that begin later."""
     is_audited: bool = False
@@ -81,10 +81,10 @@ class Options:
     founds_newest: bool = False
     """A new cluster begins with the newest cluster version that all its first members know."""
     hash_check_interval_s: float = HASH_CHECK_INTERVAL_S_DEFAULT
-    """Time between comparisons of the members' states. With 0, only when a member has come back."""
+    """Time between hash checks. With 0, only when a member has come back."""
 
     backup_directory: Path | None = None
-    """Where this member makes backups by itself, if it does."""
+    """Where this member writes scheduled backups, if it does."""
     backup_interval_s: float = BACKUP_INTERVAL_S_DEFAULT
     backups_kept: int = BACKUPS_KEPT_DEFAULT
     archive: Path | None = None
@@ -103,7 +103,7 @@ class Options:
 
     @property
     def first_number(self) -> int:
-        """Frames, read rounds and calls get numbers above this. So none is used again after a restart."""
+        """Frames, ReadIndex rounds and calls get numbers above this. So none is used again after a restart."""
         return self.boot << _FRAME_BITS
 
     @property
@@ -114,7 +114,7 @@ class Options:
 
 @frozen
 class Environment:
-    """What a node takes from outside (law 10): clock, randomness, threads, log and measurements."""
+    """All that a simulator replaces (law 10): clock, randomness, threads, network, disk, log and metrics."""
 
     clock: Callable[[], float]
     new_id: Callable[[], int]
@@ -125,12 +125,12 @@ class Environment:
     prepare_worker: Worker
     snapshot_worker: Worker
     network: Network
-    memory: PeerMemory
+    directory: Directory
     disk: Disk
     snapshots: Path
     """The directory for snapshot files."""
     randomness: random.Random
-    """For pauses between tries. What must not be guessed comes from `new_id`."""
+    """For timeouts and backoff. What must not be guessed comes from `new_id`."""
     observe_sync: Callable[[float], None] = lambda took_s: None
     observe_commit: Callable[[float], None] = lambda took_s: None
     login_worker: Worker = field(default=Factory(lambda env: env.snapshot_worker, takes_self=True))
@@ -144,4 +144,4 @@ class Environment:
     is_log_stuck: Callable[[], bool] = lambda: False
     wall_clock: Callable[[], float] = time
     due_pause_s: Callable[[], float] = lambda: 0.0
-    """How long to rest after a piece of long work on the loop: see `Throttle`."""
+    """How long to pause after a slice of long work on the loop: see `Throttle`."""

@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from coord.store.data_directory import Identity, JoinMode
     from coord.store.peer_history import PeerHistory
     from coord.transport.link import Link
-    from coord.types import Role
 
 
 class Sink(Protocol):
@@ -46,7 +45,7 @@ class Sink(Protocol):
         """Send what is buffered: at most one frame of replies and one of notifications."""
 
     def is_slow(self) -> bool:
-        """Tell whether so much waits to be sent that watches should use history."""
+        """Return whether so much waits to be sent that watches should use history."""
 
 
 class ConnectedClient(Protocol):
@@ -56,14 +55,14 @@ class ConnectedClient(Protocol):
     """What the client says of itself."""
 
     def logins(self) -> Iterable[Login]:
-        """Return whose requests have come."""
+        """Return the logins under which requests have come."""
 
 
 class LoginsPort(Protocol):
     """What the server may know of users."""
 
     def admit(self, login: Login) -> None:
-        """Raise `ApiError` if users count and this login does not, before a long request is decoded."""
+        """Raise `ApiError` if authentication is enabled and this login is invalid. Called before decoding."""
 
     def has_password(self, name: str) -> bool:
         """Return True if there is such a user, and it is not one for certificates alone."""
@@ -101,7 +100,7 @@ class NodePort(Protocol):
 
     @property
     def is_auth_on(self) -> bool:
-        """True if only users are let in."""
+        """True if authentication is enabled."""
 
     @property
     def logins(self) -> LoginsPort:
@@ -116,20 +115,20 @@ class NodePort(Protocol):
         """The revision of the store as applied here."""
 
     def writes(self, sink: Sink, client: int, low: int, ids: Ids, body: bytes, decoded: list[Any]) -> None:
-        """Take a frame of writes. `decoded` is `body` decoded.
+        """Handle a frame of writes. `decoded` is `body` decoded.
 
         The node checks each write, answers the refused ones and proposes the rest. Each write gets one reply, and a run
         of ids may get one for all.
         """
 
     def request(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
-        """Take any other request. One reply follows, except for CANCEL."""
+        """Handle any other request. One reply follows, except for CANCEL."""
 
     def verify_token(self, token: str, address: str) -> Login:
         """Return whom a token belongs to. Raises `ApiError`."""
 
     def forget(self, sink: Sink) -> None:
-        """Drop the watches and waiting reads of a connection that has gone. Its writes go on."""
+        """Drop the watches and waiting reads of a connection that has gone. Its writes continue."""
 
     def status(self) -> dict[str, Any]:
         """Return the fields of etcd's StatusResponse, for metrics and health checks."""
@@ -146,10 +145,10 @@ class Log(Protocol):
 
 
 class Refused(Protocol):
-    """Learns that a request which is no write was refused."""
+    """Called when a request other than a write was refused."""
 
     def __call__(self, login: Login, method: int, error: ApiError, /) -> None:
-        """Take who asked for what, and why it was refused."""
+        """Record who asked for what, and why it was refused."""
 
 
 Job = Callable[[], Any]
@@ -174,45 +173,8 @@ class Worker(Protocol):
         """Finish what was submitted, and end. Return False if a job hangs on a disk that does not answer."""
 
 
-class RaftLogPort(Protocol):
-    """Raft's log, as the membership uses it."""
-
-    @property
-    def last_index(self) -> int:
-        """The index of the last entry."""
-
-
-class RaftPort(Protocol):
-    """Raft, as the membership uses it; see `raft.core.Raft`."""
-
-    @property
-    def role(self) -> Role:
-        """This member's role."""
-
-    @property
-    def term(self) -> int:
-        """The current term."""
-
-    @property
-    def leader_id(self) -> int:
-        """The leader, 0 if none is known."""
-
-    @property
-    def log(self) -> RaftLogPort:
-        """The log."""
-
-    def propose_configuration(self, data: bytes) -> tuple[int, int] | None:
-        """Propose a configuration. Return the entry's (term, index), or None if it must wait (S12)."""
-
-    def transfer(self, to: int = 0) -> int:
-        """Begin to hand over the lead. Return the new leader, or 0 if that is impossible."""
-
-    def progress(self) -> Mapping[int, tuple[int, bool, str]]:
-        """Return (match, is active, stage) of the other members."""
-
-
 class Network(Protocol):
-    """The seam to sockets."""
+    """Opens links to other members. A simulator has its own."""
 
     async def dial(self, url: str) -> Link:
         """Return a link with the subprotocol coord-peer.v1. Raises `LinkFailed`."""
@@ -234,40 +196,41 @@ class PeerHandler(Protocol):
         """
 
     def received(self, sender: int, messages: list[PeerMessage]) -> None:
-        """Take a member's messages, in order."""
+        """Handle a member's messages, in order."""
 
     def introduced(self, peer: Introduction) -> None:
-        """Learn that a member said hello and was let in. Its messages follow."""
+        """Note that a member said hello and was accepted. Its messages follow."""
 
     def link_up(self, member: int) -> None:
-        """Learn that this node's link to `member` is up."""
+        """Note that this node's link to `member` is up."""
 
     def link_broken(self, member: int, is_refused: bool) -> None:
-        """Learn that a link with `member` ended, in either direction. What was on it may be lost.
+        """Note that a link with `member` ended, in either direction. What was on it may be lost.
 
         If `is_refused`, the link broke and the member's port refuses another one: its process has died (S10). That call
         comes after one with False.
         """
 
     def on_welcome(self, welcome: Welcome) -> None:
-        """Learn that a member of a cluster let this node in, and which members it knows (S1)."""
+        """Handle the welcome of a member that has a cluster. It lists the members that its sender knows (S1)."""
 
     def refused(self, member: int, refusal: Refusal) -> None:
-        """Learn that a member does not let this node in. Called at every try."""
+        """Note that a member refused this node's hello. Called at every try."""
 
     def on_knowledge(self, member: int, knowledge: Knowledge | None) -> None:
-        """Take what a member's hello said of logs that a disk may have forgotten (S1)."""
+        """Handle what a member reported of the logs, in case this node's disk was rolled back (S1)."""
 
     def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
-        """Learn that this node refused a member, though that is the process at the member's registered address."""
+        """Note that this node refused a member, though that is the process at the member's registered address."""
 
     def report_unreachable(self, member: int) -> None:
-        """Learn that a member was dialled, and cannot be asked now."""
+        """Note that a member was dialed, and did not answer."""
 
 
 class DialerOwner(Protocol):
     """What a dialer needs from `Peers`."""
 
+    handler: PeerHandler
     log: Log
     clock: Callable[[], float]
     randomness: random.Random
@@ -275,35 +238,22 @@ class DialerOwner(Protocol):
     async def open(self, member: int, urls: Sequence[str], purpose: Purpose) -> tuple[Link, Welcome, str]:
         """Return a new link to `member`, its welcome and the URL. Raises `LinkFailed`."""
 
-    def link_up(self, member: int) -> None:
-        """Learn that the link to `member` is up."""
 
-    def link_broken(self, member: int, is_refused: bool) -> None:
-        """Learn that the link ended or, if `is_refused`, that the member's process has died."""
+class Prober(Protocol):
+    """Finds out which process answers at a peer URL. `Peers` does this."""
 
-    def refused(self, member: int, refusal: Refusal) -> None:
-        """Learn that `member` does not let this node in."""
-
-    def report_unreachable(self, member: int) -> None:
-        """Learn that `member` was dialled without success."""
-
-
-class ResponderFinder(Protocol):
-    """Finds the process that is a member. `Peers` does this."""
+    async def probe(self, urls: Sequence[str], timeout_s: float) -> list[Welcome | Refusal]:
+        """Probe every URL, and return the answers. Welcomes also go to `PeerHandler.on_welcome`."""
 
     async def find_responder(self, member: int) -> Responder | None:
         """Return the process that answers as `member` at its registered peer URLs, or None."""
 
 
-class Prober(Protocol):
-    """Asks URLs who answers there. `Peers` does this."""
-
-    async def probe(self, urls: Sequence[str], timeout_s: float) -> list[Welcome | Refusal]:
-        """Ask every URL, and return the answers. Welcomes also go to `PeerHandler.on_welcome`."""
-
-
 class Directory(Protocol):
-    """The data directory, as it knows who this member and the others are."""
+    """The data directory's records of this member and its peers (S1).
+
+    Each method blocks for one small write, and can raise `DiskFullError`.
+    """
 
     identity: Identity
 
@@ -315,42 +265,23 @@ class Directory(Protocol):
         """Make durable how this member entered its cluster."""
 
     def adopt(self, member: int) -> None:
-        """Make durable which id this member was told."""
+        """Make durable which id this member was assigned."""
 
     def remember_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
-        """Make durable who another member is."""
-
-
-class PastKeeper(Protocol):
-    """The data directory, as it remembers the members' past (S1)."""
+        """Make another member's boot id durable."""
 
     @property
     def history(self) -> PeerHistory:
-        """What it remembers."""
+        """What is known of acknowledgements and disk rollbacks."""
 
-    def remember_history(self, past: PeerHistory) -> None:
-        """Make `past` durable. Blocks for one small write. Raises `DiskFullError`."""
+    def remember_history(self, history: PeerHistory) -> None:
+        """Make `history` durable."""
 
     def begin_anew(self, incarnation: int) -> None:
-        """Make durable that this directory goes on under a new incarnation. Raises `DiskFullError`."""
-
-
-class VersionKeeper(Protocol):
-    """The data directory, as it knows which releases may start on it."""
+        """Make durable that this directory continues under a new incarnation."""
 
     def need(self, cluster_version: int) -> None:
-        """Make durable which releases may start here. Blocks for one small write. Raises `DiskFullError`."""
-
-
-class PeerMemory(PastKeeper, VersionKeeper, Protocol):
-    """What the data directory remembers of the members (S1)."""
-
-    @property
-    def peers(self) -> Mapping[int, BootId]:
-        """The incarnation, boot and nonce of each other member."""
-
-    def remember_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
-        """Make another member's identity durable. Blocks for one small write."""
+        """Make durable which releases may start here."""
 
 
 class ReceivingNode(Protocol):
@@ -384,10 +315,10 @@ class SnapshotNode(ReceivingNode, Protocol):
         """The first entry that the log still holds. A snapshot is of use only if it reaches the entry before."""
 
     def snapshot_sent(self, member: int, index: int) -> None:
-        """Learn that `member` has installed a snapshot at `index`."""
+        """Note that `member` has installed a snapshot at `index`."""
 
     def snapshot_failed(self, member: int) -> None:
-        """Learn that `member` did not get the snapshot that it needs."""
+        """Note that `member` did not get the snapshot that it needs."""
 
 
 class SnapshotLinks(Protocol):
@@ -401,4 +332,4 @@ class SnapshotTaker(Protocol):
     """Serves links that bring a snapshot."""
 
     async def receive(self, link: Link, sender: int) -> None:
-        """Take a snapshot from a link whose hello is done. Return when that has ended."""
+        """Receive a snapshot on a link whose hello is done. Return when that has ended."""

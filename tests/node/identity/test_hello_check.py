@@ -12,10 +12,10 @@ from coord.node.identity.hello_check import (
     Responder,
     boot_id_of,
     bootstrap_id,
+    check_hello,
     check_welcome,
-    judge,
-    rejudge,
-    renewed,
+    recheck_hello,
+    refreshed,
 )
 from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
@@ -27,8 +27,8 @@ N1, N2, N3, N4 = 1, 2, 3, 4
 
 
 def member(number: int, incarnation: int | None = None, **more: Any) -> Member:
-    life = 100 + number if incarnation is None else incarnation
-    return Member(number, f"n{number}", (f"http://n{number}:7380",), (), incarnation=life, **more)
+    boot_id = 100 + number if incarnation is None else incarnation
+    return Member(number, f"n{number}", (f"http://n{number}:7380",), (), incarnation=boot_id, **more)
 
 
 LOCAL = LocalView(
@@ -52,7 +52,7 @@ WITH_N4 = evolve(LOCAL, members={**LOCAL.members, N4: member(N4, 0, is_learner=T
 
 
 def welcomed(hello: Hello, local: LocalView) -> Welcome:
-    answer = judge(hello, local)
+    answer = check_hello(hello, local)
     assert isinstance(answer, Welcome), answer
     return answer
 
@@ -128,7 +128,7 @@ REFUSED = [
         {},
         {"members": {N2: member(N2, 112)}, "rolled_back": {N2: (102,)}},
         RefusalCode.OLD_BOOT,
-        "put back to an older copy",
+        "rolled back to an older copy",
         id="a copy from before it came back",
     ),
     pytest.param(
@@ -139,7 +139,7 @@ REFUSED = [
 
 @pytest.mark.parametrize(("hello", "local", "code", "text"), REFUSED)
 def test_refusal(hello: dict[str, Any], local: dict[str, Any], code: RefusalCode, text: str) -> None:
-    answer = judge(evolve(HELLO, **hello), evolve(LOCAL, **local))
+    answer = check_hello(evolve(HELLO, **hello), evolve(LOCAL, **local))
     assert isinstance(answer, Refusal), answer
     assert answer.code is code
     assert text in answer.text
@@ -149,7 +149,7 @@ def test_refusal(hello: dict[str, Any], local: dict[str, Any], code: RefusalCode
 def test_a_release_that_cannot_return_by_itself_is_not_told_to_wait(change: dict[str, Any]) -> None:
     """The first release does not report what it knows. It ends for good when its disk was put back."""
     for knowledge, text in ((None, "start it with theirs; else remove it"), (Knowledge(), "it recovers by itself")):
-        answer = judge(evolve(HELLO, knowledge=knowledge, **change), LOCAL)
+        answer = check_hello(evolve(HELLO, knowledge=knowledge, **change), LOCAL)
         assert isinstance(answer, Refusal)
         assert text in answer.text
 
@@ -169,7 +169,7 @@ def test_before_there_is_a_cluster_equal_flags_are_proof() -> None:
     hello = evolve(HELLO, cluster_id=0)
     assert welcomed(hello, UNFOUNDED) == Welcome(0, N1, N2, (), 101, 5, 55, N3)
     known = evolve(UNFOUNDED, peers={N2: (102, 3, 33)})
-    assert isinstance(judge(evolve(hello, incarnation=9), known), Refusal), "S1: it may have voted before"
+    assert isinstance(check_hello(evolve(hello, incarnation=9), known), Refusal), "S1: it may have voted before"
 
 
 # ---- a member that waits to be told its id
@@ -192,7 +192,7 @@ def test_a_joiner_is_told_who_it_is() -> None:
     ],
 )
 def test_a_joiner_is_refused(local: LocalView, code: RefusalCode, text: str) -> None:
-    answer = judge(JOINER, local)
+    answer = check_hello(JOINER, local)
     assert isinstance(answer, Refusal)
     assert answer.code is code
     assert text in answer.text
@@ -212,7 +212,7 @@ def test_who_came_back_in_time_leads_those_who_have_not_heard_of_it() -> None:
     """They learn of its new incarnation from the log, and it may be the only member that can send it."""
     back = evolve(HELLO, incarnation=112, knowledge=Knowledge(former=(102,)))
     welcomed(back, LOCAL)
-    assert isinstance(judge(evolve(back, knowledge=Knowledge(former=(7,))), LOCAL), Refusal), "another directory"
+    assert isinstance(check_hello(evolve(back, knowledge=Knowledge(former=(7,))), LOCAL), Refusal), "another directory"
     unpublished = evolve(LOCAL, members={N2: member(N2, 0)})
     welcomed(back, unpublished)
 
@@ -229,7 +229,7 @@ def test_who_came_back_twice_may_have_forgotten_by_what_it_is_known() -> None:
         "it never went back": evolve(published, former=()),
         "it is not published yet": evolve(published, is_rejoining=True),
     }.items():
-        assert isinstance(judge(evolve(back, knowledge=knowledge), local), Refusal), untrue
+        assert isinstance(check_hello(evolve(back, knowledge=knowledge), local), Refusal), untrue
 
 
 # ---- S31, S32, S35: evidence of a disk that went back in time
@@ -242,7 +242,7 @@ def code_of(answer: Welcome | Refusal) -> RefusalCode | None:
 
 
 def test_a_log_of_an_earlier_term_has_lost_entries_however_long_it_is() -> None:
-    answer = judge(evolve(HELLO, last_index=140, knowledge=Knowledge(last=(2, 140))), KNOWING)
+    answer = check_hello(evolve(HELLO, last_index=140, knowledge=Knowledge(last=(2, 140))), KNOWING)
     assert isinstance(answer, Refusal)
     assert (answer.code, answer.knowledge) == (RefusalCode.LOST_ENTRIES, KNOWING.knowledge)
 
@@ -258,13 +258,13 @@ def test_a_log_of_an_earlier_term_has_lost_entries_however_long_it_is() -> None:
 )
 def test_only_a_fresh_answer_convicts(before: LocalView, answer: Knowledge | None, code: RefusalCode | None) -> None:
     hello = evolve(HELLO, last_index=90, knowledge=Knowledge(last=(3, 90)))
-    resident = None if answer is None else Responder("http://n2:7380", boot_id_of(hello), answer)
-    assert code_of(rejudge(renewed(hello, resident), before, KNOWING, resident)) is code
+    responder = None if answer is None else Responder("http://n2:7380", boot_id_of(hello), answer)
+    assert code_of(recheck_hello(refreshed(hello, responder), before, KNOWING, responder)) is code
 
 
 def test_a_verdict_stands_until_the_member_has_taken_it() -> None:
-    local = evolve(LOCAL, rolled_back={N2: (102,)}, can_do_without=lambda member: False)
-    assert code_of(judge(HELLO, local)) is RefusalCode.OLD_BOOT
+    local = evolve(LOCAL, rolled_back={N2: (102,)}, has_majority_without=lambda member: False)
+    assert code_of(check_hello(HELLO, local)) is RefusalCode.OLD_BOOT
 
 
 def test_when_all_count_a_member_that_went_back_is_let_in_but_no_copy_of_it() -> None:
@@ -272,15 +272,15 @@ def test_when_all_count_a_member_that_went_back_is_let_in_but_no_copy_of_it() ->
     hello = evolve(
         HELLO, incarnation=112, last_index=9, knowledge=Knowledge(last=(3, 9), is_rejoining=True, former=(102,))
     )
-    local, resident = evolve(LOCAL, counts_rolled_back=True), Responder("http://n2:7380", boot_id_of(hello))
-    assert code_of(rejudge(hello, local, local, resident)) is None
-    assert code_of(rejudge(hello, local, local, None)) is RefusalCode.NOT_READY
+    local, responder = evolve(LOCAL, counts_rolled_back=True), Responder("http://n2:7380", boot_id_of(hello))
+    assert code_of(recheck_hello(hello, local, local, responder)) is None
+    assert code_of(recheck_hello(hello, local, local, None)) is RefusalCode.NOT_READY
 
 
 def test_a_member_with_another_history_is_refused_whatever_it_was_told_since() -> None:
     local = evolve(LOCAL, went_on_without=lambda term, index: (term, index) == (2, 100))
     told = Knowledge(committed=(3, 120), last=(2, 100), held=(2, 100))
-    assert code_of(judge(evolve(HELLO, knowledge=told), local)) is RefusalCode.OTHER_INCARNATION
+    assert code_of(check_hello(evolve(HELLO, knowledge=told), local)) is RefusalCode.OTHER_INCARNATION
 
 
 # ---- the dialer's side
@@ -335,4 +335,4 @@ def test_who_lives_here_is_told_to_a_copy_that_has_not_heard_of_the_cluster() ->
     """A copy of a node that has just started may have an empty store."""
     copy = evolve(HELLO, member=N1, incarnation=101, cluster_id=0, purpose=Purpose.PROBE)
     assert welcomed(copy, LOCAL).member == N1
-    assert isinstance(judge(evolve(copy, to=0), LOCAL), Refusal), "it asks how to come in, and cannot"
+    assert isinstance(check_hello(evolve(copy, to=0), LOCAL), Refusal), "it asks how to come in, and cannot"

@@ -1,4 +1,4 @@
-"""S1: a member whose disk was put back to an older copy is detected, does not count, and recovers by itself."""
+"""S1: a member whose disk was rolled back to an older copy is detected, does not count, and recovers by itself."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_it_comes_back_by_itself() -> None:
         await go_back(trial, "n3")
         await trial.start("n3")
         node = trial.nodes["n3"]
-        await until(lambda: bool(node.env.memory.history.former) and not node.rejoin.is_rejoining)
+        await until(lambda: bool(node.env.directory.history.former) and not node.rejoin.is_rejoining)
         await until(lambda: not node.publication.is_blank)
         await trial.kill("n1")
         await trial.leader()
@@ -45,11 +45,11 @@ def test_all_say_so_at_once_and_it_begins_anew_once() -> None:
 
     async def story(trial: Trial) -> None:
         await trial.leader()
-        returning = trial.nodes["n3"].rejoin
-        about = returning.incarnation
+        rejoin = trial.nodes["n3"].rejoin
+        about = rejoin.incarnation
         for _ in range(2):
-            returning.rolled_back("told by each of the others", about)
-        assert returning.memory.history.former == (about,)
+            rejoin.on_own_rollback("told by each of the others", about)
+        assert rejoin.directory.history.former == (about,)
 
     play_three(story)
 
@@ -132,7 +132,9 @@ def test_a_hello_that_is_overtaken_by_acknowledgements_is_no_sign_of_a_lost_disk
         before = trial.nodes[slow].rejoin.incarnation
         for number in range(100):
             await trial.client(leader).put(b"k", b"%d" % number)
-            trial.nodes[judge].rejoin.heard(trial.nodes[leader].member_id, trial.nodes[leader].rejoin.knowledge())
+            trial.nodes[judge].rejoin.on_knowledge(
+                trial.nodes[leader].member_id, trial.nodes[leader].rejoin.knowledge()
+            )
             await trio.sleep(0.02)
         await until(lambda: trial.nodes[slow].peers.is_linked(trial.nodes[judge].member_id))
         assert not trial.hosts[slow].log.of("node.past.lost")

@@ -93,7 +93,8 @@ def test_a_member_that_went_back_in_time_makes_no_quorum_and_is_named() -> None:
     rig = Rig(linked={3})
     rig.readiness.rolled_back = lambda: {1, 3}
     assert rig.readiness.no_leader().text == (
-        "etcdserver: no leader: n1 waits for n2: n3 counts in no quorum, because its disk was put back to an older copy"
+        "etcdserver: no leader: n1 waits for n2: n3 counts in no quorum, "
+        "because its disk was rolled back to an older copy"
     )
 
 

@@ -197,7 +197,7 @@ def test_break_under_a_living_process_is_only_a_break() -> None:
     play(story)
 
 
-def test_link_that_flaps_is_dialled_ever_more_rarely() -> None:
+def test_link_that_flaps_is_dialed_ever_more_rarely() -> None:
     async def story(place: Place) -> None:
         [one] = await place.start(1)
         await place.start(2)

@@ -1,8 +1,8 @@
-"""Tells a member from a copy of its data directory that runs elsewhere (S1).
+"""Distinguishes a member from a clone: a process that runs elsewhere on a copy of its data directory (S1).
 
-A copy has the member's id and incarnation, and a boot number that is as new or newer. But it does not answer at the
-address that the cluster knows. So the process there is the member. The others ask there before they let in another
-start of it.
+A clone has the member's id and incarnation, and a boot number that is as new or newer. But it does not answer at the
+address that the cluster knows. So the process there is the member. The others probe that address before they accept
+another boot of it.
 """
 
 from __future__ import annotations
@@ -14,20 +14,20 @@ import trio
 
 from coord.errors import DataDirError, DecodeError
 from coord.limits import PEER_DIAL_TIMEOUT_S
-from coord.node.identity.hello_check import LocalView, Responder, copied
-from coord.node.ports import ResponderFinder
+from coord.node.identity.hello_check import LocalView, Responder, clone_error
+from coord.node.ports import Prober
 from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Hello, Welcome, decode_answer, encode_hello
 from coord.transport.link import Link, LinkClosed, LinkFailed
 
-ASK_TIMEOUT_S: Final = PEER_DIAL_TIMEOUT_S / 2
+PROBE_TIMEOUT_S: Final = PEER_DIAL_TIMEOUT_S / 2
 """Shorter than `PEER_DIAL_TIMEOUT_S`, after which the waiting dialer is given up."""
 
 
 Dial = Callable[[str], Awaitable[Link]]
 
 
-def unheard(member: Member) -> str:
+def unheard_warning(member: Member) -> str:
     """Return the warning for a member that nobody dials. It may not be where the cluster expects it."""
     return (
         f"the others do not reach {member.name or 'this member'} at {', '.join(member.peer_urls)}, where the cluster "
@@ -36,24 +36,24 @@ def unheard(member: Member) -> str:
     )
 
 
-async def who_answers(dial: Dial, urls: Sequence[str], hello: Hello) -> Responder | None:
+async def probe_member(dial: Dial, urls: Sequence[str], hello: Hello) -> Responder | None:
     """Say `hello` at all `urls` at once. Return the first process that answers as `hello.to`, or None."""
     found: list[Responder] = []
 
-    async def look(url: str) -> None:
-        welcome = await ask(dial, url, hello)
+    async def probe(url: str) -> None:
+        welcome = await probe_url(dial, url, hello)
         if welcome is not None and welcome.member == hello.to:
             found.append(Responder(url, (welcome.incarnation, welcome.boot, welcome.nonce), welcome.knowledge))
             nursery.cancel_scope.cancel()
 
-    with trio.move_on_after(ASK_TIMEOUT_S):
+    with trio.move_on_after(PROBE_TIMEOUT_S):
         async with trio.open_nursery() as nursery:
             for url in urls:
-                nursery.start_soon(look, url)
+                nursery.start_soon(probe, url)
     return found[0] if found else None
 
 
-async def ask(dial: Dial, url: str, hello: Hello) -> Welcome | None:
+async def probe_url(dial: Dial, url: str, hello: Hello) -> Welcome | None:
     """Say `hello` at a URL. Return the welcome, or None if there was none."""
     try:
         link = await dial(url)
@@ -68,15 +68,14 @@ async def ask(dial: Dial, url: str, hello: Hello) -> Welcome | None:
     return answer if isinstance(answer, Welcome) else None
 
 
-async def check_not_a_clone(peers: ResponderFinder, local: LocalView, *, is_single_voter: bool) -> None:
-    """Raise `DataDirError` if this is a copy of the only member of a cluster, and that member runs.
+async def check_not_a_clone(peers: Prober, local: LocalView, *, is_single_voter: bool) -> None:
+    """Raise `DataDirError` if this is a clone of the single voter of a cluster, and that member runs.
 
-    In a larger cluster, the others tell a copy so. A copy of a lone member would serve, and clients would write to
-    both.
+    In a larger cluster, the others refuse a clone. That of a single voter would serve, and clients would write to both.
     """
     if not is_single_voter:
         return
-    own_life = local.incarnation, local.boot, local.nonce
-    resident = await peers.find_responder(local.member_id)
-    if resident is not None and resident.life != own_life and resident.life[0] == local.incarnation:
-        raise DataDirError(copied(local.member_id, resident))
+    own_boot_id = local.incarnation, local.boot, local.nonce
+    responder = await peers.find_responder(local.member_id)
+    if responder is not None and responder.boot_id != own_boot_id and responder.boot_id[0] == local.incarnation:
+        raise DataDirError(clone_error(local.member_id, responder))

@@ -1,7 +1,7 @@
-"""Checks a hello and its answer: which members may talk to each other (S1, S2). Pure; `links.py` acts on the result.
+"""Checks a hello and its answer: which members may talk to each other (S1, S2). Pure; `Peers` acts on the result.
 
-A member that comes with other data than before has forgotten its votes and acknowledgements, and could give them again.
-It is refused until an operator has removed it and added it anew.
+A member with a wiped disk has forgotten its votes and acknowledgements, and could give them again. It is refused until
+an operator has removed it and added it anew. A rolled-back member is refused until it has rejoined, a clone for good.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ BootId = tuple[int, int, int]
 """`(incarnation, boot, nonce)`: one start of one data directory."""
 
 ROLLBACK_CODES = {RefusalCode.OLD_BOOT, RefusalCode.LOST_ENTRIES, RefusalCode.RETURNING}
-_ABOUT_A_DISK = {*ROLLBACK_CODES, RefusalCode.OTHER_INCARNATION}
+_DISK_CODES = {*ROLLBACK_CODES, RefusalCode.OTHER_INCARNATION}
 _REMEDY = "remove it with 'coord member remove {0:x}', empty its --data-dir, and add it anew with 'coord member add'"
-_RETURN = "it recovers by itself once the other members have a leader"
-_NO_RETURN = (
+_REJOINS = "it recovers by itself once the other members have a leader"
+_CANNOT_REJOIN = (
     "it cannot come back by itself: if its release of coord is older than the others', start it with theirs; else {}"
 )
 
@@ -34,8 +34,8 @@ class LocalView:
     """What this node knows of itself and of the other members when a hello comes.
 
     `bootstrap_id` is 0 if this node joined an existing cluster. `cluster_id` is 0 while it has no cluster, and
-    `member_id` is 0 until it is told its id. `members` are the applied ones; before there are any, they come from the
-    flags or from other members. `peers` are the triples on this node's disk.
+    `member_id` is 0 until it has an id. `members` are the applied ones; before there are any, they come from the
+    flags or from other members. `peers` are the boot ids on this node's disk.
     """
 
     cluster_id: int
@@ -53,22 +53,22 @@ class LocalView:
     """By member: the last committed entry that it was known to have acknowledged when this view was made."""
     knowledge: Knowledge | None = None
     rolled_back: Mapping[int, tuple[int, ...]] = field(factory=dict)
-    """By member: the incarnations whose disks are known to have gone back in time."""
+    """By member: the incarnations whose disks are known to have been rolled back."""
     went_on_without: Callable[[int, int], bool] = lambda term, index: False
-    """Tells whether the log here has later terms, but not the entry `(term, index)`."""
+    """Returns whether the log here has later terms, but not the entry `(term, index)`."""
     cluster_version: int = 1
     release: Release = FIRST
-    can_do_without: Callable[[int], bool] = lambda member: True
+    has_majority_without: Callable[[int], bool] = lambda member: True
     """False if the cluster could never publish that member anew, because too few others remember what was decided."""
     counts_rolled_back: bool = False
-    """True if members that went back in time are let in before they are published anew (S35)."""
+    """True if rolled-back members are accepted before they are published anew (S35)."""
     applied_index: int = 0
     """The last applied entry, which `members` already reflect."""
 
 
 @frozen
 class Introduction:
-    """A member that said hello and was let in."""
+    """A member that said hello and was accepted."""
 
     member: int
     incarnation: int
@@ -86,7 +86,7 @@ class Responder:
     """The process that answers at a member's registered peer URLs."""
 
     url: str
-    life: BootId
+    boot_id: BootId
     knowledge: Knowledge | None = None
 
 
@@ -96,7 +96,7 @@ def boot_id_of(hello: Hello) -> BootId:
 
 
 def introduction_of(hello: Hello) -> Introduction:
-    """Return what the node needs to know of a hello that was let in."""
+    """Return what the node needs to know of an accepted hello."""
     who = hello.member, hello.incarnation, hello.boot, hello.name, hello.peer_urls, hello.client_urls
     return Introduction(*who, hello.last_index, hello.release, hello.knowledge)
 
@@ -116,28 +116,28 @@ def bootstrap_id(token: str, initial_cluster: Sequence[tuple[str, Sequence[str]]
     return int.from_bytes(digest.digest()[:8], "big") or 1
 
 
-def judge(hello: Hello, local: LocalView, resident: Responder | None = None) -> Welcome | Refusal:
-    """Return the answer to a hello. `resident` is who answers at the dialer's registered address, if that was asked.
+def check_hello(hello: Hello, local: LocalView, responder: Responder | None = None) -> Welcome | Refusal:
+    """Return the answer to a hello. `responder` is who answers at the dialer's registered address, if that was asked.
 
-    If the dialer is that resident, the caller makes its identity durable before it sends a welcome (S1).
+    If the dialer is that responder, the caller makes its identity durable before it sends a welcome (S1).
     """
     your_member = hello.member
-    refusal = _judge_cluster(hello.cluster_id, hello.bootstrap_id, local) or _judge_receiver(hello.to, local)
+    refusal = _check_cluster(hello.cluster_id, hello.bootstrap_id, local) or _check_receiver(hello.to, local)
     # Any process of the cluster may ask who answers here, whatever its data, because nothing depends on the answer. A
     # process that asks for this member's id may have been copied before its store had the cluster's id.
     is_question = hello.purpose is Purpose.PROBE and (hello.to or hello.cluster_id == local.cluster_id != 0)
     if refusal is None and not is_question:
-        refusal = _judge_release(hello.release, local)
+        refusal = _check_release(hello.release, local)
     if refusal is None and not is_question:
-        refusal = _judge_sender(hello, local, resident)
+        refusal = _check_sender(hello, local, responder)
     if refusal is None and not your_member:
-        found = _judge_joiner(hello, local)
+        found = _check_joiner(hello, local)
         if isinstance(found, Refusal):
             refusal = found
         else:
             your_member = found
     if refusal is not None:
-        return evolve(refusal, knowledge=local.knowledge) if refusal.code in _ABOUT_A_DISK else refusal
+        return evolve(refusal, knowledge=local.knowledge) if refusal.code in _DISK_CODES else refusal
     is_member = bool(local.cluster_id)
     return Welcome(
         cluster_id=local.cluster_id,
@@ -153,12 +153,12 @@ def judge(hello: Hello, local: LocalView, resident: Responder | None = None) -> 
     )
 
 
-def is_in_question(hello: Hello, answer: Welcome | Refusal, local: LocalView) -> bool:
-    """Tell whether this answer must wait until it is known who answers at the dialer's registered address (S1).
+def needs_probe(hello: Hello, answer: Welcome | Refusal, local: LocalView) -> bool:
+    """Return whether this answer must wait for a probe of the dialer's registered address (S1).
 
-    A copy of a member's data directory has the same boot number as the member, or a newer one. A node that believed the
-    copy would take the member itself for the copy, and end it. The sender of a probe is not checked like this: two
-    nodes that start together would wait for each other. A log that seems too short is asked for again: see `rejudge`.
+    A clone has the same boot number as the member, or a newer one. A node that believed the clone would take the member
+    itself for the clone, and stop it. The sender of a probe is not checked like this: two nodes that start together
+    would wait for each other. A log that seems too short is asked for again: see `recheck_hello`.
     """
     if not hello.member or hello.purpose is Purpose.PROBE:
         return False
@@ -167,38 +167,40 @@ def is_in_question(hello: Hello, answer: Welcome | Refusal, local: LocalView) ->
     return isinstance(answer, Welcome) or answer.code in ROLLBACK_CODES
 
 
-def has_forgotten(acknowledged: EntryId | None, last_index: int, knowledge: Knowledge | None) -> bool:
-    """Tell whether a log lacks a committed entry that its member has acknowledged.
+def has_lost_acknowledged(acknowledged: EntryId | None, last_index: int, knowledge: Knowledge | None) -> bool:
+    """Return whether a log lacks a committed entry that its member has acknowledged.
 
-    S31: an old log can be as long, with entries that were never committed. The first release does not tell its term.
+    S31: an old log can be as long, with entries that were never committed. The first release does not send its term.
     """
     term, index = acknowledged or (0, 0)
     return last_index < index or (knowledge is not None and knowledge.last[0] < term)
 
 
-def renewed(hello: Hello, resident: Responder | None) -> Hello:
-    """Return the hello with what its sender has told since, as the resident."""
-    if resident is None or resident.life != boot_id_of(hello) or resident.knowledge is None:
+def refreshed(hello: Hello, responder: Responder | None) -> Hello:
+    """Return the hello with what its sender has reported since, in its answer to the probe."""
+    if responder is None or responder.boot_id != boot_id_of(hello) or responder.knowledge is None:
         return hello
-    return evolve(hello, last_index=resident.knowledge.last[1], knowledge=resident.knowledge)
+    return evolve(hello, last_index=responder.knowledge.last[1], knowledge=responder.knowledge)
 
 
-def rejudge(hello: Hello, before: LocalView, local: LocalView, resident: Responder | None) -> Welcome | Refusal:
-    """Return the answer to a `renewed` hello. `before` is what this node knew before it asked for the resident.
+def recheck_hello(hello: Hello, before: LocalView, local: LocalView, responder: Responder | None) -> Welcome | Refusal:
+    """Return the answer to a `refreshed` hello. `before` is what this node knew before it asked for the responder.
 
-    S32: a member goes on taking entries while its words are under way. So only its answer to this question proves a
-    loss, and only of what was known before. A member that is wrongly told so leaves the quorum.
+    S32: a member keeps taking entries while its hello is in flight. So only its answer to the probe proves a loss,
+    and only of what was known before. A member that is wrongly refused leaves the quorum.
     """
-    answer = judge(hello, local, resident)
-    is_answered = resident is not None and resident.life == boot_id_of(hello)
+    answer = check_hello(hello, local, responder)
+    is_answered = responder is not None and responder.boot_id == boot_id_of(hello)
     if _has_lost_entries(answer):
         is_fresh = is_answered and hello.knowledge is not None
-        if not is_fresh or not has_forgotten(before.acknowledged.get(hello.member), hello.last_index, hello.knowledge):
-            way_back = "" if hello.knowledge else f". If its disk was put back, {_way_back(hello.member, None)}"
-            why = f"this hello is older than the member's last acknowledgement: try again{way_back}"
+        if not is_fresh or not has_lost_acknowledged(
+            before.acknowledged.get(hello.member), hello.last_index, hello.knowledge
+        ):
+            remedy = "" if hello.knowledge else f". If its disk was rolled back, {_rejoin_remedy(hello.member, None)}"
+            why = f"this hello is older than the member's last acknowledgement: try again{remedy}"
             return Refusal(RefusalCode.NOT_READY, why, local.knowledge)
     if isinstance(answer, Welcome) and local.counts_rolled_back and not is_answered:
-        # The caller would be published, and it may be a copy.
+        # The caller would be published, and it may be a clone.
         return Refusal(RefusalCode.NOT_READY, "the member does not answer at its peer URLs: try again", local.knowledge)
     return answer
 
@@ -215,19 +217,19 @@ def claimant_of(hello: Hello, peer: str) -> Claimant:
     return Claimant(*boot_id_of(hello), f"{peer} ({', '.join(where)})" if where else peer)
 
 
-def copied(member: int, resident: Responder) -> str:
+def clone_error(member: int, responder: Responder) -> str:
     """Return the error for a process that runs on a copy of a running member's data directory."""
     return (
-        f"member {member:x} lives at {resident.url}, and this process runs on a copy of its data directory: stop it; "
+        f"member {member:x} lives at {responder.url}, and this process runs on a copy of its data directory: stop it; "
         "to make this host a member of its own, empty its --data-dir and add it with 'coord member add'; if the "
         f"member is to move here, stop the other one first and use 'coord member update {member:x} --peer-urls=…'"
     )
 
 
 def check_welcome(welcome: Welcome, to: int, local: LocalView) -> Refusal | None:
-    """Return why the dialer must hang up, or None. `to` is the member that it called, 0 if it did not know."""
+    """Return why the dialer must close the link, or None. `to` is the member that it called, 0 if it did not know."""
     if to and welcome.member != to:
-        # S2: a dialer that reached another member than it called hangs up.
+        # S2: a dialer that reached another member than it called closes the link.
         return Refusal(
             RefusalCode.OTHER_NAME,
             f"member {to:x} was called, but member {welcome.member:x} answered: its peer URLs lead to another "
@@ -235,15 +237,15 @@ def check_welcome(welcome: Welcome, to: int, local: LocalView) -> Refusal | None
         )
     if welcome.member and welcome.member == local.member_id:
         return _same_name(welcome.member)
-    life = welcome.incarnation, welcome.boot, welcome.nonce
+    boot_id = welcome.incarnation, welcome.boot, welcome.nonce
     return (
-        _judge_cluster(welcome.cluster_id, 0, local)
-        or _judge_release(welcome.release, local)
-        or _judge_past(welcome.member, life, welcome.knowledge, local)
+        _check_cluster(welcome.cluster_id, 0, local)
+        or _check_release(welcome.release, local)
+        or _check_history(welcome.member, boot_id, welcome.knowledge, local)
     )
 
 
-def _judge_cluster(cluster_id: int, bootstrap: int, local: LocalView) -> Refusal | None:
+def _check_cluster(cluster_id: int, bootstrap: int, local: LocalView) -> Refusal | None:
     if cluster_id and local.cluster_id:
         if cluster_id != local.cluster_id:
             return Refusal(
@@ -261,7 +263,7 @@ def _judge_cluster(cluster_id: int, bootstrap: int, local: LocalView) -> Refusal
     return None
 
 
-def _judge_release(release: Release, local: LocalView) -> Refusal | None:
+def _check_release(release: Release, local: LocalView) -> Refusal | None:
     if release.knows >= local.cluster_version:
         return None
     needed = RELEASES[local.cluster_version]
@@ -272,7 +274,7 @@ def _judge_release(release: Release, local: LocalView) -> Refusal | None:
     )
 
 
-def _judge_receiver(to: int, local: LocalView) -> Refusal | None:
+def _check_receiver(to: int, local: LocalView) -> Refusal | None:
     if not to or to == local.member_id:
         return None
     if not local.member_id:
@@ -284,7 +286,7 @@ def _judge_receiver(to: int, local: LocalView) -> Refusal | None:
     )
 
 
-def _judge_sender(hello: Hello, local: LocalView, resident: Responder | None) -> Refusal | None:
+def _check_sender(hello: Hello, local: LocalView, responder: Responder | None) -> Refusal | None:
     member = hello.member
     if not member:
         return None
@@ -297,7 +299,7 @@ def _judge_sender(hello: Hello, local: LocalView, resident: Responder | None) ->
             "again, empty its --data-dir and add it with 'coord member add'",
         )
     # A member that lags does not know the members that were added since, and one of them may be its leader. The
-    # cluster's id rules out a mistake. Only certificates keep strangers out: see `check_certificate_names`.
+    # cluster's id rules out a mistake. Only TLS keeps strangers out: see `check_certificate_names`.
     is_vouched_for = bool(hello.cluster_id and hello.cluster_id == local.cluster_id)
     if local.members and member not in local.members and not is_vouched_for:
         return Refusal(
@@ -305,109 +307,110 @@ def _judge_sender(hello: Hello, local: LocalView, resident: Responder | None) ->
             f"member {member:x} is not known here: add it with 'coord member add' and start it with an empty "
             "--data-dir and --initial-cluster-state existing",
         )
-    life = boot_id_of(hello)
+    boot_id = boot_id_of(hello)
     is_rejoining = hello.knowledge is not None and hello.knowledge.is_rejoining
-    if resident is not None and resident.life != life and (is_rejoining or resident.life[0] == life[0]):
+    if responder is not None and responder.boot_id != boot_id and (is_rejoining or responder.boot_id[0] == boot_id[0]):
         # S1: the member is whoever answers at its registered address.
-        return Refusal(RefusalCode.COPIED, copied(member, resident))
-    if refusal := _judge_past(member, life, hello.knowledge, local):
+        return Refusal(RefusalCode.COPIED, clone_error(member, responder))
+    if refusal := _check_history(member, boot_id, hello.knowledge, local):
         return refusal
-    # What was acknowledged binds the published incarnation. A new one would be convicted of the same loss for ever.
-    is_published = member in local.members and local.members[member].incarnation == life[0]
+    # What was acknowledged binds the published incarnation. A new one would be refused for the same loss for ever.
+    is_published = member in local.members and local.members[member].incarnation == boot_id[0]
     acknowledged = local.acknowledged.get(member) if is_published else None
-    if has_forgotten(acknowledged, hello.last_index, hello.knowledge) and local.can_do_without(member):
-        # S1: committed entries may rest on its acknowledgement. Others may be cut from its log.
+    if has_lost_acknowledged(acknowledged, hello.last_index, hello.knowledge) and local.has_majority_without(member):
+        # S1: committed entries may rest on its acknowledgement. Others may be truncated from its log.
         return Refusal(
             RefusalCode.LOST_ENTRIES,
             f"the log of member {member:x} ends at {hello.last_index}, below what it acknowledged or in an earlier "
-            f"term: its disk was put back to an older copy; {_way_back(member, hello.knowledge)}",
+            f"term: its disk was rolled back to an older copy; {_rejoin_remedy(member, hello.knowledge)}",
         )
     return None
 
 
-def _judge_past(member: int, life: BootId, knowledge: Knowledge | None, local: LocalView) -> Refusal | None:
+def _check_history(member: int, boot_id: BootId, knowledge: Knowledge | None, local: LocalView) -> Refusal | None:
     if knowledge is not None and local.went_on_without(*knowledge.held):
         # S1: two histories must not be mixed unnoticed. It would answer with writes that the others do not have.
         term, index = knowledge.held
         return Refusal(
             RefusalCode.OTHER_INCARNATION,
             f"member {member:x} has committed entry {index} of term {term}, and the others went on without it: their "
-            "disks were put back to older copies, and no member that knew of the entry was up. Keep a copy of its "
+            "disks were rolled back to older copies, and no member that knew of the entry was up. Keep a copy of its "
             f"--data-dir, because nothing else has the lost writes; then {_REMEDY.format(member)}",
         )
-    if life[0] in local.rolled_back.get(member, ()):
-        # A verdict stands until the member has taken it. Otherwise it would count nowhere, and never learn why.
+    if boot_id[0] in local.rolled_back.get(member, ()):
+        # Refuse until the member takes a new incarnation. Otherwise it would count nowhere, and never learn why.
         return Refusal(
             RefusalCode.OLD_BOOT,
-            f"the data directory of member {member:x} was put back to an older copy; {_way_back(member, knowledge)}",
+            f"the data directory of member {member:x} was rolled back to an older copy; "
+            f"{_rejoin_remedy(member, knowledge)}",
         )
     row = local.members.get(member)
-    if knowledge is not None and knowledge.is_rejoining and row is not None and row.incarnation not in (0, life[0]):
-        # S33, S35: it is let in once the cluster has published its new incarnation, or cannot do so without it.
-        return None if local.counts_rolled_back else _returning(member)
-    refusal = _judge_life(member, life, knowledge, local)
-    if refusal is not None and refusal.code is RefusalCode.OLD_BOOT and not local.can_do_without(member):
+    if knowledge is not None and knowledge.is_rejoining and row is not None and row.incarnation not in (0, boot_id[0]):
+        # S33, S35: it is accepted once the cluster has published its new incarnation, or cannot do so without it.
+        return None if local.counts_rolled_back else _rejoining(member)
+    refusal = _check_boot_id(member, boot_id, knowledge, local)
+    if refusal is not None and refusal.code is RefusalCode.OLD_BOOT and not local.has_majority_without(member):
         # Its vote is still bound by what the others know: see `raft.vote_guard`.
         return None
     return refusal
 
 
-def _returning(member: int) -> Refusal:
+def _rejoining(member: int) -> Refusal:
     return Refusal(
         RefusalCode.RETURNING,
-        f"the data directory of member {member:x} was put back to an older copy; it recovers by itself "
+        f"the data directory of member {member:x} was rolled back to an older copy; it recovers by itself "
         "once the other members have a leader that has published it anew",
     )
 
 
-def _judge_life(member: int, life: BootId, knowledge: Knowledge | None, local: LocalView) -> Refusal | None:
+def _check_boot_id(member: int, boot_id: BootId, knowledge: Knowledge | None, local: LocalView) -> Refusal | None:
     """S1: a member keeps its incarnation, its boots rise, and each boot has one nonce."""
     row = local.members.get(member)
     known = local.peers.get(member, (0, 0, 0))
     former = knowledge.former if knowledge is not None else ()
-    # The log decides, because a member that never joined may have been let in anew since it was seen here.
-    expected = (row.incarnation if row is not None else 0) or known[0] or life[0]
-    # A member that went back in time may have been published anew since. This node may have to learn that from the
-    # member itself, if that one leads.
-    if life[0] != expected and expected not in former and not _was_published_since(knowledge, local):
+    # The log decides, because a member that never joined may have been accepted anew since it was seen here.
+    expected = (row.incarnation if row is not None else 0) or known[0] or boot_id[0]
+    # A rolled-back member may have been published anew since. This node may have to learn that from the member
+    # itself, if that one leads.
+    if boot_id[0] != expected and expected not in former and not _was_published_since(knowledge, local):
         return Refusal(
             RefusalCode.OTHER_INCARNATION,
             f"member {member:x} is known with another data directory: this one is new, restored, or another member's. "
             f"Give it its own --data-dir back; if that is lost, {_REMEDY.format(member)}",
         )
-    if life[0] != known[0]:
+    if boot_id[0] != known[0]:
         return None
-    if life[1] < known[1]:
+    if boot_id[1] < known[1]:
         return Refusal(
             RefusalCode.OLD_BOOT,
-            f"the data directory of member {member:x} was put back to an older copy: this is its start {life[1]}, "
-            f"and start {known[1]} has been seen; {_way_back(member, knowledge)}",
+            f"the data directory of member {member:x} was rolled back to an older copy: this is its start "
+            f"{boot_id[1]}, and start {known[1]} has been seen; {_rejoin_remedy(member, knowledge)}",
         )
-    if life[1] == known[1] and life[2] != known[2]:
+    if boot_id[1] == known[1] and boot_id[2] != known[2]:
         return Refusal(
             RefusalCode.OLD_BOOT,
-            f"the data directory of member {member:x} was put back to an older copy: its start {life[1]} has been "
-            f"seen before, in another process; {_way_back(member, knowledge)}",
+            f"the data directory of member {member:x} was rolled back to an older copy: its start {boot_id[1]} "
+            f"has been seen before, in another process; {_rejoin_remedy(member, knowledge)}",
         )
     return None
 
 
 def _was_published_since(knowledge: Knowledge | None, local: LocalView) -> bool:
-    """Tell whether a member that went back in time was published anew by an entry that is not applied here yet.
+    """Return whether a rolled-back member was published anew by an entry that is not applied here yet.
 
-    If it went back twice, it may have forgotten the incarnation by which it is known here.
+    After a second rollback, it may have forgotten the incarnation by which it is known here.
     """
     if knowledge is None or not knowledge.former or knowledge.is_rejoining:
         return False
     return knowledge.committed <= knowledge.last and knowledge.committed[1] > local.applied_index
 
 
-def _way_back(member: int, knowledge: Knowledge | None) -> str:
-    """Return how a member that went back in time can return. The first release sends no knowledge, and ends instead."""
-    return _RETURN if knowledge is not None else _NO_RETURN.format(_REMEDY.format(member))
+def _rejoin_remedy(member: int, knowledge: Knowledge | None) -> str:
+    """Return how a rolled-back member can rejoin. The first release sends no knowledge, and stops instead."""
+    return _REJOINS if knowledge is not None else _CANNOT_REJOIN.format(_REMEDY.format(member))
 
 
-def _judge_joiner(hello: Hello, local: LocalView) -> int | Refusal:
+def _check_joiner(hello: Hello, local: LocalView) -> int | Refusal:
     """Return the id of a member that does not know it yet (S2)."""
     if not local.cluster_id:
         return Refusal(RefusalCode.NOT_READY, "this member has no cluster yet: try again")

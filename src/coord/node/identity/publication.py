@@ -27,7 +27,7 @@ class Publication:
     urls: Callable[[], Sequence[str]]
     """The peer URLs of the other members."""
     on_published: Callable[[], None]
-    patience_s: float
+    timeout_s: float
     """How long to wait for a leader, for the answers, and between two tries."""
     is_known: bool = False
     """True once another member has said that it applied the entry."""
@@ -37,12 +37,12 @@ class Publication:
         """True while this member's vote counts nowhere."""
         return self.raft.member_id in self.raft.configuration.blank
 
-    def new_incarnation(self, incarnation: int) -> None:
+    def set_incarnation(self, incarnation: int) -> None:
         """Wait until another incarnation is published."""
         self.incarnation, self.is_known = incarnation, False
 
     def on_welcome(self, welcome: Welcome) -> None:
-        """Learn which members the sender of a welcome knows.
+        """Check whether the sender of a welcome has applied this member's incarnation.
 
         S1: the others have committed that this data directory is the member, and no other one can be it any more. So
         its vote and its acknowledgements count from now on, whether it has that entry or not. Everything committed
@@ -58,6 +58,6 @@ class Publication:
     async def run(self) -> None:
         """Ask the others as often as needed, until cancelled."""
         while True:
-            await trio.sleep(self.patience_s)
+            await trio.sleep(self.timeout_s)
             if self.is_blank and not self.raft.leader_id:
-                await self.peers.probe(self.urls(), self.patience_s)
+                await self.peers.probe(self.urls(), self.timeout_s)

@@ -1,12 +1,12 @@
-"""Finds a member whose disk went back in time, and lets it come back (S1).
+"""Tracks members whose disks were rolled back, and lets them rejoin under a new incarnation (S1).
 
-A disk that was put back to an older copy has forgotten what its member acknowledged, and how it voted. The others
-remember what they heard of each other (`store.past`), and tell it at each hello.
+A rolled-back disk has forgotten what its member acknowledged, and how it voted. The others record what they heard of
+each other (`PeerHistory`), and report it in each hello.
 
-A member that is told so goes on under a new incarnation. It does not vote, counts in no quorum and follows no leader,
-not even after a restart. The leader then publishes the new incarnation, in an entry that is committed without the
-member. So a majority without it holds everything that was committed before, and has no candidate that an older vote of
-it could still help. From then on it is a voter like the others.
+A member that is refused for a rollback takes a new incarnation. It does not vote, counts in no quorum and follows no
+leader, not even after a restart. The leader then publishes the new incarnation, in an entry that is committed without
+the member. So a majority without it holds everything that was committed before, and has no candidate that an older vote
+of it could still help. From then on it is a voter like the others.
 
 If every voter answers and yet nobody leads, the others need such a member. Then all count again (S35). That is safe,
 because each has heard all the others: see `raft.vote_guard`. docs/internals/disk_rollback.md has the whole protocol.
@@ -23,7 +23,7 @@ from coord.errors import DiskFullError
 from coord.limits import PEER_REDIAL_S_MAX
 from coord.mvcc.machine import StateMachine
 from coord.node.options import Options
-from coord.node.ports import Log, PastKeeper
+from coord.node.ports import Directory, Log
 from coord.protocol.entries import Member
 from coord.protocol.peer.knowledge import EntryId, Knowledge
 from coord.raft.core import Raft
@@ -37,46 +37,47 @@ _LEADERLESS_TIMEOUTS: Final = 2
 
 @define(eq=False)
 class Rejoin:
-    """Follows who went back in time. Called in the node's turns, like Raft. `incarnation` is this member's own."""
+    """Knows who is rejoining. Called in the node's turns, like Raft. `incarnation` is this member's own."""
 
     member_id: int
     incarnation: int
     raft: Raft
     machine: StateMachine
-    memory: PastKeeper
+    directory: Directory
     log: Log
-    new_incarnation: Callable[[], int]
-    on_rolled_back: Callable[[], None]
-    """Called when this member's disk went back in time. It then counts in no quorum, and its links must begin anew."""
-    on_others: Callable[[], None]
-    """Called when `blank` has changed."""
-    pass_on: Callable[[], None]
-    """Called when the others should be told what this member has learned."""
+    new_id: Callable[[], int]
+    on_new_incarnation: Callable[[], None]
+    """Called when this member's disk was rolled back. It then counts in no quorum, and must reconnect."""
+    on_blank_changed: Callable[[], None]
+    broadcast_hello: Callable[[], None]
+    """Passes on to the others what this member has learned."""
     is_published: Callable[[], bool]
-    """Tells whether another member has applied this member's incarnation."""
+    """Returns whether another member has applied this member's incarnation."""
     counts_rolled_back: bool = False
-    """True while members that went back in time count all the same (S35)."""
+    """True while rolled-back members count all the same (S35)."""
     why: str = ""
-    """What the others said of this member's past. Empty once it has come back."""
+    """Why the others refused this member. Empty once it has rejoined."""
     _is_unwritten: bool = False
-    """This member was told that it went back in time, but its disk was too full to record that."""
+    """This member was refused for a rollback, but its disk was too full to record that."""
     _readmit: Callable[[int, int, int], None] = field(init=False)
     _election_s: float = field(init=False)
     _stuck_since: float | None = None
     """Since when nobody leads, although every voter answers."""
     _members: Mapping[int, Member] = field(factory=dict)
-    """The members at the last call of `follow_members`."""
+    """The members at the last call of `on_members_changed`."""
 
     def __attrs_post_init__(self) -> None:
         self._members = self.machine.members
-        self.raft.on_knowledge(0, Knowledge(self.memory.history.committed))
+        self.raft.on_knowledge(0, Knowledge(self.directory.history.committed))
         if self.is_rejoining:
-            self.why = "its disk was put back to an older copy before this start"
+            self.why = "its disk was rolled back to an older copy before this start"
 
     @property
     def is_rejoining(self) -> bool:
-        """True from when this member is told of its past until the cluster has published its new incarnation."""
-        has_rolled_back = bool(self.memory.history.former) and self._incarnation_of(self.member_id) != self.incarnation
+        """True from when this member learns of its rollback until the cluster has published its new incarnation."""
+        has_rolled_back = (
+            bool(self.directory.history.former) and self._incarnation_of(self.member_id) != self.incarnation
+        )
         return self._is_unwritten or (has_rolled_back and not self.is_published())
 
     def start(self, options: Options, readmit: Callable[[int, int, int], None]) -> None:
@@ -86,18 +87,18 @@ class Rejoin:
         if options.boot > 1:
             self.raft.await_peers(round(LISTEN_S / options.tick_s))
 
-    # What is told and heard at a hello.
+    # What hellos carry.
 
     def knowledge(self) -> Knowledge:
-        """Return what a hello tells the others."""
+        """Return what this member reports in a hello."""
         log = self.raft.log
-        past = self._past()
-        rows = tuple((member, *known) for member, known in sorted(past.acknowledged.items()))
+        history = self._history()
+        rows = tuple((member, *known) for member, known in sorted(history.acknowledged.items()))
         return Knowledge(
             committed=self.raft.known_committed,
             last=(log.last_term, log.last_index),
             is_rejoining=self.is_rejoining,
-            former=past.former,
+            former=history.former,
             acknowledged=rows,
             term=self.raft.term,
             is_voter=self.member_id in self.raft.configuration.all_voters
@@ -107,80 +108,79 @@ class Rejoin:
 
     def acknowledged(self) -> dict[int, EntryId]:
         """Return the last committed entry that each member is known to have acknowledged."""
-        rows = self._past().acknowledged.items()
-        return {member: place for member, (incarnation, place) in rows if incarnation == self._incarnation_of(member)}
+        rows = self._history().acknowledged.items()
+        return {member: entry for member, (incarnation, entry) in rows if incarnation == self._incarnation_of(member)}
 
-    def heard(self, member: int, knowledge: Knowledge | None) -> None:
-        """Take what another member said at a hello. It is None if that member's release says nothing."""
+    def on_knowledge(self, member: int, knowledge: Knowledge | None) -> None:
+        """Record what another member reported in a hello. It is None if that member's release reports nothing."""
         knowledge = knowledge or Knowledge()
-        past = self.memory.history
-        for about, incarnation, place in knowledge.acknowledged:
+        history = self.directory.history
+        for about, incarnation, entry in knowledge.acknowledged:
             if about != self.member_id and self._incarnation_of(about) == incarnation:
-                past = past.with_acknowledged(about, incarnation, place)
+                history = history.with_acknowledged(about, incarnation, entry)
         before = self.raft.known_committed
         self.raft.on_knowledge(member, knowledge)
         if self.raft.known_committed > before:
-            past = evolve(past, committed=self.raft.known_committed)
-        self._remember(past)
+            history = evolve(history, committed=self.raft.known_committed)
+        self._remember(history)
 
     def report_unreachable(self, member: int) -> None:
-        """Learn that a member does not answer. It may be the only one that has what another has forgotten."""
+        """Note that a member does not answer. It may be the only one that has what another has forgotten."""
         self.raft.report_unreachable(member)
         if not self.raft.are_all_voters_reachable:
             self._stuck_since = None
             self._count_all(False)
 
-    def parted(self, member: int) -> None:
-        """Learn that a link with a member broke. It may have died, and may come back with an older disk."""
-        past = self._past()
-        if past.acknowledged.get(member) != self.memory.history.acknowledged.get(member):
-            self._remember(past)
-            self.pass_on()
+    def on_link_broken(self, member: int) -> None:
+        """Note that a link with a member broke. It may have died, and may return with a rolled-back disk."""
+        history = self._history()
+        if history.acknowledged.get(member) != self.directory.history.acknowledged.get(member):
+            self._remember(history)
+            self.broadcast_hello()
 
-    # Who went back in time.
+    # Disk rollbacks.
 
-    def rolled_back(self, why: str, about: int) -> None:
-        """Learn that this member's own disk went back in time. `about` is the incarnation under which it did."""
+    def on_own_rollback(self, why: str, about: int) -> None:
+        """Take a new incarnation, because this member's disk was rolled back. `about` is the refused incarnation."""
         if about != self.incarnation:
-            # Several members say so at once, but this one begins anew once. Otherwise the others would learn of two
-            # incarnations.
+            # Several members refuse it at once. If it reacted to each, the others would learn of two incarnations.
             return
         former, self.why = self.incarnation, why
         try:
-            incarnation = self.new_incarnation()
-            self.memory.begin_anew(incarnation)
+            incarnation = self.new_id()
+            self.directory.begin_anew(incarnation)
         except DiskFullError:
-            # Until the disk has room, this member counts in no quorum. It is told again at its next hello.
+            # Until the disk has space, this member counts in no quorum. It is refused again at its next hello.
             self._is_unwritten = True
         else:
             self._is_unwritten, self.incarnation = False, incarnation
         self.log("node.past.lost", reason=why, former=former, incarnation=self.incarnation)
-        self.on_rolled_back()
+        self.on_new_incarnation()
 
-    def other_rolled_back(self, member: int, incarnation: int) -> None:
-        """Learn that the disk of another member went back in time. The member was known by this incarnation."""
-        past = self.memory.history.with_rolled_back(member, incarnation)
-        if past is not self.memory.history:
-            self._remember(past)
-            self.on_others()
+    def on_peer_rollback(self, member: int, incarnation: int) -> None:
+        """Note that the disk of another member was rolled back. The member was known by this incarnation."""
+        history = self.directory.history.with_rolled_back(member, incarnation)
+        if history is not self.directory.history:
+            self._remember(history)
+            self.on_blank_changed()
 
-    def other_returns(self, member: int, incarnation: int) -> None:
-        """Learn that a member went back in time, and waits until this new incarnation is published."""
+    def on_peer_rejoining(self, member: int, incarnation: int) -> None:
+        """Note that a member was rolled back, and waits until this new incarnation is published."""
         former = self._incarnation_of(member)
         if former not in (0, incarnation):
             if member != self.member_id:
-                self.other_rolled_back(member, former)
+                self.on_peer_rollback(member, former)
             self._readmit(member, former, incarnation)
 
     def blank(self) -> frozenset[int]:
-        """Return the members that count in no quorum because their disks went back in time."""
+        """Return the members that count in no quorum because their disks were rolled back."""
         return frozenset() if self.counts_rolled_back else self._rolled_back()
 
-    def can_do_without(self, member: int) -> bool:
-        """Tell whether a majority of the voters is left without this member.
+    def has_majority_without(self, member: int) -> bool:
+        """Return whether a majority of the voters is left without this member.
 
-        If not, it is not told of its past: with two members, or after most disks were put back at once. It would have
-        to count all the same, and a member of 0.2 never does so again by itself.
+        If not, it is not refused for a rollback: with two members, or after most disks were rolled back at once. It
+        would have to count all the same, and a member of 0.2 never does so again by itself.
         """
         voters = self.raft.configuration.all_voters
         return 2 * len((self._rolled_back() | {member}) & voters) < len(voters)
@@ -195,19 +195,19 @@ class Rejoin:
             self._count_all(True)
         if self.counts_rolled_back and self.is_rejoining:
             # This member may have the longest log, and then has to publish itself.
-            self.other_returns(self.member_id, self.incarnation)
+            self.on_peer_rejoining(self.member_id, self.incarnation)
 
-    def follow_members(self) -> None:
+    def on_members_changed(self) -> None:
         """Forget what was known of data directories that no longer belong to the members."""
         before, self._members = self._members, self.machine.members
-        past = self.memory.history
+        history = self.directory.history
         for member, row in self._members.items():
             if member in before and before[member].incarnation not in (0, row.incarnation):
                 self.raft.forget(member)
                 if member != self.member_id and row.incarnation:
-                    # The same copy may be put back again. It must not be taken for another member's directory.
-                    past = past.with_rolled_back(member, before[member].incarnation)
-        self._remember(past)
+                    # The same copy may be restored again. It must not be taken for another member's directory.
+                    history = history.with_rolled_back(member, before[member].incarnation)
+        self._remember(history)
         if not self._rolled_back():
             self.counts_rolled_back = False
         if self.why and not self.is_rejoining:
@@ -215,10 +215,10 @@ class Rejoin:
             self.why = ""
 
     def _rolled_back(self) -> frozenset[int]:
-        """Return the members whose disks went back in time, and that are not published anew."""
+        """Return the members whose disks were rolled back, and whose new incarnations are not published yet."""
         gone = {
             member
-            for member, incarnations in self.memory.history.rolled_back.items()
+            for member, incarnations in self.directory.history.rolled_back.items()
             if self._incarnation_of(member) in incarnations
         }
         return frozenset(gone | {self.member_id} if self.is_rejoining else gone)
@@ -228,23 +228,23 @@ class Rejoin:
             self.counts_rolled_back = counts_rolled_back
             if counts_rolled_back:
                 self.log("node.past.needed", members=sorted(self._rolled_back()))
-            self.on_others()
+            self.on_blank_changed()
 
-    def _past(self) -> PeerHistory:
+    def _history(self) -> PeerHistory:
         """Return what the disk remembers, and what this member has learned since as a leader."""
-        past = self.memory.history
-        for member, place in self.raft.acknowledged().items():
+        history = self.directory.history
+        for member, entry in self.raft.acknowledged().items():
             if incarnation := self._incarnation_of(member):
-                past = past.with_acknowledged(member, incarnation, place)
-        return past
+                history = history.with_acknowledged(member, incarnation, entry)
+        return history
 
     def _incarnation_of(self, member: int) -> int:
         row = self.machine.members.get(member)
         return row.incarnation if row is not None else 0
 
-    def _remember(self, past: PeerHistory) -> None:
+    def _remember(self, history: PeerHistory) -> None:
         try:
-            self.memory.remember_history(past)
+            self.directory.remember_history(history)
         except DiskFullError as error:
             # S16: a full disk does not end the node. This is written with the next thing that is learned.
             self.log("node.past.unwritten", error=error)

@@ -8,18 +8,15 @@ other members, so that emptied nodes join it, in whatever order they start.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING
 
 import trio
 from attrs import evolve
 
-from coord.node.identity.clone_check import ASK_TIMEOUT_S, ask
+from coord.node.identity.clone_check import PROBE_TIMEOUT_S, probe_url
+from coord.node.node import Node
 from coord.protocol.cluster_ids import is_successor
 from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Purpose, Welcome
-
-if TYPE_CHECKING:
-    from coord.node.node import Node
 
 RETRY_S = 1.0
 
@@ -35,12 +32,12 @@ async def wait_for_free_addresses(node: Node, on_wait: Callable[[], None]) -> No
     is_restored = node.cluster_id and node.leadership.is_single_voter and raft_log.last_index == raft_log.base_index
     if not is_restored or any(member.incarnation for member in others.values()):
         return
-    told = ""
+    logged = ""
     while found := await _find_clusters(node, others):
         why = why_waiting(node.cluster_id, {others[member].name: welcome for member, welcome in found.items()})
-        if why != told:
+        if why != logged:
             node.env.log("node.addresses.taken", reason=why)
-            told = why
+            logged = why
         on_wait()
         await trio.sleep(RETRY_S)
 
@@ -49,18 +46,18 @@ async def _find_clusters(node: Node, others: Mapping[int, Member]) -> dict[int, 
     """Return the answer of another cluster for each member whose address it has."""
     found: dict[int, Welcome] = {}
 
-    async def look(member: Member) -> None:
-        # A process that belongs to another cluster answers only a question that names none.
+    async def probe(member: Member) -> None:
+        # A process that belongs to another cluster answers only a probe that names none.
         hello = evolve(node.peers.handler.hello(member.id, Purpose.PROBE), cluster_id=0, bootstrap_id=0)
         for url in member.peer_urls:
-            welcome = await ask(node.env.network.dial, url, hello)
+            welcome = await probe_url(node.env.network.dial, url, hello)
             if welcome is not None and welcome.cluster_id not in (0, node.cluster_id):
                 found[member.id] = welcome
 
-    with trio.move_on_after(ASK_TIMEOUT_S):
+    with trio.move_on_after(PROBE_TIMEOUT_S):
         async with trio.open_nursery() as nursery:
             for member in others.values():
-                nursery.start_soon(look, member)
+                nursery.start_soon(probe, member)
     return found
 
 

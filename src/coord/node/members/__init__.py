@@ -1,1 +1,1 @@
-"""The members of the cluster: how they join, change, come back with an older disk, and are upgraded."""
+"""The members of the cluster: bootstrap, membership changes, readiness, and the cluster version."""

@@ -1,4 +1,4 @@
-"""Decides how a new member enters its cluster: it founds one by its flags, or joins an existing one (S1).
+"""Bootstrap: a new member founds a cluster by its flags, or joins an existing one (S1).
 
 This concerns only empty data directories. The node asks all peers that it can reach. If one of them has a cluster, it
 joins that as a blank member, whatever its flags say. Otherwise a wiped member would found the cluster again, and vote
@@ -54,7 +54,7 @@ class Flags:
 
     @property
     def member_id(self) -> int:
-        """The id that the flags give this member, or 0 if its cluster tells it."""
+        """The id that the flags give this member, or 0 if its cluster assigns it."""
         return 0 if self.is_existing else initial_member_id(self.token, self.name, self.peer_urls)
 
     @property
@@ -63,7 +63,7 @@ class Flags:
         return () if self.is_existing else initial_members(self.token, self.initial_cluster)
 
     def is_of(self, identity: Identity) -> bool:
-        """Tell whether these flags fit the id in the data directory. Flags that give no id fit any."""
+        """Return whether these flags fit the id in the data directory. Flags that give no id fit any."""
         return self.member_id in (0, identity.member) or identity.is_id_assigned
 
     @property
@@ -111,7 +111,7 @@ def _first_members(log: Recovery) -> tuple[Member, ...]:
 
 
 def options_of(flags: Flags, identity: Identity, members: tuple[Member, ...], **settings: Any) -> Options:
-    """Return the options of a member that has arrived. `settings` are those that `flags` do not have."""
+    """Return the options of a bootstrapped member. `settings` are those that `flags` do not have."""
     is_joining = identity.join_mode is JoinMode.JOINED
     return Options(
         name=flags.name,
@@ -130,15 +130,14 @@ def options_of(flags: Flags, identity: Identity, members: tuple[Member, ...], **
 
 
 @frozen
-class _Stranger:
-    """Handles the links of a node without a cluster. It only asks, so no link is kept or accepted."""
+class _ProbeHandler:
+    """The `PeerHandler` of a node without a cluster. It only probes, so no link is kept or accepted."""
 
     flags: Flags
     directory: Directory
     release: Release
 
     def local_view(self) -> LocalView:
-        """See `PeerHandler`."""
         identity = self.directory.identity
         return LocalView(
             cluster_id=0,
@@ -156,7 +155,6 @@ class _Stranger:
         )
 
     def hello(self, to: int, purpose: Purpose) -> Hello:
-        """See `PeerHandler`."""
         view, flags = self.local_view(), self.flags
         return Hello(
             bootstrap_id=view.bootstrap_id,
@@ -175,7 +173,6 @@ class _Stranger:
         )
 
     def remember_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
-        """See `PeerHandler`."""
         self.directory.remember_peer(member, incarnation, boot, nonce)
 
     def received(self, sender: int, messages: list[PeerMessage]) -> None:
@@ -191,13 +188,13 @@ class _Stranger:
         """Not called."""
 
     def on_welcome(self, welcome: Welcome) -> None:
-        """Not needed: `found_or_join` looks at the answers."""
+        """Not needed: `found_or_join` checks the answers."""
 
     def refused(self, member: int, refusal: Refusal) -> None:
-        """Not needed: `found_or_join` looks at the answers."""
+        """Not needed: `found_or_join` checks the answers."""
 
     def on_knowledge(self, member: int, knowledge: Knowledge | None) -> None:
-        """Not needed: there is no past yet."""
+        """Not needed: there is no history yet."""
 
     def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
         """Not called."""
@@ -207,7 +204,7 @@ class _Stranger:
 
 
 def try_decide_alone(directory: Directory, flags: Flags) -> bool:
-    """Tell whether nobody has to be asked. A node whose flags name no other member founds its cluster at once."""
+    """Found the cluster at once if the flags name no other member. Return False if the peers must be asked."""
     if directory.identity.join_mode is JoinMode.UNDECIDED and not flags.is_existing and not flags.other_urls:
         directory.decide(JoinMode.BOOTSTRAPPED)
     return directory.identity.join_mode is not JoinMode.UNDECIDED
@@ -220,21 +217,21 @@ async def found_or_join(
     log: Log,
     randomness: random.Random,
     clock: Callable[[], float],
-    patience_s: float,
+    timeout_s: float,
     on_wait: Callable[[], None] = lambda: None,
     release: Release = OWN,
 ) -> None:
     """Ask the peers, and make durable how this member enters the cluster and who it is.
 
-    The others have `patience_s` to answer. A member that joins an existing cluster asks until one does, and calls
+    The others have `timeout_s` to answer. A member that joins an existing cluster asks until one does, and calls
     `on_wait` before each new try. Raises `DataDirError` with the remedy if this data directory is refused.
     """
     if try_decide_alone(directory, flags):
         return
-    peers = Peers(network, _Stranger(flags, directory, release), log, clock, randomness)
-    is_told = False
+    peers = Peers(network, _ProbeHandler(flags, directory, release), log, clock, randomness)
+    is_logged = False
     while True:
-        answers = await peers.probe(flags.other_urls, patience_s)
+        answers = await peers.probe(flags.other_urls, timeout_s)
         welcomes = [answer for answer in answers if isinstance(answer, Welcome) and answer.cluster_id]
         refusals = [answer for answer in answers if isinstance(answer, Refusal)]
         if final := [refusal for refusal in refusals if refusal.code.is_final]:
@@ -245,10 +242,10 @@ async def found_or_join(
         if not flags.is_existing:
             directory.decide(JoinMode.BOOTSTRAPPED)
             return
-        if not is_told:
+        if not is_logged:
             reasons = sorted({refusal.text for refusal in refusals})
             log("node.arrival.waiting", urls=flags.other_urls, reasons=reasons or ["nobody answers"])
-            is_told = True
+            is_logged = True
         on_wait()
         await trio.sleep(RETRY_S)
 

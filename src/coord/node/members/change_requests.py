@@ -1,6 +1,6 @@
-"""Takes clients' requests to change the members, and answers when the change is applied on the leader.
+"""Tracks clients' requests to change the membership, and answers when the change is applied on the leader.
 
-If this member has handed over the lead, the new leader is asked.
+If this member has lost the leadership meanwhile, the request is forwarded to the new leader.
 """
 
 from __future__ import annotations
@@ -14,12 +14,10 @@ from coord.errors import ApiError, OutcomeUnknown
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_value
 from coord.node.members.conf_change import NotLeader
+from coord.node.members.membership import Done
 from coord.node.ports import Sink
 
-Done = Callable[[Any], None]
-"""Takes the result of a change, or the `ApiError`."""
-
-_LATE = OutcomeUnknown("etcdserver: request timed out: the change may still happen")
+_TIMED_OUT = OutcomeUnknown("etcdserver: request timed out: the change may still happen")
 
 
 @define
@@ -37,7 +35,7 @@ class ChangeRequests:
     forward: Callable[[Sink, int, float, int, list[Any]], None]
     _deadlines: dict[tuple[Sink, int], float] = field(factory=dict)
 
-    def take(self, sink: Sink, request_id: int, deadline: float, method: int, arguments: list[Any]) -> None:
+    def submit(self, sink: Sink, request_id: int, deadline: float, method: int, arguments: list[Any]) -> None:
         """Start a change, and answer when it is made."""
         who = (sink, request_id)
         self._deadlines[who] = deadline
@@ -63,7 +61,7 @@ class ChangeRequests:
         now = self.clock()
         for who in [who for who, deadline in self._deadlines.items() if deadline <= now]:
             del self._deadlines[who]
-            self.outbox.reply(who[0], reply_error(who[1], self.revision(), _LATE))
+            self.outbox.reply(who[0], reply_error(who[1], self.revision(), _TIMED_OUT))
 
     def forget(self, sink: Sink) -> None:
         """Send no more answers to `sink`."""

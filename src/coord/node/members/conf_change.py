@@ -1,4 +1,4 @@
-"""Checks a change of members, and returns what it leads to. The checks and texts are etcd's. Pure.
+"""Validates a membership change, and returns its result. The checks and texts are etcd's. Pure.
 
 Every function takes the membership that the leader has applied, with no change under way. It returns the next one, or
 raises an `ApiError`.
@@ -35,12 +35,12 @@ def unhealthy(why: str) -> ApiError:
 
 
 def bad_transferee() -> ApiError:
-    """Only another voter that is heard can take over the lead."""
+    """Only another voter that is heard can become the transferee."""
     return FailedPrecondition("etcdserver: bad leader transferee")
 
 
 def transfer_failed(leader_id: int) -> ApiError:
-    """The lead did not go to the member that was chosen. `leader_id` leads now."""
+    """The leadership did not go to the member that was chosen. `leader_id` leads now."""
     text = "etcdserver: request timed out, leader transfer took too long"
     return Unavailable(f"{text}: member {leader_id:x} leads" if leader_id else text, code=Code.UNAVAILABLE)
 
@@ -79,7 +79,7 @@ class View:
         raise _not_found()
 
     def is_in_sync(self, member_id: int) -> bool:
-        """Tell whether a learner is heard, and its log has nearly caught up with the leader's."""
+        """Return whether a learner is heard, and its log has nearly caught up with the leader's."""
         match = self.match.get(member_id, 0)
         return member_id in self.active and match * 100 >= self.last_index * _IN_SYNC_PERCENT
 
@@ -158,7 +158,7 @@ def promote(view: View, member_id: int) -> Membership:
 
 
 def next_voter(view: View) -> Membership | None:
-    """Return the membership in which the next learner that was added as a voter votes, or None if none has caught up."""
+    """Promote the next learner that was added as a voter. Return None if none has caught up."""
     for member in view.membership.members:
         is_close = view.last_index - view.match.get(member.id, 0) <= LEARNER_LAG_ENTRIES_MAX
         if member.becomes_voter and is_close:
@@ -179,20 +179,20 @@ def publish(membership: Membership, introduced: Mapping[int, Introduced]) -> Mem
         incarnation, name, client_urls = introduced.get(member.id, (0, "", ()))
         if not incarnation or member.incarnation not in (0, incarnation):
             continue
-        told = evolve(member, incarnation=incarnation, name=name, client_urls=client_urls)
-        if told != member:
-            changed = _replaced(changed, told)
+        published = evolve(member, incarnation=incarnation, name=name, client_urls=client_urls)
+        if published != member:
+            changed = _replaced(changed, published)
     return changed if changed is not membership else None
 
 
-def readmit(membership: Membership, returning: Mapping[int, tuple[int, int]]) -> Membership | None:
-    """Return the membership with the new incarnation of a member that went back in time, or None (S1).
+def readmit(membership: Membership, rejoining: Mapping[int, tuple[int, int]]) -> Membership | None:
+    """Return the membership with the new incarnation of a rolled-back member, or None (S1).
 
-    `returning` has the published and the new incarnation of each such member. It counts from this entry on, which is
+    `rejoining` has the published and the new incarnation of each such member. It counts from this entry on, which is
     committed without it.
     """
     for member in membership.members:
-        former, incarnation = returning.get(member.id, (0, 0))
+        former, incarnation = rejoining.get(member.id, (0, 0))
         if former and member.incarnation == former:
             return _replaced(membership, evolve(member, incarnation=incarnation))
     return None
@@ -201,7 +201,7 @@ def readmit(membership: Membership, returning: Mapping[int, tuple[int, int]]) ->
 def _check_started(voters: Sequence[Member], more: int = 0) -> None:
     """Refuse a configuration in which members that never joined could prevent a quorum.
 
-    `more` voters are about to be added. As in etcd, a lone voter may always get a second one.
+    `more` voters are about to be added. As in etcd, a single voter may always get a second one.
     """
     started = sum(bool(voter.incarnation) for voter in voters)
     size = len(voters) + more

@@ -1,4 +1,4 @@
-"""The members of the cluster, as they are replicated, and the leader's part in changing them.
+"""The replicated membership: Raft's configuration follows from it, and the leader proposes changes to it.
 
 Configurations change one at a time, and only after the leader has applied an entry of its own term (S12). So nothing of
 an earlier leader is still to come.
@@ -16,19 +16,20 @@ from coord.errors import ApiError, InvalidArgument, OutcomeUnknown, ResourceExha
 from coord.limits import MEMBER_CHANGES_PENDING_MAX
 from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.machine import StateMachine
-from coord.node.members import conf_change as member_changes
+from coord.node.members import conf_change
 from coord.node.members.conf_change import Introduced, View
-from coord.node.ports import Log, RaftPort
+from coord.node.ports import Log
 from coord.protocol.entries import Member, Membership, encode_members, initial_member_id
 from coord.protocol.ops import Method
 from coord.protocol.requests import check_request
+from coord.raft.core import Raft
 from coord.raft.types import Configuration
 from coord.types import Role
 
 Done = Callable[[Any], None]
 """Takes the result of a change, as coord.cddl defines it, or the `ApiError` that refused it."""
 
-_LOOKS_PER_ELECTION_TIMEOUT = 10
+_POLLS_PER_ELECTION_TIMEOUT = 10
 
 
 def initial_members(token: str, initial_cluster: Sequence[tuple[str, Sequence[str]]]) -> tuple[Member, ...]:
@@ -48,29 +49,29 @@ def configuration_of(machine: StateMachine, initial: Configuration | None, membe
     if not machine.cluster_id:
         return initial or Configuration(blank=frozenset((member_id,)))
     membership = _membership_of(machine)
-    voters = frozenset(member.id for member in member_changes.voters_of(membership))
+    voters = frozenset(member.id for member in conf_change.voters_of(membership))
     blank = frozenset(member.id for member in membership.members if not member.incarnation)
     return Configuration(
         voters=voters,
         learners=frozenset(member.id for member in membership.members if member.is_learner),
         outgoing=membership.outgoing,
-        # A lone voter needs no other vote, so it is never blank. Rows from before there were incarnations rely on that.
+        # A single voter needs no other vote, so it is never blank. Rows older than incarnations rely on that.
         blank=blank - voters if len(voters) == 1 and not membership.outgoing else blank,
     )
 
 
 def is_member(machine: StateMachine, member_id: int, incarnation: int, *, has_rolled_back: bool) -> bool:
-    """Tell whether this data directory, known by its incarnation, is the member or may become it.
+    """Return whether this data directory, known by its incarnation, is the member or may become it.
 
-    False once the cluster has removed the member, or has let in another data directory under its id.
+    False once the cluster has removed the member, or has published another data directory under its id.
     """
     if not machine.cluster_id:
         return True
     row = machine.members.get(member_id)
     if row is None:
         return member_id not in machine.removed
-    # S1: a member that went back in time may have come back before, and forgotten its later incarnation. The others
-    # tell it whether it is still the member.
+    # S1: a rolled-back member may have rejoined before, and forgotten its later incarnation. The others decide
+    # whether it is still the member.
     return has_rolled_back or row.incarnation in (0, incarnation)
 
 
@@ -91,7 +92,7 @@ class _Pending:
 
 @define
 class _Transfer:
-    """A transfer of the lead. `ended` gets the new leader, or 0 if there is none by the deadline."""
+    """A leadership transfer. `ended` gets the new leader, or 0 if there is none by the deadline."""
 
     deadline: float
     ended: Callable[[int], None]
@@ -104,7 +105,7 @@ class MembershipManager:
     member_id: int
     own: Introduced
     machine: StateMachine
-    raft: RaftPort
+    raft: Raft
     clock: Callable[[], float]
     log: Log
     wake: Callable[[], None]
@@ -112,14 +113,14 @@ class MembershipManager:
     election_s: float
     _introduced: dict[int, Introduced] = field(init=False)
     _known: dict[int, Member] = field(init=False)
-    _returning: dict[int, tuple[int, int]] = field(factory=dict)
-    """By member whose disk went back in time: its published incarnation, and the new one."""
+    _rejoining: dict[int, tuple[int, int]] = field(factory=dict)
+    """By rolled-back member: its published incarnation, and the new one."""
     _queue: deque[tuple[int, list[Any], Done]] = field(factory=deque)
     _pending: _Pending | None = None
     _transfer: _Transfer | None = None
     _is_dirty: bool = True
     """There may be work that nobody asked for."""
-    _look_again_at: float | None = None
+    _next_poll_at: float | None = None
     """When to check whether a learner that is to vote has caught up."""
 
     def __attrs_post_init__(self) -> None:
@@ -127,32 +128,32 @@ class MembershipManager:
         self._known = self.machine.members
 
     def introduced(self, member: int, incarnation: int, name: str, client_urls: tuple[str, ...]) -> None:
-        """Learn what a member said in a hello, after it was let in. A leader publishes it (S1)."""
-        told = (incarnation, name, client_urls)
-        if self._introduced.get(member) != told:
-            self._introduced[member] = told
+        """Record what a member said in an accepted hello. A leader publishes it (S1)."""
+        introduced = (incarnation, name, client_urls)
+        if self._introduced.get(member) != introduced:
+            self._introduced[member] = introduced
             self._is_dirty = True
             self.wake()
 
-    def new_incarnation(self, incarnation: int) -> None:
+    def set_incarnation(self, incarnation: int) -> None:
         """Take a new incarnation for this member (S1)."""
         _, name, client_urls = self.own
         self.own = self._introduced[self.member_id] = (incarnation, name, client_urls)
 
-    def returned(self, member: int, former: int, incarnation: int) -> None:
-        """Learn that a member went back in time and is to be let in anew. A leader publishes it (S1)."""
-        if self._returning.get(member) != (former, incarnation):
-            self._returning[member] = former, incarnation
+    def on_rejoining(self, member: int, former: int, incarnation: int) -> None:
+        """Note that a rolled-back member has a new incarnation. A leader publishes it (S1)."""
+        if self._rejoining.get(member) != (former, incarnation):
+            self._rejoining[member] = former, incarnation
             self._is_dirty = True
             self.wake()
 
     def founders(self, members: Sequence[Member]) -> list[Member]:
         """Return the first members of a new cluster, as the flags name them. Those that said hello have joined (S1)."""
         membership = Membership(tuple(members))
-        return list((member_changes.publish(membership, self._introduced) or membership).members)
+        return list((conf_change.publish(membership, self._introduced) or membership).members)
 
     def change(self, method: int, arguments: list[Any], done: Done) -> None:
-        """Queue a request to change the members or to move the lead.
+        """Queue a request to change the membership or to move the leader.
 
         `done` gets the result once the change is applied, or an `ApiError`. After `NotLeader`, another member should be
         asked.
@@ -169,7 +170,7 @@ class MembershipManager:
         self.wake()
 
     def is_leaving(self, member: int) -> bool:
-        """Tell whether a member was removed, or will be by a change that this leader has proposed."""
+        """Return whether a member was removed, or will be by a change that this leader has proposed."""
         pending = self._pending
         return member in self.machine.removed or (pending is not None and member in pending.leaving)
 
@@ -185,20 +186,20 @@ class MembershipManager:
     def turn(self) -> bool:
         """Log what changed, then take the leader's next step."""
         if self.machine.members is not self._known:
-            self._tell()
-        self._settle()
+            self._log_changes()
+        self._expire()
         raft = self.raft
         if raft.role is not Role.LEADER:
             while self._queue:
-                self._queue.popleft()[2](member_changes.NotLeader())
+                self._queue.popleft()[2](conf_change.NotLeader())
             return False
         if self._has_work() and self._pending is None and self._transfer is None and self._is_ready():
             self._step()
         return False
 
     def _has_work(self) -> bool:
-        again_at = self._look_again_at
-        return bool(self._queue) or self._is_dirty or (again_at is not None and self.clock() >= again_at)
+        poll_at = self._next_poll_at
+        return bool(self._queue) or self._is_dirty or (poll_at is not None and self.clock() >= poll_at)
 
     def _is_ready(self) -> bool:
         # S12: an entry of this leader's term is applied, so nothing of an earlier leader is left to apply.
@@ -208,26 +209,26 @@ class MembershipManager:
         """Propose one change. Requests wait until the last change is complete and members are published."""
         membership = _membership_of(self.machine)
         if membership.outgoing:
-            self._propose(member_changes.leave_joint(membership))
-        elif (published := member_changes.publish(membership, self._introduced)) is not None:
+            self._propose(conf_change.leave_joint(membership))
+        elif (published := conf_change.publish(membership, self._introduced)) is not None:
             self._propose(published)
-        elif (readmitted := member_changes.readmit(membership, self._returning)) is not None:
+        elif (readmitted := conf_change.readmit(membership, self._rejoining)) is not None:
             self._propose(readmitted)
         elif self._queue:
             self._serve(membership)
-        elif (promoted := member_changes.next_voter(self._view(membership))) is not None:
+        elif (promoted := conf_change.next_voter(self._view(membership))) is not None:
             self._propose(promoted)
         else:
             self._is_dirty = False
             is_waiting = any(member.becomes_voter for member in membership.members)
-            self._look_again_at = self.clock() + self.election_s / _LOOKS_PER_ELECTION_TIMEOUT if is_waiting else None
+            self._next_poll_at = self.clock() + self.election_s / _POLLS_PER_ELECTION_TIMEOUT if is_waiting else None
 
     def _serve(self, membership: Membership) -> None:
         method, arguments, done = self._queue[0]
         try:
             if method == Method.MOVE_LEADER:
                 self._queue.popleft()
-                self._move(self._view(membership), arguments[0], done)
+                self._move_leader(self._view(membership), arguments[0], done)
                 return
             changed, answer = self._changed(self._view(membership), method, arguments)
         except ApiError as error:
@@ -235,7 +236,7 @@ class MembershipManager:
             return
         if method == Method.MEMBER_REMOVE and self.member_id in arguments[0]:
             self._queue.popleft()
-            self._step_aside(changed, done)
+            self._transfer_before_removal(changed, done)
         elif self._propose(changed, done, answer):
             self._queue.popleft()
 
@@ -243,54 +244,54 @@ class MembershipManager:
         """Return the next membership, and what makes the answer once it is applied."""
         if method == Method.MEMBER_ADD:
             is_learner = len(arguments) > 1 and arguments[1]
-            changed, member = member_changes.add(view, arguments[0], is_learner, self.new_id)
+            changed, member = conf_change.add(view, arguments[0], is_learner, self.new_id)
             return changed, lambda: [member.to_wire(), self._members()]
         if method == Method.MEMBER_REMOVE:
             if not arguments[0] or not all(type(item) is int for item in arguments[0]):
                 raise InvalidArgument("coord: member-remove needs the ids of members")
-            return member_changes.remove(view, arguments[0]), self._members
+            return conf_change.remove(view, arguments[0]), self._members
         if method == Method.MEMBER_UPDATE:
-            return member_changes.update(view, arguments[0], arguments[1]), self._members
-        return member_changes.promote(view, arguments[0]), self._members
+            return conf_change.update(view, arguments[0], arguments[1]), self._members
+        return conf_change.promote(view, arguments[0]), self._members
 
-    def _move(self, view: View, to: int, done: Done) -> None:
+    def _move_leader(self, view: View, to: int, done: Done) -> None:
         if to == self.member_id:
             done(to)
             return
         if to and all(voter.id != to for voter in view.voters):
-            raise member_changes.bad_transferee()
+            raise conf_change.bad_transferee()
 
         def ended(leader_id: int) -> None:
             is_there = leader_id and to in (0, leader_id)
-            done(leader_id if is_there else member_changes.transfer_failed(leader_id))
+            done(leader_id if is_there else conf_change.transfer_failed(leader_id))
 
-        if not self._hand_over(to, ended):
-            raise member_changes.bad_transferee()
+        if not self._start_transfer(to, ended):
+            raise conf_change.bad_transferee()
 
-    def _step_aside(self, changed: Membership, done: Done) -> None:
-        """Hand the lead to a voter that stays. That one then makes the change.
+    def _transfer_before_removal(self, changed: Membership, done: Done) -> None:
+        """Transfer leadership to a voter that stays. That one then makes the change.
 
         A leader that removed itself would leave the others without a leader until they notice.
         """
         heard = self._view(changed)
         staying = [voter.id for voter in heard.voters if voter.id in heard.active]
-        failed = member_changes.unhealthy("no other voter can take the lead over")
+        failed = conf_change.unhealthy("no other voter can take the lead over")
 
         def ended(leader_id: int) -> None:
-            done(member_changes.NotLeader() if leader_id else failed)
+            done(conf_change.NotLeader() if leader_id else failed)
 
         to = max(staying, key=lambda voter: heard.match.get(voter, 0), default=0)
-        if not to or not self._hand_over(to, ended):
+        if not to or not self._start_transfer(to, ended):
             self._refuse(Method.MEMBER_REMOVE, failed, done)
 
-    def _hand_over(self, to: int, ended: Callable[[int], None]) -> bool:
+    def _start_transfer(self, to: int, ended: Callable[[int], None]) -> bool:
         chosen = self.raft.transfer(to)
         if chosen:
             # Raft gives up after one election timeout (S12). A new leader then still has to make itself known.
             self._transfer = _Transfer(self.clock() + 2 * self.election_s, ended)
         return bool(chosen)
 
-    def _settle(self) -> None:
+    def _expire(self) -> None:
         """End a change or a transfer that no entry will end any more."""
         pending, transfer, machine = self._pending, self._transfer, self.machine
         if pending is not None and (machine.applied_index >= pending.index or machine.applied_term > pending.term):
@@ -332,7 +333,7 @@ class MembershipManager:
         members = sorted(self.machine.members.items())
         return [member.to_wire() for member_id, member in members if member_id not in self.machine.removed]
 
-    def _tell(self) -> None:
+    def _log_changes(self) -> None:
         """Log how the members changed."""
         before, now = self._known, self.machine.members
         self._known = now

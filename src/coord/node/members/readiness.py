@@ -1,4 +1,4 @@
-"""Follows whether this member has a leader, whether that confirms its read rounds, and which members it misses.
+"""Readiness: whether this member has a leader, whether its ReadIndex rounds are confirmed, and whom it cannot reach.
 
 Clients, health checks and logs all get the reason for a missing leader from here.
 """
@@ -36,17 +36,17 @@ class Readiness:
     on_leaderless: Callable[[str], None]
     """Called with the reason at every tick, once this member has been cut off for an election timeout (S30, S41)."""
     rolled_back: Callable[[], Collection[int]] = frozenset
-    """Returns the members that count in no quorum, because their disks went back in time (S1)."""
+    """Returns the members that count in no quorum, because their disks were rolled back (S1)."""
     is_outdated: Callable[[], bool] = lambda: False
-    """Tells whether this member's log lacks an entry that others know to be committed."""
+    """Returns whether this member's log lacks an entry that others know to be committed."""
     why_unheard: Callable[[], str] = str
     """Returns why no other member dials this one, though they may answer it. Empty if one does."""
     start_read_index: Callable[[], None] = lambda: None
-    """Starts a read round unless one is under way. `confirmed` reports its success."""
+    """Starts a ReadIndex round unless one is under way. `confirmed` reports its success."""
     has_caught_up: bool = False
     """A leader has confirmed, since this start, that everything applied here was current (S29)."""
     _leaderless_since: float | None = None
-    _told_at: float | None = None
+    _logged_at: float | None = None
     _confirmed_at: float = 0.0
     """When the last round began that was confirmed."""
     _unconfirmed_s: float = 0.0
@@ -68,11 +68,11 @@ class Readiness:
         return self._unconfirmed_s >= 2 * self._round_interval_s + self.election_s
 
     def confirmed(self, began_at: float) -> None:
-        """Note that a read round of this member was confirmed. Its entries need not be applied yet."""
+        """Note that a ReadIndex round of this member was confirmed. Its entries need not be applied yet."""
         self._confirmed_at, self._unconfirmed_s = began_at, 0.0
 
     def caught_up(self) -> None:
-        """Note that a read round was confirmed and applied here."""
+        """Note that a ReadIndex round was confirmed and applied here."""
         self.has_caught_up = True
 
     def missing(self) -> list[str]:
@@ -93,13 +93,13 @@ class Readiness:
         if not missing:
             return "an election is under way"
         names = ", ".join(missing)
-        forgetful = reached.intersection(self.rolled_back())
+        rolled_back = reached.intersection(self.rolled_back())
         quorum = (len(others) + 1) // 2 + 1
         if len(reached) + 1 < quorum:
             return f"{self.name} waits for {names}"
-        if len(reached - forgetful) + 1 < quorum:
-            without = ", ".join(sorted(others[member] or f"{member:x}" for member in forgetful))
-            why = "because its disk was put back to an older copy"
+        if len(reached - rolled_back) + 1 < quorum:
+            without = ", ".join(sorted(others[member] or f"{member:x}" for member in rolled_back))
+            why = "because its disk was rolled back to an older copy"
             return f"{self.name} waits for {names}: {without} counts in no quorum, {why}"
         if self.is_outdated():
             return f"{self.name} waits for {names}: committed entries are missing here"
@@ -124,7 +124,7 @@ class Readiness:
     def tick(self) -> None:
         """Ask for a round if none was confirmed lately. Report it if this member is cut off."""
         now = self.clock()
-        # S11: a member that stood still has had no chance to ask.
+        # S11: a member that stalled has had no chance to ask.
         passed_s, self._ticked_at = min(now - self._ticked_at, self.election_s / 4), now
         if self.leader_id():
             self._leaderless_since = None
@@ -132,17 +132,17 @@ class Readiness:
             if now - self._confirmed_at >= self._round_interval_s:
                 self.start_read_index()
             if self.is_cut_off:
-                self._tell(now, now - self._confirmed_at)
+                self._report_leaderless(now, now - self._confirmed_at)
             else:
-                self._told_at = None
+                self._logged_at = None
         elif self._leaderless_since is None:
             self._leaderless_since = now
         elif now - self._leaderless_since >= self.election_s:
-            self._tell(now, now - self._leaderless_since)
+            self._report_leaderless(now, now - self._leaderless_since)
 
-    def _tell(self, now: float, since_s: float) -> None:
+    def _report_leaderless(self, now: float, since_s: float) -> None:
         self.on_leaderless(errors.no_leader().text)
-        if self._told_at is None or now - self._told_at >= REMIND_S:
-            self._told_at = now
+        if self._logged_at is None or now - self._logged_at >= REMIND_S:
+            self._logged_at = now
             reason = self._why_no_leader()
             self.log("cluster.leader.missing", ms=round(since_s * 1000, 1), missing=self.missing(), reason=reason)

@@ -1,7 +1,7 @@
 """Raises the cluster version when every member knows the next one, and lowers it on request.
 
-The version says which formats may be written (`protocol.features`). Until it rises, any member can go back to the
-release before. Each notes in its data directory which releases may start there.
+The version says which formats may be written (`protocol.features`). Until it rises, any member can be downgraded to
+the previous release. Each records in its data directory which releases may start there.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from attrs import define, field
 
 from coord.errors import ApiError, DiskFullError, FailedPrecondition, Unavailable
 from coord.mvcc.machine import StateMachine
-from coord.node.members.change_requests import Done
 from coord.node.members.conf_change import NotLeader
-from coord.node.ports import Log, VersionKeeper
+from coord.node.members.membership import Done
+from coord.node.ports import Directory, Log
 from coord.node.storage.hash_check import Comparison
 from coord.protocol.entries import encode_version
 from coord.protocol.features import AUTH_RESET, IMPORTS, RELEASES, USERS, Feature
@@ -35,12 +35,12 @@ class Upgrade:
     member_id: int
     release: Release
     machine: StateMachine
-    directory: VersionKeeper
+    directory: Directory
     clock: Callable[[], float]
     log: Log
     propose: Callable[[bytes], bool]
     compare: Callable[[Callable[[Comparison], None]], None]
-    """Lets all members hash their states, and calls back with the result."""
+    """Runs a hash check, and calls back with the result."""
     is_leading: Callable[[], bool]
     is_linked: Callable[[int], bool]
     truncate_log: Callable[[int], bool]
@@ -58,9 +58,9 @@ class Upgrade:
     _changed_at: float = 0.0
     _others: dict[int, tuple[Release, float]] = field(factory=dict)
     """What each other member runs, and since when by this member's clock."""
-    _asked: list[tuple[int, Done]] = field(factory=list)
+    _waiting: list[tuple[int, Done]] = field(factory=list)
     """The requests that wait, each with the version that it asked for."""
-    _is_rising: bool = False
+    _is_raising: bool = False
     """True while this leader raises the version by itself."""
 
     def __attrs_post_init__(self) -> None:
@@ -73,17 +73,17 @@ class Upgrade:
         self._started_at = self._changed_at = self.clock()
 
     def introduced(self, member: int, release: Release) -> None:
-        """Learn which release a member runs that said hello."""
+        """Record which release a member runs that said hello."""
         self._others[member] = release, self.clock() - release.up_s
 
     def own_release(self) -> Release:
         """Return what a hello says of this member's release."""
         return Release(self.release.name, self.release.knows, int(self.clock() - self._started_at))
 
-    # Going up and down.
+    # Raising and lowering.
 
-    def ask(self, arguments: list[Any], done: Done) -> None:
-        """Take a client's request for a cluster version. `done` gets the version, or an `ApiError`."""
+    def request(self, arguments: list[Any], done: Done) -> None:
+        """Handle a client's request for a cluster version. `done` gets the version, or an `ApiError`."""
         try:
             check_request(Method.CLUSTER_VERSION, arguments)
         except ApiError as error:
@@ -135,7 +135,7 @@ class Upgrade:
         elif version == self.machine.version:
             done(version)
         elif self.propose(encode_version(version, auth_revision)):
-            self._asked.append((version, done))
+            self._waiting.append((version, done))
         else:
             done(_refused(version, "the leader takes no entries now; try again"))
 
@@ -182,7 +182,7 @@ class Upgrade:
         row = self.machine.members.get(member)
         return f"{row.name if row is not None and row.name else 'a member'} ({member:x})"
 
-    # Following.
+    # On every member.
 
     def turn(self) -> bool:
         """Log a change of the version, and answer those who asked for it."""
@@ -195,38 +195,38 @@ class Upgrade:
                 self.lowered_index = self.machine.applied_index  # it may have come in a snapshot
             self._version, self._changed_at, self.is_new = version, self.clock(), False
             self.check()
-        if self._asked and (version in {wanted for wanted, _ in self._asked} or not self.is_leading()):
-            asked, self._asked = self._asked, []
+        if self._waiting and (version in {wanted for wanted, _ in self._waiting} or not self.is_leading()):
+            asked, self._waiting = self._waiting, []
             for wanted, done in asked:
                 # `NotLeader` passes the request on to the leader. To ask for a version twice does no harm.
                 done(wanted if wanted == version else NotLeader())
         return False
 
     def check(self) -> None:
-        """Note which version the data need. A leader also raises the version in time. Call it about once a second."""
+        """Record which version the data need. A leader also raises the version in time. Call it about once a second."""
         # S36: before this, the older release would find entries or a store that it cannot read.
         is_truncated = self.truncate_log(max(self.lowered_index, self.machine.lowered_index))
         if self._version > self.needs or (self._version < self.needs and is_truncated):
-            self._note(self._version)
+            self._record_needed(self._version)
         self.begin()
-        if self.rises_in_s() == 0 and not self._is_rising:
-            self._is_rising = True
-            self.change(self._next(), self._risen)
+        if self.rises_in_s() == 0 and not self._is_raising:
+            self._is_raising = True
+            self.change(self._next(), self._on_raised)
 
     def begin(self) -> None:
         """Raise the version of a new cluster, if this member leads it and all others have come."""
-        if self.is_new and self.is_leading() and not self._is_rising and self._next() != self.machine.version:
+        if self.is_new and self.is_leading() and not self._is_raising and self._next() != self.machine.version:
             # Nothing older has written here, so there is nothing to compare or to go back to.
-            self._is_rising = True
-            self._propose(self._next(), self._risen)
+            self._is_raising = True
+            self._propose(self._next(), self._on_raised)
 
-    def _risen(self, result: Any) -> None:
-        self._is_rising = False
+    def _on_raised(self, result: Any) -> None:
+        self._is_raising = False
         if isinstance(result, ApiError) and not isinstance(result, NotLeader):
             self.log("cluster.version.refused", reason=result.text)
             self._changed_at = self.clock()  # try again after the same delay
 
-    def _note(self, version: int) -> None:
+    def _record_needed(self, version: int) -> None:
         try:
             self.directory.need(version)
         except DiskFullError as error:

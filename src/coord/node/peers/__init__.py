@@ -1,1 +1,1 @@
-"""Links between members: who dials, who is let in, and what a link carries."""
+"""Links between members: who dials, who is accepted, and what a link carries."""

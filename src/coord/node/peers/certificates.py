@@ -1,4 +1,4 @@
-"""Which member a certificate may speak for. Pure."""
+"""Checks that a peer's TLS certificate names the host of the member that it claims to be. Pure."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ def check_certificate_names(
     if names is None:
         return None
     # A member that is not known here may have been added lately, so its own word for its URLs counts. Without this
-    # check, each client of the same authority could speak as such a member.
+    # check, each client of the same CA could speak as such a member.
     member = members.get(hello.member) or Member(hello.member, hello.name, hello.peer_urls, ())
     hosts = _hosts(member)
-    if any(_fits(name, host) for name in names for host in hosts):
+    if any(_matches(name, host) for name in names for host in hosts):
         return None
     return Refusal(
         RefusalCode.OTHER_NAME,
@@ -38,7 +38,7 @@ def shared_wildcards(names: Collection[str], members: Collection[Member]) -> lis
     return [
         name
         for name in sorted(names)
-        if name.startswith("*.") and sum(any(_fits(name, host) for host in _hosts(one)) for one in members) > 1
+        if name.startswith("*.") and sum(any(_matches(name, host) for host in _hosts(one)) for one in members) > 1
     ]
 
 
@@ -46,8 +46,8 @@ def _hosts(member: Member) -> list[str]:
     return [urlsplit(url).hostname or "" for url in member.peer_urls]
 
 
-def _fits(name: str, host: str) -> bool:
-    """Tell whether a name in a certificate stands for a host. `*.` stands for one label."""
+def _matches(name: str, host: str) -> bool:
+    """Return whether a name in a certificate matches a host. `*.` stands for one label."""
     try:
         return ip_address(name) == ip_address(host)
     except ValueError:

@@ -1,6 +1,6 @@
 """Keeps one link to one member up: dials, says hello, sends, and dials again when the link ends.
 
-A member sends on the link that it dialled, and receives on the other's (S2). So this link is read only to notice its
+A member sends on the link that it dialed, and receives on the other's (S2). So this link is read only to notice its
 end. That is how a dead process is found (S10): its link breaks, and its port refuses the next one.
 """
 
@@ -32,7 +32,7 @@ BREAK_CHECK_S: Final = 0.3
 """If the port refuses a link within this time after a break, its process has died (S10)."""
 CHECK_S_MIN: Final = 0.005
 """The first wait between dials in that time. It is short, since a dying process may take a link and reset it."""
-STOOD_S: Final = 0.25
+STABLE_LINK_S: Final = 0.25
 """After a link that lasted so long, the next dial is at once. A shorter one may end again and again."""
 _MESSAGE_BYTES: Final = 64
 _ITEM_BYTES: Final = PEER_FRAME_BYTES // CBOR_ITEMS_MAX
@@ -44,8 +44,8 @@ _REMINDER_S_MAX: Final = 60.0
 class HelloRefused(LinkFailed):
     """A hello was refused. `refusal` says why, and what to do.
 
-    `is_theirs` is true if the other member refused, and false if this one hung up. `is_answer` is true if the member
-    is there, and only the past of one of the two is in the way.
+    `is_theirs` is true if the other member refused, and false if this one did. `is_answer` is true if the member is
+    there, and only a disk rollback of one of the two is in the way.
     """
 
     def __init__(self, url: str, refusal: Refusal, *, is_theirs: bool) -> None:
@@ -67,7 +67,7 @@ class Failures:
     _remind_at: float = 0.0
     _pause_s: float = _REMINDER_S_MIN
 
-    def note(self, now: float) -> bool:
+    def record(self, now: float) -> bool:
         """Count one more. Return True if it should be logged."""
         if not self.count:
             self.since = self._remind_at = now
@@ -99,7 +99,7 @@ class Dialer:
     _outbox: list[PeerMessage] = field(factory=list)
     _wake: trio.Event = field(factory=trio.Event)
     _attempts: int = 0
-    _dialled_at: float = float("-inf")
+    _dialed_at: float = float("-inf")
     _broke_at: float = float("-inf")
     _is_gone: bool = False
     """The process was reported dead, and there is no new link yet."""
@@ -111,7 +111,7 @@ class Dialer:
             self._outbox.append(message)
 
     def flush(self) -> None:
-        """Send what was posted. Nothing waits for room in the link."""
+        """Send what was posted. Nothing waits for capacity in the link."""
         messages, self._outbox = self._outbox, []
         link = self.link
         if link is None or not messages:
@@ -135,7 +135,7 @@ class Dialer:
             link.send(data)
 
     def redial(self, *, has_broken: bool = False) -> None:
-        """Dial now if there is no link. `has_broken` is true if the link that the member dialled broke (S10)."""
+        """Dial now if there is no link. `has_broken` is true if the link that the member dialed broke (S10)."""
         if not self._is_checking():
             if has_broken:
                 self._broke_at = self._owner.clock()
@@ -160,11 +160,11 @@ class Dialer:
                 except Exception as error:
                     self._owner.log("peer.task.failed", member=self.member, name=self.name, error=error)
         if self.scope.cancelled_caught:
-            self._owner.report_unreachable(self.member)
-            self._owner.link_broken(self.member, False)
+            self._owner.handler.report_unreachable(self.member)
+            self._owner.handler.link_broken(self.member, False)
 
     def _is_checking(self) -> bool:
-        """Tell whether dials now show if the process has died (S10)."""
+        """Return whether dials now show if the process has died (S10)."""
         return not self._is_gone and self._owner.clock() - self._broke_at <= BREAK_CHECK_S
 
     async def _pause(self) -> None:
@@ -177,13 +177,13 @@ class Dialer:
             least_s = CHECK_S_MIN if self._is_checking() else PEER_REDIAL_S_MIN
             pause_s = min(least_s * 2.0 ** min(self._attempts - 1, 16), PEER_REDIAL_S_MAX)
             # S34: a dial that hung has waited already. A member that starts listens only so long.
-            left_s = self._dialled_at + PEER_REDIAL_S_MAX - self._owner.clock()
+            left_s = self._dialed_at + PEER_REDIAL_S_MAX - self._owner.clock()
             with trio.move_on_after(max(0.0, min(pause_s * self._owner.randomness.uniform(0.5, 1.0), left_s))):
                 await self._wake.wait()
-            await trio.sleep(max(0.0, self._dialled_at + least_s / 2 - self._owner.clock()))
+            await trio.sleep(max(0.0, self._dialed_at + least_s / 2 - self._owner.clock()))
         self._wake = trio.Event()
         self._attempts += 1
-        self._dialled_at = self._owner.clock()
+        self._dialed_at = self._owner.clock()
 
     async def _dial_and_serve(self) -> None:
         link, welcome, url = await self._owner.open(self.member, self.urls, Purpose.MESSAGES)
@@ -193,7 +193,7 @@ class Dialer:
             self._failures = Failures()
             self._is_gone, self.refused_with = False, None
             self._owner.log("peer.link.opened", member=self.member, name=self.name, url=url, boot=welcome.boot)
-            self._owner.link_up(self.member)
+            self._owner.handler.link_up(self.member)
             end = await _end_of(link)
         finally:
             self.link = None
@@ -202,7 +202,7 @@ class Dialer:
             link.close(CLOSE_GOING_AWAY)
             link.abort()
         now = self._owner.clock()
-        if now - opened_at >= STOOD_S:
+        if now - opened_at >= STABLE_LINK_S:
             self._attempts = 0
         if end.end is not LinkEnd.SILENT:
             # Silence is not a break: a process that is paused or cut off may still lead (S10).
@@ -210,22 +210,22 @@ class Dialer:
         self._owner.log(
             "peer.link.lost", member=self.member, name=self.name, direction="out", end=end.end.value, reason=end.reason
         )
-        self._owner.link_broken(self.member, False)
+        self._owner.handler.link_broken(self.member, False)
 
     def _note_failure(self, error: LinkFailed) -> None:
         now = self._owner.clock()
         if not isinstance(error, HelloRefused) or not error.is_answer:
-            self._owner.report_unreachable(self.member)
+            self._owner.handler.report_unreachable(self.member)
         if error.is_refused and self._is_checking():
             self._is_gone = True
             self._owner.log("peer.process.gone", member=self.member, name=self.name, error=str(error))
-            self._owner.link_broken(self.member, True)
-        is_told = self._failures.note(now)
+            self._owner.handler.link_broken(self.member, True)
+        should_log = self._failures.record(now)
         self.refused_with = error.refusal.code if isinstance(error, HelloRefused) else None
         if isinstance(error, HelloRefused):
             if error.is_theirs:
-                self._owner.refused(self.member, error.refusal)
-            if is_told:
+                self._owner.handler.refused(self.member, error.refusal)
+            if should_log:
                 self._owner.log(
                     "peer.link.refused",
                     member=self.member,
@@ -233,7 +233,7 @@ class Dialer:
                     code=str(error.refusal.code),
                     reason=str(error),
                 )
-        elif is_told:
+        elif should_log:
             self._owner.log(
                 "peer.link.failed",
                 member=self.member,

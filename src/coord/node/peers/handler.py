@@ -23,7 +23,7 @@ from coord.protocol.peer.messages import (
 )
 
 ROLLBACK_DETECTED = (RefusalCode.LOST_ENTRIES, RefusalCode.OLD_BOOT)
-"""The refusals for a data directory that is this member's own, but older than what the member said before."""
+"""The refusals for a data directory that is the member's own, but older than what the member said before."""
 
 
 @define(eq=False)
@@ -45,15 +45,15 @@ class NodePeerHandler:
             members=node.members(),
             outgoing=machine.outgoing,
             removed=machine.removed,
-            peers=node.env.memory.peers,
+            peers=node.env.directory.peers,
             leader_id=node.raft.leader_id,
             acknowledged=node.rejoin.acknowledged(),
             knowledge=node.rejoin.knowledge(),
-            rolled_back=node.env.memory.history.rolled_back,
+            rolled_back=node.env.directory.history.rolled_back,
             went_on_without=node.raft.log.went_on_without,
             cluster_version=max(machine.version, node.upgrade.needs),  # S36: the log may still hold newer entries
             release=node.upgrade.own_release(),
-            can_do_without=node.rejoin.can_do_without,
+            has_majority_without=node.rejoin.has_majority_without,
             counts_rolled_back=node.rejoin.counts_rolled_back,
             applied_index=machine.applied_index,
         )
@@ -82,9 +82,9 @@ class NodePeerHandler:
 
     def remember_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
         node = self.node
-        if node.env.memory.peers.get(member) != (incarnation, boot, nonce):
+        if node.env.directory.peers.get(member) != (incarnation, boot, nonce):
             node.consensus.enqueue(node.raft.restarted, member)
-        node.env.memory.remember_peer(member, incarnation, boot, nonce)
+        node.env.directory.remember_peer(member, incarnation, boot, nonce)
 
     def received(self, sender: int, messages: list[PeerMessage]) -> None:
         node = self.node
@@ -103,7 +103,7 @@ class NodePeerHandler:
     def introduced(self, peer: Introduction) -> None:
         node = self.node
         if peer.knowledge is not None and peer.knowledge.is_rejoining:
-            node.consensus.enqueue(node.rejoin.other_returns, peer.member, peer.incarnation)
+            node.consensus.enqueue(node.rejoin.on_peer_rejoining, peer.member, peer.incarnation)
         node.discover(Member(peer.member, peer.name, peer.peer_urls, peer.client_urls))
         node.hash_check.on_hello(peer.member, peer.incarnation, peer.boot)
         node.membership.introduced(peer.member, peer.incarnation, peer.name, peer.client_urls)
@@ -113,14 +113,14 @@ class NodePeerHandler:
 
     def on_knowledge(self, member: int, knowledge: Knowledge | None) -> None:
         node = self.node
-        node.consensus.enqueue(node.rejoin.heard, member, knowledge)
+        node.consensus.enqueue(node.rejoin.on_knowledge, member, knowledge)
 
     def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
         soon, rejoin = self.node.consensus.enqueue, self.node.rejoin
         if refusal.code in ROLLBACK_DETECTED:
-            soon(rejoin.other_rolled_back, hello.member, hello.incarnation)
+            soon(rejoin.on_peer_rollback, hello.member, hello.incarnation)
         elif refusal.code is RefusalCode.RETURNING:
-            soon(rejoin.other_returns, hello.member, hello.incarnation)
+            soon(rejoin.on_peer_rejoining, hello.member, hello.incarnation)
         if refusal.code in ROLLBACK_CODES:
             self.on_knowledge(hello.member, hello.knowledge)
 
@@ -130,7 +130,7 @@ class NodePeerHandler:
 
     def link_up(self, member: int) -> None:
         node = self.node
-        node.refusals.let_in(member)
+        node.refusals.on_accepted(member)
         # What was sent on an earlier link may not have arrived.
         node.consensus.enqueue(node.forwarder.link_lost, member)
         node.consensus.enqueue(node.raft.link_up, member)
@@ -144,7 +144,7 @@ class NodePeerHandler:
             # apply tells the outcome.
             node.consensus.enqueue(node.forwarder.link_lost, member)
         node.consensus.enqueue(node.raft.link_broken, member, is_refused)
-        node.consensus.enqueue(node.rejoin.parted, member)
+        node.consensus.enqueue(node.rejoin.on_link_broken, member)
 
     def on_welcome(self, welcome: Welcome) -> None:
         node = self.node
@@ -157,7 +157,7 @@ class NodePeerHandler:
             self.node.end_membership()
         elif refusal.code in ROLLBACK_DETECTED:
             rejoin = self.node.rejoin
-            self.node.consensus.enqueue(rejoin.rolled_back, refusal.text, rejoin.incarnation)
+            self.node.consensus.enqueue(rejoin.on_own_rollback, refusal.text, rejoin.incarnation)
         self.node.refusals.refused(member, refusal)
         self.node.loop.wake()
 

@@ -16,19 +16,19 @@ from attrs import define, evolve, field
 
 from coord.errors import DecodeError, DiskFullError, NodeError, ProtocolViolation
 from coord.limits import PEER_DIAL_TIMEOUT_S, PEER_HELLO_BYTES_MAX
-from coord.node.identity.clone_check import who_answers
+from coord.node.identity.clone_check import probe_member
 from coord.node.identity.hello_check import (
     ROLLBACK_CODES,
     BootId,
     Responder,
     boot_id_of,
+    check_hello,
     check_welcome,
     claimant_of,
     introduction_of,
-    is_in_question,
-    judge,
-    rejudge,
-    renewed,
+    needs_probe,
+    recheck_hello,
+    refreshed,
 )
 from coord.node.peers.certificates import check_certificate_names
 from coord.node.peers.dialer import Dialer, HelloRefused
@@ -64,10 +64,10 @@ _FULL: Final = "a link needs a record of the other member on the disk, which is 
 
 @define(eq=False)
 class _Inbound:
-    """A link that another member dialled, and which boot of which data directory did."""
+    """A link that another member dialed, and which boot of which data directory did."""
 
     link: Link
-    life: BootId
+    boot_id: BootId
     own_id: int
 
 
@@ -87,7 +87,7 @@ class Peers:
     _nursery: trio.Nursery | None = None
     _received_bytes: Counter[int] = field(factory=Counter)
 
-    # ---- what the node says
+    # Called by the node.
 
     def set_members(
         self,
@@ -101,10 +101,10 @@ class Peers:
         """
         names = names or {}
         for member, incarnation in (incarnations or {}).items():
-            self._part_with_others(member, incarnation)
+            self._drop_other_incarnations(member, incarnation)
         for gone in self._dialers.keys() - members.keys():
             self._dialers.pop(gone).scope.cancel()
-            self._hang_up(gone, "no longer a member")
+            self._close_inbound(gone, "no longer a member")
             del self._received_bytes[gone]
         for member, urls in members.items():
             dialer = self._dialers.get(member)
@@ -117,25 +117,25 @@ class Peers:
                 dialer.redial()
             dialer.name = names.get(member) or dialer.name
 
-    def _part_with_others(self, member: int, incarnation: int) -> None:
+    def _drop_other_incarnations(self, member: int, incarnation: int) -> None:
         # S1: a link was checked only when it began. Two data directories of a member that never joined may each have
-        # been let in. Once one is published, only that one counts, and acknowledgements of the other are void.
+        # been accepted. Once one is published, only that one counts, and acknowledgements of the other are void.
         dialer, inbound = self._dialers.get(member), self._inbound.get(member)
         if dialer is not None and dialer.link is not None and dialer.incarnation != incarnation:
             dialer.drop()
-        if inbound is not None and inbound.life[0] != incarnation:
-            self._hang_up(member, "the member is known with another data directory")
+        if inbound is not None and inbound.boot_id[0] != incarnation:
+            self._close_inbound(member, "the member is known with another data directory")
 
-    def _hang_up(self, member: int, reason: str) -> None:
-        """Close the link that `member` dialled. Nothing more is taken from it."""
+    def _close_inbound(self, member: int, reason: str) -> None:
+        """Close the link that `member` dialed. Nothing more is taken from it."""
         inbound = self._inbound.pop(member, None)
         if inbound is not None:
             inbound.link.close(CLOSE_POLICY, reason)
 
-    def new_incarnation(self) -> None:
+    def reconnect_all(self) -> None:
         """End all links and dial again, because this member has a new incarnation."""
         for member in tuple(self._inbound):
-            self._hang_up(member, "this member has taken a new incarnation")
+            self._close_inbound(member, "this member has taken a new incarnation")
         for dialer in self._dialers.values():
             dialer.drop()
             dialer.redial()
@@ -163,19 +163,19 @@ class Peers:
         return False
 
     def is_linked(self, member: int) -> bool:
-        """Tell whether this node's link to `member` is up."""
+        """Return whether this node's link to `member` is up."""
         dialer = self._dialers.get(member)
         return dialer is not None and dialer.link is not None
 
     def is_linked_to(self, mark: HashRequest) -> bool:
-        """Tell whether this node's link goes to exactly the process that a mark names."""
+        """Return whether this node's link goes to exactly the process that a mark names."""
         dialer = self._dialers.get(mark.member)
         if dialer is None or dialer.link is None:
             return False
         return (dialer.incarnation, dialer.boot) == (mark.incarnation, mark.boot)
 
     def is_reachable(self, member: int) -> bool:
-        """Tell whether `member` answers, even if it refuses a link because a disk went back in time."""
+        """Return whether `member` answers, even if it refuses a link because of a disk rollback."""
         dialer = self._dialers.get(member)
         return dialer is not None and (dialer.link is not None or dialer.refused_with in ROLLBACK_CODES)
 
@@ -200,13 +200,13 @@ class Peers:
                 nursery.start_soon(dialer.run)
             await trio.sleep_forever()
 
-    # ---- links that this node dials
+    # Outbound links.
 
     async def probe(self, urls: Sequence[str], timeout_s: float) -> list[Welcome | Refusal]:
-        """Ask every URL who answers there, and return the answers (S1)."""
+        """Probe every URL, and return the answers (S1)."""
         answers: list[Welcome | Refusal] = []
 
-        async def ask(url: str) -> None:
+        async def probe_one(url: str) -> None:
             try:
                 link, welcome = await self._open(0, url, Purpose.PROBE)
             except HelloRefused as error:
@@ -221,19 +221,19 @@ class Peers:
         with trio.move_on_after(timeout_s):
             async with trio.open_nursery() as nursery:
                 for url in urls:
-                    nursery.start_soon(ask, url)
+                    nursery.start_soon(probe_one, url)
         return answers
 
     async def find_responder(self, member: int, claimants: tuple[Claimant, ...] = ()) -> Responder | None:
         """Return the process that answers as `member` at its registered peer URLs, or None (S1).
 
-        The question carries `claimants`, so that the member can log who else claims to be it.
+        The probe carries `claimants`, so that the member can log who else claims to be it.
         """
         row = self.handler.local_view().members.get(member)
         if row is None:
             return None
         hello = evolve(self.handler.hello(member, Purpose.PROBE), claimants=claimants)
-        return await who_answers(self.network.dial, row.peer_urls, hello)
+        return await probe_member(self.network.dial, row.peer_urls, hello)
 
     async def open_snapshot_link(self, member: int) -> Link:
         """Return a separate link for a snapshot to `member`. Raises `LinkFailed`."""
@@ -259,7 +259,7 @@ class Peers:
         with trio.move_on_after(PEER_DIAL_TIMEOUT_S):
             link = await self.network.dial(url)
             try:
-                return link, await self._say_hello(link, member, url, purpose)
+                return link, await self._send_hello(link, member, url, purpose)
             except LinkClosed as error:
                 raise LinkFailed(f"{url}: {error}") from error
             except DecodeError as error:
@@ -270,7 +270,7 @@ class Peers:
                 raise
         raise LinkFailed(f"{url}: no answer to the hello within {PEER_DIAL_TIMEOUT_S:g} s")
 
-    async def _say_hello(self, link: Link, member: int, url: str, purpose: Purpose) -> Welcome:
+    async def _send_hello(self, link: Link, member: int, url: str, purpose: Purpose) -> Welcome:
         hello = self.handler.hello(member, purpose)
         link.send(encode_hello(hello))
         answer = decode_answer(await link.recv())
@@ -286,16 +286,16 @@ class Peers:
             if refusal.code in ROLLBACK_CODES:
                 self.handler.on_knowledge(answer.member, answer.knowledge)
             raise HelloRefused(url, refusal, is_theirs=False)
-        return self._take_welcome(answer)
+        return self._accept_welcome(answer)
 
-    def _take_welcome(self, welcome: Welcome) -> Welcome:
+    def _accept_welcome(self, welcome: Welcome) -> Welcome:
         # S1: the identity of who answered is durable here before any message goes to it.
         try:
             self.handler.remember_peer(welcome.member, welcome.incarnation, welcome.boot, welcome.nonce)
         except DiskFullError as error:
             raise LinkFailed(f"{_FULL}: {error}") from error
         inbound = self._inbound.get(welcome.member)
-        if inbound is not None and inbound.life != (welcome.incarnation, welcome.boot, welcome.nonce):
+        if inbound is not None and inbound.boot_id != (welcome.incarnation, welcome.boot, welcome.nonce):
             # S31: what another process has still on its way must not count for this one.
             inbound.link.abort()
         self.handler.on_knowledge(welcome.member, welcome.knowledge)
@@ -303,13 +303,13 @@ class Peers:
             self.handler.on_welcome(welcome)
         return welcome
 
-    # ---- links that others dial
+    # Inbound links.
 
     async def accept(self, link: Link) -> None:
-        """Serve one link that another member dialled. An error ends this link alone (law 7)."""
+        """Serve one link that another member dialed. An error ends this link alone (law 7)."""
         async with link:
             try:
-                hello = await self._meet(link)
+                hello = await self._handshake(link)
                 if hello is not None:
                     await self._serve(link, hello)
             except NodeError:
@@ -318,8 +318,8 @@ class Peers:
                 self.log("peer.task.failed", member=0, name=link.peer, error=error)
                 link.close(CLOSE_INTERNAL, "internal error, see this node's log")
 
-    async def _meet(self, link: Link) -> Hello | None:
-        """Take the hello and answer it. Return None if its sender is refused."""
+    async def _handshake(self, link: Link) -> Hello | None:
+        """Receive the hello and answer it. Return None if its sender is refused."""
         why = f"no hello came within {PEER_DIAL_TIMEOUT_S:g} s"
         hello: Hello | None = None
         try:
@@ -335,26 +335,26 @@ class Peers:
             self.log("peer.hello.refused", peer=link.peer, member=None, name=None, code="malformed", reason=why)
             link.close(CLOSE_INVALID_DATA, why[:100])
             return None
-        self._look_at_claimants(link, hello)
-        answer, resident = judge(hello, view := self.handler.local_view()), None
-        if is_in_question(hello, answer, view):
-            resident = await self.find_responder(hello.member, (claimant_of(hello, link.peer),))
-            hello = renewed(hello, resident)
-            answer = rejudge(hello, view, self.handler.local_view(), resident)
+        self._log_clones(link, hello)
+        answer, responder = check_hello(hello, view := self.handler.local_view()), None
+        if needs_probe(hello, answer, view):
+            responder = await self.find_responder(hello.member, (claimant_of(hello, link.peer),))
+            hello = refreshed(hello, responder)
+            answer = recheck_hello(hello, view, self.handler.local_view(), responder)
         if isinstance(answer, Welcome):
             answer = check_certificate_names(link.names, hello, self.handler.local_view().members) or answer
-        if isinstance(answer, Welcome) and resident is not None and resident.life == boot_id_of(hello):
-            # S1: the identity of a resident is durable here before the answer. If nobody answers at the registered
-            # address, which may be outdated here, the sender is let in but not remembered. It gets no messages, and
+        if isinstance(answer, Welcome) and responder is not None and responder.boot_id == boot_id_of(hello):
+            # S1: the identity of a responder is durable here before the answer. If nobody answers at the registered
+            # address, which may be outdated here, the sender is accepted but not remembered. It gets no messages, and
             # whoever answers there later is the member.
             try:
                 self.handler.remember_peer(hello.member, hello.incarnation, hello.boot, hello.nonce)
             except DiskFullError as error:
-                # S16: a full disk does not end the node, and the links that exist go on.
+                # S16: a full disk does not end the node, and the links that exist continue.
                 answer = Refusal(RefusalCode.NOT_READY, f"{_FULL}: {error}")
         if isinstance(answer, Refusal):
-            self._turn_away(link, hello, answer)
-            if resident is not None and resident.life == boot_id_of(hello):
+            self._refuse(link, hello, answer)
+            if responder is not None and responder.boot_id == boot_id_of(hello):
                 self.handler.on_hello_refused(hello, answer)
                 if dialer := self._dialers.get(hello.member):
                     dialer.redial()
@@ -364,7 +364,7 @@ class Peers:
             self.handler.on_knowledge(hello.member, hello.knowledge)
         return hello
 
-    def _look_at_claimants(self, link: Link, hello: Hello) -> None:
+    def _log_clones(self, link: Link, hello: Hello) -> None:
         """Log it if another process runs on a copy of this member's data directory."""
         local = self.handler.local_view()
         claimants = (claimant_of(hello, link.peer),) if hello.member == local.member_id else hello.claimants
@@ -372,7 +372,7 @@ class Peers:
             if one.incarnation == local.incarnation and (one.boot, one.nonce) != (local.boot, local.nonce):
                 self.log("peer.member.copied", address=one.address, boot=one.boot)
 
-    def _turn_away(self, link: Link, hello: Hello, refusal: Refusal) -> None:
+    def _refuse(self, link: Link, hello: Hello, refusal: Refusal) -> None:
         self.log(
             "peer.hello.refused",
             peer=link.peer,
@@ -388,13 +388,13 @@ class Peers:
         if hello.purpose is Purpose.SNAPSHOT and self.snapshots is not None:
             await self.snapshots.receive(link, hello.member)
         elif hello.purpose is Purpose.MESSAGES and hello.member:
-            await self._take_messages(link, hello)
+            await self._serve_messages(link, hello)
         else:
             # A probe, or a new member that asked for its id. The welcome was enough.
             with trio.move_on_after(PEER_DIAL_TIMEOUT_S):
                 await _wait_end(link)
 
-    async def _take_messages(self, link: Link, hello: Hello) -> None:
+    async def _serve_messages(self, link: Link, hello: Hello) -> None:
         member = hello.member
         inbound = _Inbound(link, boot_id_of(hello), self.handler.local_view().member_id)
         self._replace(member, inbound)
@@ -427,47 +427,29 @@ class Peers:
         dialer = self._dialers.get(member)
         if dialer is None:
             return
-        if dialer.link is not None and dialer.boot < inbound.life[1]:
+        if dialer.link is not None and dialer.boot < inbound.boot_id[1]:
             dialer.drop()
         dialer.redial()
 
     async def _read(self, inbound: _Inbound, member: int) -> LinkClosed:
         link = inbound.link
 
-        def take(messages: list[bytes]) -> None:
+        def receive(messages: list[bytes]) -> None:
             for data in messages:
                 self._received_bytes[member] += len(data)
                 # S2: once a newer link has replaced this one, what is left on it would come out of order.
                 if self._inbound.get(member) is inbound:
-                    self.handler.received(member, _checked(data, member, inbound.own_id))
+                    self.handler.received(member, _decode_checked(data, member, inbound.own_id))
 
         try:
-            return await link.deliver(take)
+            return await link.deliver(receive)
         except ProtocolViolation as error:
             self.log("peer.message.refused", member=member, peer=link.peer, error=error)
             link.close(CLOSE_INVALID_DATA, str(error)[:100])
             return LinkClosed(CLOSE_INVALID_DATA, str(error), LinkEnd.MISUSED)
 
-    # ---- what dialers say
 
-    def link_up(self, member: int) -> None:
-        """See `DialerOwner`."""
-        self.handler.link_up(member)
-
-    def link_broken(self, member: int, is_refused: bool) -> None:
-        """See `DialerOwner`."""
-        self.handler.link_broken(member, is_refused)
-
-    def refused(self, member: int, refusal: Refusal) -> None:
-        """See `DialerOwner`."""
-        self.handler.refused(member, refusal)
-
-    def report_unreachable(self, member: int) -> None:
-        """See `DialerOwner`."""
-        self.handler.report_unreachable(member)
-
-
-def _checked(data: bytes, member: int, own_id: int) -> list[PeerMessage]:
+def _decode_checked(data: bytes, member: int, own_id: int) -> list[PeerMessage]:
     """Decode a frame, and check its sender and receiver. Raises `ProtocolViolation`."""
     messages = decode_frame(data)
     for message in messages:

@@ -185,7 +185,7 @@ class SimHost:
             self.log,
             *workers,
             network=self._network(),
-            memory=self.directory,
+            directory=self.directory,
             disk=self.disk,
             snapshots=_SNAPSHOTS,
             randomness=fork(self.randomness),
