@@ -152,7 +152,7 @@ def test_a_member_that_waits_in_vain_for_an_answer_ends_all_the_same() -> None:
 
     async def story(trial: Trial) -> None:
         async with removed_by_itself(trial) as (leading, gone, answers, _):
-            leading._part_at = float("inf")
+            leading._disconnect_at = float("inf")
             with trio.fail_after(4 * gone.options.election_s):
                 await gone.stop()
         assert type(answers[0]) is OutcomeUnknown

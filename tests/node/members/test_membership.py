@@ -127,13 +127,13 @@ class Rig:
         return answer
 
     def refused(self, method: Method, *arguments: Any) -> str:
-        before = self.membership()
+        before = self.current()
         answer = self.change(method, *arguments)
         assert isinstance(answer, ApiError), answer
-        assert self.membership() == before
+        assert self.current() == before
         return f"{answer.code}: {answer.text}"
 
-    def membership(self) -> Membership:
+    def current(self) -> Membership:
         return Membership(tuple(self.machine.members.values()), self.machine.outgoing, self.machine.removed)
 
     def configuration(self) -> Configuration:
@@ -415,7 +415,7 @@ def test_promote_is_refused_for_whom_nobody_hears_or_knows() -> None:
 def test_remove() -> None:
     rig = Rig()
     assert [row[0] for row in rig.change(REMOVE, [N3])] == [N1, N2]
-    assert rig.membership() == Membership((member(N1), member(N2)), frozenset(), ids(N3))
+    assert rig.current() == Membership((member(N1), member(N2)), frozenset(), ids(N3))
     assert rig.told("removed") == [{"member": N3, "name": "n3"}]
 
 
@@ -448,7 +448,7 @@ def test_a_new_leader_leaves_the_joint_configuration_that_it_finds() -> None:
     rig = Rig()
     rig.apply(encode_members(Membership((member(N1), member(N2), member(N3)), ids(N1, N2, N3), ids(N2, N3))))
     rig.turn()
-    assert rig.membership() == Membership((member(N1),), frozenset(), ids(N2, N3))
+    assert rig.current() == Membership((member(N1),), frozenset(), ids(N2, N3))
 
 
 NOT_ENOUGH = "FailedPrecondition: etcdserver: re-configuration failed due to not enough started members"

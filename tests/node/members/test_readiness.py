@@ -18,7 +18,7 @@ class Rig:
     now: float = 50.0
     log: RecordingLog = field(factory=RecordingLog)
     told: list[str] = field(factory=list)
-    standing: Readiness = field(init=False)
+    readiness: Readiness = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self.readiness = Readiness(
