@@ -8,12 +8,14 @@ SEED ?= 0
 ROUNDS ?= 40
 MINUTES ?= 10
 
-QUICK := not sim and not conformance and not torture
-# Clusters of processes. Their tests mostly wait: two at a time leave half of two processors to those that look at the
-# clock. The tests of a file share a cluster, and so stay together.
+PYTEST := $(BIN)/python -m pytest -q -n 2
+# Tests with these markers have targets of their own.
+USUAL := not sim and not conformance and not torture
+# These tests run clusters of processes and mostly wait. Two at a time leave CPU to those that depend on real time.
+# The tests of a file share a cluster, so one worker runs them.
 PROCESSES := tests/integration tests/docs/test_walkthrough.py tests/docs/test_members.py
-# Where coord meets the libraries that it stands on: links, CBOR, LMDB, logs, the command line, a node as a whole.
-TELLING := tests/test_libraries.py tests/runtime tests/transport tests/protocol tests/observe tests/cli/test_flags.py \
+# These tests meet coord's libraries: links, CBOR, LMDB, logs, the command line, and a whole node.
+OF_LIBRARIES := tests/test_libraries.py tests/runtime tests/transport tests/protocol tests/observe tests/cli/test_flags.py \
 	tests/cli/test_command.py tests/cli/commands/test_cert.py tests/client/sync/test_client.py tests/server/test_real_node.py \
 	tests/simulation/test_deterministic.py tests/store/test_backend.py tests/store/test_damage.py \
 	tests/store/snapshot/test_snapshot.py
@@ -21,7 +23,7 @@ TELLING := tests/test_libraries.py tests/runtime tests/transport tests/protocol 
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help cluster test libraries lint bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady bench-worst torture soak sim model mutants conformance clients docs clean
+.PHONY: help cluster test test-all libraries lint generate bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady bench-worst torture soak sim model mutants conformance clients docs clean
 
 help: ## show this
 	@sed -n 's/^\([a-z-]*\):[^#]*## \(.*\)/  make \1|\2/p' Makefile | column -t -s '|'
@@ -29,26 +31,38 @@ help: ## show this
 cluster: $(VENV)/.base ## run three nodes in this terminal, with keys to kill and pause them; Ctrl-C ends all
 	@exec $(BIN)/coord dev
 
-test: lint ## check everything: ruff, mypy, pytest (a quarter of an hour)
-	$(BIN)/python -m pytest -q -n 2 --dist worksteal -m "$(QUICK)" $(PROCESSES:%=--ignore=%) </dev/null
-	$(BIN)/python -m pytest -q -n 2 --dist loadfile -m "$(QUICK)" $(PROCESSES) </dev/null
+test: lint ## check every part: ruff, mypy and the quick tests, a real cluster among them (under five minutes)
+	@echo '== quick tests'
+	@$(PYTEST) --dist worksteal -m "not slow and $(USUAL)" </dev/null
 
-libraries: $(VENV)/.dev ## run telling tests with the oldest, and the newest, libraries that pyproject.toml allows
+test-all: test ## then check the rest: simulations, processes, other library versions, other clients (half an hour)
+	@echo '== slow tests'
+	@$(PYTEST) --dist worksteal -m "slow and $(USUAL)" $(PROCESSES:%=--ignore=%) </dev/null
+	@echo '== slow tests of real processes'
+	@$(PYTEST) --dist loadfile -m "slow and $(USUAL)" $(PROCESSES) </dev/null
+	@$(MAKE) --no-print-directory libraries clients
+
+libraries: $(VENV)/.dev ## run some tests with the oldest, and the newest, libraries that pyproject.toml allows
 	@mkdir -p build
 	@$(BIN)/python .ci/lowest.py >build/lowest.txt
 	@: >build/newest.txt
 	@for libraries in lowest newest; do \
-		echo "With the $$libraries libraries:"; \
+		echo "== the $$libraries libraries"; \
 		$(PYTHON) -m venv build/$$libraries && \
 		build/$$libraries/bin/python -m pip install --quiet --disable-pip-version-check --upgrade \
 			--upgrade-strategy eager --constraint build/$$libraries.txt --editable '.[test]' && \
-		build/$$libraries/bin/python -m pytest -q -n 2 -p no:cacheprovider $(TELLING) </dev/null || exit 1; \
+		build/$$libraries/bin/python -m pytest -q -n 2 -p no:cacheprovider $(OF_LIBRARIES) </dev/null || exit 1; \
 	done
 
 lint: $(VENV)/.dev ## ruff and mypy
-	$(BIN)/ruff check .
-	$(BIN)/ruff format --check .
-	$(BIN)/mypy
+	@echo '== ruff'
+	@$(BIN)/ruff check .
+	@$(BIN)/ruff format --check .
+	@echo '== mypy'
+	@$(BIN)/mypy
+
+generate: $(VENV)/.dev ## rewrite the blocking client's methods from the async ones
+	$(BIN)/python -m scripts.unasync
 
 bench: $(VENV)/.dev ## compare with etcd, side by side on this machine; ARGS="--rows lock --pairs 9" (a quarter of an hour)
 	$(BIN)/python bench/side_by_side.py $(ARGS)
@@ -91,7 +105,7 @@ sim: $(VENV)/.dev ## run the simulators long (half an hour); SEED=n replays one 
 	$(BIN)/python -m simulators.raft.sim $(if $(filter file,$(origin SEED)),--seeds 0:1500 --jobs 2,--seed $(SEED) --trace)
 	SEED=$(SEED) $(BIN)/python -m pytest -q -n 2 --dist worksteal -m sim --hypothesis-seed=$(SEED) </dev/null
 
-model: $(VENV)/.dev ## visit every state of the model of disks that go back in time (two minutes)
+model: $(VENV)/.dev ## visit every state of the model of disk rollback (two minutes)
 	$(BIN)/python -m simulators.disks.search
 
 mutants: $(VENV)/.dev ## plant known bugs, one by one, and see that the simulators find each (some minutes)

@@ -10,6 +10,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
+from graphlib import TopologicalSorter
 from pathlib import Path
 
 from attrs import field, fields, frozen
@@ -20,7 +21,7 @@ from coord.observe.metrics import Metrics
 ROOT = Path(__file__).parent.parent
 SOURCE = ROOT / "src" / "coord"
 
-FLOORS = (
+LAYERS = (
     {"cli", "testing"},
     {"tools"},
     {"server"},
@@ -34,7 +35,7 @@ FLOORS = (
     {"runtime"},
     {"_version", "types", "errors", "limits", "durations", "codec", "config", "disk", "moved"},
 )
-"""A package imports only from rows below its own; the lowest row may import from itself."""
+"""A package imports only from the layers below its own. The lowest layer may import from itself."""
 
 OF_CLIENTS = {
     "protocol",
@@ -91,6 +92,7 @@ HOMES = {
 }
 
 FILE_LINES_MAX = 800
+"""An alarm: a longer file probably holds two ideas. Never cut a file just to fit."""
 FUNCTION_LINES_MAX = 60
 EVENT_NAME = re.compile(r"[a-z]+\.[a-z_]+\.[a-z_]+")
 
@@ -106,7 +108,7 @@ class Module:
     path: Path
     name: str
     text: str = field(repr=False)
-    tree: ast.Module = field(repr=False, eq=False)
+    nodes: list[ast.AST] = field(repr=False, eq=False)
 
     @property
     def package(self) -> str:
@@ -121,7 +123,7 @@ def read_modules(directory: Path) -> list[Module]:
     for path in sorted(directory.rglob("*.py")):
         name = ".".join(path.relative_to(directory).with_suffix("").parts).removesuffix("__init__").rstrip(".")
         text = path.read_text(encoding="utf-8")
-        modules.append(Module(path, name, text, ast.parse(text)))
+        modules.append(Module(path, name, text, list(ast.walk(ast.parse(text)))))
     return modules
 
 
@@ -130,7 +132,7 @@ MODULES = read_modules(SOURCE)
 
 def imports(module: Module) -> Iterator[tuple[ast.AST, str]]:
     """Yield every import, also those inside functions, as (place, dotted name)."""
-    for node in ast.walk(module.tree):
+    for node in module.nodes:
         if isinstance(node, ast.Import):
             for alias in node.names:
                 yield node, alias.name
@@ -148,27 +150,37 @@ def own_imports(module: Module) -> Iterator[tuple[ast.AST, str]]:
             yield node, rest.partition(".")[0]
 
 
-def row(package: str) -> int:
-    return next(number for number, packages in enumerate(FLOORS) if package in packages)
+def layer(package: str) -> int:
+    return next(number for number, packages in enumerate(LAYERS) if package in packages)
 
 
-def test_every_package_has_its_floor() -> None:
-    known = set().union(*FLOORS)
+def test_every_package_has_its_layer() -> None:
+    known = set().union(*LAYERS)
     assert {module.package for module in MODULES} - {"", "__main__"} <= known
 
 
-def test_a_package_imports_only_from_rows_below_its_own() -> None:
-    lowest = len(FLOORS) - 1
-    known = set().union(*FLOORS)
+def test_a_package_imports_only_from_lower_layers() -> None:
+    lowest = len(LAYERS) - 1
+    known = set().union(*LAYERS)
     wrong = [
         f"{module.at(node)}: {module.package} imports {package}"
         for module in MODULES
         if module.package in known
         for node, package in own_imports(module)
         if package in known and package != module.package
-        if row(package) <= row(module.package) and row(package) != lowest
+        if layer(package) <= layer(module.package) and layer(package) != lowest
     ]
     assert not wrong, "\n".join(wrong)
+
+
+def test_no_files_import_each_other() -> None:
+    """Imports for types and imports inside functions count too: a `Protocol` ends such a cycle."""
+    names = {f"coord.{module.name}".rstrip("."): module for module in MODULES}
+    graph = {
+        name: {one if one in names else one.rpartition(".")[0] for _, one in imports(module)} - {name}
+        for name, module in names.items()
+    }
+    assert set(TopologicalSorter(graph).static_order()) >= names.keys()  # raises `CycleError`, which names the files
 
 
 def test_the_client_and_its_commands_import_nothing_of_the_server() -> None:
@@ -183,7 +195,7 @@ def test_the_client_and_its_commands_import_nothing_of_the_server() -> None:
         if allowed is None or module.name in RUNNING_NODES:
             continue
         for node, package in own_imports(module):
-            if package in set().union(*FLOORS) and package not in allowed:
+            if package in set().union(*LAYERS) and package not in allowed:
                 wrong.append(f"{module.at(node)}: {module.name or 'coord'} imports {package}")
     assert not wrong, "\n".join(wrong)
 
@@ -228,7 +240,7 @@ def test_the_engines_of_commands_print_nothing() -> None:
         module.at(node)
         for module in MODULES
         if module.package == "tools"
-        for node in ast.walk(module.tree)
+        for node in module.nodes
         if isinstance(node, ast.Name | ast.Attribute) and ast.unparse(node) in {"print", "sys.stdout", "sys.stderr"}
     ]
     assert not wrong, "\n".join(wrong)
@@ -258,7 +270,7 @@ def test_what_the_parts_of_a_node_see_of_each_other_stands_in_one_file() -> None
         module.at(node)
         for module in MODULES
         if module.package == "node" and module.name != "node.ports"
-        for node in ast.walk(module.tree)
+        for node in module.nodes
         if isinstance(node, ast.ClassDef) and any(ast.unparse(base) == "Protocol" for base in node.bases)
     ]
     assert not wrong, "\n".join(wrong)
@@ -274,7 +286,7 @@ def test_each_library_has_one_home() -> None:
     assert not wrong, "\n".join(wrong)
 
 
-def test_pure_cores_have_no_clock_chance_task_or_file() -> None:
+def test_pure_cores_have_no_clock_randomness_task_or_file() -> None:
     """S15 and law 1: decisions depend only on the input, so that every member and every replay decides the same."""
     wrong = []
     for module in MODULES:
@@ -283,7 +295,7 @@ def test_pure_cores_have_no_clock_chance_task_or_file() -> None:
         for node, name in imports(module):
             if name.partition(".")[0] in IMPURE_MODULES:
                 wrong.append(f"{module.at(node)}: imports {name}")
-        for node in ast.walk(module.tree):
+        for node in module.nodes:
             if isinstance(node, ast.AsyncFunctionDef | ast.Await | ast.AsyncFor | ast.AsyncWith):
                 wrong.append(f"{module.at(node)}: async")
             elif isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id in {"open", "print"}:
@@ -302,7 +314,7 @@ def test_pure_cores_do_not_walk_bare_sets() -> None:
         module.at(node.iter)
         for module in MODULES
         if module.package in PURE
-        for node in ast.walk(module.tree)
+        for node in module.nodes
         if isinstance(node, ast.For | ast.comprehension) and is_set(node.iter)
     ]
     assert not wrong, "\n".join(wrong)
@@ -313,8 +325,8 @@ def test_files_and_functions_fit() -> None:
     for module in [*MODULES, *read_modules(ROOT / "simulators"), *read_modules(ROOT / "bench")]:
         lines = module.text.count("\n")
         if lines > FILE_LINES_MAX:
-            wrong.append(f"{module.at(module.tree)}: {lines} lines, {FILE_LINES_MAX} are allowed")
-        for node in ast.walk(module.tree):
+            wrong.append(f"{module.at(module.nodes[0])}: {lines} lines, {FILE_LINES_MAX} are allowed")
+        for node in module.nodes:
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
                 lines = (node.end_lineno or 0) - node.lineno + 1
                 if lines > FUNCTION_LINES_MAX:
@@ -338,7 +350,7 @@ def test_no_module_is_dead() -> None:
         # Commands and the package's public names are imported lazily, by names in strings.
         used |= {
             node.value.removeprefix("coord.").partition(":")[0]
-            for node in ast.walk(module.tree)
+            for node in module.nodes
             if isinstance(node, ast.Constant) and isinstance(node.value, str) and node.value.startswith("coord.")
         }
     dead = [
@@ -350,7 +362,7 @@ def test_no_module_is_dead() -> None:
 
 
 def strings(module: Module) -> Iterator[tuple[ast.Constant, str]]:
-    for node in ast.walk(module.tree):
+    for node in module.nodes:
         if isinstance(node, ast.Constant) and isinstance(node.value, str):
             yield node, node.value
 
@@ -363,7 +375,7 @@ def test_every_event_that_is_logged_is_in_the_catalogue() -> None:
     areas = {name.partition(".")[0] for name in CATALOGUE}
     wrong = [
         f"{module.at(node)}: {text}"
-        for module in outside("observe.events")
+        for module in outside("observe.events", "moved")
         for node, text in strings(module)
         if EVENT_NAME.fullmatch(text) and text.partition(".")[0] in areas and text not in CATALOGUE
     ]
@@ -373,7 +385,7 @@ def test_every_event_that_is_logged_is_in_the_catalogue() -> None:
 def test_every_event_is_logged_with_the_fields_of_the_catalogue() -> None:
     wrong = []
     for module in outside("observe.events"):
-        for node in ast.walk(module.tree):
+        for node in module.nodes:
             if not isinstance(node, ast.Call) or not node.args or not isinstance(node.args[0], ast.Constant):
                 continue
             spec = CATALOGUE.get(str(node.args[0].value))
@@ -393,7 +405,7 @@ def test_every_event_of_the_catalogue_is_logged_somewhere() -> None:
 def test_every_metric_is_counted_somewhere() -> None:
     counted: set[str] = set()
     for module in outside("observe.metrics"):
-        counted |= {node.attr for node in ast.walk(module.tree) if isinstance(node, ast.Attribute)}
+        counted |= {node.attr for node in module.nodes if isinstance(node, ast.Attribute)}
     exported = {attribute.name for attribute in fields(Metrics) if attribute.metadata}
     assert not sorted(exported - counted)
 

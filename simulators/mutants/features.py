@@ -105,11 +105,7 @@ MUTANTS: Final = (
     Mutant(
         "let a watch outlive its right",
         "S30",
-        (
-            Patch(
-                "coord.node.watches.broadcaster", "if watch.is_open and (reason :=", "if False and (reason :="
-            ),
-        ),
+        (Patch("coord.node.watches.broadcaster", "if watch.is_open and (reason :=", "if False and (reason :="),),
         SEEDS_MAX,
         finds="without the right",
         setting="users",
