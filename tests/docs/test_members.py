@@ -10,6 +10,8 @@ import pytest
 
 from tests.docs.test_walkthrough import BLOCK, SECTION, Shell
 
+pytestmark = pytest.mark.slow
+
 PAGE = Path(__file__).parents[2] / "docs" / "members.md"
 MEMBER = re.compile(r"^([0-9a-f]+), (\w+), (\w*), (.*), (.*), (\w+)$", re.MULTILINE)
 ID = re.compile(r"\b[0-9a-f]{16}\b")

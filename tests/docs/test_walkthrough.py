@@ -18,6 +18,8 @@ import pytest
 
 from tests.integration.cluster import free_port
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "walkthrough.md"
 PORTS = ("7379", "7380", "17379", "17380", "27379", "27380")

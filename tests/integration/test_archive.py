@@ -8,12 +8,16 @@ import time
 from datetime import UTC, datetime
 from pathlib import Path
 
+import pytest
+
 import coord
 from coord.limits import ARCHIVE_INTERVAL_S
 
 from .conftest import MakeCluster
 from .processes import ProcessCluster, until
 from .test_restored import run
+
+pytestmark = pytest.mark.slow
 
 
 def state(endpoint: str) -> tuple[str, str, str]:

@@ -12,6 +12,8 @@ import coord
 
 from .processes import ProcessCluster
 
+pytestmark = pytest.mark.slow
+
 PUTS = 60
 
 

@@ -19,6 +19,8 @@ from coord.limits import MIB
 from .cluster import NodeProcess
 from .processes import ProcessCluster
 
+pytestmark = pytest.mark.slow
+
 SIZE_MIB = 16
 
 

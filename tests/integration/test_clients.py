@@ -16,6 +16,8 @@ from coord.errors import Unavailable
 
 from .processes import ProcessCluster
 
+pytestmark = pytest.mark.slow
+
 MakeCluster = Callable[..., ProcessCluster]
 CALL_S = 1.5
 """The longest time for a call while the client's list has a stopped node."""

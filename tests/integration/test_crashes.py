@@ -7,12 +7,15 @@ import signal
 import time
 from collections.abc import Callable
 
+import pytest
 import trio
 
 import coord
 from coord.errors import ConnectionFailed, OutcomeUnknown, Unavailable
 
 from .cluster import STOP_TIMEOUT_S, Load, NodeProcess
+
+pytestmark = pytest.mark.slow
 
 
 def load_until(load: Load, count: int, end: Callable[[], object]) -> None:

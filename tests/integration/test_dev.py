@@ -23,6 +23,8 @@ import pytest
 import coord
 from coord.tools.dev.cluster import PORT_STEP
 
+pytestmark = pytest.mark.slow
+
 WAIT_S = 60.0
 ESCAPE = re.compile(r"\x1b\[[0-9;]*[mK]")
 

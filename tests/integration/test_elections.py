@@ -10,11 +10,14 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+import pytest
 import trio
 
 import coord
 
 from .processes import ProcessCluster
+
+pytestmark = pytest.mark.slow
 
 TTL_S = 3
 HEAD = f"""

@@ -14,6 +14,8 @@ from .cluster import NodeProcess
 from .processes import ProcessCluster
 from .secured import SecuredCluster
 
+pytestmark = pytest.mark.slow
+
 PROGRAMS = Path(__file__).parent.parent / "clients"
 TIMEOUT_S = 300
 

@@ -30,6 +30,8 @@ from coord.protocol.ops import SUBPROTOCOL, Op
 from .cluster import free_port
 from .processes import ProcessCluster, until
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 60.0
 
 

@@ -10,9 +10,13 @@ from __future__ import annotations
 import time
 from random import Random
 
+import pytest
+
 import coord
 
 from .processes import ProcessCluster
+
+pytestmark = pytest.mark.slow
 
 TTL_S = 3
 

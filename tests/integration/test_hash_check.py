@@ -19,6 +19,8 @@ from .processes import ProcessCluster, until
 from .releases import FIRST, TODAY, unpack
 from .test_membership import members, votes
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 120.0
 
 

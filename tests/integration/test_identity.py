@@ -16,6 +16,8 @@ from .cluster import EVENT_TIMEOUT_S, START_TIMEOUT_S, NodeProcess, free_port
 from .processes import ProcessCluster, until
 from .test_process_lifecycle import refusal
 
+pytestmark = pytest.mark.slow
+
 
 def remedy(node: NodeProcess) -> str:
     """Return the reason that the log gives for a rejected node, whether the node ended or not."""

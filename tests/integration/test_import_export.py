@@ -19,6 +19,8 @@ from tests.etcd.files.test_round_trips import etcd_file
 
 from .cluster import NodeProcess
 
+pytestmark = pytest.mark.slow
+
 
 def run(node: NodeProcess, *words: str) -> tuple[int, str]:
     command = [sys.executable, "-m", "coord", *words, f"--endpoints={node.endpoint}"]

@@ -24,6 +24,8 @@ from tests.cli.runners import clean_environ, run_here
 from .mirrors import TIMEOUT_S, Side, interval, mirror, sides, text, wait_equal
 from .processes import until
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 
 

@@ -5,10 +5,14 @@ from __future__ import annotations
 import random
 import time
 
+import pytest
+
 import coord
 
 from .cluster import NodeProcess
 from .releases import TODAY, Release
+
+pytestmark = pytest.mark.slow
 
 STARTS = 8
 WITHIN_S = 0.9

@@ -13,6 +13,8 @@ from .faults import CUT, HEALTHY, SILENT
 from .processes import ProcessCluster
 from .test_three_nodes import loaded
 
+pytestmark = pytest.mark.slow
+
 FAULT_S = 2.5
 """How long a fault lasts: longer than two election timeouts."""
 HAS_RELAYS = True

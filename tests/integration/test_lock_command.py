@@ -21,6 +21,8 @@ from coord.client.sync.client import BlockingClient
 from .cluster import NodeProcess
 from .processes import until
 
+pytestmark = pytest.mark.slow
+
 WAIT_S = 20.0
 TTL_S = 2
 STUBBORN = "trap 'echo asked' TERM; echo $$; while :; do sleep 0.02; done"

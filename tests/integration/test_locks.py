@@ -17,6 +17,8 @@ import coord
 
 from .processes import ProcessCluster
 
+pytestmark = pytest.mark.slow
+
 TTL_S = 3
 TRIES = 4
 HOLDER = f"""

@@ -17,6 +17,8 @@ from .faults import SILENT
 from .processes import ProcessCluster, until
 from .test_three_nodes import outgrow_the_log
 
+pytestmark = pytest.mark.slow
+
 MakeCluster = Callable[..., ProcessCluster]
 
 

@@ -13,6 +13,8 @@ from .cluster import STOP_TIMEOUT_S, free_port
 from .load import ClusterLoad
 from .processes import ProcessCluster, until
 
+pytestmark = pytest.mark.slow
+
 CHANGE_TIMEOUT_S = 90.0
 MakeCluster = Callable[..., ProcessCluster]
 

@@ -13,6 +13,8 @@ import pytest
 from .mirrors import TIMEOUT_S, Two, emptied, mirror, run, sides, wait_equal
 from .processes import until
 
+pytestmark = pytest.mark.slow
+
 ETCD: Final = pytest.mark.conformance
 
 

@@ -26,6 +26,8 @@ from .cluster import free_port
 from .mirrors import TIMEOUT_S, Two, emptied, mirror, sides, text, wait_equal
 from .processes import until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Two]:

@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import coord
 from tests.cli.runners import clean_environ, run_here
 
@@ -13,6 +15,8 @@ from .cluster import NodeProcess, free_port
 from .mirrors import TIMEOUT_S
 from .processes import until
 from .test_tls import Files
+
+pytestmark = pytest.mark.slow
 
 
 def admin(node: NodeProcess, *lines: str, tls: tuple[str, ...] = ()) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 import coord
 
 from .conftest import MakeCluster
@@ -9,6 +11,8 @@ from .processes import ProcessCluster, until
 from .releases import TODAY, Release
 from .test_membership import CHANGE_TIMEOUT_S, members, votes
 from .test_three_nodes import outgrow_the_log
+
+pytestmark = pytest.mark.slow
 
 
 def join(cluster: ProcessCluster, name: str, release: Release, leader: str) -> None:

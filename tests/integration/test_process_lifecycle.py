@@ -20,6 +20,8 @@ from coord.limits import MIB
 
 from .cluster import START_TIMEOUT_S, STOP_TIMEOUT_S, NodeProcess, free_port
 
+pytestmark = pytest.mark.slow
+
 READ_TIMEOUT_S = 60.0
 
 

@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import coord
 from coord.disk import RealDisk
 from coord.mvcc.restore import JUMP
@@ -16,6 +18,8 @@ from .conftest import MakeCluster
 from .processes import ProcessCluster, until
 from .releases import TODAY, Release
 from .test_restored import add_user, run
+
+pytestmark = pytest.mark.slow
 
 
 def refused(*words: str) -> str:

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from contextlib import ExitStack
 
+import pytest
+
 import coord
 from coord.errors import CoordError
 from coord.limits import WAL_SEGMENT_BYTES
 
 from .cluster import NodeProcess
 from .conftest import MakeCluster
+
+pytestmark = pytest.mark.slow
 
 FILES_MAX = 100
 FEW_FILES = ("sh", "-c", f'ulimit -n {FILES_MAX}; exec "$@"', "sh")

@@ -16,6 +16,8 @@ from coord.protocol.features import NEWEST
 
 from .processes import ProcessCluster, until
 
+pytestmark = pytest.mark.slow
+
 
 def run(*words: str) -> str:
     """Run a command to its successful end, and return what it prints."""

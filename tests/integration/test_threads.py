@@ -25,6 +25,8 @@ from coord.errors import LockTimeout
 from .cluster import free_port
 from .processes import ProcessCluster, until
 
+pytestmark = pytest.mark.slow
+
 WAIT_S = 30.0
 TTL_S = 5
 

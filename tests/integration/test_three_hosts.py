@@ -13,6 +13,8 @@ from coord.config import load
 
 from .processes import ProcessCluster
 
+pytestmark = pytest.mark.slow
+
 CONFIGS = Path(__file__).parents[2] / "configs" / "three-hosts"
 NAMES = ("n1", "n2", "n3")
 

@@ -41,6 +41,8 @@ from .cluster import NodeProcess
 from .conftest import MakeCluster
 from .processes import ProcessCluster, until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def files(tmp_path: Path) -> Files:

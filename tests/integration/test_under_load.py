@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import grpc
+import pytest
 from attrs import define, field
 
 import coord
@@ -24,6 +25,8 @@ from .certificates import Files
 from .conftest import MakeCluster
 from .processes import ProcessCluster, until
 from .test_users import call, run
+
+pytestmark = pytest.mark.slow
 
 OWN, OF_ETCD = 30, 10
 PAUSE_S = 0.2

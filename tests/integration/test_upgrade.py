@@ -18,6 +18,8 @@ from .processes import LEADER_TIMEOUT_S, ProcessCluster, until
 from .releases import EARLIER, FIRST, TODAY, Release, unpack
 from .test_mixed_members import join
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 60.0
 
 

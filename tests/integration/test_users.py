@@ -27,6 +27,8 @@ from .certificates import Files
 from .cluster import NodeProcess
 from .processes import until
 
+pytestmark = pytest.mark.slow
+
 ALICE = {"user": "alice", "password": "secret"}
 DENIED = "etcdserver: permission denied"
 

@@ -15,6 +15,8 @@ from .conftest import clusters
 from .processes import ProcessCluster
 from .test_users import call, run
 
+pytestmark = pytest.mark.slow
+
 CROWD = 2_000
 
 

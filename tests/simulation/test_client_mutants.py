@@ -7,6 +7,8 @@ import pytest
 from simulators.mutants.clients import MUTANTS
 from simulators.mutants.hunt import Mutant, check, run_apart
 
+pytestmark = pytest.mark.slow
+
 QUICK = (
     "ask nobody else for a renewal",
     "believe in a lease until somebody says that it has ended",

@@ -7,6 +7,8 @@ import pytest
 from simulators.mutants.features import MUTANTS
 from simulators.mutants.hunt import Mutant, check, run_apart
 
+pytestmark = pytest.mark.slow
+
 QUICK = ("delete the owner's key for a call that was given up", "let a watch outlive its right")
 
 

@@ -7,6 +7,8 @@ import pytest
 from simulators.mutants.files import MUTANTS, hunt
 from simulators.mutants.hunt import Mutant, run_apart
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_the_bug_is_found_by_a_seed_that_passes_without_it(mutant: Mutant) -> None:

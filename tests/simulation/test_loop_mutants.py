@@ -7,6 +7,8 @@ import pytest
 from simulators.mutants.hunt import Mutant, check, run_apart
 from simulators.mutants.loops import MUTANTS
 
+pytestmark = pytest.mark.slow
+
 QUICK = (
     "shield nothing on asyncio",
     "shield nothing for threads",

@@ -7,6 +7,8 @@ import pytest
 from simulators.mutants.hunt import Mutant, check, run_apart
 from simulators.mutants.nodes import MUTANTS
 
+pytestmark = pytest.mark.slow
+
 QUICK = (
     "accept a changed incarnation",
     "acknowledge entries before the sync",

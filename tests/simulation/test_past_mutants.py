@@ -7,6 +7,8 @@ import pytest
 from simulators.mutants.hunt import Mutant, run_apart
 from simulators.mutants.past import MUTANTS
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_planted_bug_is_found(mutant: Mutant) -> None:

@@ -7,6 +7,8 @@ import pytest
 from simulators.mutants.hunt import ROOT, Mutant, check
 from simulators.mutants.scripted import MUTANTS
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_planted_bug_fits_the_source_and_has_its_test(mutant: Mutant) -> None:
