@@ -1,1 +1,1 @@
-"""A model of the protocol for disks that go back in time, and a search of all its states."""
+"""A model of the protocol for disk rollbacks, and a search of all its states."""

@@ -1,7 +1,7 @@
 """One member of the model, and the product's own pure code, applied to it.
 
-`raft.vote_guard` decides whether a member waits, and for which log it votes. `node.peers.hello` judges its hellos. The
-rest of `node.members.rejoin` is written down again here. All values are immutable, so results are cached.
+`raft.vote_guard` decides whether a member waits, and for which log it votes. `node.identity.hello_check` checks its
+hellos. `Rejoin` is written down again here. All values are immutable, so results are cached.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ class Fault(StrEnum):
     INDEX_ALONE = "index-alone"
     """Positions are compared by index, and a leader keeps the match of a restarted follower (S31)."""
     STALE_EVIDENCE = "stale-evidence"
-    """A late hello convicts if the second question gets no answer (S32)."""
+    """A late hello counts as proof of a rollback if the probe gets no answer (S32)."""
     CONFIRMS_AT_ONCE = "confirms-at-once"
     """A restarted member holds back its votes, but answers a leader (S33)."""
     DOES_NOT_LISTEN = "does-not-listen"
     """A restarted member waits only for the voters that it knows (S34)."""
-    ENDLESS_CAUTION = "endless-caution"
-    """A convicted member never counts before it is published anew (S35)."""
+    NEVER_COUNTS_AGAIN = "never-counts-again"
+    """A rejoining member never counts before it is published anew (S35)."""
 
 
 class Entry(NamedTuple):
@@ -64,7 +64,7 @@ class Disk(NamedTuple):
     told_committed: EntryId = NOWHERE
     acknowledged: frozenset[tuple[int, int, EntryId]] = frozenset()
     rolled_back: frozenset[tuple[int, int]] = frozenset()
-    """`(member, incarnation)` of the disks that are known to have gone back in time."""
+    """`(member, incarnation)` of the disks that are known to have been rolled back."""
 
     @property
     def last(self) -> EntryId:
@@ -194,7 +194,7 @@ def with_acknowledged(disk: Disk, about: int, incarnation: int, place: EntryId) 
 @cache
 def changed(member: Member, **changes: Any) -> Member:
     """Return a changed member. Equal members are one object, which makes states quick to compare."""
-    return _one(_settled(_one(evolve(member, **changes))))
+    return _one(_normalized(_one(evolve(member, **changes))))
 
 
 @cache
@@ -202,7 +202,7 @@ def _one(member: Member) -> Member:
     return member
 
 
-def _settled(member: Member) -> Member:
+def _normalized(member: Member) -> Member:
     """Follow the applied members, and drop what has no effect any more, so that equal states are equal values."""
     disk, seen = member.disk, view(member)
     rows = ((entry.member, entry.incarnation) for entry in disk.log[: disk.commit] if entry.member)
@@ -229,7 +229,7 @@ def _settled(member: Member) -> Member:
 
 
 @cache
-def verdict(local: Member, sender: Member, before: Member | None, fault: Fault) -> RefusalCode | None:
+def refusal_of(local: Member, sender: Member, before: Member | None, fault: Fault) -> RefusalCode | None:
     """Return how `local` refuses the hello of `sender`, or None if it lets it in.
 
     `before` is `local` at the moment when it asked again, and `sender` answered. It is None if no answer came.

@@ -12,7 +12,7 @@ from typing import Final
 from coord.node.identity.hello_check import ROLLBACK_CODES
 from coord.node.peers.handler import ROLLBACK_DETECTED
 from coord.protocol.peer.hello import RefusalCode
-from simulators.disks.member import Entry, Fault, Member, changed, hear, verdict, view, vote_guard, with_acknowledged
+from simulators.disks.member import Entry, Fault, Member, changed, hear, refusal_of, view, vote_guard, with_acknowledged
 
 _INCARNATIONS_MAX: Final = 4
 """The first one, and more than one for each of two rollbacks."""
@@ -27,18 +27,18 @@ def meet(one: Member, other: Member, fault: Fault) -> tuple[Member, Member, bool
     """Let one member dial another, which dials back (S34). Return both, and whether they have let each other in."""
     is_let_in = True
     for _ in range(2):
-        code = verdict(other, one, other, fault)
+        code = refusal_of(other, one, other, fault)
         is_let_in = is_let_in and code is None
-        one, other = judged(hear(one, other.id, view(other).knowledge), other, one, code)
+        one, other = after_hello(hear(one, other.id, view(other).knowledge), other, one, code)
         one, other = other, one
     return one, other, is_let_in
 
 
 @cache
-def judged(sender: Member, local: Member, said: Member, code: RefusalCode | None) -> tuple[Member, Member]:
-    """Return sender and receiver after the verdict on a hello. `said` is the sender as that hello describes it."""
+def after_hello(sender: Member, local: Member, said: Member, code: RefusalCode | None) -> tuple[Member, Member]:
+    """Return sender and receiver after the answer to a hello. `said` is the sender as that hello describes it."""
     if code is not None and code.is_final and sender.is_intact:
-        raise Violation(f"n{local.id} convicts n{sender.id}, whose disk is intact")
+        raise Violation(f"n{local.id} refuses n{sender.id}, whose disk is intact")
     if code is not None and code not in ROLLBACK_CODES:
         return sender, local
     local, row = hear(local, said.id, view(said).knowledge), view(local).rows.get(said.id)
@@ -51,7 +51,7 @@ def judged(sender: Member, local: Member, said: Member, code: RefusalCode | None
     if code in ROLLBACK_DETECTED:
         new = sender.incarnations + 1
         if new > _INCARNATIONS_MAX:
-            raise Violation(f"n{sender.id} is convicted again and again")
+            raise Violation(f"n{sender.id} is refused again and again")
         disk = sender.disk._replace(incarnation=new, former=(*sender.disk.former, sender.disk.incarnation))
         sender = changed(sender, disk=disk, incarnations=new, has_old_boot=False, is_published=False)
     return sender, local
@@ -59,15 +59,15 @@ def judged(sender: Member, local: Member, said: Member, code: RefusalCode | None
 
 @cache
 def elect(candidate: Member, voter: Member, fault: Fault) -> tuple[Member, Member] | None:
-    """Return voter and leader, or None if the candidate does not win with this vote. A lone voter elects itself."""
-    configuration, last, careful = view(candidate).configuration, candidate.disk.last, vote_guard(voter, fault)
+    """Return voter and leader, or None if the candidate does not win with this vote. A single voter elects itself."""
+    configuration, last, guard = view(candidate).configuration, candidate.disk.last, vote_guard(voter, fault)
     if candidate.leads or vote_guard(candidate, fault).why_not_campaign():
         return None
     if candidate.id not in configuration.voters - configuration.blank:
         return None
-    if careful.is_awaiting_peers or voter.id in view(voter).configuration.blank:
+    if guard.is_awaiting_peers or voter.id in view(voter).configuration.blank:
         return None
-    if last < voter.disk.last or careful.refusal(last) or not configuration.has_quorum({candidate.id, voter.id}):
+    if last < voter.disk.last or guard.refusal(last) or not configuration.has_quorum({candidate.id, voter.id}):
         return None
     term = max(candidate.disk.term, voter.disk.term) + 1
     leader = changed(candidate, disk=candidate.disk._replace(term=term), leads=True)

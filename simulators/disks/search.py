@@ -96,7 +96,7 @@ def _recover(protocol: Protocol, world: World, recovering: set[World], way: list
             break
         step = step or _first_change(world, _without_quorum(world))
         if step is None and not any(member.leads for member in world.members):
-            step = _first_change(world, protocol.elections(world), protocol.ends_of_caution(world))
+            step = _first_change(world, protocol.elections(world), protocol.count_again(world))
         if step is None or len(passed) > _CALM_STEPS_MAX:
             raise Violation("all members run and reach each other, but they do not all follow one leader")
         text, world = step

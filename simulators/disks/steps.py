@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 
 from attrs import frozen
 
-from simulators.disks.member import IDS, NOWHERE, Disk, Entry, Fault, Member, changed, verdict, view
-from simulators.disks.pairs import Violation, answers, append, elect, judged, meet, send
+from simulators.disks.member import IDS, NOWHERE, Disk, Entry, Fault, Member, changed, refusal_of, view
+from simulators.disks.pairs import Violation, after_hello, answers, append, elect, meet, send
 
 PAIRS: Final = tuple(combinations(IDS, 2))
 WIPED: Final = 99
@@ -18,7 +18,7 @@ WIPED: Final = 99
 
 @frozen
 class Bounds:
-    """What may happen in one search. `rollbacks` names the members whose disks are put back, in this order."""
+    """What may happen in one search. `rollbacks` names the members whose disks are rolled back, in this order."""
 
     entries: int
     """Elections, writes and publications of a new incarnation."""
@@ -115,11 +115,11 @@ class Protocol:
             yield from ((text, after._replace(entries=counted.entries)) for text, after in elections)
             yield from self.publications(counted)
             yield from ((f"n{one.id} takes a write", counted.having(append(one))) for one in world.members if one.leads)
-        yield from self.ends_of_caution(world)
+        yield from self.count_again(world)
         yield from self.timeouts(world)
         yield from self._late_hellos(world)
         yield from self._rollbacks(world)
-        yield from self._accidents(world)
+        yield from self._failures(world)
 
     # Hellos.
 
@@ -139,13 +139,13 @@ class Protocol:
                     yield f"n{one.id} dials n{other.id}", after._replace(links=links)
 
     def _late_hellos(self, world: World) -> Iterator[Step]:
-        """The words of n1 arrive late: a hello after which it does not answer, or its answer to the second question."""
+        """The words of n1 arrive late: a hello after which it does not answer, or its answer to the probe."""
         if world.late is not None:
             (said, before), world = world.late, world._replace(late=None)
             for what, asked in (("hello", None), ("answer", before)):
                 local = world.members[before.id - 1]
-                code = verdict(local, said, asked, self.fault)
-                sender, local = judged(world.members[0], local, said, code)
+                code = refusal_of(local, said, asked, self.fault)
+                sender, local = after_hello(world.members[0], local, said, code)
                 yield f"the {what} of n1 reaches n{local.id}", world.having(sender, local)
                 yield f"the {what} of n1 reaches n{local.id}, and the reply is lost", world.having(local)
         elif world.late_hellos < self.bounds.late_hellos:
@@ -195,7 +195,7 @@ class Protocol:
                 yield f"n{leader.id} adds n{added}", world.having(append(leader, added, 1))
 
     def publications(self, world: World) -> Iterator[Step]:
-        """A leader publishes the new incarnation of a member that went back in time."""
+        """A leader publishes the new incarnation of a member that was rolled back."""
         for leader in _able_to_change(world):
             for other in world.members:
                 if other.id in view(leader).rolled_back and view(other).is_rejoining:
@@ -204,9 +204,9 @@ class Protocol:
 
     # Time.
 
-    def ends_of_caution(self, world: World) -> Iterator[Step]:
+    def count_again(self, world: World) -> Iterator[Step]:
         """A member lets all count (S35). In the model, it does not wait whether the others elect a leader."""
-        for member in world.members if self.fault is not Fault.ENDLESS_CAUTION else ():
+        for member in world.members if self.fault is not Fault.NEVER_COUNTS_AGAIN else ():
             seen = view(member)
             is_possible = seen.rolled_back and seen.rows.keys() - {member.id} <= seen.reachable
             if (
@@ -219,10 +219,10 @@ class Protocol:
     def timeouts(self, world: World) -> Iterator[Step]:
         """A restarted member stops waiting for answers."""
         for member in world.members:
-            if not member.has_waited and _is_promised(world, member):
+            if not member.has_waited and _is_guaranteed(world, member):
                 yield f"n{member.id} stops waiting", world.having(changed(member, has_waited=True))
 
-    # Accidents.
+    # Failures.
 
     def _rollbacks(self, world: World) -> Iterator[Step]:
         to_come = self.bounds.rollbacks[world.rollbacks :]
@@ -236,9 +236,9 @@ class Protocol:
                 after = world._replace(copies=tuple(copies), rollbacks=world.rollbacks + 1)
                 for has_old_boot, which in ((False, "this"), (True, "an earlier")):
                     old = changed(member, disk=copy, has_old_boot=has_old_boot, is_intact=False, **_started(member))
-                    yield from self._start(f"{name} is put back to the copy, made in {which} start", after, old)
+                    yield from self._start(f"{name} is rolled back to the copy, made in {which} start", after, old)
 
-    def _accidents(self, world: World) -> Iterator[Step]:
+    def _failures(self, world: World) -> Iterator[Step]:
         for member in world.members if world.rollbacks == len(self.bounds.rollbacks) else ():
             if world.restarts < self.bounds.restarts:
                 after = world._replace(restarts=world.restarts + 1)
@@ -289,7 +289,7 @@ def _able_to_change(world: World) -> Iterator[Member]:
 def _without(world: World, member: Member, absent: frozenset[int]) -> Member:
     """Return a member to which others have stopped answering, as far as the guarantee allows that."""
     after = changed(member, silent=absent, counts_rolled_back=False)
-    return after if _is_promised(world, after) else member
+    return after if _is_guaranteed(world, after) else member
 
 
 def _started(member: Member) -> dict[str, object]:
@@ -307,7 +307,7 @@ def _has_all(world: World, member: Member) -> bool:
     return member.disk.log[: len(world.acknowledged)] == world.acknowledged
 
 
-def _is_promised(world: World, member: Member) -> bool:
+def _is_guaranteed(world: World, member: Member) -> bool:
     """Tell whether the guarantee holds if `member` goes on with those that it hears.
 
     They must have told it of what it has forgotten: the acknowledged writes, and the terms. Anybody else may be silent.

@@ -168,7 +168,7 @@ MUTANTS: Final = (
     ),
     # etcd #20418.
     _mutant(
-        "use a read round again",
+        "use a ReadIndex round again",
         "S8",
         (_READS, "        self.number += 1\n", "        self.number = max(self.number, 1)\n"),
         (
@@ -178,7 +178,7 @@ MUTANTS: Final = (
         ),
     ),
     _mutant(
-        "join a running read round",
+        "join a running ReadIndex round",
         "S8",
         (
             _READS,

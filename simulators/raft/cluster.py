@@ -35,7 +35,7 @@ class Cluster:
     options: SimOptions
     trace: Trace = field(factory=Trace)
     ledger: Ledger = field(factory=Ledger)
-    chance: Random = field(init=False)
+    randomness: Random = field(init=False)
     now_us: int = 0
     step: int = 0
     delay_us: tuple[int, int] = (0, 0)
@@ -64,7 +64,7 @@ class Cluster:
 
     def __attrs_post_init__(self) -> None:
         options = self.options
-        self.chance = Random(options.seed ^ 0x5EED)
+        self.randomness = Random(options.seed ^ 0x5EED)
         self.delay_us, self.loss, self.late = options.delay_us, options.loss, options.late
         self.duplication, self.snapshot_loss = options.duplication, options.snapshot_loss
         self.disk_us, self.apply_us = options.disk_us, options.apply_us
@@ -119,8 +119,8 @@ class Cluster:
         """Add a machine with an empty disk. Its process starts with `configuration`."""
         image = Image(0, 0, 0, configuration)
         disk = MemberDisk(image, self.options.is_gathering)
-        chance = Random(self.options.seed * 1000 + member)
-        host = Host(member, self, self.options.raft, disk, chance.randrange)
+        randomness = Random(self.options.seed * 1000 + member)
+        host = Host(member, self, self.options.raft, disk, randomness.randrange)
         self.hosts[member] = host
         return host
 
@@ -128,7 +128,7 @@ class Cluster:
         """Start the process of a machine. Its links work soon after."""
         self.trace.add(self.step, self.now_us, "start", host.member)
         host.start()
-        draw = self.chance.randrange
+        draw = self.randomness.randrange
         self.push(draw(self.options.tick_us), "tick", host, host.boot)
         self.push(draw(self.options.flush_interval_us), "flush", host, host.boot)
         for other in self.live():
@@ -143,7 +143,7 @@ class Cluster:
             here.met.add(there.member)
             self.check_hello(here, there)
             # A successful dial comes after all refused ones.
-            after = self.break_us[1] + self.chance.randrange(2 * MS)
+            after = self.break_us[1] + self.randomness.randrange(2 * MS)
             self.push(after, "link up", here, here.boot, there.member)
 
     def check_hello(self, here: Host, there: Host) -> None:
@@ -156,17 +156,17 @@ class Cluster:
         """End a process, or cut a machine's power. In the second case, its port does not refuse connections (S10)."""
         self.trace.add(self.step, self.now_us, "crash" if is_refusing else "power loss", host.member)
         queued = len(host.disk.queue)
-        kept = self.chance.randrange((min(queued, 1) if self.options.is_gathering else queued) + 1)
+        kept = self.randomness.randrange((min(queued, 1) if self.options.is_gathering else queued) + 1)
         if host.crash(kept):
             self.ledger.count("vote or term lost in a crash")
         self.parked.pop(host.member, None)
         for other in self.live():
             if is_refusing:
                 if self.is_open(other.member, host.member):
-                    after = self.chance.randrange(*self.break_us)
+                    after = self.randomness.randrange(*self.break_us)
                     self.push(after, "link broken", other, other.boot, (host.member, True))
-            elif self.chance.random() < 0.5:
-                after = self.chance.randrange(self.options.election_us)
+            elif self.randomness.random() < 0.5:
+                after = self.randomness.randrange(self.options.election_us)
                 self.push(after, "link broken", other, other.boot, (host.member, False))
 
     def is_open(self, sender: int, to: int) -> bool:
@@ -230,9 +230,9 @@ class Cluster:
         raft = host.raft
         assert raft is not None
         raft.step(message)
-        if self.options.is_lazy and self.chance.random() < 0.3:
+        if self.options.is_lazy and self.randomness.random() < 0.3:
             self.ledger.look(host, raft)
-            self.push(self.chance.randrange(MS), "pump", host, host.boot)
+            self.push(self.randomness.randrange(MS), "pump", host, host.boot)
         else:
             host.pump()
 
@@ -247,7 +247,7 @@ class Cluster:
         host.written()
 
     def _apply(self, host: Host, _: None) -> None:
-        host.apply(1 + self.chance.randrange(8) if self.chance.random() < 0.3 else 1 << 30)
+        host.apply(1 + self.randomness.randrange(8) if self.randomness.random() < 0.3 else 1 << 30)
 
     def _flush(self, host: Host, _: None) -> None:
         self.push(self.options.flush_interval_us, "flush", host, host.boot)
@@ -274,36 +274,36 @@ class Cluster:
         link = (host.member, message.to)
         if link in self.cut or link in self.refused:
             return
-        chance = self.chance.random
-        if self.loss and chance() < self.loss:
+        randomness = self.randomness.random
+        if self.loss and randomness() < self.loss:
             return
         low, high = self.delay_us
-        after = low + int(chance() * (high - low))
-        if self.late and chance() < self.late:
-            after += int(chance() * 3 * self.options.election_us)
+        after = low + int(randomness() * (high - low))
+        if self.late and randomness() < self.late:
+            after += int(randomness() * 3 * self.options.election_us)
         to = self.hosts[message.to]
         if self.options.is_fifo:
             last = self._last_arrival.get(link, 0)
             after = max(after, last + 1 - self.now_us)
             self._last_arrival[link] = self.now_us + after
         self.push(after, "message", to, ANY_BOOT, message)
-        if self.duplication and chance() < self.duplication:
-            self.push(after + int(chance() * self.options.election_us), "message", to, ANY_BOOT, message)
+        if self.duplication and randomness() < self.duplication:
+            self.push(after + int(randomness() * self.options.election_us), "message", to, ANY_BOOT, message)
 
     def write_waits(self, host: Host) -> None:
         """Make the oldest write of a disk durable after a while."""
         low, high = self.disk_us
         high += self.slow_disks.get(host.member, 0)
-        self.push(low + int(self.chance.random() * (high - low)), "written", host, host.boot)
+        self.push(low + int(self.randomness.random() * (high - low)), "written", host, host.boot)
 
     def apply_waits(self, host: Host) -> None:
         """Apply committed entries after a while."""
         low, high = self.apply_us
-        self.push(low + int(self.chance.random() * (high - low)), "apply", host, host.boot)
+        self.push(low + int(self.randomness.random() * (high - low)), "apply", host, host.boot)
 
     def switch_waits(self, host: Host) -> None:
         """Install a snapshot in the store after a while."""
-        self.push(self.chance.randrange(50 * MS), "switch", host, host.boot)
+        self.push(self.randomness.randrange(50 * MS), "switch", host, host.boot)
 
     def snapshot_waits(self, host: Host, member: int) -> None:
         """Send the store's state (S6). This can take long, and can fail."""
@@ -311,11 +311,11 @@ class Cluster:
         host.flush(self.options.kept_entries)
         image = host.disk.store
         message = SnapshotReceived(host.member, member, host.raft.term, image.index, image.term)
-        after = self.chance.randrange(100 * MS)
-        is_lost = self.chance.random() < self.snapshot_loss or not self.is_open(host.member, member)
+        after = self.randomness.randrange(100 * MS)
+        is_lost = self.randomness.random() < self.snapshot_loss or not self.is_open(host.member, member)
         if not is_lost:
             self.push(after, "snapshot", self.hosts[member], ANY_BOOT, (message, image))
-        later = after + self.chance.randrange(10 * MS) - min(after, 5 * MS)
+        later = after + self.randomness.randrange(10 * MS) - min(after, 5 * MS)
         self.push(later, "snapshot told", host, host.boot, (member, 0 if is_lost else image.index))
 
     def _snapshot_arrives(self, host: Host, argument: tuple[SnapshotReceived, Image]) -> None:
@@ -332,7 +332,7 @@ class Cluster:
             host.raft.snapshot_failed(member)
         host.pump()
 
-    def notice(self, host: Host, notes: Sequence[tuple[str, dict[str, Any]]]) -> None:
+    def on_notes(self, host: Host, notes: Sequence[tuple[str, dict[str, Any]]]) -> None:
         """Count the core's log events, and add them to the trace."""
         counts = self.ledger.counts
         for name, fields in notes:

@@ -20,15 +20,15 @@ class Faults:
     """Draws faults of the enabled kinds until it is stopped."""
 
     cluster: Cluster
-    chance: Random = field(init=False)
+    randomness: Random = field(init=False)
     kinds: list[Callable[[], bool]] = field(init=False)
     is_stopped: bool = False
     lied_terms: set[int] = field(factory=set)
-    """Terms in which a living member was taken for dead. The prompt campaign of such a term may be used up (S10)."""
+    """Terms in which a living member was taken for dead. The fast election of such a term may be used up (S10)."""
 
     def __attrs_post_init__(self) -> None:
         cluster = self.cluster
-        self.chance = Random(cluster.options.seed ^ 0xFA17)
+        self.randomness = Random(cluster.options.seed ^ 0xFA17)
         cluster.handlers |= {"fault": self._fault, "restart": self._restart, "resume": self._resume, "heal": self._heal}
         cluster.handlers |= {"join": self._join, "disk heals": self._disk_heals}
         every: dict[str, Callable[[], bool]] = {
@@ -52,23 +52,23 @@ class Faults:
             cluster.push(self._interval(), "fault", None)
         for host in list(cluster.hosts.values()):
             if host.raft is None:
-                cluster.push(self.chance.randrange(10 * cluster.options.election_us), "join", None, 0, host.member)
+                cluster.push(self.randomness.randrange(10 * cluster.options.election_us), "join", None, 0, host.member)
 
     def _interval(self) -> int:
-        return 1 + self.chance.randrange(2 * self.cluster.options.fault_interval_us)
+        return 1 + self.randomness.randrange(2 * self.cluster.options.fault_interval_us)
 
     def _length(self) -> int:
         """Return a duration. It is often about an election timeout, and sometimes much longer."""
         election = self.cluster.options.election_us
-        return self.chance.randrange(
-            10 * MS, self.chance.choice((election // 4, 2 * election, 2 * election, 8 * election))
+        return self.randomness.randrange(
+            10 * MS, self.randomness.choice((election // 4, 2 * election, 2 * election, 8 * election))
         )
 
     def _fault(self, _: None, __: None) -> None:
         if self.is_stopped:
             return
         self.cluster.push(self._interval(), "fault", None)
-        kind = self.chance.choice(self.kinds)
+        kind = self.randomness.choice(self.kinds)
         if kind():
             self.cluster.ledger.count("fault")
 
@@ -76,14 +76,14 @@ class Faults:
         """Return a running member, the leader more often than others."""
         cluster = self.cluster
         leader = cluster.leader()
-        if leader is not None and leader.member not in cluster.parked and self.chance.random() < 0.4:
+        if leader is not None and leader.member not in cluster.parked and self.randomness.random() < 0.4:
             return leader
         running = [host for host in cluster.live() if host.member not in cluster.parked]
-        return self.chance.choice(running) if running else None
+        return self.randomness.choice(running) if running else None
 
     def _crash(self, *, is_refusing: bool) -> bool:
         victims = [self._victim()]
-        if self.chance.random() < 0.15:
+        if self.randomness.random() < 0.15:
             victims = list(self.cluster.live())
         for host in victims:
             if host is not None and host.raft is not None:
@@ -97,7 +97,7 @@ class Faults:
             self.cluster.start(host)
 
     def _stop(self) -> bool:
-        """Stop a node in order: it hands over the leadership, and then ends."""
+        """Shut a node down gracefully: it transfers leadership, and then ends."""
         host = self._victim()
         if host is None or host.raft is None or host.is_stopping:
             return False
@@ -128,8 +128,8 @@ class Faults:
 
     def _partition(self) -> bool:
         members = sorted(self.cluster.hosts)
-        side = {member for member in members if self.chance.random() < 0.5}
-        if self.chance.random() < 0.4 and (victim := self._victim()) is not None:
+        side = {member for member in members if self.randomness.random() < 0.5}
+        if self.randomness.random() < 0.4 and (victim := self._victim()) is not None:
             side = {victim.member}
         links = [(one, other) for one in members for other in members if (one in side) != (other in side)]
         return self._cut(links)
@@ -141,15 +141,17 @@ class Faults:
             return False
         voters = leader.image.configuration.voters
         others = sorted(voters - {leader.member})
-        kept = set(self.chance.sample(others, self.chance.randrange((len(voters) - 1) // 2 + 1))) | {leader.member}
+        kept = set(self.randomness.sample(others, self.randomness.randrange((len(voters) - 1) // 2 + 1))) | {
+            leader.member
+        }
         election = self.cluster.options.election_us
         rest = [member for member in self.cluster.hosts if member not in kept]
         links = [link for one in kept for other in rest for link in ((one, other), (other, one))]
-        return self._cut(links, self.chance.randrange(election, 4 * election))
+        return self._cut(links, self.randomness.randrange(election, 4 * election))
 
     def _one_way(self) -> bool:
         members = sorted(self.cluster.hosts)
-        side = {member for member in members if self.chance.random() < 0.5}
+        side = {member for member in members if self.randomness.random() < 0.5}
         return self._cut([(one, other) for one in side for other in members if other not in side])
 
     def _mesh(self) -> bool:
@@ -158,8 +160,8 @@ class Faults:
         links = []
         for one in members:
             for other in members:
-                if one < other and self.chance.random() < 0.3:
-                    links += [(one, other), (other, one)] if self.chance.random() < 0.7 else [(one, other)]
+                if one < other and self.randomness.random() < 0.3:
+                    links += [(one, other), (other, one)] if self.randomness.random() < 0.7 else [(one, other)]
         return self._cut(links)
 
     def _cut(self, links: list[tuple[int, int]], length_us: int = 0) -> bool:
@@ -168,8 +170,8 @@ class Faults:
         cluster.trace.add(cluster.step, cluster.now_us, "cut", 0, links)
         for one, other in links:
             host = cluster.hosts[one]
-            if host.raft is not None and self.chance.random() < 0.3:
-                after = self.chance.randrange(cluster.options.election_us)
+            if host.raft is not None and self.randomness.random() < 0.3:
+                after = self.randomness.randrange(cluster.options.election_us)
                 cluster.push(after, "link broken", host, host.boot, (other, False))
         cluster.push(length_us or self._length(), "heal", None, 0, links)
         return bool(links)
@@ -187,9 +189,9 @@ class Faults:
         live = cluster.live()
         for one in live:
             for other in live:
-                if one is not other and self.chance.random() < 0.5:
-                    cluster.push(self.chance.randrange(MS), "link broken", one, one.boot, (other.member, False))
-                    cluster.push(MS + self.chance.randrange(5 * MS), "link up", one, one.boot, other.member)
+                if one is not other and self.randomness.random() < 0.5:
+                    cluster.push(self.randomness.randrange(MS), "link broken", one, one.boot, (other.member, False))
+                    cluster.push(MS + self.randomness.randrange(5 * MS), "link up", one, one.boot, other.member)
         return bool(live)
 
     def _lie(self) -> bool:
@@ -197,7 +199,7 @@ class Faults:
         live = self.cluster.live()
         if len(live) < 2:
             return False
-        one, other = self.chance.sample(live, 2)
+        one, other = self.randomness.sample(live, 2)
         self.lied_terms.add(other.seen_term)
         self.cluster.push(0, "link broken", one, one.boot, (other.member, True))
         return True
@@ -206,7 +208,7 @@ class Faults:
         leader = self.cluster.leader()
         if leader is None or leader.raft is None or leader.member in self.cluster.parked:
             return False
-        wanted = self.chance.choice([0, 0, *sorted(self.cluster.hosts)])
+        wanted = self.randomness.choice([0, 0, *sorted(self.cluster.hosts)])
         if leader.raft.transfer(wanted):
             self.cluster.ledger.count("transfer begun")
         leader.pump()
@@ -217,7 +219,7 @@ class Faults:
         if host is None:
             return False
         election = self.cluster.options.election_us
-        self.cluster.slow_disks[host.member] = self.chance.choice((election // 10, election, 6 * election))
+        self.cluster.slow_disks[host.member] = self.randomness.choice((election // 10, election, 6 * election))
         self.cluster.push(self._length(), "disk heals", None, 0, host.member)
         return True
 
@@ -234,8 +236,8 @@ class Faults:
             cluster.push(cluster.options.election_us, "join", None, 0, member)
             return
         self._blank(host)
-        if self.chance.random() < 0.5:
-            known = self.chance.choice(sorted(cluster.hosts))
+        if self.randomness.random() < 0.5:
+            known = self.randomness.choice(sorted(cluster.hosts))
             others = [other for other in cluster.hosts if other not in {member, known}]
             self._cut([link for other in others for link in ((member, other), (other, member))])
         cluster.start(host)

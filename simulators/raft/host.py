@@ -44,7 +44,7 @@ class World(Protocol):
     def snapshot_waits(self, host: Host, member: int) -> None:
         """Send `member` a snapshot of `host` later."""
 
-    def notice(self, host: Host, notes: Sequence[tuple[str, dict[str, object]]]) -> None:
+    def on_notes(self, host: Host, notes: Sequence[tuple[str, dict[str, object]]]) -> None:
         """Take the core's log events."""
 
 
@@ -64,7 +64,7 @@ class Host:
     to_apply: deque[Entry] = field(factory=deque)
     installing: Image | None = None
     reads: dict[int, int] = field(factory=dict)
-    """The waiting read rounds, with the index that each must see."""
+    """The waiting ReadIndex rounds, with the index that each must see."""
     lost_reads: list[int] = field(factory=list)
     """Rounds that must be repeated at the next tick."""
     reads_done: int = 0
@@ -121,7 +121,7 @@ class Host:
         return lost
 
     def tick(self) -> None:
-        """Give the core a tick, and repeat the lost read rounds."""
+        """Give the core a tick, and repeat the lost ReadIndex rounds."""
         assert self.raft is not None
         self.raft.tick()
         if self.lost_reads:
@@ -142,7 +142,7 @@ class Host:
     def _obey(self, raft: Raft, ready: Ready, ledger: Ledger) -> None:
         world = self.world
         if ready.notes:
-            world.notice(self, ready.notes)
+            world.on_notes(self, ready.notes)
         if ready.entries:
             ledger.entries_are_handed(self, raft, ready.entries)
         for message in ready.messages:
@@ -268,7 +268,7 @@ class Host:
         return proposed
 
     def read(self) -> None:
-        """Start a read round. It must see everything that is committed anywhere at this moment."""
+        """Start a ReadIndex round. It must see everything that is committed anywhere at this moment."""
         self._read(self.world.ledger.committed)
         self.pump()
 

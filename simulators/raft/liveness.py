@@ -33,11 +33,11 @@ class Liveness:
     cluster: Cluster
     workload: Workload
     faults: Faults
-    chance: Random = field(init=False)
+    randomness: Random = field(init=False)
     core: set[int] = field(factory=set)
 
     def __attrs_post_init__(self) -> None:
-        self.chance = Random(self.cluster.options.seed ^ 0x11FE)
+        self.randomness = Random(self.cluster.options.seed ^ 0x11FE)
 
     def check(self) -> None:
         """Raise `Violation` unless the core recovers, keeps its leader, and replaces a dead one."""
@@ -106,7 +106,7 @@ class Liveness:
 
     def _restart(self, _: None, member: int) -> None:
         host = self.cluster.hosts[member]
-        if host.raft is None and (member in self.core or self.chance.random() < 0.5):
+        if host.raft is None and (member in self.core or self.randomness.random() < 0.5):
             self.cluster.start(host)
 
     def _choose_core(self) -> set[int]:
@@ -114,12 +114,15 @@ class Liveness:
         hosts = self.cluster.hosts
         able = self.cluster.able()
         members = sorted(hosts.keys() - self.cluster.wiped)
-        self.chance.shuffle(members)
+        self.randomness.shuffle(members)
         wanted = self._configurations()
         core: set[int] = set()
         for member in members:
             core.add(member)
-            if all(is_quorum(configuration, core & able) for configuration in wanted) and self.chance.random() < 0.7:
+            if (
+                all(is_quorum(configuration, core & able) for configuration in wanted)
+                and self.randomness.random() < 0.7
+            ):
                 break
         return core
 
@@ -143,7 +146,7 @@ class Liveness:
     def _cuts(self) -> set[tuple[int, int]]:
         cut: set[tuple[int, int]] = set()
         for member in sorted(self.cluster.hosts.keys() - self.core):
-            manner = self.chance.choice(("down", "cut", "mute", "deaf"))
+            manner = self.randomness.choice(("down", "cut", "mute", "deaf"))
             for other in self.cluster.hosts:
                 if manner != "mute" or other not in self.core:
                     cut.add((other, member))
@@ -245,8 +248,8 @@ class Liveness:
             return
         term, election = leader.seen_term, cluster.options.election_us
         for _ in range(3):
-            victim = cluster.hosts[self.chance.choice(self._followers())]
-            self.chance.choice((self._pause_shortly, self._reset_links, self._deafen))(victim)
+            victim = cluster.hosts[self.randomness.choice(self._followers())]
+            self.randomness.choice((self._pause_shortly, self._reset_links, self._deafen))(victim)
             cluster.run(_STEPS_MAX, cluster.now_us + election)
         self._expect_leader(leader, term)
 

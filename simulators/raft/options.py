@@ -32,7 +32,7 @@ FAULTS: Final = (
 
 @frozen
 class SimOptions:
-    """The choices of a seed. Times are in microseconds, and chances are for each message or action."""
+    """The choices of a seed. Times are in microseconds, and probabilities are for each message or action."""
 
     seed: int
     voters: int
@@ -49,7 +49,7 @@ class SimOptions:
     loss: float
     duplication: float
     late: float
-    """The chance that a message is delayed by up to an election timeout or two."""
+    """The probability that a message is delayed by up to an election timeout or two."""
     is_fifo: bool
     disk_us: tuple[int, int]
     is_gathering: bool
@@ -68,10 +68,10 @@ class SimOptions:
 
 def draw_options(seed: int, steps: int = 0) -> SimOptions:
     """Return the choices of `seed`. With `steps` 0, the seed chooses them too."""
-    chance = Random(seed)
-    pick = chance.choice
+    randomness = Random(seed)
+    pick = randomness.choice
     voters = pick((1, 2, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7))
-    faults = tuple(name for name in FAULTS if chance.random() < 0.4)
+    faults = tuple(name for name in FAULTS if randomness.random() < 0.4)
     heartbeat_ticks, election_ticks = pick(((1, 5), (1, 10), (2, 10), (2, 20), (5, 20), (5, 50)))
     raft = RaftOptions(
         heartbeat_ticks=heartbeat_ticks,
@@ -91,7 +91,7 @@ def draw_options(seed: int, steps: int = 0) -> SimOptions:
         seed=seed,
         voters=voters,
         learners=pick((0, 0, 0, 1, 2)),
-        absent=chance.randrange((voters - 1) // 2 + 1) if chance.random() < 0.3 else 0,
+        absent=randomness.randrange((voters - 1) // 2 + 1) if randomness.random() < 0.3 else 0,
         raft=raft,
         tick_us=tick_us,
         steps=steps or pick((2000, 4000, 8000)),
@@ -102,30 +102,30 @@ def draw_options(seed: int, steps: int = 0) -> SimOptions:
         loss=pick((0.0, 0.0, 0.02, 0.2)),
         duplication=pick((0.0, 0.0, 0.05, 0.3)),
         late=pick((0.0, 0.0, 0.01, 0.05)),
-        is_fifo=chance.random() < 0.5,
-        disk_us=slow_disk if chance.random() < 0.15 else quick_disk,
-        is_gathering=chance.random() < 0.6,
+        is_fifo=randomness.random() < 0.5,
+        disk_us=slow_disk if randomness.random() < 0.15 else quick_disk,
+        is_gathering=randomness.random() < 0.6,
         apply_us=(50, pick((200, 5 * MS, 50 * MS))),
         flush_interval_us=pick((20, 200, 2000)) * MS,
         kept_entries=pick((0, 0, 3, 50)),
         snapshot_loss=pick((0.0, 0.2)),
-        is_lazy=chance.random() < 0.5,
+        is_lazy=randomness.random() < 0.5,
     )
-    return _churn(options, chance) if chance.random() < 0.2 else options
+    return _churn(options, randomness) if randomness.random() < 0.2 else options
 
 
-def _churn(options: SimOptions, chance: Random) -> SimOptions:
+def _churn(options: SimOptions, randomness: Random) -> SimOptions:
     """Let leaders change while a slow disk still has entries of the last leader in its queue."""
     raft = evolve(options.raft, heartbeat_ticks=1, election_ticks=5, rank_ticks=1)
     return evolve(
         options,
-        voters=chance.choice((3, 5)),
+        voters=randomness.choice((3, 5)),
         raft=raft,
         faults=("crash", "depose", "disk"),
         fault_interval_us=raft.election_ticks * options.tick_us // 2,
-        work_interval_us=chance.choice((2, 20)) * MS,
+        work_interval_us=randomness.choice((2, 20)) * MS,
         delay_us=(100, 2 * MS),
         loss=0.0,
         disk_us=(50, 2 * MS),
-        is_gathering=chance.random() < 0.2,
+        is_gathering=randomness.random() < 0.2,
     )

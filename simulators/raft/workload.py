@@ -21,34 +21,34 @@ class Workload:
     """Makes random requests. It plays the leader's part in changes of members, like a node (S12)."""
 
     cluster: Cluster
-    chance: Random = field(init=False)
+    randomness: Random = field(init=False)
     proposals: int = 0
     changes: int = 0
 
     def __attrs_post_init__(self) -> None:
-        self.chance = Random(self.cluster.options.seed ^ 0x30AD)
+        self.randomness = Random(self.cluster.options.seed ^ 0x30AD)
         self.cluster.handlers["work"] = self._work
         self.cluster.push(0, "work", None)
 
     def _work(self, _: None, __: None) -> None:
-        cluster, chance = self.cluster, self.chance
-        cluster.push(1 + chance.randrange(2 * cluster.options.work_interval_us), "work", None)
+        cluster, randomness = self.cluster, self.randomness
+        cluster.push(1 + randomness.randrange(2 * cluster.options.work_interval_us), "work", None)
         live = [host for host in cluster.live() if host.member not in cluster.parked]
         if not live:
             return
-        host = chance.choice(live)
-        drawn = chance.random()
+        host = randomness.choice(live)
+        drawn = randomness.random()
         if drawn < 0.25:
             if len(host.reads) + len(host.lost_reads) < _READS_MAX:
                 host.read()
             return
         # This includes a deposed leader that does not know it yet. Its entries will be replaced.
         leaders = [other for other in live if other.lead_term and other.raft and other.raft.role is Role.LEADER]
-        leader = host if drawn < 0.3 or not leaders else chance.choice(leaders)
+        leader = host if drawn < 0.3 or not leaders else randomness.choice(leaders)
         assert leader.raft is not None
         if leader.raft.role is Role.LEADER and self._change(leader):
             return
-        count = 1 + chance.randrange(5) if chance.random() < 0.1 else 1
+        count = 1 + randomness.randrange(5) if randomness.random() < 0.1 else 1
         for _number in range(count):
             self.propose(leader)
 
@@ -56,8 +56,8 @@ class Workload:
         """Propose an entry. Somebody waits for it at all members, at the leader, or at another member."""
         self.proposals += 1
         others = sorted(host.raft.configuration.members) if host.raft is not None else []
-        awaited_by = self.chance.choice((None, host.member, self.chance.choice([*others, host.member])))
-        return host.propose(b"%d" % self.proposals + b"." * self.chance.choice((0, 0, 10, 100)), awaited_by)
+        awaited_by = self.randomness.choice((None, host.member, self.randomness.choice([*others, host.member])))
+        return host.propose(b"%d" % self.proposals + b"." * self.randomness.choice((0, 0, 10, 100)), awaited_by)
 
     def _change(self, leader: Host) -> bool:
         """Change the configuration if it is time. Return True if something was proposed."""
@@ -70,9 +70,9 @@ class Workload:
                 return False
             data = cluster.ledger.add_configuration(evolve(old, blank=blank), CLUSTER)
             return leader.propose_configuration(data) is not None
-        if old.is_joint and self.chance.random() < 0.2:
+        if old.is_joint and self.randomness.random() < 0.2:
             return self.settle(leader, evolve(old, outgoing=frozenset()))
-        if self.chance.random() < 0.2:
+        if self.randomness.random() < 0.2:
             known = sorted(
                 member
                 for member in old.blank & leader.met
@@ -80,7 +80,7 @@ class Workload:
             )
             if known:
                 return self.settle(leader, evolve(old, blank=old.blank - {known[0]}))
-        if has_members and not old.is_joint and self.chance.random() < 0.05:
+        if has_members and not old.is_joint and self.randomness.random() < 0.05:
             new = self._draw(old)
             return new is not None and self.settle(leader, new)
         return False
@@ -113,23 +113,23 @@ class Workload:
 
     def _draw(self, old: Configuration) -> Configuration | None:
         """Return a valid next configuration: one voter more or less, or a joint one with up to two of each."""
-        chance, hosts = self.chance, self.cluster.hosts
+        randomness, hosts = self.randomness, self.cluster.hosts
         fresh = max(hosts) + 1
-        drawn = chance.random()
+        drawn = randomness.random()
         learners = sorted(old.learners)
         if drawn < 0.3 and len(hosts) < _HOSTS_MAX:
             return evolve(old, learners=old.learners | {fresh}, blank=old.blank | {fresh})
         if drawn < 0.5 and learners:
-            member = chance.choice(learners)
+            member = randomness.choice(learners)
             return evolve(old, voters=old.voters | {member}, learners=old.learners - {member})
         if drawn < 0.55 and learners:
-            member = chance.choice(learners)
+            member = randomness.choice(learners)
             return evolve(old, learners=old.learners - {member}, blank=old.blank - {member})
         if drawn < 0.75 and len(old.voters) > 1:
-            member = chance.choice(sorted(old.voters))
+            member = randomness.choice(sorted(old.voters))
             return evolve(old, voters=old.voters - {member}, blank=old.blank - {member})
-        comers = set(learners[: chance.randrange(3)])
-        leavers = set(chance.sample(sorted(old.voters), min(chance.randrange(3), len(old.voters))))
+        comers = set(learners[: randomness.randrange(3)])
+        leavers = set(randomness.sample(sorted(old.voters), min(randomness.randrange(3), len(old.voters))))
         voters = (old.voters | comers) - leavers
         if not voters or voters == old.voters:
             return None

@@ -13,7 +13,7 @@ from simulators.stores.memory_backend import MemoryBackend
 
 
 class LessorRig:
-    """A lessor with lease 7. The test sets its term, its read rounds and its time."""
+    """A lessor with lease 7. The test sets its term, its ReadIndex rounds and its time."""
 
     def __init__(self, ttl_s: int = 5) -> None:
         self.term = 3

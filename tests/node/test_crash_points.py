@@ -199,7 +199,7 @@ def test_every_crash_point_recovers(seed: int) -> None:
 def test_a_node_that_crashed_anywhere_serves_and_keeps_what_it_acknowledged() -> None:
     """Start, write, lose power at a random moment and start again, many times over."""
     host = SimHost(99, SimSettings(segment_bytes=SEGMENT_BYTES))
-    chance = random.Random(99)
+    randomness = random.Random(99)
     promised: dict[bytes, int] = {}
     tried: dict[bytes, int] = {}
 
@@ -220,7 +220,7 @@ def test_a_node_that_crashed_anywhere_serves_and_keeps_what_it_acknowledged() ->
                     return
                 promised[key] = number
 
-        with trio.move_on_after(chance.uniform(0, 0.5)):
+        with trio.move_on_after(randomness.uniform(0, 0.5)):
             async with trio.open_nursery() as nursery:
                 for number in range(5):
                     nursery.start_soon(write, b"key%d" % number)

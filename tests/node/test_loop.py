@@ -81,7 +81,7 @@ def run(test: Callable[[Actor], Awaitable[None]]) -> None:
     trio.run(main)
 
 
-def test_what_was_read_together_shares_a_pass_in_the_readers_step() -> None:
+def test_input_that_is_read_together_shares_a_pass_in_the_pollers_step() -> None:
     async def test(actor: Actor) -> None:
         await actor.connect(3)
 
@@ -94,7 +94,7 @@ def test_what_was_read_together_shares_a_pass_in_the_readers_step() -> None:
     run(test)
 
 
-def test_what_nobody_read_is_the_loops_own() -> None:
+def test_a_wake_outside_the_poller_runs_in_the_loops_task() -> None:
     async def test(actor: Actor) -> None:
         await actor.connect(1)
 
@@ -106,7 +106,7 @@ def test_what_nobody_read_is_the_loops_own() -> None:
     run(test)
 
 
-def test_what_a_turn_leaves_over_is_the_loops_own() -> None:
+def test_leftover_work_of_a_turn_runs_in_the_loops_task() -> None:
     async def test(actor: Actor) -> None:
         await actor.connect(1)
         actor.leaves_over = 1
@@ -141,7 +141,7 @@ def test_a_loop_that_was_ended_meanwhile_runs_no_turns() -> None:
     run(test)
 
 
-def test_a_loop_tells_that_it_is_about_to_run() -> None:
+def test_a_loop_reports_that_it_is_about_to_run() -> None:
     async def test(actor: Actor) -> None:
         seen: list[bool] = []
         await actor.connect(1, lambda: seen.append(actor.loop.is_awake))

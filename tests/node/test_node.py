@@ -153,7 +153,7 @@ def test_cluster_keeps_its_id_over_restarts() -> None:
     assert ids[0] == ids[1]
 
 
-def test_orderly_stop_leaves_nothing_to_replay_and_says_so_to_late_comers() -> None:
+def test_graceful_shutdown_leaves_nothing_to_replay_and_refuses_late_requests() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         await client.put(b"a", b"1")
@@ -276,7 +276,7 @@ class SteppingClock:
         return self.now
 
 
-def test_requests_that_are_wrong_are_told_why() -> None:
+def test_invalid_requests_get_the_reason() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         for method, arguments, text in (

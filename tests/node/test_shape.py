@@ -1,6 +1,6 @@
 """The cost of requests in syncs, frames, task steps, transactions and log lines, for 1 000 requests of each kind.
 
-Three members and real clients run while virtual time stands still. Disks and links take no time, so no heartbeat, tick
+Three members and real clients run while virtual time is paused. Disks and links take no time, so no heartbeat, tick
 or flush adds to the counts. The scheduler is seeded, so every machine counts the same.
 
 The bounds lie a little above today's counts. A change that adds a frame or a task step to each request exceeds them. If
@@ -122,12 +122,12 @@ MOST: Final = {
             log_lines=40,
         ),
     ),
-    # A read round: the leader asks one follower, which completes the quorum.
+    # A ReadIndex round: the leader asks one follower, which completes the quorum.
     "linearizable gets one by one, from the leader": (
         Load(get, "leader"),
         Most(member_frames=2_020, client_frames=2_050, member_steps=9_100, client_steps=3_050, passes=3_050),
     ),
-    # The follower's request to the leader is also its answer to the read round.
+    # The follower's request to the leader is also its answer to the ReadIndex round.
     "linearizable gets one by one, from a follower": (
         Load(get, "follower"),
         Most(member_frames=2_020, client_frames=2_050, member_steps=9_100, client_steps=3_050, passes=3_050),

@@ -57,7 +57,7 @@ def test_every_member_has_joined_once_all_were_met() -> None:
 
 
 def test_an_answer_comes_after_the_own_apply() -> None:
-    """S14: a client that wrote through a follower can read its write there without a read round."""
+    """S14: a client that wrote through a follower can read its write there without a ReadIndex round."""
 
     async def story(trial: Trial) -> None:
         await trial.leader()
@@ -169,7 +169,7 @@ def test_all_lose_power_at_once() -> None:
     play_three(story)
 
 
-def test_follower_that_was_away_catches_up_by_the_log() -> None:
+def test_follower_that_was_down_catches_up_by_the_log() -> None:
     async def story(trial: Trial) -> None:
         await trial.leader()
         away = trial.followers()[0]
@@ -184,7 +184,7 @@ def test_follower_that_was_away_catches_up_by_the_log() -> None:
     play_three(story)
 
 
-def test_follower_that_was_away_for_long_catches_up_by_a_snapshot() -> None:
+def test_follower_that_was_down_for_long_catches_up_by_a_snapshot() -> None:
     """The leader keeps no log for a follower that is gone. On return it gets the state, and its watches the history."""
 
     async def story(trial: Trial) -> None:
@@ -303,7 +303,7 @@ def test_one_member_alone_keeps_its_term_and_leads_when_another_comes() -> None:
     play_three(story, start=("n1",))
 
 
-def test_orderly_stop_hands_the_lead_over() -> None:
+def test_graceful_shutdown_transfers_leadership() -> None:
     async def story(trial: Trial) -> None:
         leader = await trial.leader()
         client = trial.client(trial.followers()[0])
@@ -323,7 +323,7 @@ def test_orderly_stop_hands_the_lead_over() -> None:
     play_three(story)
 
 
-def test_stop_after_a_stall_hands_the_lead_over_when_somebody_is_heard() -> None:
+def test_shutdown_after_a_stall_transfers_leadership_once_a_voter_is_heard() -> None:
     """S12: after a stall of its machine or of the network, the leader has heard from nobody for a while."""
 
     async def story(trial: Trial) -> None:
@@ -408,7 +408,7 @@ def test_new_leader_compacts_on_in_the_old_rhythm() -> None:
     play_three(story, options={"compaction_retention": 20.0})
 
 
-def test_paused_leader_that_goes_on_follows_the_next() -> None:
+def test_paused_leader_that_resumes_follows_the_next() -> None:
     """S11, S14: the writes it had received are not lost, and its answers are correct."""
 
     async def story(trial: Trial) -> None:
@@ -430,7 +430,7 @@ def test_paused_leader_that_goes_on_follows_the_next() -> None:
     play_three(story)
 
 
-def test_leader_whose_disk_stands_still_holds_the_others_back_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leader_whose_disk_stalls_applies_backpressure_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """Law 4: the others commit without it and clients go on writing, but the leader's memory is limited."""
     monkeypatch.setattr("coord.node.compose.LOG_BYTES_OPEN_MAX", 20_000)
 
@@ -519,7 +519,7 @@ def test_a_leader_answers_what_is_committed_before_it_writes_what_is_new(monkeyp
 
 
 def test_what_a_late_write_commits_is_applied_at_once() -> None:
-    """A lone leader commits through its own disk write, which ends after the applier's turn."""
+    """A single voter commits through its own disk write, which ends after the applier's turn."""
 
     async def scenario(host: SimHost, node: Node) -> None:
         node.log_writer.worker = _AtOnce(node)
@@ -533,7 +533,7 @@ def test_what_a_late_write_commits_is_applied_at_once() -> None:
     play(scenario)
 
 
-def test_a_leader_whose_disk_hangs_hands_over() -> None:
+def test_a_leader_whose_disk_hangs_transfers_leadership() -> None:
     """Its heartbeats go on, so nobody would replace it, and its clients would wait for ever."""
 
     async def story(trial: Trial) -> None:

@@ -1,4 +1,4 @@
-"""Logins and rights, as clients meet them at the members of a cluster."""
+"""Logins and permissions, as clients meet them at the members of a cluster."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def host() -> SimHost:
 
 
 async def secure(client: SimClient) -> None:
-    """Let ann read `app/` and write `app/ann`, and let users count. `client` is root's then."""
+    """Let ann read `app/` and write `app/ann`, and enable authentication. `client` is root's then."""
     for op, *arguments in (
         (Op.USER_ADD, "root", HASH),
         (Op.USER_GRANT, "root", "root"),
@@ -58,7 +58,7 @@ async def refused(client: SimClient, method: Method, *arguments: Any) -> str:
     return caught.value.text
 
 
-def test_a_new_cluster_takes_users_at_once_and_keeps_strangers_out() -> None:
+def test_a_new_cluster_accepts_users_at_once_and_refuses_anonymous_clients() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         root = SimClient(node)
         await root.put(b"app/1", b"one")
@@ -81,7 +81,7 @@ def test_a_new_cluster_takes_users_at_once_and_keeps_strangers_out() -> None:
     play(scenario, host())
 
 
-def test_each_request_is_judged() -> None:
+def test_each_request_is_authorized() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         root = SimClient(node)
         await secure(root)
@@ -119,7 +119,7 @@ def test_each_request_is_judged() -> None:
     play(scenario, host())
 
 
-def test_a_watch_ends_when_its_right_is_taken_away_and_others_go_on() -> None:
+def test_a_watch_ends_when_its_permission_is_revoked_and_others_continue() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         root = SimClient(node)
         await secure(root)
@@ -213,7 +213,7 @@ def test_a_token_outlives_a_restart_but_no_other_key_and_not_its_hour() -> None:
     play(after, machine)
 
 
-def test_who_guesses_has_to_wait_and_the_real_user_gets_in_from_elsewhere() -> None:
+def test_password_guesses_are_throttled_and_the_real_user_logs_in_from_elsewhere() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         await secure(SimClient(node))
         guesser = SimClient(node, login=Login(address="10.0.0.9"))
@@ -267,7 +267,7 @@ def test_ten_thousand_guesses_at_once_are_five_tries(checked: list[str]) -> None
     play(scenario, host())
 
 
-def test_a_known_password_needs_no_read_round() -> None:
+def test_a_known_password_needs_no_read_index() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         await secure(SimClient(node))
         await user(node, "ann")
@@ -278,7 +278,7 @@ def test_a_known_password_needs_no_read_round() -> None:
     play(scenario, host())
 
 
-def test_guesses_count_also_if_there_is_no_room_to_hash_them(checked: list[str]) -> None:
+def test_guesses_count_also_if_there_is_no_capacity_to_hash_them(checked: list[str]) -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         await secure(SimClient(node))
         await user(node, "ann")
@@ -346,7 +346,7 @@ def test_a_password_that_is_too_long_gets_its_reason() -> None:
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "10.0.0.1"])
-def test_users_are_not_switched_on_beside_an_open_port_for_members(address: str) -> None:
+def test_authentication_is_not_enabled_beside_an_open_peer_port(address: str) -> None:
     """The member tells others a loopback address. What counts too is where it listens."""
 
     async def scenario(machine: SimHost, node: Node) -> None:
@@ -358,7 +358,7 @@ def test_users_are_not_switched_on_beside_an_open_port_for_members(address: str)
     play(scenario, SimHost(1, SimSettings("localhost", ("localhost",), options=options)))
 
 
-def test_a_client_may_name_its_user_before_users_count() -> None:
+def test_a_client_may_name_its_user_before_authentication_is_enabled() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         early = await user(node, "ann")
         assert early.login.name == "", "there is no ann yet"
@@ -371,7 +371,7 @@ def test_a_client_may_name_its_user_before_users_count() -> None:
     play(scenario, host())
 
 
-def test_all_members_judge_alike_and_pass_the_user_on() -> None:
+def test_all_members_authorize_alike_and_forward_the_user() -> None:
     async def story(trial: Trial) -> None:
         await until(lambda: all(node.machine.version > 1 for node in trial.nodes.values()))
         leader = await trial.leader()
@@ -394,7 +394,7 @@ def test_all_members_judge_alike_and_pass_the_user_on() -> None:
     play_three(story, options=NEW)
 
 
-def test_what_is_taken_away_counts_at_all_members_within_a_second() -> None:
+def test_a_revocation_takes_effect_at_all_members_within_a_second() -> None:
     async def story(trial: Trial) -> None:
         await until(lambda: all(node.machine.version > 1 for node in trial.nodes.values()))
         root = trial.client(await trial.leader())
@@ -440,7 +440,7 @@ def test_what_is_taken_away_counts_at_all_members_within_a_second() -> None:
 
 
 def test_members_hold_the_same_after_changes_that_race_with_writes_and_after_a_snapshot() -> None:
-    """S15: etcd's members judged by copies of their own, and so came to hold different keys."""
+    """S15: etcd's members authorized by copies of their own, and so came to hold different keys."""
 
     async def story(trial: Trial) -> None:
         await until(lambda: all(node.machine.version > 1 for node in trial.nodes.values()))
@@ -484,7 +484,7 @@ def test_a_cluster_of_the_release_before_says_what_is_missing() -> None:
     play(scenario)
 
 
-def test_the_log_tells_who_was_refused_a_read_a_write_or_a_login() -> None:
+def test_the_log_names_who_was_refused_a_read_a_write_or_a_login() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         await secure(SimClient(node))
         ann = await user(node, "ann")
@@ -500,7 +500,7 @@ def test_the_log_tells_who_was_refused_a_read_a_write_or_a_login() -> None:
             ("10.0.0.7", "ann", "range"),
             ("10.0.0.7", "ann", "snapshot"),
             ("10.0.0.8", "", "watch_create"),
-        ], "a request that is wrong is no matter of rights"
+        ], "a request that is wrong is no matter of permissions"
         assert machine.log.of("client.read.denied")[0]["reason"].endswith("user 'ann': it may not read 'secret'")
         (write,) = machine.log.of("client.write.denied")
         assert (write["peer"], write["user"]) == ("10.0.0.7", "ann")
@@ -510,7 +510,7 @@ def test_the_log_tells_who_was_refused_a_read_a_write_or_a_login() -> None:
     play(scenario, host())
 
 
-def test_a_request_that_only_the_leader_can_judge_is_logged_where_the_client_is() -> None:
+def test_a_request_that_only_the_leader_can_authorize_is_logged_where_the_client_is() -> None:
     async def story(trial: Trial) -> None:
         await until(lambda: all(node.machine.version > 1 for node in trial.nodes.values()))
         await secure(trial.client(await trial.leader()))
@@ -567,7 +567,7 @@ def test_the_audit_names_the_keys_that_an_import_has_put_and_deleted() -> None:
     play(scenario, audited())
 
 
-def test_the_audit_tells_who_copied_everything_or_changed_the_members() -> None:
+def test_the_audit_names_who_copied_everything_or_changed_the_members() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         await secure(SimClient(node))
         root = await user(node, "root")

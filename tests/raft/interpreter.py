@@ -1,6 +1,6 @@
 """A cluster that does only what a script says, line by line. This is the interpreter of `scripts/*.txt`.
 
-A line is a verb and its arguments; `#` begins a comment. Messages wait on their links, in order, until they are
+A line is a command and its arguments; `#` begins a comment. Messages wait on their links, in order, until they are
 delivered; disks write and state machines apply by themselves, unless a member's are `manual`. The simulator's
 invariants are checked all the time.
 
@@ -102,7 +102,7 @@ class Interpreter:
         message = SnapshotReceived(host.member, member, host.raft.term, image.index, image.term)
         self.snapshots[host.member, member] = (message, image)
 
-    def notice(self, host: Host, notes: Sequence[tuple[str, dict[str, object]]]) -> None:
+    def on_notes(self, host: Host, notes: Sequence[tuple[str, dict[str, object]]]) -> None:
         self.told += [f"n{host.member} {name} {describe(fields)}" for name, fields in notes]
 
     def _later(self, host: Host, call: Callable[[], None]) -> None:

@@ -36,7 +36,7 @@ def sent(rig: Rig, member: int) -> list[int]:
     return [entry[0] for append in rig.take(Append) if append.to == member for entry in append.entries]
 
 
-def test_late_follower_is_sent_so_much_a_tick_while_others_are_written() -> None:
+def test_a_lagging_follower_is_throttled_while_clients_write() -> None:
     rig = late()
     rig.ack(3, 1)
     assert sent(rig, 3) == [2, 3], "ten bytes"
@@ -46,7 +46,7 @@ def test_late_follower_is_sent_so_much_a_tick_while_others_are_written() -> None
     assert sent(rig, 3) == [4, 5]
 
 
-def test_an_append_that_is_larger_is_owed_by_the_ticks_that_follow() -> None:
+def test_an_append_above_the_allowance_counts_in_the_next_ticks() -> None:
     rig = late(evolve(SLOW, append_bytes_max=30))
     rig.ack(3, 1)
     assert sent(rig, 3) == [2, 3, 4, 5, 6, 7], "thirty bytes are for three ticks"
@@ -59,7 +59,7 @@ def test_an_append_that_is_larger_is_owed_by_the_ticks_that_follow() -> None:
     assert sent(rig, 3)
 
 
-def test_who_keeps_up_is_sent_all_at_once_meanwhile() -> None:
+def test_a_follower_that_keeps_up_is_not_throttled() -> None:
     rig = late()
     rig.ack(3, 1)
     rig.take(Append)
@@ -69,7 +69,7 @@ def test_who_keeps_up_is_sent_all_at_once_meanwhile() -> None:
     assert sent(rig, 2) == list(range(end - 8, end + 1))
 
 
-def test_late_follower_comes_nearer_however_much_is_written() -> None:
+def test_a_lagging_follower_gains_at_any_write_rate() -> None:
     """It gets entries faster than new ones are written. Once it has caught up, it gets all entries at once again."""
     rig = late()
     rig.ack(3, 1)
@@ -85,14 +85,14 @@ def test_late_follower_comes_nearer_however_much_is_written() -> None:
     assert len(behind) > 8, "it took a while"
 
 
-def test_all_goes_at_once_where_nobody_writes() -> None:
+def test_nothing_is_throttled_while_nobody_writes() -> None:
     rig = late()
     rig.tick(2)
     rig.ack(3, 1)
     assert sent(rig, 3) == list(range(2, rig.raft.log.last_index + 1))
 
 
-def test_all_goes_at_once_where_commits_wait_for_it() -> None:
+def test_nothing_is_throttled_while_commits_need_the_follower() -> None:
     rig = late()
     put(rig, 4, acknowledging=())
     rig.tick(2)

@@ -33,7 +33,7 @@ def test_no_change_before_a_commit_in_the_own_term() -> None:
     assert rig.noted("raft.configuration.refused")
 
 
-def test_what_a_new_leader_finds_may_hold_a_change() -> None:
+def test_a_new_leaders_log_may_hold_a_pending_change() -> None:
     rig = Rig.make(terms=[1, 1, 1]).win(2)
     rig.ack(2)
     rig.raft.applied(2)
@@ -43,7 +43,7 @@ def test_what_a_new_leader_finds_may_hold_a_change() -> None:
     assert rig.raft.propose_configuration(b"x") is not None
 
 
-def test_a_new_member_is_fed_and_a_removed_one_is_not() -> None:
+def test_a_new_member_is_replicated_to_and_a_removed_one_is_not() -> None:
     rig = Rig.make().lead(2, 3)
 
     rig.raft.apply_configuration(voters(1, 2, 4))
@@ -107,7 +107,7 @@ def test_the_role_follows_the_configuration() -> None:
     assert rig.role is Role.LEARNER
 
 
-def test_a_removed_leader_hands_over_before_it_steps_down() -> None:
+def test_a_removed_leader_transfers_leadership_before_it_steps_down() -> None:
     """Thesis §4.2.2, §3.10."""
     rig = Rig.make().lead(2, 3)
     rig.raft.propose(b"tail")

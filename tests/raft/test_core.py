@@ -1,4 +1,4 @@
-"""The rules of a lone voter. Each test checks one rule of docs/internals/rules.md or the thesis."""
+"""The rules of a single voter. Each test checks one rule of docs/internals/rules.md or the thesis."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ OPTIONS = RaftOptions(heartbeat_ticks=2, election_ticks=10)
 
 
 def make(log: RaftLog | None = None, state: HardState | None = None) -> Raft:
-    lone = Configuration(frozenset((7,)))
-    return Raft(7, OPTIONS, log or RaftLog(), state or HardState(), lone, NOOP, lambda limit: 0)
+    single = Configuration(frozenset((7,)))
+    return Raft(7, OPTIONS, log or RaftLog(), state or HardState(), single, NOOP, lambda limit: 0)
 
 
 def take(raft: Raft) -> Ready:
@@ -71,7 +71,7 @@ def test_leader_starts_with_a_noop_of_its_term() -> None:
 
 
 def test_entry_commits_only_after_the_own_disk_has_it() -> None:
-    """etcd #14370: a lone member acknowledged entries before it had synced them."""
+    """etcd #14370: a single voter acknowledged entries before it had synced them."""
     raft = make()
     lead(raft)
     term, index = raft.propose(b"x") or (0, 0)

@@ -22,7 +22,7 @@ def test_a_pre_vote_comes_first_and_raises_no_term() -> None:
     ]
 
 
-def test_alone_of_three_the_term_does_not_run_away() -> None:
+def test_an_isolated_member_does_not_raise_its_term() -> None:
     """Without pre-votes, the term of etcd reached 62."""
     rig = Rig.make(terms=[1])
 
@@ -156,7 +156,7 @@ def test_a_pre_vote_binds_nobody() -> None:
     assert rig.raft.hard_state == HardState(1, 0, 0)
 
 
-def test_who_hears_a_leader_refuses_others_and_keeps_its_term() -> None:
+def test_a_voter_that_hears_a_leader_refuses_candidates_and_keeps_its_term() -> None:
     """Thesis §4.2.3: a removed member, or one that was cut off, cannot unseat a leader."""
     rig = Rig.make(terms=[1])
     rig.step(Heartbeat(2, 1, 1, 0, 0))
@@ -171,7 +171,7 @@ def test_who_hears_a_leader_refuses_others_and_keeps_its_term() -> None:
     assert [reply.refusal for reply in rig.take(VoteReply)] == ["it hears the leader 2"]
 
 
-def test_whom_the_leader_told_to_campaign_is_heard() -> None:
+def test_a_transferee_gets_votes_although_the_leader_is_heard() -> None:
     rig = Rig.make(terms=[1])
     rig.step(Heartbeat(2, 1, 1, 0, 0))
 
@@ -226,7 +226,7 @@ def test_a_higher_term_ends_a_leadership() -> None:
     assert (rig.role, rig.term, rig.raft.leader_id) == (Role.FOLLOWER, 7, 0)
 
 
-def test_an_outdated_leader_is_told() -> None:
+def test_a_stale_leader_is_sent_the_current_term() -> None:
     """A leader that was cut off does not know of the new one. Without an answer it would keep its old term for ever."""
     rig = Rig.make(terms=[1, 5])
 
@@ -244,7 +244,7 @@ def test_a_refused_pre_vote_of_a_higher_term_is_followed() -> None:
     assert (rig.role, rig.term) == (Role.FOLLOWER, 6)
 
 
-def test_a_pre_vote_of_a_lower_term_is_told_the_higher() -> None:
+def test_a_pre_vote_of_a_lower_term_gets_the_current_term() -> None:
     rig = Rig.make(terms=[1, 6])
 
     rig.step(VoteRequest(2, 1, 3, 9, 2, is_pre=True))
@@ -321,7 +321,7 @@ def test_a_restarted_member_keeps_its_vote() -> None:
     assert [reply.refusal for reply in rig.take(VoteReply)] == ["it voted for 3 in this term"]
 
 
-def test_who_stops_does_not_campaign_but_votes() -> None:
+def test_a_stopping_member_votes_but_does_not_campaign() -> None:
     rig = Rig.make(terms=[1])
     rig.tick(10)
     rig.raft.stop_campaigning()

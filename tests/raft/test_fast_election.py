@@ -1,4 +1,4 @@
-"""Campaigns that do not wait for the election timeout (S10)."""
+"""Fast elections: campaigns that do not wait for the election timeout (S10)."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_the_rank_is_the_place_among_the_voters_that_are_left(member: int, leade
     assert {request.to for request in rig.take(VoteRequest)} == {1, 2, 3, 4, 5} - {member}
 
 
-def test_who_gives_its_vote_stands_back() -> None:
+def test_granting_a_vote_cancels_the_fast_election() -> None:
     rig = following(3, leader=1)
     rig.raft.link_broken(1, True)
 
@@ -71,7 +71,7 @@ def test_who_gives_its_vote_stands_back() -> None:
     assert rig.role is Role.FOLLOWER
 
 
-def test_who_hears_a_leader_stands_back() -> None:
+def test_hearing_a_leader_cancels_the_fast_election() -> None:
     rig = following(3, leader=1)
     rig.raft.link_broken(1, True)
 
@@ -100,7 +100,7 @@ def test_a_split_is_seen_at_once_and_repeated_once() -> None:
     assert rig.role is Role.FOLLOWER
 
 
-def test_those_who_split_the_votes_are_kept_apart_when_they_repeat() -> None:
+def test_candidates_that_split_the_vote_retry_at_different_times() -> None:
     """One member learned of the death later, so both candidates began at the same moment, each at its rank's time."""
     options = RaftOptions(heartbeat_ticks=5, election_ticks=50, rank_ticks=2)
     repeated: list[int] = []
@@ -122,7 +122,7 @@ def test_those_who_split_the_votes_are_kept_apart_when_they_repeat() -> None:
     assert repeated == [3, 5, 7]
 
 
-def test_votes_that_are_out_are_not_thrown_away_by_the_repetition() -> None:
+def test_a_retry_waits_for_pending_votes() -> None:
     rig = following(2, leader=1)
     rig.raft.link_broken(1, True)
     rig.step(VoteReply(3, 2, 2, True), VoteReply(4, 2, 2, True))
@@ -170,7 +170,7 @@ def test_a_pre_vote_whose_answer_was_lost_leaves_its_repetition_to_a_split() -> 
     assert (rig.role, rig.term) == (Role.CANDIDATE, 2)
 
 
-def test_one_such_campaign_a_term() -> None:
+def test_one_fast_election_a_term() -> None:
     rig = following(2, leader=1)
     rig.raft.link_broken(1, True)
     rig.step(Heartbeat(1, 2, 1, 0, 0))
@@ -255,7 +255,7 @@ def test_a_vote_is_asked_for_again_over_a_link_that_comes_back() -> None:
     assert [(request.to, request.is_pre) for request in rig.take(VoteRequest)] == [(3, False)]
 
 
-def test_a_prompt_campaign_waits_for_what_is_committed() -> None:
+def test_a_fast_election_waits_until_committed_entries_are_applied() -> None:
     """S12."""
     rig = following(2, leader=1)
     rig.step(Heartbeat(1, 2, 1, 1, 0))

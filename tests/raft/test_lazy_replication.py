@@ -1,4 +1,4 @@
-"""A follower that no quorum needs gets new entries once a tick, unless somebody waits for them there."""
+"""Lazy replication: a follower that no quorum needs gets new entries once a tick, unless somebody waits for them there."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_one_of_two_followers_has_an_entry_at_once_and_the_other_with_the_tick()
     assert sent(rig) == {SECOND: [first, second]}, "in one append"
 
 
-def test_a_new_leader_spares_nobody_for_two_heartbeats() -> None:
+def test_a_new_leader_has_no_lazy_follower_for_two_heartbeats() -> None:
     rig = Rig.make().lead(FIRST, SECOND)
     for _ in range(WATCHED_TICKS - 1):
         pass_ticks(rig, 1)
@@ -76,13 +76,13 @@ def test_a_new_leader_spares_nobody_for_two_heartbeats() -> None:
         answer(rig, FIRST, SECOND)
 
 
-def test_who_is_waited_at_is_sent_it_at_once() -> None:
+def test_a_lazy_follower_with_a_waiter_gets_the_entry_at_once() -> None:
     rig = settled()
     index = put(rig, awaited_by=SECOND)
     assert sent(rig) == {FIRST: [index], SECOND: [index]}
 
 
-def test_where_entries_are_waited_for_they_are_needed() -> None:
+def test_a_follower_with_waiters_is_chosen_for_the_quorum() -> None:
     """The follower where somebody waits gets the entries anyway, so the other one is not needed."""
     rig = settled()
     put(rig, awaited_by=SECOND)
@@ -92,7 +92,7 @@ def test_where_entries_are_waited_for_they_are_needed() -> None:
     assert sent(rig) == {SECOND: [index]}
 
 
-def test_where_what_is_applied_is_looked_at_it_is_sent_at_once() -> None:
+def test_a_watched_follower_gets_entries_at_once() -> None:
     rig = settled()
     rig.step(HeartbeatReply(SECOND, HERE, rig.term, 0, True))
     index = put(rig)
@@ -111,7 +111,7 @@ def test_more_than_an_append_does_not_wait_for_the_tick() -> None:
     assert sent(rig) == {FIRST: [third], SECOND: [first, second]}
 
 
-def test_who_does_not_answer_within_a_tick_costs_the_others_their_rest() -> None:
+def test_a_commit_that_takes_a_tick_suspends_lazy_replication() -> None:
     rig = settled()
     first = put(rig)
     rig.tick()
@@ -126,7 +126,7 @@ def test_who_does_not_answer_within_a_tick_costs_the_others_their_rest() -> None
     assert sent(rig)[SECOND] == [third], "the second entry was not committed by its tick"
 
 
-def test_who_was_needed_and_is_silent_is_needed_no_more() -> None:
+def test_a_silent_follower_is_no_longer_chosen_for_the_quorum() -> None:
     rig = settled()
     put(rig)
     pass_ticks(rig, 2 * WATCHED_TICKS, silent=[FIRST])
@@ -134,7 +134,7 @@ def test_who_was_needed_and_is_silent_is_needed_no_more() -> None:
     assert sent(rig)[SECOND] == [index]
 
 
-def test_broken_link_to_who_is_needed_has_the_other_sent_everything() -> None:
+def test_a_broken_link_to_the_chosen_follower_suspends_lazy_replication() -> None:
     rig = settled()
     first = put(rig)
     rig.sent.clear()
@@ -142,7 +142,7 @@ def test_broken_link_to_who_is_needed_has_the_other_sent_everything() -> None:
     assert sent(rig)[SECOND] == [first]
 
 
-def test_slow_follower_is_not_the_one_that_is_needed() -> None:
+def test_a_slow_follower_is_not_chosen_for_the_quorum() -> None:
     """The first of equal followers is needed, but only if a quarter of its answers come in time for a quorum."""
     rig = Rig.make().lead(FIRST, SECOND)
     for _ in range(WATCHED_TICKS + 1):
@@ -154,7 +154,7 @@ def test_slow_follower_is_not_the_one_that_is_needed() -> None:
     assert sent(rig) == {SECOND: [index]}
 
 
-def test_who_has_become_slow_is_found_out_once_in_an_election_timeout() -> None:
+def test_a_follower_that_became_slow_is_detected_within_an_election_timeout() -> None:
     rig = settled()
     sent_to: list[set[int]] = []
     for _ in range(2 * OPTIONS.election_ticks):
@@ -194,7 +194,7 @@ def test_quorum_is_that_of_the_configuration(configuration: Configuration, neede
     assert sent(rig) == {member: [index] for member in needed}
 
 
-def test_who_takes_the_lead_over_has_everything_at_once() -> None:
+def test_a_transferee_gets_all_entries_at_once() -> None:
     rig = settled()
     index = put(rig)
     rig.sent.clear()

@@ -76,7 +76,7 @@ def test_truncation_takes_back_what_the_disk_was_given() -> None:
     assert (log.last_index, log.persisted_index, log.handed_index, log.replaced_term) == (1, 1, 1, 4)
 
 
-def test_what_is_committed_is_never_cut() -> None:
+def test_committed_entries_are_never_truncated() -> None:
     """I6."""
     log = log_of(1, 1, 1)
     log.committed = 2

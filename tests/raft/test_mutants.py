@@ -35,7 +35,9 @@ def test_mutant_still_changes_the_source(mutant: mutants.Mutant) -> None:
     mutants.check(mutant)
 
 
-@pytest.mark.parametrize("name", ["vote twice in a term", "acknowledge before the sync", "join a running read round"])
+@pytest.mark.parametrize(
+    "name", ["vote twice in a term", "acknowledge before the sync", "join a running ReadIndex round"]
+)
 def test_simulator_finds(name: str) -> None:
     finding = mutants.run_apart(LIST, mutants.find(LIST, name), timeout_s=120)
 
@@ -46,12 +48,12 @@ def test_simulator_finds(name: str) -> None:
     ("name", "script"),
     [
         ("count copies of older terms", "figure_8_old_term_is_not_counted"),
-        ("use a read round again", "read_round_is_not_reused"),
+        ("use a ReadIndex round again", "read_index_round_is_not_reused"),
         ("read before a commit in the own term", "read_waits_for_own_term_commit"),
         ("send a vote before the sync", "term_and_vote_are_one_write"),
         ("acknowledge before the sync", "no_ack_before_the_flush"),
         ("believe a completion by its term alone", "completion_of_an_overwritten_entry"),
-        ("keep a suffix that differs", "an_uncommitted_suffix_gives_way"),
+        ("keep a suffix that differs", "an_uncommitted_suffix_is_replaced"),
         ("change members before the own term", "single_server_change_needs_own_term"),
         ("start a second configuration early", "second_promotion_waits_for_the_first"),
         ("forget the commit at restart", "commit_is_remembered_over_a_restart"),
@@ -70,7 +72,7 @@ def test_script_finds(name: str, script: str) -> None:
     assert "found:" in run.stdout, run.stderr
 
 
-def test_a_mutant_whose_text_is_gone_is_told() -> None:
+def test_a_mutant_whose_text_is_gone_is_reported() -> None:
     gone = mutants.Mutant("gone", "I1", (mutants.Patch("coord.raft.core", "this text is not there", ""),))
 
     with pytest.raises(LookupError, match="0 times"):

@@ -1,4 +1,4 @@
-"""Read rounds (ReadIndex), one rule per test: thesis §6.4; S8."""
+"""ReadIndex, one rule per test: thesis §6.4; S8."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_a_round_is_confirmed_by_a_quorum_of_answers() -> None:
     assert rig.reads == [(100, 1)]
 
 
-def test_what_waits_shares_a_broadcast() -> None:
+def test_waiting_rounds_share_a_broadcast() -> None:
     rig = Rig.make().lead(2)
 
     for round_id in (1, 2, 3):
@@ -46,7 +46,7 @@ def test_what_waits_shares_a_broadcast() -> None:
     assert rig.reads == [(1, 1), (2, 1), (3, 1)]
 
 
-def test_who_comes_later_waits_for_the_next_broadcast() -> None:
+def test_a_later_round_waits_for_the_next_broadcast() -> None:
     """S8: the running round does not cover what was committed after it began."""
     rig = Rig.make().lead(2)
     rig.raft.read_index(1)
@@ -75,7 +75,7 @@ def test_a_later_answer_confirms_earlier_rounds() -> None:
     assert rig.reads == [(1, 1), (2, 1)]
 
 
-def test_as_few_are_asked_as_make_a_quorum() -> None:
+def test_only_a_quorum_is_asked() -> None:
     rig = Rig.make(voters(1, 2, 3, 4, 5, learners=[6], blank=[2])).lead(3, 4)
 
     rig.raft.read_index(1)
@@ -92,7 +92,7 @@ def test_both_sides_of_a_joint_configuration_are_asked() -> None:
     assert asked(rig) == [3, 4]
 
 
-def test_who_answers_first_when_all_are_asked_is_asked_first() -> None:
+def test_the_fastest_follower_is_asked_first() -> None:
     rig = Rig.make().lead(2)
     for round_id, (first, second) in enumerate([(3, 2), (2, 3), (3, 2)]):
         rig.tick(2)
@@ -126,7 +126,7 @@ def test_a_member_that_does_not_answer_costs_a_round_one_tick() -> None:
     assert asked(rig) == [3]
 
 
-def test_a_round_is_told_to_all_but_once_between_heartbeats() -> None:
+def test_a_round_is_broadcast_only_once_between_heartbeats() -> None:
     rig = Rig.make(options=RaftOptions(heartbeat_ticks=5, election_ticks=50)).lead(2)
     rig.raft.read_index(1)
     assert asked(rig) == [2]
@@ -233,7 +233,7 @@ def test_a_follower_asks_its_leader() -> None:
     assert rig.reads == [(9, 17)]
 
 
-def test_who_asks_for_a_round_has_answered_it() -> None:
+def test_a_request_counts_as_its_senders_answer_to_the_round() -> None:
     """It had not voted for a later leader when it sent the request, and all reads of the round had already arrived."""
     rig = Rig.make().lead(2)
 
@@ -304,7 +304,7 @@ def test_a_request_without_an_answer_is_repeated() -> None:
     assert rig.take(ReadIndexRequest) == [ReadIndexRequest(1, 2, 4, 9)]
 
 
-def test_who_does_not_lead_cannot_tell_and_is_asked_again() -> None:
+def test_a_non_leader_refuses_a_round_and_is_asked_again() -> None:
     rig = Rig.make()
     rig.step(Heartbeat(2, 1, 4, 0, 0), ReadIndexRequest(3, 1, 4, 5))
     assert rig.take(ReadIndexReply) == [ReadIndexReply(1, 3, 4, 5, 0)]

@@ -63,7 +63,7 @@ def test_each_write_is_acknowledged_as_it_becomes_durable() -> None:
     assert not rig.take(AppendReply)
 
 
-def test_what_gives_way_before_it_is_durable_is_never_acknowledged() -> None:
+def test_entries_replaced_before_they_are_durable_are_never_acknowledged() -> None:
     rig = follow(1)
     rig.step(Append(2, 1, 1, 1, 1, 0, [(2, 1, b"a"), (3, 1, b"b")]))
 
@@ -103,7 +103,7 @@ def test_a_turn_has_one_acknowledgement() -> None:
     assert rig.take(AppendReply) == [AppendReply(1, 2, 1, 4)]
 
 
-def test_a_gap_is_refused_with_a_hint() -> None:
+def test_a_gap_is_rejected_with_a_hint() -> None:
     rig = follow(1, 1, 4, 4, 4)
 
     rig.step(Append(2, 1, 6, 9, 5, 0, ()), Append(2, 1, 6, 5, 3, 0, ()))
@@ -114,7 +114,7 @@ def test_a_gap_is_refused_with_a_hint() -> None:
     ]
 
 
-def test_a_conflict_gives_way_with_all_that_follows() -> None:
+def test_a_conflict_truncates_the_rest_of_the_log() -> None:
     """Thesis §3.5. In ZOOKEEPER-1154, the conflicting entries stayed."""
     rig = follow(1, 2, 2, 2)
 
@@ -125,7 +125,7 @@ def test_a_conflict_gives_way_with_all_that_follows() -> None:
     assert rig.written == [(2, 3, b"new")]
 
 
-def test_what_agrees_stays() -> None:
+def test_matching_entries_are_kept() -> None:
     """An append that arrives late must not cut the entries after it."""
     rig = follow(1, 1, 1)
 
@@ -164,7 +164,7 @@ def test_commit_goes_no_further_than_what_the_leader_has_shown() -> None:
     assert rig.raft.log.committed == 1
 
 
-def test_a_notice_of_the_commit_is_not_answered() -> None:
+def test_a_commit_notification_is_not_answered() -> None:
     rig = follow(1)
 
     rig.step(Append(2, 1, 1, 1, 1, 1, ()))
@@ -174,7 +174,7 @@ def test_a_notice_of_the_commit_is_not_answered() -> None:
     assert not rig.take(AppendReply)
 
 
-def test_an_append_that_asks_is_answered() -> None:
+def test_an_empty_append_that_needs_a_reply_is_answered() -> None:
     rig = follow(1)
 
     rig.step(Append(2, 1, 1, 1, 1, 0, ()))
@@ -182,7 +182,7 @@ def test_an_append_that_asks_is_answered() -> None:
     assert rig.take(AppendReply) == [AppendReply(1, 2, 1, 1)]
 
 
-def test_nothing_is_owed_to_a_leader_of_before() -> None:
+def test_a_leader_of_an_earlier_term_gets_no_acknowledgement() -> None:
     rig = follow(1)
 
     rig.raft.step(Append(2, 1, 1, 1, 1, 0, [(2, 1, b"a")]))
@@ -302,7 +302,7 @@ def test_an_append_is_no_larger_than_its_limit() -> None:
     assert [len(append.entries) for append in rig.take(Append) if append.to == 2] == [2, 2, 1]
 
 
-def test_a_refusal_goes_back_over_whole_terms() -> None:
+def test_a_rejection_skips_whole_terms() -> None:
     """The leader has terms 1 1 1 5 5 5 …, the follower 1 1 1 2 2 2 2. One exchange finds that they agree up to 3."""
     rig = Rig.make(terms=[1, 1, 1, 5, 5, 5]).lead(2)
     rig.sent.clear()
@@ -313,7 +313,7 @@ def test_a_refusal_goes_back_over_whole_terms() -> None:
     assert (append.to, append.previous_index, append.previous_term) == (3, 3, 1)
 
 
-def test_a_late_refusal_is_ignored() -> None:
+def test_a_stale_rejection_is_ignored() -> None:
     rig = Rig.make(terms=[1, 1]).lead(2)
 
     rig.step(AppendReply(2, 1, rig.term, 1, is_rejected=True, hint_index=0))
@@ -322,7 +322,7 @@ def test_a_late_refusal_is_ignored() -> None:
     assert rig.raft.progress()[2][2] == "replicate"
 
 
-def test_a_refusal_of_what_is_in_flight_probes_from_what_is_known() -> None:
+def test_a_rejection_of_an_inflight_append_probes_from_the_match() -> None:
     rig = Rig.make().lead(2)
     rig.raft.propose(b"a")
     rig.drain()
@@ -388,7 +388,7 @@ def test_joint_majorities_commit_together() -> None:
     assert rig.raft.log.committed == 2
 
 
-def test_a_new_commit_is_told_at_once_and_once() -> None:
+def test_a_new_commit_is_sent_at_once_and_only_once() -> None:
     rig = Rig.make().lead(2, 3)
     rig.raft.propose(b"a")
     rig.sync()
@@ -413,7 +413,7 @@ def test_under_load_the_next_append_carries_the_commit() -> None:
     assert [(append.to, append.commit, len(append.entries)) for append in rig.take(Append)] == [(2, 2, 1), (3, 2, 1)]
 
 
-def test_heartbeats_tell_no_commit_that_the_follower_does_not_hold() -> None:
+def test_heartbeats_carry_no_commit_above_the_match() -> None:
     """I5: the follower may still have another entry at that index."""
     rig = Rig.make().lead(2)
 
@@ -456,7 +456,7 @@ def test_lost_acknowledgements_are_asked_for() -> None:
     assert rig.take(Append) == [Append(1, 2, rig.term, 2, rig.term, 0, ())]
 
 
-def test_a_broken_link_probes_from_what_is_known() -> None:
+def test_a_broken_link_probes_from_the_match() -> None:
     rig = Rig.make().lead(2, 3)
     rig.raft.propose(b"a")
     rig.drain()
@@ -488,15 +488,15 @@ def commit_one(rig: Rig, awaited_by: int | None) -> list[Append]:
 
 
 @pytest.mark.parametrize(("awaited_by", "told"), [(None, [2, 3]), (1, []), (2, [2]), (3, [3])])
-def test_a_notice_goes_at_once_to_those_who_wait_for_the_commit(awaited_by: int | None, told: list[int]) -> None:
+def test_a_commit_notification_goes_at_once_to_followers_with_waiters(awaited_by: int | None, told: list[int]) -> None:
     rig = lead_in_step()
 
-    assert [notice.to for notice in commit_one(rig, awaited_by)] == told
+    assert [notification.to for notification in commit_one(rig, awaited_by)] == told
 
     rig.raft.tick()
     late = rig.take(Append)
-    assert [notice.to for notice in late] == [member for member in (2, 3) if member not in told]
-    assert all((notice.commit, notice.entries) == (rig.raft.log.committed, ()) for notice in late)
+    assert [notification.to for notification in late] == [member for member in (2, 3) if member not in told]
+    assert all((notification.commit, notification.entries) == (rig.raft.log.committed, ()) for notification in late)
     rig.raft.tick()
     assert not rig.take(Append)
 
@@ -516,13 +516,13 @@ def test_the_next_append_carries_the_commit_that_nobody_waited_for() -> None:
 def test_a_member_that_is_watched_hears_of_each_commit_at_once() -> None:
     rig = lead_in_step()
     rig.step(HeartbeatReply(3, 1, rig.term, 0, True))
-    assert [notice.to for notice in commit_one(rig, 1)] == [3]
+    assert [notification.to for notification in commit_one(rig, 1)] == [3]
 
     rig.step(HeartbeatReply(3, 1, rig.term, 0, False))
     assert commit_one(rig, 1) == []
 
 
-def test_a_follower_tells_that_it_is_watched() -> None:
+def test_a_follower_reports_that_it_is_watched() -> None:
     rig = follow(1)
     rig.raft.is_watched = True
 
@@ -540,20 +540,22 @@ def test_a_read_on_a_follower_comes_with_the_commit_that_it_waits_for() -> None:
     rig.drain()
 
     assert [reply.index for reply in rig.sent if isinstance(reply, ReadIndexReply)] == [rig.raft.log.committed]
-    assert [(notice.to, notice.commit) for notice in rig.take(Append)] == [(2, rig.raft.log.committed)]
+    assert [(notification.to, notification.commit) for notification in rig.take(Append)] == [
+        (2, rig.raft.log.committed)
+    ]
 
 
-def test_a_new_leader_tells_all_of_what_it_finds() -> None:
+def test_a_new_leader_notifies_all_of_the_commit_of_earlier_entries() -> None:
     """The new leader does not know who waits for the earlier entries."""
     rig = Rig.make(terms=(1, 1)).win(2)
     rig.raft.propose(b"a", 1)
     rig.ack(2, 3)
 
-    assert [notice.commit for notice in rig.take(Append) if notice.to == 2][-1] == 3
+    assert [notification.commit for notification in rig.take(Append) if notification.to == 2][-1] == 3
 
 
 def test_a_probe_without_entries_asks_for_an_answer() -> None:
-    """With a commit index it would be a notice, which needs no answer, and the leader would wait for one in vain."""
+    """With a commit index it would be a commit notification, and the leader would wait for a reply in vain."""
     rig = Rig.make().lead(2, 3)
 
     rig.raft.link_broken(2, False)
@@ -561,7 +563,7 @@ def test_a_probe_without_entries_asks_for_an_answer() -> None:
     assert rig.take(Append) == [Append(1, 2, 1, 1, 1, 0, ())]
 
 
-def test_a_member_that_forgot_what_is_committed_is_found_out() -> None:
+def test_the_leader_records_the_committed_entries_that_each_member_acknowledged() -> None:
     """S1: the leader compares with the highest committed index that it acknowledged. An uncommitted tail may be cut."""
     rig = Rig.make().lead(2, 3)
     rig.raft.propose(b"a")

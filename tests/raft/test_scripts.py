@@ -1,4 +1,4 @@
-"""Schedules from books and bug reports, each a story in `scripts/`. `interpreter` explains the verbs."""
+"""Schedules from books and bug reports, each a scenario in `scripts/`. `interpreter` explains the commands."""
 
 from __future__ import annotations
 

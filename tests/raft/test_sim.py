@@ -46,7 +46,7 @@ def outcome() -> Outcome:
     return total
 
 
-def test_all_seeds_keep_what_was_promised(outcome: Outcome) -> None:
+def test_all_seeds_keep_the_invariants(outcome: Outcome) -> None:
     assert not outcome.failures
 
 
@@ -86,7 +86,7 @@ def test_a_seed_is_the_same_in_another_process() -> None:
     assert len(lines[0]) > 600
 
 
-def test_a_failure_is_told_with_its_seed_and_its_last_steps(
+def test_a_failure_is_reported_with_its_seed_and_its_last_steps(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def look(*_: object) -> None:

@@ -26,7 +26,7 @@ def behind() -> Rig:
     return rig
 
 
-def test_who_needs_what_has_left_the_log_needs_a_snapshot() -> None:
+def test_a_follower_behind_the_first_entry_needs_a_snapshot() -> None:
     rig = leader_without_its_start()
 
     rig.step(AppendReply(3, 1, 2, 4, is_rejected=True, hint_index=0))
@@ -38,7 +38,7 @@ def test_who_needs_what_has_left_the_log_needs_a_snapshot() -> None:
     assert not [append for append in rig.take(Append) if append.to == 3]
 
 
-def test_nobody_wants_a_snapshot_for_who_is_not_there() -> None:
+def test_an_inactive_follower_gets_no_snapshot() -> None:
     rig = leader_without_its_start()
     for _ in range(5):
         rig.tick(2)

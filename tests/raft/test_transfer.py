@@ -11,7 +11,7 @@ from coord.types import Role
 from .rig import Rig, voters
 
 
-def test_who_is_as_far_is_told_at_once() -> None:
+def test_an_up_to_date_transferee_gets_timeout_now_at_once() -> None:
     rig = Rig.make().lead(2, 3)
 
     assert rig.raft.transfer(3) == 3
@@ -19,7 +19,7 @@ def test_who_is_as_far_is_told_at_once() -> None:
     assert rig.take(TimeoutNow) == [TimeoutNow(1, 3, 1)]
 
 
-def test_who_is_behind_is_brought_up_to_date_first() -> None:
+def test_a_lagging_transferee_catches_up_first() -> None:
     rig = Rig.make().lead(2, 3)
     rig.raft.propose(b"a")
     rig.sync()
@@ -31,7 +31,7 @@ def test_who_is_behind_is_brought_up_to_date_first() -> None:
     assert rig.take(TimeoutNow) == [TimeoutNow(1, 3, 1)]
 
 
-def test_the_core_chooses_who_is_furthest_among_those_heard() -> None:
+def test_the_core_chooses_the_active_voter_with_the_longest_log() -> None:
     rig = Rig.make(voters(1, 2, 3, 4, learners=[5], blank=[4])).lead(2, 3)
     rig.raft.propose(b"a")
     rig.sync()
@@ -41,7 +41,7 @@ def test_the_core_chooses_who_is_furthest_among_those_heard() -> None:
     assert rig.raft.transfer() == 3
 
 
-def test_who_was_not_heard_lately_is_not_chosen() -> None:
+def test_an_inactive_voter_is_not_chosen() -> None:
     rig = Rig.make().lead(2, 3)
     rig.tick(4)
     rig.beat(2)
@@ -49,7 +49,7 @@ def test_who_was_not_heard_lately_is_not_chosen() -> None:
     assert rig.raft.transfer() == 2
 
 
-def test_nobody_to_hand_over_to() -> None:
+def test_a_transfer_without_a_transferee_fails() -> None:
     rig = Rig.make().lead(2, 3)
     rig.tick(5)
 
@@ -90,7 +90,7 @@ def test_a_transfer_that_succeeds_ends_the_leadership() -> None:
     assert [fields["to"] for fields in rig.noted("raft.transfer.finished")] == [3]
 
 
-def test_who_is_told_campaigns_without_asking_first() -> None:
+def test_timeout_now_skips_the_pre_vote() -> None:
     rig = Rig.make(terms=[1])
     rig.step(Heartbeat(2, 1, 1, 0, 0))
 
@@ -103,7 +103,7 @@ def test_who_is_told_campaigns_without_asking_first() -> None:
     }
 
 
-def test_who_is_told_first_applies_what_is_committed() -> None:
+def test_timeout_now_waits_until_committed_entries_are_applied() -> None:
     """S12: applying takes a moment, and is no reason to refuse the transfer."""
     rig = Rig.make(terms=[1], state=HardState(1, 0, 1))
     rig.step(Heartbeat(2, 1, 1, 0, 0))
@@ -116,7 +116,7 @@ def test_who_is_told_first_applies_what_is_committed() -> None:
     assert rig.role is Role.CANDIDATE
 
 
-def test_who_stops_says_so_and_another_is_told() -> None:
+def test_a_stopping_transferee_declines_and_another_is_chosen() -> None:
     """S12: the leader does not know by itself which members are stopping."""
     stopping = Rig.make(terms=[1], member=3)
     stopping.raft.stop_campaigning()
@@ -146,13 +146,13 @@ def test_a_refusal_ends_a_transfer_to_a_named_member() -> None:
     assert rig.raft.propose(b"x") is not None
 
 
-def test_followers_hand_nothing_over() -> None:
+def test_a_follower_cannot_transfer_leadership() -> None:
     rig = Rig.make()
 
     assert rig.raft.transfer(2) == 0
 
 
-def test_the_call_is_repeated_while_the_next_leader_is_heard() -> None:
+def test_timeout_now_is_repeated_while_the_transferee_is_heard() -> None:
     rig = Rig.make().lead(2, 3)
     rig.raft.transfer(3)
     rig.take(TimeoutNow)
@@ -162,7 +162,7 @@ def test_the_call_is_repeated_while_the_next_leader_is_heard() -> None:
     assert rig.take(TimeoutNow) == [TimeoutNow(1, 3, 1)]
 
 
-def test_reads_and_commits_go_on() -> None:
+def test_reads_and_commits_continue_during_a_transfer() -> None:
     rig = Rig.make().lead(2, 3)
     rig.raft.propose(b"a")
     rig.raft.transfer(3)

@@ -28,7 +28,7 @@ def ask(rig: Rig, sender: int, *, last_index: int, last_term: int, term: int = 2
     return replies[0].refusal if replies else None
 
 
-def test_it_helps_nobody_that_lacks_what_is_committed() -> None:
+def test_it_votes_for_no_log_that_lacks_a_committed_entry() -> None:
     rig = Rig.make(terms=(1, 1))
     assert ask(rig, 2, last_index=2, last_term=1) == VOTE_GRANTED
     rig.raft.on_knowledge(3, Knowledge((1, 5), (1, 6)))
@@ -59,7 +59,7 @@ def test_it_has_no_vote_in_a_term_that_had_a_leader() -> None:
     assert ask(rig, 2, last_index=9, last_term=1, term=5) == VOTE_GRANTED
 
 
-def test_a_leader_without_what_is_committed_gives_up() -> None:
+def test_a_leader_that_lacks_a_committed_entry_steps_down() -> None:
     rig = Rig.make().lead(2, 3)
     rig.raft.on_knowledge(3, Knowledge((rig.term, 1), (rig.term, 1)))
     assert rig.role is Role.LEADER, "it has that entry"
@@ -67,7 +67,7 @@ def test_a_leader_without_what_is_committed_gives_up() -> None:
     assert rig.role is Role.FOLLOWER
 
 
-def test_it_prefers_the_longest_log_in_reach() -> None:
+def test_it_prefers_the_longest_log_of_a_reachable_voter() -> None:
     """The member with the longest log may not know what is committed. But a dead member must not block an election."""
     rig = Rig.make(terms=(1, 1))
     rig.raft.on_knowledge(3, Knowledge((0, 0), (1, 6)))
@@ -121,7 +121,7 @@ def test_it_confirms_nothing_before_it_has_heard_the_others(how: str) -> None:
     assert [reply.refusal for reply in rig.take(VoteReply)] == [VOTE_GRANTED], "what was held is answered"
 
 
-def test_a_leader_that_was_replaced_is_told_so_instead_of_confirmed() -> None:
+def test_a_replaced_leader_is_rejected_instead_of_confirmed() -> None:
     rig = Rig.make(terms=(1, 1))
     rig.raft.await_peers()
     rig.step(Heartbeat(2, 1, 1, 0, 5))
@@ -144,7 +144,7 @@ def test_one_of_few_voters_listens_for_members_that_it_has_forgotten(members: tu
 
 
 def test_a_heartbeat_commits_no_tail_of_another_leader() -> None:
-    """A leader of 0.2 keeps the match of a follower whose disk went back in time."""
+    """A leader of 0.2 keeps the match of a follower whose disk was rolled back."""
     rig = Rig.make(terms=(1, 1, 1))
     rig.step(Heartbeat(2, 1, 2, 3, 0))
     assert rig.raft.log.committed == 0
@@ -157,7 +157,7 @@ def test_a_leader_finds_out_anew_what_a_restarted_follower_holds() -> None:
     assert rig.raft.acknowledged()[2] == (2, 3), "what it has acknowledged is still known, with its term"
 
 
-def test_a_lone_voter_waits_for_nobody() -> None:
+def test_a_single_voter_waits_for_nobody() -> None:
     rig = Rig.make(voters(1, learners=(2,)))
     rig.raft.await_peers()
     rig.raft.campaign("test")
@@ -183,7 +183,7 @@ def test_a_forgotten_member_is_asked_anew_where_its_log_ends() -> None:
     assert rig.raft.match_of(2) == 0
 
 
-def test_planted_vote_without_caution(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_vote_without_the_guard(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(VoteGuard, "refusal", lambda self, last: "")
     with pytest.raises(AssertionError):
-        test_it_helps_nobody_that_lacks_what_is_committed()
+        test_it_votes_for_no_log_that_lacks_a_committed_entry()

@@ -1,4 +1,4 @@
-"""S31 to S35: the model of old disks finds each fault of the protocol, and none where the protocol is right.
+"""S31 to S35: the model of disk rollbacks finds each fault of the protocol, and none where the protocol is right.
 
 `make model` runs larger searches.
 """
@@ -16,7 +16,7 @@ FOUND = {
     Fault.STALE_EVIDENCE: (Bounds(entries=1, late_hellos=1), "whose disk is intact"),
     Fault.CONFIRMS_AT_ONCE: (Bounds(entries=1, rollbacks=(1,)), "misses an acknowledged write"),
     Fault.DOES_NOT_LISTEN: (Bounds(entries=1, rollbacks=(1,), grows=True), "n1 can elect n1"),
-    Fault.ENDLESS_CAUTION: (Bounds(entries=0, rollbacks=(1, 2)), "do not all follow one leader"),
+    Fault.NEVER_COUNTS_AGAIN: (Bounds(entries=0, rollbacks=(1, 2)), "do not all follow one leader"),
 }
 
 
@@ -28,7 +28,7 @@ def test_a_fault_is_found(fault: Fault) -> None:
     assert result.way
 
 
-@pytest.mark.parametrize("fault", [Fault.STALE_EVIDENCE, Fault.CONFIRMS_AT_ONCE, Fault.ENDLESS_CAUTION])
+@pytest.mark.parametrize("fault", [Fault.STALE_EVIDENCE, Fault.CONFIRMS_AT_ONCE, Fault.NEVER_COUNTS_AGAIN])
 def test_the_protocol_passes_where_a_fault_fails(fault: Fault) -> None:
     result = search(FOUND[fault][0])
     assert not result.failure, result.way

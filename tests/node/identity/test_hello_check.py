@@ -122,7 +122,7 @@ REFUSED = [
         {},
         RefusalCode.RETURNING,
         "once the other members have a leader",
-        id="told that it went back in time",
+        id="told that it was rolled back",
     ),
     pytest.param(
         {},
@@ -146,8 +146,8 @@ def test_refusal(hello: dict[str, Any], local: dict[str, Any], code: RefusalCode
 
 
 @pytest.mark.parametrize("change", [{"boot": 2}, {"nonce": 34}, {"last_index": 99}])
-def test_a_release_that_cannot_return_by_itself_is_not_told_to_wait(change: dict[str, Any]) -> None:
-    """The first release does not report what it knows. It ends for good when its disk was put back."""
+def test_a_release_that_cannot_rejoin_gets_another_remedy(change: dict[str, Any]) -> None:
+    """The first release does not report what it knows. It ends for good when its disk was rolled back."""
     for knowledge, text in ((None, "start it with theirs; else remove it"), (Knowledge(), "it recovers by itself")):
         answer = check_hello(evolve(HELLO, knowledge=knowledge, **change), LOCAL)
         assert isinstance(answer, Refusal)
@@ -159,7 +159,7 @@ def test_every_refusal_is_in_the_table() -> None:
     assert {param.values[2] for param in REFUSED} | elsewhere == set(RefusalCode)
 
 
-def test_what_the_log_says_stands_over_what_was_seen() -> None:
+def test_the_published_incarnation_overrides_the_one_that_was_seen() -> None:
     """Example: a member was seen before the cluster began, and came back with a new directory before it counted."""
     local = evolve(LOCAL, peers={N2: (999, 8, 1)})
     welcomed(HELLO, local)
@@ -175,7 +175,7 @@ def test_before_there_is_a_cluster_equal_flags_are_proof() -> None:
 # ---- a member that waits to be told its id
 
 
-def test_a_joiner_is_told_who_it_is() -> None:
+def test_a_joiner_is_assigned_its_id() -> None:
     answer = welcomed(JOINER, WITH_N4)
     assert (answer.cluster_id, answer.your_member, answer.leader) == (CLUSTER, N4, N3)
     assert [row.id for row in answer.members] == [N1, N2, N3, N4]
@@ -208,7 +208,7 @@ def test_what_may_pass_and_what_does_not() -> None:
     }
 
 
-def test_who_came_back_in_time_leads_those_who_have_not_heard_of_it() -> None:
+def test_a_rejoined_member_is_accepted_by_those_that_have_not_applied_its_publication() -> None:
     """They learn of its new incarnation from the log, and it may be the only member that can send it."""
     back = evolve(HELLO, incarnation=112, knowledge=Knowledge(former=(102,)))
     welcomed(back, LOCAL)
@@ -217,8 +217,8 @@ def test_who_came_back_in_time_leads_those_who_have_not_heard_of_it() -> None:
     welcomed(back, unpublished)
 
 
-def test_who_came_back_twice_may_have_forgotten_by_what_it_is_known() -> None:
-    """Its disk was put back to the same copy again. An entry that this member lacks has published it since."""
+def test_a_member_rolled_back_twice_may_have_forgotten_its_known_incarnation() -> None:
+    """Its disk was rolled back to the same copy again. An entry that this member lacks has published it since."""
     back = evolve(HELLO, incarnation=122)
     local = evolve(LOCAL, members={**LOCAL.members, N2: member(N2, 112)}, applied_index=50)
     published = Knowledge(committed=(2, 60), last=(2, 70), former=(102,))
@@ -226,13 +226,13 @@ def test_who_came_back_twice_may_have_forgotten_by_what_it_is_known() -> None:
     for untrue, knowledge in {
         "all of that is applied here": evolve(published, committed=(2, 50)),
         "its log lacks that entry": evolve(published, last=(2, 59)),
-        "it never went back": evolve(published, former=()),
+        "it was never rolled back": evolve(published, former=()),
         "it is not published yet": evolve(published, is_rejoining=True),
     }.items():
         assert isinstance(check_hello(evolve(back, knowledge=knowledge), local), Refusal), untrue
 
 
-# ---- S31, S32, S35: evidence of a disk that went back in time
+# ---- S31, S32, S35: evidence of a disk that was rolled back
 
 KNOWING = evolve(LOCAL, acknowledged={N2: (3, 100)}, knowledge=Knowledge(committed=(3, 120)))
 
@@ -256,19 +256,21 @@ def test_a_log_of_an_earlier_term_has_lost_entries_however_long_it_is() -> None:
         pytest.param(evolve(KNOWING, acknowledged={}), Knowledge(last=(3, 90)), RefusalCode.NOT_READY, id="news since"),
     ],
 )
-def test_only_a_fresh_answer_convicts(before: LocalView, answer: Knowledge | None, code: RefusalCode | None) -> None:
+def test_only_a_fresh_answer_proves_a_rollback(
+    before: LocalView, answer: Knowledge | None, code: RefusalCode | None
+) -> None:
     hello = evolve(HELLO, last_index=90, knowledge=Knowledge(last=(3, 90)))
     responder = None if answer is None else Responder("http://n2:7380", boot_id_of(hello), answer)
     assert code_of(recheck_hello(refreshed(hello, responder), before, KNOWING, responder)) is code
 
 
-def test_a_verdict_stands_until_the_member_has_taken_it() -> None:
+def test_a_rolled_back_member_is_refused_until_it_takes_a_new_incarnation() -> None:
     local = evolve(LOCAL, rolled_back={N2: (102,)}, has_majority_without=lambda member: False)
     assert code_of(check_hello(HELLO, local)) is RefusalCode.OLD_BOOT
 
 
-def test_when_all_count_a_member_that_went_back_is_let_in_but_no_copy_of_it() -> None:
-    """It still lacks what it had acknowledged, and is not convicted of that again."""
+def test_when_all_count_a_rolled_back_member_is_accepted_but_no_clone_of_it() -> None:
+    """It still lacks what it had acknowledged, and is not refused for that again."""
     hello = evolve(
         HELLO, incarnation=112, last_index=9, knowledge=Knowledge(last=(3, 9), is_rejoining=True, former=(102,))
     )
@@ -277,7 +279,7 @@ def test_when_all_count_a_member_that_went_back_is_let_in_but_no_copy_of_it() ->
     assert code_of(recheck_hello(hello, local, local, None)) is RefusalCode.NOT_READY
 
 
-def test_a_member_with_another_history_is_refused_whatever_it_was_told_since() -> None:
+def test_a_member_with_another_history_is_refused_whatever_it_has_learned_since() -> None:
     local = evolve(LOCAL, went_on_without=lambda term, index: (term, index) == (2, 100))
     told = Knowledge(committed=(3, 120), last=(2, 100), held=(2, 100))
     assert code_of(check_hello(evolve(HELLO, knowledge=told), local)) is RefusalCode.OTHER_INCARNATION
@@ -289,7 +291,7 @@ def test_a_member_with_another_history_is_refused_whatever_it_was_told_since() -
 WELCOME = Welcome(CLUSTER, N2, N1, (), 102, 3, 33, N3)
 
 
-def test_a_welcome_is_taken() -> None:
+def test_a_welcome_is_accepted() -> None:
     assert check_welcome(WELCOME, N2, LOCAL) is None
     assert check_welcome(WELCOME, 0, LOCAL) is None
     assert check_welcome(evolve(WELCOME, cluster_id=0), N2, LOCAL) is None
@@ -308,7 +310,7 @@ def test_a_welcome_is_taken() -> None:
         ({"nonce": 1}, N2, RefusalCode.OLD_BOOT),
     ],
 )
-def test_a_dialler_hangs_up(changes: dict[str, Any], to: int, code: RefusalCode) -> None:
+def test_a_dialer_refuses_a_welcome(changes: dict[str, Any], to: int, code: RefusalCode) -> None:
     refusal = check_welcome(evolve(WELCOME, **changes), to, LOCAL)
     assert refusal is not None
     assert refusal.code is code
@@ -331,7 +333,7 @@ def test_equal_flags_give_one_bootstrap_id_whatever_their_order() -> None:
     assert all(0 < number < 2**64 for number in (one, *others))
 
 
-def test_who_lives_here_is_told_to_a_copy_that_has_not_heard_of_the_cluster() -> None:
+def test_a_probe_is_answered_for_a_clone_that_has_not_heard_of_the_cluster() -> None:
     """A copy of a node that has just started may have an empty store."""
     copy = evolve(HELLO, member=N1, incarnation=101, cluster_id=0, purpose=Purpose.PROBE)
     assert welcomed(copy, LOCAL).member == N1

@@ -11,8 +11,8 @@ from coord.testing.cluster import leaves
 from tests.node.cluster_rig import Trial, play_three, until
 
 
-async def go_back(trial: Trial, *names: str) -> None:
-    """Let members acknowledge writes, then put their disks back to the state before these writes."""
+async def roll_back(trial: Trial, *names: str) -> None:
+    """Let members acknowledge writes, then roll their disks back to the state before these writes."""
     copies = {name: trial.hosts[name].image() for name in names}
     witness = next(name for name in trial.nodes if name not in names)
     for number in range(5):
@@ -23,11 +23,11 @@ async def go_back(trial: Trial, *names: str) -> None:
         trial.hosts[name].roll_back(copy)
 
 
-def test_it_comes_back_by_itself() -> None:
+def test_a_rolled_back_member_rejoins_by_itself() -> None:
     async def story(trial: Trial) -> None:
         await trial.leader()
         await trio.sleep(1)
-        await go_back(trial, "n3")
+        await roll_back(trial, "n3")
         await trial.start("n3")
         node = trial.nodes["n3"]
         await until(lambda: bool(node.env.directory.history.former) and not node.rejoin.is_rejoining)
@@ -40,7 +40,7 @@ def test_it_comes_back_by_itself() -> None:
     play_three(story)
 
 
-def test_all_say_so_at_once_and_it_begins_anew_once() -> None:
+def test_several_refusals_at_once_make_one_new_incarnation() -> None:
     """Otherwise the others would know one incarnation while the member already uses the next."""
 
     async def story(trial: Trial) -> None:
@@ -54,12 +54,12 @@ def test_all_say_so_at_once_and_it_begins_anew_once() -> None:
     play_three(story)
 
 
-def test_a_cluster_most_of_which_was_put_back_goes_on_with_what_is_left() -> None:
+def test_a_cluster_with_most_disks_rolled_back_continues_with_what_is_left() -> None:
     """This happens when all machines are restored. If all these members were rejected, no quorum could form again."""
 
     async def story(trial: Trial) -> None:
         await trial.leader()
-        await go_back(trial, "n1", "n2")
+        await roll_back(trial, "n1", "n2")
         await trial.kill("n3")
         await trial.start("n1", "n2", "n3")
         await trial.leader(within_s=30.0)
@@ -84,13 +84,13 @@ def test_a_restarted_member_that_waits_for_a_dead_one_misses_no_leader() -> None
     play_three(story)
 
 
-def test_two_members_do_without_neither() -> None:
+def test_a_rolled_back_member_of_two_still_counts() -> None:
     async def story(trial: Trial) -> None:
         await trial.leader()
         [row] = [row for row in trial.nodes["n1"].machine.members.values() if row.name == "n3"]
         await trial.client("n1").request(Method.MEMBER_REMOVE, [[row.id]])
         await trial.kill("n3")
-        await go_back(trial, "n2")
+        await roll_back(trial, "n2")
         await trial.start("n2")
         await trial.leader(within_s=30.0)
         await trial.agree()
@@ -99,14 +99,14 @@ def test_two_members_do_without_neither() -> None:
     play_three(story)
 
 
-def test_a_member_ends_that_alone_has_what_the_others_lost() -> None:
+def test_a_member_stops_if_only_it_has_what_the_others_lost() -> None:
     """No guarantee covers this loss, but it must be noticed: the member would give other answers than the rest."""
 
     async def story(trial: Trial) -> None:
         await trial.leader()
         await trial.kill("n1")
         await trial.leader()
-        await go_back(trial, "n3")
+        await roll_back(trial, "n3")
         await trial.kill("n2")
         await trial.start("n1", "n3")
         await trial.client(await trial.leader(within_s=30.0)).put(b"a", b"1")
@@ -126,19 +126,19 @@ def test_a_hello_that_is_overtaken_by_acknowledgements_is_no_sign_of_a_lost_disk
 
     async def story(trial: Trial) -> None:
         leader = await trial.leader()
-        slow, judge = trial.followers()
-        trial.network.reset(slow, judge)
-        trial.network.slow(slow, judge, 0.15)
+        slow, receiver = trial.followers()
+        trial.network.reset(slow, receiver)
+        trial.network.slow(slow, receiver, 0.15)
         before = trial.nodes[slow].rejoin.incarnation
         for number in range(100):
             await trial.client(leader).put(b"k", b"%d" % number)
-            trial.nodes[judge].rejoin.on_knowledge(
+            trial.nodes[receiver].rejoin.on_knowledge(
                 trial.nodes[leader].member_id, trial.nodes[leader].rejoin.knowledge()
             )
             await trio.sleep(0.02)
-        await until(lambda: trial.nodes[slow].peers.is_linked(trial.nodes[judge].member_id))
+        await until(lambda: trial.nodes[slow].peers.is_linked(trial.nodes[receiver].member_id))
         assert not trial.hosts[slow].log.of("node.past.lost")
         assert trial.nodes[slow].rejoin.incarnation == before
-        assert not trial.nodes[judge].rejoin.blank()
+        assert not trial.nodes[receiver].rejoin.blank()
 
     play_three(story)

@@ -79,7 +79,7 @@ def test_member_with_other_flags_that_is_alone_keeps_nobody_out() -> None:
     play_three(story, start=())
 
 
-def test_initial_member_that_comes_late_joins_blank_and_is_taken_note_of() -> None:
+def test_initial_member_that_starts_late_joins_blank_and_is_published() -> None:
     async def story(trial: Trial) -> None:
         leader = await trial.leader()
         late = trial.hosts["n3"].settings.flags.member_id
@@ -99,7 +99,7 @@ def test_initial_member_that_comes_late_joins_blank_and_is_taken_note_of() -> No
     play_three(story, start=("n1", "n2"))
 
 
-def test_blank_member_learns_of_its_publication_though_the_leader_died_before_it_could_tell() -> None:
+def test_blank_member_learns_of_its_publication_though_the_leader_died_first() -> None:
     """S1: the second member now needs the third one's vote, but only a leader can tell the third that it may vote."""
 
     async def story(trial: Trial) -> None:
@@ -173,7 +173,7 @@ def test_blank_member_counts_in_no_quorum() -> None:
     play_three(story, start=("n1", "n2"))
 
 
-def test_member_that_is_added_is_told_its_id_and_becomes_a_voter() -> None:
+def test_added_member_is_assigned_its_id_and_becomes_a_voter() -> None:
     async def story(trial: Trial) -> None:
         leader = await trial.leader()
         for number in range(30):
@@ -235,7 +235,7 @@ def test_dead_member_is_replaced() -> None:
         await trial.start("n3")
         await until(lambda: len(trial.nodes[leader].raft.configuration.voters) == 3)
         assert host.directory.identity.member != gone
-        # Two voters cannot spare either. The third one counts when the others know of it.
+        # Two voters need each other. The third one counts when the others know of it.
         await trial.agree()
         await trial.kill(leader)
         await trial.leader()

@@ -160,7 +160,7 @@ def test_a_member_that_waits_in_vain_for_an_answer_ends_all_the_same() -> None:
     play_three(story)
 
 
-def test_the_link_to_a_member_that_was_removed_stands_until_the_answer_can_have_come() -> None:
+def test_the_link_to_a_removed_member_stays_up_for_the_grace_period() -> None:
     async def story(trial: Trial) -> None:
         async with removed_by_itself(trial) as (leading, gone, answers, _):
             was_removed_at = trio.current_time()
@@ -172,7 +172,7 @@ def test_the_link_to_a_member_that_was_removed_stands_until_the_answer_can_have_
     play_three(story)
 
 
-def test_who_was_not_let_in_yet_says_that_it_is_not_ready() -> None:
+def test_a_member_that_is_not_published_yet_is_not_ready() -> None:
     """An operator may stop another member once this one is ready. So its vote must count by then (S1)."""
 
     async def story(trial: Trial) -> None:
@@ -193,7 +193,7 @@ def test_who_was_not_let_in_yet_says_that_it_is_not_ready() -> None:
     play_three(story)
 
 
-def test_who_knows_no_cluster_yet_says_that_it_is_not_ready() -> None:
+def test_a_member_without_a_cluster_is_not_ready() -> None:
     async def story(trial: Trial) -> None:
         await trial.leader()
         node = trial.nodes["n1"]
@@ -227,7 +227,7 @@ def test_a_learner_says_that_it_is_not_ready() -> None:
 
 
 @pytest.mark.parametrize("through", ["leader", "follower"])
-def test_the_lead_moves_where_it_is_told(through: str) -> None:
+def test_move_leader_transfers_leadership_to_the_named_member(through: str) -> None:
     async def story(trial: Trial) -> None:
         leader = await trial.leader()
         to, other = trial.followers()

@@ -312,7 +312,7 @@ def test_a_member_without_a_leader_ends_its_watches_and_they_go_on_elsewhere() -
     play(scenario)
 
 
-def test_progress_on_a_follower_stands_behind_the_events_it_vouches_for() -> None:
+def test_progress_on_a_follower_comes_after_the_events_that_it_covers() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader, (one, _) = await settled(cluster)
         watcher, writer = client(cluster, one), client(cluster, leader)
@@ -329,7 +329,7 @@ def test_progress_on_a_follower_stands_behind_the_events_it_vouches_for() -> Non
     play(scenario)
 
 
-def test_metrics_tell_who_leads_who_is_linked_and_who_lags() -> None:
+def test_metrics_show_who_leads_who_is_linked_and_who_lags() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader, (one, other) = await settled(cluster)
         await cluster.kill(other)
@@ -355,7 +355,7 @@ def test_metrics_tell_who_leads_who_is_linked_and_who_lags() -> None:
     play(scenario)
 
 
-def test_watches_go_on_behind_a_snapshot_that_replaced_the_state() -> None:
+def test_watches_continue_after_a_snapshot_that_replaced_the_state() -> None:
     """S30: a member that was paused for long gets a snapshot. Its watches get the missed events from the history."""
 
     async def scenario(cluster: Cluster) -> None:

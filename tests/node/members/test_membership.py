@@ -169,7 +169,7 @@ def test_planted_counting_a_blank_member_is_seen() -> None:
     assert rig.configuration().has_quorum({N1, N3})
 
 
-def test_who_is_leaving_votes_among_the_outgoing_alone() -> None:
+def test_a_leaving_member_votes_only_in_the_outgoing_configuration() -> None:
     rig = Rig()
     membership = Membership(
         (member(N1), member(N2), member(N3), member(N4, is_learner=True)), ids(N1, N2, N3), ids(N2, N3)
@@ -178,7 +178,7 @@ def test_who_is_leaving_votes_among_the_outgoing_alone() -> None:
     assert rig.configuration() == Configuration(ids(N1), ids(N4), ids(N1, N2, N3))
 
 
-def test_a_lone_voter_of_before_there_were_incarnations_is_not_blank() -> None:
+def test_a_single_voter_from_before_incarnations_is_not_blank() -> None:
     rig = Rig(member(N1, 0), member(N2, 0, is_learner=True))
     assert rig.configuration() == Configuration(ids(N1), ids(N2), blank=ids(N2))
     rig.turn()
@@ -223,7 +223,7 @@ def test_founders_that_were_met_have_joined() -> None:
     assert rig.membership.founders(unmet) == [member(N1), member(N2), member(N3, 0)]
 
 
-def test_what_a_hello_tells_is_published_once() -> None:
+def test_a_hello_is_published_once() -> None:
     rig = Rig(member(N1), member(N2), Member(N3, "", ("http://n3:7380",), ()))
     rig.membership.introduced(N2, 102, "n2", ("http://n2:7379",))
     rig.turn()
@@ -279,7 +279,7 @@ def test_nothing_is_changed_before_there_is_a_cluster() -> None:
 # ---- adding
 
 
-def test_what_is_added_begins_as_a_learner_and_votes_when_it_has_caught_up() -> None:
+def test_a_new_member_begins_as_a_learner_and_votes_when_it_has_caught_up() -> None:
     rig = Rig()
     new, everybody = rig.change(ADD, ["http://n4:7380"])
     assert new == [50, "", ["http://n4:7380"], [], True, 0, True]
@@ -303,7 +303,7 @@ def test_what_is_added_begins_as_a_learner_and_votes_when_it_has_caught_up() -> 
     assert rig.told("added") == [{"member": 50, "name": "", "peer_urls": ["http://n4:7380"], "learner": True}]
 
 
-def test_what_is_added_as_a_learner_stays_one() -> None:
+def test_a_member_added_as_a_learner_stays_one() -> None:
     rig = Rig()
     rig.change(ADD, ["http://n4:7380"], True)
     rig.membership.introduced(50, 150, "n4", ())
@@ -363,8 +363,8 @@ def test_add_is_refused_while_too_few_have_started() -> None:
     rig = Rig(member(N1), member(N2, 0))
     text = "FailedPrecondition: etcdserver: re-configuration failed due to not enough started members"
     assert rig.refused(ADD, ["http://n4:7380"]) == text
-    lone = Rig(member(N1))
-    assert lone.change(ADD, ["http://n4:7380"])[0][0] == 50
+    single = Rig(member(N1))
+    assert single.change(ADD, ["http://n4:7380"])[0][0] == 50
 
 
 def test_learners_are_bounded() -> None:
@@ -402,7 +402,7 @@ def test_promote_is_refused(who: int, match: int, text: str) -> None:
     assert rig.refused(PROMOTE, who) == text
 
 
-def test_promote_is_refused_for_whom_nobody_hears_or_knows() -> None:
+def test_promote_is_refused_for_an_inactive_or_unpublished_learner() -> None:
     rig = with_learner()
     rig.raft.inactive.add(N4)
     assert "in sync with leader" in rig.refused(PROMOTE, N4)
@@ -432,7 +432,7 @@ def test_several_leave_by_a_joint_configuration() -> None:
     assert rig.machine.removed == ids(N4, N5, 6)
 
 
-def test_who_leaves_is_known_from_the_proposal_on() -> None:
+def test_a_leaving_member_is_known_from_the_proposal_on() -> None:
     """After that entry, the leader takes no more writes from them, because they would never learn the outcome."""
     rig = Rig()
     assert not rig.membership.is_leaving(N3)
@@ -484,7 +484,7 @@ def test_a_member_that_was_removed_is_not_found() -> None:
     assert rig.refused(REMOVE, [N3]) == "NotFound: etcdserver: member not found"
 
 
-def test_a_leader_that_is_to_go_hands_over_first() -> None:
+def test_a_leader_that_is_to_be_removed_transfers_leadership_first() -> None:
     rig = Rig()
     rig.raft.matches[N2] = 0
     rig.ask(REMOVE, [N1])
@@ -496,7 +496,7 @@ def test_a_leader_that_is_to_go_hands_over_first() -> None:
     assert isinstance(rig.answers[0], NotLeader), "whoever asks, asks the new leader"
 
 
-def test_nothing_is_changed_while_the_lead_is_handed_over() -> None:
+def test_nothing_is_changed_during_a_leadership_transfer() -> None:
     rig = Rig()
     rig.ask(MOVE, N3)
     rig.ask(REMOVE, [N2])
@@ -508,7 +508,7 @@ def test_nothing_is_changed_while_the_lead_is_handed_over() -> None:
     assert [isinstance(answer, ApiError) for answer in rig.answers] == [True, False]
 
 
-def test_a_leader_that_cannot_hand_over_stays() -> None:
+def test_a_leader_that_cannot_transfer_leadership_is_not_removed() -> None:
     rig = Rig()
     rig.ask(REMOVE, [N1])
     rig.turn()
@@ -567,7 +567,7 @@ def test_move_leader() -> None:
 
 
 @pytest.mark.parametrize("leader_id", [N1, N2, 0])
-def test_a_lead_that_went_elsewhere_or_nowhere_is_told(leader_id: int) -> None:
+def test_a_transfer_that_ends_with_another_leader_or_none_is_reported(leader_id: int) -> None:
     error = moved(Rig(), N3, leader_id)
     assert isinstance(error, ApiError)
     assert error.text.startswith("etcdserver: request timed out, leader transfer took too long")
@@ -631,7 +631,7 @@ def test_an_overwritten_change_has_an_unknown_outcome(is_longer: bool) -> None:
     assert rig.change(REMOVE, [N2])
 
 
-def test_a_change_of_a_lost_lead_may_still_be_answered() -> None:
+def test_a_change_may_still_be_answered_after_leadership_is_lost() -> None:
     rig = Rig()
     rig.ask(REMOVE, [N2])
     rig.turn(is_applying=False)
@@ -650,7 +650,7 @@ def test_changes_that_wait_are_bounded() -> None:
     assert [answer.text for answer in rig.answers] == ["etcdserver: too many requests"]
 
 
-def test_every_node_tells_of_every_change() -> None:
+def test_every_node_logs_every_change() -> None:
     """This includes followers, and members that install a snapshot."""
     rig = Rig()
     rig.raft.role = Role.FOLLOWER

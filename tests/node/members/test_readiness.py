@@ -69,7 +69,7 @@ def test_a_member_is_ready_once_it_has_caught_up_and_while_it_has_a_leader() -> 
     assert rig.readiness.why_not_ready() is None
 
 
-def test_no_leader_for_an_election_timeout_is_told_at_every_tick_and_logged_now_and_then() -> None:
+def test_no_leader_for_an_election_timeout_is_reported_at_every_tick_and_logged_now_and_then() -> None:
     """S30."""
     rig = Rig()
     rig.tick(0.9)
@@ -88,7 +88,7 @@ def test_no_leader_for_an_election_timeout_is_told_at_every_tick_and_logged_now_
     assert rig.told == [], "a new time without a leader is counted anew"
 
 
-def test_a_member_that_went_back_in_time_makes_no_quorum_and_is_named() -> None:
+def test_a_rolled_back_member_makes_no_quorum_and_is_named() -> None:
     """S1: otherwise an operator sees two of three up, and no reason why they have no leader."""
     rig = Rig(linked={3})
     rig.readiness.rolled_back = lambda: {1, 3}
@@ -98,7 +98,7 @@ def test_a_member_that_went_back_in_time_makes_no_quorum_and_is_named() -> None:
     )
 
 
-def test_a_member_that_nobody_calls_is_told_why() -> None:
+def test_a_member_that_nobody_dials_reports_why() -> None:
     """It may have moved: the others answer its calls, but send their own messages to its old address."""
     rig = Rig()
     rig.readiness.why_unheard = lambda: "the others do not reach n1"
@@ -109,7 +109,7 @@ def test_a_member_that_nobody_calls_is_told_why() -> None:
     assert [event["reason"] for event in rig.log.of("cluster.leader.missing")] == ["the others do not reach n1"]
 
 
-def test_members_that_lack_what_is_committed_wait_for_who_has_it() -> None:
+def test_members_that_lack_committed_entries_wait_for_the_one_that_has_them() -> None:
     rig = Rig(linked={3})
     rig.readiness.is_outdated = lambda: True
     assert (

@@ -96,7 +96,7 @@ def test_a_cluster_of_the_release_before_is_not_new_though_only_its_log_was_writ
     play(look, host)
 
 
-def test_it_does_not_rise_while_a_member_runs_the_release_before_or_is_away() -> None:
+def test_it_does_not_rise_while_a_member_runs_the_previous_release_or_is_down() -> None:
     async def story(trial: Trial) -> None:
         await restart_as(trial, "n2", FIRST)
         with pytest.raises(FailedPrecondition, match=r"n2 \(.*\) runs coord 0.1"):
@@ -144,7 +144,7 @@ def test_where_it_is_put_off_it_does_not_rise_by_itself() -> None:
     play_three(story, options={"finish_upgrade_after_s": 0.0})
 
 
-def test_a_full_disk_is_told_and_takes_the_note_when_it_has_room() -> None:
+def test_a_full_disk_is_logged_and_records_the_version_when_it_has_space() -> None:
     async def story(trial: Trial) -> None:
         name = trial.followers()[0]
         host = trial.hosts[name]
@@ -158,7 +158,7 @@ def test_a_full_disk_is_told_and_takes_the_note_when_it_has_room() -> None:
     play_three(story)
 
 
-def test_an_older_release_can_be_put_back_until_then_and_is_refused_by_its_directory_afterwards() -> None:
+def test_a_downgrade_works_until_then_and_is_refused_by_the_directory_afterwards() -> None:
     async def story(trial: Trial) -> None:
         await restart_as(trial, "n1", FIRST)
         await restart_as(trial, "n1", trial.hosts["n2"].release)
@@ -281,7 +281,7 @@ def test_a_member_joins_a_cluster_whose_upgrade_is_finished() -> None:
     play_three(story)
 
 
-def test_a_member_that_is_blank_and_old_is_turned_away_and_both_sides_name_the_release() -> None:
+def test_a_blank_member_of_an_old_release_is_refused_and_both_sides_name_the_release() -> None:
     async def story(trial: Trial) -> None:
         await ask(trial, "n1")
         await until(lambda: versions(trial) == {(NEWEST, NEWEST)})

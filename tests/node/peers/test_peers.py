@@ -73,7 +73,7 @@ def test_disk_that_cannot_remember_ends_the_node() -> None:
         play(story)
 
 
-def test_refusal_is_told_on_both_sides_with_the_remedy() -> None:
+def test_refusal_is_logged_on_both_sides_with_the_remedy() -> None:
     async def story(place: Place) -> None:
         [one] = await place.start(1, known={2: (0xBAD, 4, 4)})
         [two] = await place.start(2)
@@ -90,7 +90,7 @@ def test_refusal_is_told_on_both_sides_with_the_remedy() -> None:
     play(story)
 
 
-def test_removed_member_is_told_so() -> None:
+def test_removed_member_is_refused_as_removed() -> None:
     async def story(place: Place) -> None:
         await place.start(1, removed=frozenset({2}))
         [two] = await place.start(2)
@@ -100,7 +100,7 @@ def test_removed_member_is_told_so() -> None:
     play(story)
 
 
-def test_who_reaches_another_member_hangs_up() -> None:
+def test_dialer_that_reaches_another_member_closes_the_link() -> None:
     async def story(place: Place) -> None:
         [one] = await place.start(1)
         # Member 3 answers at the URL of member 2.
@@ -212,7 +212,7 @@ def test_link_that_flaps_is_dialed_ever_more_rarely() -> None:
     play(story)
 
 
-def test_nobody_was_there_is_no_break() -> None:
+def test_port_that_never_answered_is_no_break() -> None:
     async def story(place: Place) -> None:
         [one] = await place.start(1)
         await sleep(30)
@@ -221,7 +221,7 @@ def test_nobody_was_there_is_no_break() -> None:
     play(story)
 
 
-def test_node_that_is_alone_tells_now_and_then_whom_it_misses() -> None:
+def test_isolated_node_logs_now_and_then_whom_it_misses() -> None:
     async def story(place: Place) -> None:
         [one] = await place.start(1)
         await sleep(3_600)
@@ -333,7 +333,7 @@ async def call_as_copy(place: Place, copied: Rig, to: int, **life: int) -> tuple
         pytest.param({"boot": 50, "nonce": 99}, id="started again and again"),
     ],
 )
-def test_copy_elsewhere_never_takes_the_place_of_a_living_member(life: dict[str, int]) -> None:
+def test_clone_never_replaces_a_running_member(life: dict[str, int]) -> None:
     """S1: the process that answers at a member's address is the member, whatever the copy's boot number is."""
 
     async def story(place: Place) -> None:
@@ -355,7 +355,7 @@ def test_copy_elsewhere_never_takes_the_place_of_a_living_member(life: dict[str,
 
 
 @pytest.mark.parametrize("is_paused", [True, False])
-def test_member_that_was_away_when_its_copy_came_is_let_in_again(is_paused: bool) -> None:
+def test_member_that_was_down_when_its_clone_came_is_accepted_again(is_paused: bool) -> None:
     """While it is away, nobody can check its address. Only a process that was found there is remembered."""
 
     async def story(place: Place) -> None:
@@ -473,7 +473,7 @@ def test_answer_that_never_comes_is_given_up() -> None:
     play(story)
 
 
-def test_entries_are_dropped_above_the_mark_and_heartbeats_are_not() -> None:
+def test_entries_are_dropped_above_the_high_water_mark_and_heartbeats_are_not() -> None:
     async def story(place: Place) -> None:
         one, two = await place.start(1, 2)
         await sleep(1)
@@ -509,7 +509,7 @@ def test_much_is_split_into_frames_and_little_shares_one() -> None:
     play(story)
 
 
-def test_what_has_no_link_is_dropped_and_not_kept() -> None:
+def test_messages_without_a_link_are_dropped() -> None:
     async def story(place: Place) -> None:
         [one] = await place.start(1)
         one.say(beat(1, 2, 1), beat(1, 7, 1))
@@ -543,7 +543,7 @@ def test_members_come_go_and_move() -> None:
     play(story, size=3)
 
 
-def test_node_without_a_cluster_is_told_of_one() -> None:
+def test_node_without_a_cluster_learns_of_one() -> None:
     async def story(place: Place) -> None:
         await place.start(1)
         [two] = await place.start(2, cluster_id=0)
@@ -656,7 +656,7 @@ def test_serving_cancelled_at_any_step_closes_the_link() -> None:
     play(story)
 
 
-def test_stopping_says_goodbye() -> None:
+def test_stopping_closes_the_links() -> None:
     async def story(place: Place) -> None:
         one, two = await place.start(1, 2)
         await sleep(1)
