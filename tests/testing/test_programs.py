@@ -26,12 +26,12 @@ async def tick(cluster: Cluster, ticks: list[float], **options: float) -> None:
 
 def accepted(cluster: Cluster) -> int:
     """Return how many client links the members have accepted since their start."""
-    return sum(member.host.gateway.metrics.client_connections_total for member in cluster.members.values())
+    return sum(member.host.listener.metrics.client_connections_total for member in cluster.members.values())
 
 
 def connections(cluster: Cluster) -> int:
     """Return how many client links the members serve now."""
-    return sum(member.host.gateway.connections for member in cluster.members.values())
+    return sum(member.host.listener.connections for member in cluster.members.values())
 
 
 def test_a_client_calls_watches_and_leaves() -> None:

@@ -64,7 +64,7 @@ def test_at_most_a_window_of_sequence_numbers_is_open() -> None:
     assert sequence.capacity == 0, "the window begins at low, not at how many are open"
     sequence.close(1)
     assert sequence.capacity == 2
-    assert SequenceNumbers().room == 0, "nothing is numbered before the client is registered"
+    assert SequenceNumbers().capacity == 0, "nothing is numbered before the client is registered"
 
 
 # -- the Trio client

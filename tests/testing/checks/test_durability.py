@@ -27,7 +27,7 @@ class Machine:
 
     member_id: int
     is_wiped: bool = False
-    forgotten: tuple[SimDisk, ...] = ()
+    disks_before_rollback: tuple[SimDisk, ...] = ()
     rig: Rig = field(init=False)
 
     def __attrs_post_init__(self) -> None:
