@@ -132,6 +132,10 @@ ENTRY_COPIED_BYTES_MAX: Final = MAX_TXN_OPS_DEFAULT * MAX_REQUEST_BYTES_DEFAULT
 INTERNAL_RESERVE: Final = 1_024
 """The part of the proposal queue that is reserved for internal entries (S11)."""
 READS_PENDING_MAX: Final = 65_536
+READS_PENDING_BYTES_MAX: Final = 64 * MIB
+"""The memory of the requests of these reads, and of the large responses that are being sent."""
+READ_SMALL_BYTES: Final = READS_PENDING_BYTES_MAX // READS_PENDING_MAX
+"""Such a read is never refused for its size, because the count bounds it."""
 TURN_BUDGET_S: Final = 0.005
 OVERLAY_BYTES_MAX: Final = 128 * MIB
 """Records that are applied but not flushed. Above this, no more entries are applied until the store has caught up."""

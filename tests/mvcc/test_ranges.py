@@ -184,6 +184,7 @@ def test_read_txns() -> None:
     serializable = [RANGE, [b"a", b"", 0, 0, 0, 0, True]]
     assert rig.machine.read_txn([[], [serializable], []], 128)[1]
     assert not rig.machine.read_txn([[], [serializable], [[RANGE, [b"a"]]]], 128)[1]
+    assert not rig.machine.read_txn([[], [[3, [[], [serializable], []]]], []], 128)[1], "as in etcd"
     # Unlike in etcd, a transaction with only compares is linearizable. This is intended.
     assert not rig.machine.read_txn([[[0, 0, b"a", 1]], [], []], 128)[1]
     serve, _ = rig.machine.read_txn([[], [[RANGE, [b"a", b"", 0, 99]]], []], 128)
@@ -192,7 +193,9 @@ def test_read_txns() -> None:
     assert rig.machine.revision == 3
 
 
-@pytest.mark.parametrize("arguments", [[[], [[1, [b"a", b""]]], []], [[], [[3, [[], [], []]]], []], [[], []], None])
+@pytest.mark.parametrize(
+    "arguments", [[[], [[1, [b"a", b""]]], []], [[], [[3, [[], [], [[2, [b"a"]]]]]], []], [[], []], None]
+)
 def test_read_txns_read_only(arguments: Any) -> None:
     with pytest.raises(Exception, match="coord: "):
         Rig().machine.read_txn(arguments, 128)

@@ -252,6 +252,18 @@ def test_calls_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
         rig.ask(KEEP_ALIVE)
 
 
+def test_calls_are_bounded_by_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coord.node.reads.read.READS_PENDING_BYTES_MAX", 10_000)
+    rig, leases = Rig(leader=0), [list(range(1000, 2000))]
+    rig.leader_proxy.forward(Client(), 1, rig.now + 5, KEEP_ALIVE, leases)
+    with pytest.raises(ApiError, match="too many requests"):
+        rig.leader_proxy.forward(Client(), 2, rig.now + 5, KEEP_ALIVE, leases)
+    rig.ask(KEEP_ALIVE)
+    rig.now += 6
+    rig.leader_proxy.expire()
+    rig.leader_proxy.forward(Client(), 3, rig.now + 5, KEEP_ALIVE, leases)
+
+
 def test_ten_thousand_calls_time_out_in_no_time() -> None:
     rig = Rig(leader=0)
     clients = [rig.ask(KEEP_ALIVE) for _ in range(10_000)]

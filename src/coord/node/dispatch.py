@@ -16,7 +16,7 @@ from attrs import define, field
 from coord import errors
 from coord.codec import encode
 from coord.errors import ApiError, InvalidArgument, Unimplemented
-from coord.limits import PEER_SEND_BUFFER_HIGH_BYTES, REPLY_BYTES_MAX, REQUEST_TIMEOUT_MS_MAX
+from coord.limits import PEER_SEND_BUFFER_HIGH_BYTES, READ_SMALL_BYTES, REPLY_BYTES_MAX, REQUEST_TIMEOUT_MS_MAX
 from coord.mvcc.auth.store import AuthStore
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.ranges import encode_range
@@ -30,7 +30,7 @@ from coord.node.leases.lookahead import Lookahead
 from coord.node.members.change_requests import ChangeRequests
 from coord.node.ports import Sink
 from coord.node.reads.long_reads import SMALL_RESULT_BYTES
-from coord.node.reads.read import Read, Steps
+from coord.node.reads.read import Read, Steps, size_of
 from coord.node.reads.reader import Reader
 from coord.node.reads.sorted_lists import sorted_list
 from coord.node.reads.views import SlicedSink
@@ -120,7 +120,7 @@ class Dispatcher:
             self.outbox.reply(sink, reply_error(request_id, self.machine.revision, error))
 
     def _range(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        if len(arguments) == 1 and type(arguments[0]) is bytes and arguments[0]:
+        if len(arguments) == 1 and type(arguments[0]) is bytes and 0 < len(arguments[0]) <= READ_SMALL_BYTES:
             read = Read(sink, request_id, deadline, partial(self._get, arguments[0]))
             read.method, read.arguments, read.key = _RANGE, arguments, arguments[0]
             self.reader.linearizable(read)
@@ -129,7 +129,7 @@ class Dispatcher:
         read = Read(
             sink, request_id, deadline, partial(self._serve_range, sink, request_id, request), request.min_revision
         )
-        read.method, read.arguments = Method.RANGE, arguments
+        read.method, read.arguments, read.size_bytes = _RANGE, arguments, len(request.key) + len(request.range_end)
         if request.serializable:
             self.reader.serializable(read)
         else:
@@ -145,10 +145,12 @@ class Dispatcher:
             return self._get(request.key)
         steps = self.reader.range(request)
         if isinstance(sink, SlicedSink) and sink.takes_view(request_id):
-            return self._from_view(sink, request_id, steps, request)
+            return self._from_view(sink, request_id, steps, request, len(request.key) + len(request.range_end))
         return steps
 
-    def _from_view(self, sink: SlicedSink, request_id: int, steps: Steps, request: RangeRequest | list[Any]) -> Steps:
+    def _from_view(
+        self, sink: SlicedSink, request_id: int, steps: Steps, request: RangeRequest | list[Any], size_bytes: int
+    ) -> Steps:
         """Answer a range or a transaction at once if that takes one step and little memory, or else from a view."""
         try:
             next(steps)
@@ -159,18 +161,19 @@ class Dispatcher:
         steps.close()
         revision = self.machine.revision
         if isinstance(request, RangeRequest):
-            view = self.reader.views.open(revision, [request])
+            view = self.reader.views.open(revision, [request], None, size_bytes)
         else:
-            succeeded, ranges = yield from self.machine.read_branch(request)
-            view = self.reader.views.open(revision, ranges, succeeded)
+            plan, ranges = yield from self.machine.read_branch(request)
+            view = self.reader.views.open(revision, ranges, plan, size_bytes)
         sink.reply_from(request_id, view)
         return None
 
     def _txn(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
         serve, is_serializable = self.machine.read_txn(arguments, self.max_txn_ops)
-        read = Read(sink, request_id, deadline, serve, method=Method.TXN, arguments=arguments)
+        size_bytes = size_of(arguments)
+        read = Read(sink, request_id, deadline, serve, method=Method.TXN, arguments=arguments, size_bytes=size_bytes)
         if isinstance(sink, SlicedSink) and sink.takes_view(request_id):
-            read.serve = lambda: self._from_view(sink, request_id, serve(), arguments)
+            read.serve = lambda: self._from_view(sink, request_id, serve(), arguments, size_bytes)
         if is_serializable:
             ranges = [inner for branch in arguments[1:] for _, inner in branch]
             read.min_revision = max(inner[13] if len(inner) > 13 else 0 for inner in ranges)
@@ -218,7 +221,7 @@ class Dispatcher:
         if not ids or not all(type(lease) is int for lease in ids):
             raise InvalidArgument("lease-keep-alive needs a list of lease ids")
         read = Read(sink, request_id, deadline, lambda: self._renew(read, arguments))
-        read.method, read.arguments = Method.LEASE_KEEP_ALIVE, arguments
+        read.method, read.arguments, read.size_bytes = Method.LEASE_KEEP_ALIVE, arguments, size_of(ids)
         read.is_due = self.lookahead.due_check(ids, sink.login.name)
         self._on_leader(read, arguments)
 
@@ -255,6 +258,7 @@ class Dispatcher:
             return encode([watch.id, start])
 
         read = Read(sink, request_id, deadline, serve, method=Method.WATCH_CREATE, arguments=arguments)
+        read.size_bytes = len(watch.key) + len(watch.range_end)
         if watch.next_revision > 0 and self.reader.can_read_index:
             self.reader.serializable(read)
         else:
@@ -323,7 +327,7 @@ class Dispatcher:
 
     def _auth(self, method: int, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
         read = Read(sink, request_id, deadline, lambda: _read_auth(self.machine.auth, method, arguments))
-        read.method, read.arguments = method, arguments
+        read.method, read.arguments, read.size_bytes = method, arguments, size_of(arguments)
         self.reader.linearizable(read)
 
     def _snapshot(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:

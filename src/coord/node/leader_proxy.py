@@ -14,11 +14,12 @@ from attrs import define, field
 from coord import errors
 from coord.codec import decode, uint
 from coord.errors import ApiError, OutcomeUnknown, Unimplemented
-from coord.limits import READS_PENDING_MAX
+from coord.limits import READ_SMALL_BYTES, READS_PENDING_MAX
 from coord.mvcc.auth.store import Login
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error
 from coord.node.ports import Refused, Sink
+from coord.node.reads.read import ByteBudget, size_of
 from coord.protocol.ops import CLUSTER_CHANGES, Method
 from coord.protocol.peer.frames import check_call
 from coord.protocol.peer.messages import Call, CallReply, PeerMessage
@@ -69,6 +70,7 @@ class _Pending:
     deadline: float
     method: int
     arguments: list[Any]
+    size_bytes: int
     sent_to: int = 0
     rejected_by: int = 0
     """The member that said that it does not lead. It is not asked again before the next tick."""
@@ -92,6 +94,12 @@ class LeaderProxy:
     _waiting: list[_Pending] = field(factory=list)
     _open: dict[int, _Pending] = field(factory=dict)
     _inbox: list[Call | CallReply] = field(factory=list)
+    _budget: ByteBudget = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._budget = ByteBudget(
+            lambda: sum(pending.size_bytes for pending in (*self._waiting, *self._open.values())), self.clock
+        )
 
     @property
     def is_leader(self) -> bool:
@@ -116,12 +124,15 @@ class LeaderProxy:
         if isinstance(sink, PeerCaller):
             self._reject(sink)
             return
-        if self.open_count >= READS_PENDING_MAX:
-            raise errors.too_many_requests()
         check_call(arguments)
+        size_bytes = size_of(arguments)
+        if self.open_count >= READS_PENDING_MAX or (
+            size_bytes > READ_SMALL_BYTES and not self._budget.admit(size_bytes)
+        ):
+            raise errors.too_many_requests()
         # If this member is the leader, it has only just begun or is about to stop. So wait for the next tick.
         rejected_by = self.member_id if self.is_leader else 0
-        self._waiting.append(_Pending(sink, request_id, deadline, method, arguments, 0, rejected_by))
+        self._waiting.append(_Pending(sink, request_id, deadline, method, arguments, size_bytes, 0, rejected_by))
         self.wake()
 
     def receive(self, message: Call | CallReply) -> None:

@@ -13,15 +13,18 @@ import pytest
 
 from coord.codec import encode
 from coord.etcd.encoding.base import Encoding
-from coord.etcd.encoding.chunked import ChunkedEncoder, values_of_reply
+from coord.etcd.encoding.chunked import ChunkedEncoder, values_of_reply, values_of_view
 from coord.etcd.encoding.json import JsonEncoding
 from coord.etcd.encoding.protobuf import ProtobufEncoding, read, write
 from coord.etcd.services.unary import UNARY_CALLS
 from coord.limits import MIB, REPLY_BYTES_MAX
+from coord.mvcc.slicing import run
+from coord.node.reads.views import Views
 from coord.protocol.ops import Op
 from tests.etcd.conftest import Ask
 from tests.etcd.test_json import Http, b64
 from tests.integration.cluster import NodeProcess
+from tests.mvcc.rig import Rig
 from tests.server.fake_node import FakeNode
 
 PAIRS = [[b"k%d" % number, 2, 3, 1, 0, b"v" * (number % 200)] for number in range(1200)]
@@ -61,6 +64,25 @@ def test_the_pieces_of_an_answer_are_its_plain_encoding(encoding: Encoding, meth
     assert b"".join([bytes(chunk) for chunk in encoder.chunks() if chunk]) == whole
 
 
+@pytest.mark.parametrize("encoding", [ProtobufEncoding(FakeNode()), JsonEncoding(FakeNode())], ids=["gRPC", "JSON"])
+def test_nested_reads_from_a_view_are_the_same_as_through_the_log(encoding: Encoding) -> None:
+    rig, call = Rig(), UNARY_CALLS["/etcdserverpb.KV/Txn"]
+    for key in b"a", b"b", b"c", b"a":
+        rig.put(key, key)
+    fails = [[0, 0, b"a", 7]]
+    innermost = [fails, [[Op.RANGE, [b"c"]]], [[Op.RANGE, [b"a", b"z", 0, 3]], [Op.TXN, [[], [], []]]]]
+    inner = [[], [[Op.RANGE, [b"x", b"z"]], [Op.TXN, innermost], [Op.RANGE, [b"a", b"z", 2]]], []]
+    arguments = [[], [[Op.RANGE, [b"a"]], [Op.TXN, inner], [Op.RANGE, [b"b"]]], []]
+    revision, header = rig.machine.revision, encoding.header(rig.machine.revision)
+    assert call.answer is not None
+    whole = encoding.write("TxnResponse", [header, *call.answer(rig.txn(*arguments).result)])
+    plan, ranges = run(rig.machine.read_branch(arguments))
+    view = Views(rig.machine, float).open(revision, ranges, plan)
+    rig.put(b"b", b"later")
+    encoder = ChunkedEncoder(encoding, "TxnResponse", header, lambda: values_of_view(view))
+    assert b"".join(filter(None, list(encoder.chunks()))) == whole
+
+
 @pytest.fixture(scope="module")
 def pairs(ask: Ask) -> list[Any]:
     """More than one reply of coord's own protocol can hold."""
@@ -89,6 +111,14 @@ def test_a_range_above_the_size_of_a_reply_is_whole(pairs: list[Any], roomy: grp
     assert [response[0][0][2] for response in responses] == [header[2]] * 2
     expected = [[sorted(pairs, key=lambda pair: pair[4], reverse=True), False, COUNT], [[], False, 0]]
     is_same = [response[0][1:] for response in responses] == expected
+    assert is_same
+
+
+def test_a_range_in_a_nested_transaction_is_whole(pairs: list[Any], roomy: grpc.Channel) -> None:
+    request = write("TxnRequest", [[], [[None, None, None, [[], [[RANGE]], []]]], []])
+    _, _, (outer,) = read("TxnResponse", roomy.unary_unary("/etcdserverpb.KV/Txn")(request, timeout=60))
+    (inner,) = outer[3][2]
+    is_same = inner[0][1:] == [pairs, False, COUNT]
     assert is_same
 
 

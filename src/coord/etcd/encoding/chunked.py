@@ -17,6 +17,7 @@ from coord.etcd.encoding.schema import MESSAGES, Field
 from coord.etcd.services.unary import key_value
 from coord.limits import RANGE_SLICE_BYTES
 from coord.mvcc.ranges import RangeSlices
+from coord.mvcc.txn import Plan
 from coord.node.reads.views import View
 from coord.protocol.ops import Op
 
@@ -136,20 +137,26 @@ _RESPONSE_OPS: Final = (Op.RANGE, Op.PUT, Op.DELETE_RANGE, Op.TXN)
 
 
 def values_of_view(view: View) -> Values:
-    """Yield the values of a `RangeResponse` or a `TxnResponse`."""
-    ranges = (_range_of(view.slices(request, revision)) for request, revision in view.ranges)
-    if view.succeeded is None:
-        yield from next(ranges)
-    else:
-        yield view.succeeded
-        yield _Repeated(_paced(_operation(Op.RANGE, view.revision, values) for values in ranges))
+    """Return the values of a `RangeResponse` or a `TxnResponse`."""
+    ranges = iter(view.ranges)
 
+    def txn(plan: Plan) -> Values:
+        succeeded, steps = plan
+        yield succeeded
+        yield _Repeated(operations(steps))
 
-def _paced(operations: Iterable[_Nested]) -> Iterator[_Nested | list[Any]]:
-    # Each range may look at many keys without a pause, and find none.
-    for operation in operations:
-        yield operation
-        yield []
+    def operations(steps: list[tuple[int, Any]]) -> Iterator[_Nested | list[Any]]:
+        for op, inner in steps:
+            if op == Op.TXN:
+                # As in etcd, a nested transaction's header has no revision.
+                yield _operation(op, 0, txn(inner))
+                continue
+            request, revision = next(ranges)
+            yield _operation(op, view.revision, _range_of(view.slices(request, revision)))
+            if request.range_end:
+                yield []  # it may have scanned many keys without a pause, and found none
+
+    return _range_of(view.slices(*next(ranges))) if view.plan is None else txn(view.plan)
 
 
 def _range_of(slices: RangeSlices) -> Values:

@@ -15,6 +15,7 @@ from coord.errors import InvalidArgument
 from coord.etcd.encoding.protobuf import Message
 from coord.etcd.encoding.schema import ENUMS
 from coord.etcd.status import ETCD_RELEASE
+from coord.mvcc.txn import only_ranges
 from coord.protocol.intervals import interval
 from coord.protocol.ops import Method, Op
 from coord.protocol.requests import SHAPES
@@ -108,8 +109,7 @@ def _transaction(request: Message) -> Message:
 def _txn(request: Message) -> tuple[int, Message]:
     arguments = _transaction(request)
     # A transaction that only reads needs no entry of the log.
-    only_reads = all(op == _RANGE for branch in arguments[1:] for op, _ in branch)
-    return _READ_TXN if only_reads else _TXN, arguments
+    return _READ_TXN if only_ranges(arguments) else _TXN, arguments
 
 
 def _header(revision: int) -> Message:

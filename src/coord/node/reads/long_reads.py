@@ -7,7 +7,7 @@ others begin again later, as do those whose client has not read its earlier repl
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from math import inf
 from typing import Final
 
@@ -40,6 +40,10 @@ class LongReads:
 
     def __len__(self) -> int:
         return len(self._running) + len(self.postponed)
+
+    def __iter__(self) -> Iterator[Read]:
+        yield from self.postponed
+        yield from (read for read, _ in self._running)
 
     @property
     def is_running(self) -> bool:

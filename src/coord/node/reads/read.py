@@ -1,18 +1,23 @@
-"""A read, from its request until its reply."""
+"""A read, from its request until its reply, and the bound on the memory of all reads that wait."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
-from typing import Any
+from math import inf
+from sys import getsizeof
+from typing import Any, Final
 
 from attrs import define
 
+from coord.limits import READS_PENDING_BYTES_MAX
 from coord.node.ports import Sink
 
 Steps = Generator[None, None, bytes | None]
 """Returns the encoded result, or None if the request is answered in another way."""
 Serve = Callable[[], bytes | Steps | None]
 """Makes the reply: at once, in slices, or later by itself (None)."""
+
+_RECOUNT_INTERVAL_S: Final = 0.02
 
 
 @define(eq=False)
@@ -33,3 +38,38 @@ class Read:
     """The key, if this is a plain get. Most reads are, and so two comparisons check their permission."""
     is_due: Callable[[int], bool] | None = None
     """Makes a read urgent: it is served when this is true for the index of its round, whatever is applied."""
+    size_bytes: int = 0
+    """The memory of its arguments, if these can be large."""
+
+
+def size_of(arguments: list[Any]) -> int:
+    """Return the memory of decoded arguments, or somewhat more. That can be thirty times their size on the wire."""
+    size, level = 0, arguments
+    while level:
+        size += sum(map(getsizeof, level))
+        level = [item for one in level if type(one) is list for item in one]
+    return size
+
+
+@define
+class ByteBudget:
+    """Bounds the memory of requests that wait. `count` returns the sum of their sizes.
+
+    A request can leave in many ways, and one forgotten release would refuse requests for good. So nothing is released:
+    the sum only grows, and is counted again when it seems too high.
+    """
+
+    count: Callable[[], int]
+    clock: Callable[[], float]
+    _bytes: int = 0
+    _counted_at: float = -inf
+
+    def admit(self, size_bytes: int, *, is_urgent: bool = False) -> bool:
+        """Return True if a large request may wait. Urgent ones have a reserve, so that no flood ends a lease."""
+        limit = 2 * READS_PENDING_BYTES_MAX if is_urgent else READS_PENDING_BYTES_MAX
+        if self._bytes >= limit and self.clock() - self._counted_at >= _RECOUNT_INTERVAL_S:
+            self._bytes, self._counted_at = self.count(), self.clock()
+        if self._bytes >= limit:
+            return False
+        self._bytes += size_bytes
+        return True

@@ -16,6 +16,7 @@ from coord.errors import ApiError, Unavailable
 from coord.limits import COMPACTION_HELD_S_MAX
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.ranges import RangeReader, RangeSlices
+from coord.mvcc.txn import Plan
 from coord.protocol.ranges import RangeRequest
 
 
@@ -23,13 +24,17 @@ from coord.protocol.ranges import RangeRequest
 class View:
     """The ranges of one request, each with the revision that it reads. Its owner must `close` it.
 
-    `succeeded` is the outcome of a transaction's compares, or None for a range by itself.
+    `plan` says where the ranges stand in a transaction. It is None for a range by itself.
     """
 
     views: Views
     revision: int
     ranges: Sequence[tuple[RangeRequest, int]]
-    succeeded: bool | None
+    plan: Plan | None
+    size_bytes: int
+    """See `Read`."""
+    oldest: int
+    """The lowest revision that is read."""
     error: ApiError | None = None
     """Why nothing can be read any more."""
 
@@ -86,11 +91,14 @@ class Views:
     _held_revision: int = 0
     _held_until: float = 0.0
 
-    def open(self, revision: int, requests: Sequence[RangeRequest], succeeded: bool | None = None) -> View:
+    def open(
+        self, revision: int, requests: Sequence[RangeRequest], plan: Plan | None = None, size_bytes: int = 0
+    ) -> View:
         """Return a view of the state at `revision`. Raises `compacted` and `future_revision`."""
         machine = self.machine
         reader = RangeReader(machine.index, machine.backend.read_many, lambda: machine.compact_revision)
-        view = View(self, revision, [(request, reader.pin(request, revision)) for request in requests], succeeded)
+        ranges = [(request, reader.pin(request, revision)) for request in requests]
+        view = View(self, revision, ranges, plan, size_bytes, min((at for _, at in ranges), default=revision))
         self.open_views.add(view)
         return view
 
@@ -107,7 +115,7 @@ class Views:
         """
         if revision != self._held_revision:
             self._held_revision, self._held_until = revision, self.clock() + COMPACTION_HELD_S_MAX
-        older = [view for view in self.open_views if any(at < revision for _, at in view.ranges)]
+        older = [view for view in self.open_views if view.oldest < revision]
         if older and self.clock() < self._held_until:
             return True
         self._fail(older, errors.compacted(revision))
