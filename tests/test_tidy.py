@@ -61,7 +61,6 @@ RUNNING_NODES = {
     "cli.commands.snapshot.download",
     "cli.commands.snapshot.files",
     "cli.commands.recover",
-    "cli.commands.snapshot.replay",
     "cli.commands.snapshot.restore",
     "tools.importer.etcd_snapshot",
     "tools.importer.users",

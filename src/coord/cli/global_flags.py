@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from getpass import getpass
 from importlib import import_module
@@ -13,11 +13,13 @@ from typing import TYPE_CHECKING, Any, Final
 from attrs import field, frozen
 
 from coord.cli.flags import Flag, Parsed, duration_value, list_value, text_value
+from coord.cli.stdio import show
 from coord.errors import ApiError, ClientError
 from coord.tools.errors import EXIT_ARGUMENTS, EXIT_CONNECTION, EXIT_ERROR, EXIT_FEATURE, CommandError, describe_error
 
 if TYPE_CHECKING:
     from coord.cli.output.printer import Printer
+    from coord.client.responses import AuthResponse
     from coord.client.sync.client import BlockingClient
     from coord.transport.tls.context import Tls
 
@@ -154,6 +156,13 @@ class Settings:
             )
             with client:
                 yield client
+
+    def change_auth(self, request: Callable[[BlockingClient], AuthResponse], text: str) -> None:
+        """Make a request that changes users, roles or authentication, and show `text` or the response."""
+        printer = self.printer("auth_change")
+        with self.client() as client:
+            response = request(client)
+        show(printer.auth_change(text, response))
 
 
 @contextmanager

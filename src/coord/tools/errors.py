@@ -121,7 +121,7 @@ def describe_error(error: ApiError | ClientError) -> tuple[str, str]:
 
 @contextmanager
 def file_errors() -> Iterator[None]:
-    """Turn errors of files and disks into `CommandError`."""
+    """Turn errors of files, disks and configuration into `CommandError`."""
     try:
         yield
     except NodeError as error:

@@ -40,10 +40,7 @@ def _enable(line: Parsed, settings: Settings) -> None:
 
 def _disable(line: Parsed, settings: Settings) -> None:
     _refuse_words(line, "disable")
-    printer = settings.printer("auth_change")
-    with settings.client() as client:
-        response = client.auth_disable()
-    show(printer.auth_change("Authentication Disabled", response))
+    settings.change_auth(lambda client: client.auth_disable(), "Authentication Disabled")
 
 
 def _status(line: Parsed, settings: Settings) -> None:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
-
-from attrs import frozen
+from typing import Final, TypedDict
 
 from coord.cli.command import Command
 from coord.cli.commands.get import PREFIX_OR_FROM, key_range
@@ -20,8 +18,7 @@ DELETE_FLAGS: Final = (
 )
 
 
-@frozen
-class DeleteArguments:
+class DeleteArguments(TypedDict):
     """What a `del` asks for; without `range_end` one key."""
 
     key: bytes
@@ -36,14 +33,14 @@ def parse_delete(line: Parsed) -> DeleteArguments:
     if line.on("prefix") and line.on("from-key"):
         raise bad_arguments(PREFIX_OR_FROM)
     key, range_end = key_range(line)
-    return DeleteArguments(key, range_end, line.on("prev-kv"))
+    return DeleteArguments(key=key, range_end=range_end, prev_kv=line.on("prev-kv"))
 
 
 def _delete(line: Parsed, settings: Settings) -> None:
     arguments = parse_delete(line)
     printer = settings.printer("delete")
     with settings.client() as client:
-        response = client.delete_response(arguments.key, range_end=arguments.range_end, prev_kv=arguments.prev_kv)
+        response = client.delete_response(**arguments)
     show(printer.delete(response))
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
 from typing import Final
 
 from coord.cli.command import Command
@@ -14,7 +13,8 @@ from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptib
 from coord.cli.stdio import exit_when_reader_closes, show
 from coord.client import responses as r
 from coord.client.recipes.cache.sync import BlockingRangeCache
-from coord.client.recipes.lock.steps import interval_of, is_contender
+from coord.client.recipes.lock.steps import interval_of
+from coord.client.recipes.observer.state import owner_among
 from coord.client.recipes.runner.sync import POLL_S
 from coord.client.sync.client import BlockingClient
 from coord.tools.errors import CommandError, bad_arguments
@@ -68,16 +68,11 @@ def _show_owners(client: BlockingClient, prefix: bytes, printer: Printer) -> Non
     shown: KeyValue | None = None
     with BlockingRangeCache(client._driver, *interval_of(prefix), None) as live:
         while True:
-            owner = _owner(prefix, live.kvs)
-            if owner is not None and owner != shown:
-                shown = owner
-                show(printer.get(r.RangeResponse(live.header, [owner], False, 0)))
+            owner = owner_among(prefix, live.kvs.values())
+            if owner is not None and live.kvs[owner.key] != shown:
+                shown = live.kvs[owner.key]
+                show(printer.get(r.RangeResponse(live.header, [shown], False, 0)))
             live.next(POLL_S)
-
-
-def _owner(prefix: bytes, kvs: Mapping[bytes, KeyValue]) -> KeyValue | None:
-    contenders = [kv for kv in kvs.values() if is_contender(prefix, kv)]
-    return min(contenders, key=lambda kv: kv.create_revision, default=None)
 
 
 elect = Command(

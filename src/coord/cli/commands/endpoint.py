@@ -124,9 +124,7 @@ endpoint = Group(
 
             Members with the same data have the same hash at the same revision.
             """,
-            examples="""
-            coord endpoint hashkv --cluster --rev=1234
-            """,
+            examples="coord endpoint hashkv --cluster --rev=1234",
             flags=(Flag("rev", "Hash up to this revision; 0 is all.", 0, int_value, "REVISION"),),
         ),
     ),

@@ -125,9 +125,7 @@ member = Group(
             The node of a removed member ends, and its data directory cannot be used again. A leader hands over first.
             The cluster refuses if it can reach too few of the members that stay.
             """,
-            examples="""
-            coord member remove 8e9e05c52164694d
-            """,
+            examples="coord member remove 8e9e05c52164694d",
         ),
         Command(
             "update",
@@ -138,9 +136,7 @@ member = Group(
 
             Where the member listens is its own setting, --listen-peer-urls.
             """,
-            examples="""
-            coord member update 8e9e05c52164694d --peer-urls=http://10.0.0.9:7380
-            """,
+            examples="coord member update 8e9e05c52164694d --peer-urls=http://10.0.0.9:7380",
             flags=(_PEER_URLS,),
         ),
         Command(
@@ -152,9 +148,7 @@ member = Group(
 
             The cluster refuses until the learner has caught up with the leader.
             """,
-            examples="""
-            coord member promote 8e9e05c52164694d
-            """,
+            examples="coord member promote 8e9e05c52164694d",
         ),
     ),
 )

@@ -161,9 +161,7 @@ mirror = Command(
     To switch to the target, stop the programs that write to the source, and run this with --finish. It compares both
     sides, copies the leases and ends.
     """,
-    examples="""
-    coord mirror https://etcd1:2379,https://etcd2:2379 127.0.0.1:7379 --prefix=cfg/ --cacert=etcd-ca.crt
-    """,
+    examples="coord mirror https://etcd1:2379,https://etcd2:2379 127.0.0.1:7379 --prefix=cfg/ --cacert=etcd-ca.crt",
     flags=(
         Flag("prefix", "Only copy keys that begin with this.", "", text_value, "PREFIX"),
         Flag("dest-prefix", "What the copies begin with instead; by default, the same.", "", text_value, "PREFIX"),

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import Final
-
-from attrs import frozen
+from typing import Final, TypedDict
 
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, plain_int, refuse_extra_arguments, text_value
@@ -22,8 +20,7 @@ PUT_FLAGS: Final = (
 )
 
 
-@frozen
-class PutArguments:
+class PutArguments(TypedDict):
     """What a `put` asks for."""
 
     key: bytes
@@ -43,7 +40,7 @@ def parse_put(line: Parsed, *, may_read_stdin: bool) -> PutArguments:
     usage = "put command needs 1 argument and input from stdin or 2 arguments"
     if not words:
         raise bad_arguments(usage, "coord put <key> <value>, or: echo value | coord put <key>")
-    ignore_value = line.on("ignore-value")
+    prev_kv, ignore_value, ignore_lease = line.on("prev-kv"), line.on("ignore-value"), line.on("ignore-lease")
     if ignore_value and len(words) > 1:
         raise bad_arguments("put command needs only 1 argument when 'ignore-value' is set")
     refuse_extra_arguments(line, 2, "a value of several words stands in quotes")
@@ -56,21 +53,16 @@ def parse_put(line: Parsed, *, may_read_stdin: bool) -> PutArguments:
         lease = plain_int(line.text("lease"), 16)
     except ValueError as error:
         raise bad_arguments(f"bad lease ID ({error}), expecting ID in Hex") from None
-    return PutArguments(words[0], value, lease, line.on("prev-kv"), ignore_value, line.on("ignore-lease"))
+    return PutArguments(
+        key=words[0], value=value, lease=lease, prev_kv=prev_kv, ignore_value=ignore_value, ignore_lease=ignore_lease
+    )
 
 
 def _put(line: Parsed, settings: Settings) -> None:
     arguments = parse_put(line, may_read_stdin=True)
     printer = settings.printer("put")
     with settings.client() as client:
-        response = client.put_response(
-            arguments.key,
-            arguments.value,
-            lease=arguments.lease,
-            prev_kv=arguments.prev_kv,
-            ignore_value=arguments.ignore_value,
-            ignore_lease=arguments.ignore_lease,
-        )
+        response = client.put_response(**arguments)
     show(printer.put(response))
 
 

@@ -19,7 +19,6 @@ from coord.cli.stdin import LINE_BYTES_MAX
 from coord.cli.stdio import show, show_message
 from coord.config import load, read_file
 from coord.disk import ReadOnlyDisk, RealDisk
-from coord.errors import ConfigError
 from coord.mvcc.restore import JUMP
 from coord.store.offline.reader import Survivor, open_survivor
 from coord.store.offline.recover import check_recoverable, force_new_cluster
@@ -51,10 +50,8 @@ def _recover(line: Parsed, settings: Settings) -> None:
 
 def _data_dir(line: Parsed) -> Path:
     given = {name: line.given[name] for name in ("config-file", "data-dir") if name in line.given}
-    try:
+    with file_errors():
         return Path(load(given, os.environ, read_file).data_dir).resolve()
-    except ConfigError as error:
-        raise CommandError(str(error)) from None
 
 
 def _confirm(survivor: Survivor, *, is_sure: bool) -> None:

@@ -34,18 +34,12 @@ def _keys(line: Parsed, words: tuple[str, ...]) -> tuple[bytes, bool, bytes | No
 
 def _add(line: Parsed, settings: Settings) -> None:
     name = _name(line, "add")
-    printer = settings.printer("auth_change")
-    with settings.client() as client:
-        response = client.role_add(name)
-    show(printer.auth_change(f"Role {name} created", response))
+    settings.change_auth(lambda client: client.role_add(name), f"Role {name} created")
 
 
 def _delete(line: Parsed, settings: Settings) -> None:
     name = _name(line, "delete")
-    printer = settings.printer("auth_change")
-    with settings.client() as client:
-        response = client.role_delete(name)
-    show(printer.auth_change(f"Role {name} deleted", response))
+    settings.change_auth(lambda client: client.role_delete(name), f"Role {name} deleted")
 
 
 def _get(line: Parsed, settings: Settings) -> None:
@@ -73,10 +67,10 @@ def _grant(line: Parsed, settings: Settings) -> None:
     if allows.lower() not in _TYPES:
         raise bad_arguments(f"invalid permission type: {allows}", f"it is one of {', '.join(_TYPES)}")
     key, prefix, range_end = _keys(line, tuple(words))
-    printer = settings.printer("auth_change")
-    with settings.client() as client:
-        response = client.role_grant(name, allows.lower(), key, prefix=prefix, range_end=range_end)
-    show(printer.auth_change(f"Role {name} updated", response))
+    settings.change_auth(
+        lambda client: client.role_grant(name, allows.lower(), key, prefix=prefix, range_end=range_end),
+        f"Role {name} updated",
+    )
 
 
 def _revoke(line: Parsed, settings: Settings) -> None:
@@ -140,12 +134,8 @@ role = Group(
             "revoke-permission",
             _revoke,
             usage="<role> <key> [<end>] [flags]",
-            text="""
-            Revoke the permission that was granted for the same key or keys. Watches that depend on it end.
-            """,
-            examples="""
-            coord role revoke-permission app app/ --prefix
-            """,
+            text="Revoke the permission that was granted for the same key or keys. Watches that depend on it end.",
+            examples="coord role revoke-permission app app/ --prefix",
             flags=_KEYS,
         ),
     ),

@@ -139,22 +139,13 @@ def parse_operation(line: str) -> Operation:
     except CommandError as failure:
         raise _bad_input(f"invalid txn request: {line}", f"{failure.text}; {_OPERATION_HINT}") from None
     if kinds[0] == "put":
-        put = parse_put(parsed, may_read_stdin=False)
-        return op.put(
-            put.key,
-            put.value,
-            lease=put.lease,
-            prev_kv=put.prev_kv,
-            ignore_value=put.ignore_value,
-            ignore_lease=put.ignore_lease,
-        )
+        return op.put(**parse_put(parsed, may_read_stdin=False))
     if kinds[0] == "get":
         get = parse_get(parsed)
         if parsed.on("print-value-only"):
             report_ignored(["--print-value-only is ignored in a transaction"])
         return op.get(get.key, **get.options)
-    delete = parse_delete(parsed)
-    return op.delete(delete.key, range_end=delete.range_end, prev_kv=delete.prev_kv)
+    return op.delete(**parse_delete(parsed))
 
 
 def _bad_input(text: str, hint: str) -> CommandError:

@@ -55,33 +55,24 @@ def _add(line: Parsed, settings: Settings) -> None:
         raise bad_arguments("empty password")
     if not name:
         raise bad_arguments("empty user name is not allowed")
-    printer = settings.printer("auth_change")
-    with settings.client() as client:
-        response = client.user_add(name, password)
-    show(printer.auth_change(f"User {name} created", response))
+    settings.change_auth(lambda client: client.user_add(name, password), f"User {name} created")
 
 
 def _password(line: Parsed, settings: Settings) -> None:
     (name,) = _words(line, "passwd", 1)
-    keeps_old, ends_old = line.on("keep-old"), line.on("end-old")
-    if keeps_old and ends_old:
+    keeps, ends = line.on("keep-old"), line.on("end-old")
+    if keeps and ends:
         raise bad_arguments("`--keep-old` and `--end-old` flags are mutually exclusive")
-    password = "" if ends_old else new_password(line, name)
-    printer = settings.printer("auth_change")
-    with settings.client() as client:
-        if ends_old:
-            response, text = client.user_end_old_password(name), "Old password ended"
-        else:
-            response, text = client.user_password(name, password, keep_old=keeps_old), "Password updated"
-    show(printer.auth_change(text, response))
+    password = "" if ends else new_password(line, name)
+    if ends:
+        settings.change_auth(lambda client: client.user_end_old_password(name), "Old password ended")
+    else:
+        settings.change_auth(lambda client: client.user_password(name, password, keep_old=keeps), "Password updated")
 
 
 def _delete(line: Parsed, settings: Settings) -> None:
     (name,) = _words(line, "delete", 1)
-    printer = settings.printer("auth_change")
-    with settings.client() as client:
-        response = client.user_delete(name)
-    show(printer.auth_change(f"User {name} deleted", response))
+    settings.change_auth(lambda client: client.user_delete(name), f"User {name} deleted")
 
 
 def _get(line: Parsed, settings: Settings) -> None:
@@ -118,18 +109,12 @@ def _list(line: Parsed, settings: Settings) -> None:
 
 def _grant(line: Parsed, settings: Settings) -> None:
     name, role = _words(line, "grant-role", 2)
-    printer = settings.printer("auth_change")
-    with settings.client() as client:
-        response = client.user_grant(name, role)
-    show(printer.auth_change(f"Role {role} is granted to user {name}", response))
+    settings.change_auth(lambda client: client.user_grant(name, role), f"Role {role} is granted to user {name}")
 
 
 def _revoke(line: Parsed, settings: Settings) -> None:
     name, role = _words(line, "revoke-role", 2)
-    printer = settings.printer("auth_change")
-    with settings.client() as client:
-        response = client.user_revoke(name, role)
-    show(printer.auth_change(f"Role {role} is revoked from user {name}", response))
+    settings.change_auth(lambda client: client.user_revoke(name, role), f"Role {role} is revoked from user {name}")
 
 
 INTERACTIVE = Flag("interactive", "Ask for the password. With =false, it is a line of the standard input.", True)

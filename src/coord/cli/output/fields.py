@@ -6,6 +6,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
+from attrs import evolve
+
 from coord.cli.output.printer import EndpointHash, EndpointStatus, Report, WatchEvents, text_lines
 from coord.cli.output.rows import go_bool, took
 from coord.client import responses as r
@@ -46,14 +48,14 @@ class FieldsPrinter:
         return text_lines(lines) + b"".join(self._inner(each) for each in response.responses)
 
     def _inner(self, response: r.PutResponse | r.DeleteResponse | r.RangeResponse | r.TxnResponse) -> bytes:
-        header = r.Header(0, 0, response.header.revision, 0)
+        response = evolve(response, header=r.Header(0, 0, response.header.revision, 0))
         if isinstance(response, r.PutResponse):
-            return self.put(r.PutResponse(header, response.prev_kv))
+            return self.put(response)
         if isinstance(response, r.DeleteResponse):
-            return self.delete(r.DeleteResponse(header, response.deleted, response.prev_kvs))
+            return self.delete(response)
         if isinstance(response, r.RangeResponse):
-            return self.get(r.RangeResponse(header, response.kvs, response.more, response.count))
-        return self.txn(r.TxnResponse(header, response.succeeded, response.responses))
+            return self.get(response)
+        return self.txn(response)
 
     def watch(self, events: WatchEvents) -> bytes:
         lines = _header(events.header)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from coord.cli.commands.snapshot.replay import REPLAY_FLAGS, replayed
+from coord.cli.commands.snapshot.restore import REPLAY_FLAGS, replayed
 from coord.cli.flags import parse
 from coord.errors import DataDirError, NodeError
 from coord.limits import KIB

@@ -40,9 +40,7 @@ export = Command(
 
     All lines are of one revision. Keys and values that are no text are in Base64.
     """,
-    examples="""
-    coord export --prefix cfg/ > cfg.jsonl
-    """,
+    examples="coord export --prefix cfg/ > cfg.jsonl",
     flags=[
         *(flag for flag in GET_FLAGS if flag.name in ("prefix", "from-key", "rev", "consistency")),
         Flag("etcd", "Write everything to a snapshot file of etcd instead.", "", text_value, "FILE"),

@@ -35,23 +35,13 @@ def import_running(line: Parsed, settings: Settings) -> None:
         auth = read_auth(source)
         call_as_root(target, "auth/user/list")  # the switch needs that role
         with settings.client(exactly_once=True) as client:
-            txn_limits, resolve_batch = TxnLimits(MAX_TXN_OPS_DEFAULT - 1, MIB), partial(resolve_batch_in, settings)
-            make = partial(
-                AtomicMirror,
-                source,
-                target,
-                KeyMapping(b"", b""),
-                txn_limits,
-                resolve_batch,
-                client=client,
-                notify=show_message,
-            )
-            with started_mirror(make, line, printer) as mirror:
+            limits, resolve = TxnLimits(MAX_TXN_OPS_DEFAULT - 1, MIB), partial(resolve_batch_in, settings)
+            make = partial(AtomicMirror, source, target, KeyMapping(b"", b""), limits, resolve, client=client)
+            with started_mirror(partial(make, notify=show_message), line, printer) as mirror:
                 if line.on("finish"):
                     revision, result = cut_over(mirror, auth)
-                    show(
-                        printer.report(Report("import", (), (), {"revision": revision, **result.counts}, result.notes))
-                    )
+                    summary = {"revision": revision, **result.counts}
+                    show(printer.report(Report("import", (), (), summary, result.notes)))
                 else:
                     _follow(mirror, auth)
 

@@ -132,9 +132,7 @@ snapshot = Group(
 
             The fields of a line are: hash, revision, total keys, total size.
             """,
-            examples="""
-            coord snapshot status backup.snapshot -w table
-            """,
+            examples="coord snapshot status backup.snapshot -w table",
         ),
         diff,
         restore,

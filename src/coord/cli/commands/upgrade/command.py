@@ -248,9 +248,7 @@ upgrade = Group(
             also finishes by itself after a day: see --finish-upgrade-after of 'coord serve'. The exit status is 0
             when every member is done, and 1 if the cluster refuses.
             """,
-            examples="""
-            coord upgrade finish
-            """,
+            examples="coord upgrade finish",
         ),
         Command(
             "lower",
@@ -261,9 +259,7 @@ upgrade = Group(
 
             The exit status is 0 when every data directory is ready for the old release, and 1 if the cluster refuses.
             """,
-            examples="""
-            coord upgrade lower --to 0.1
-            """,
+            examples="coord upgrade lower --to 0.1",
             flags=(
                 Flag(
                     "to",
