@@ -122,7 +122,7 @@ def test_a_cancelled_wait_forgets_its_file() -> None:
     run_on_threads(main)
 
 
-def test_plain_functions_attend_a_socket_until_they_are_dismissed_or_fail() -> None:
+def test_a_reader_runs_until_it_is_stopped_or_fails() -> None:
     async def main() -> None:
         loop, got = current_loop(), list[bytes]()
         files = loop.poller()
@@ -163,7 +163,7 @@ def test_plain_functions_attend_a_socket_until_they_are_dismissed_or_fail() -> N
 # ---- timers
 
 
-def test_timers_run_in_order_though_most_are_given_up() -> None:
+def test_timers_run_in_order_though_most_are_cancelled() -> None:
     scheduler, chance, ran = VirtualScheduler(), Random(1), list[tuple[float, int]]()
     kept, timers = list[tuple[float, int]](), []
     for number in range(20 * STALE_TIMERS):
@@ -249,7 +249,7 @@ def test_a_closed_loop_has_freed_its_files_and_ignores_posts() -> None:
 # ---- cancellation
 
 
-def test_a_cancelled_task_that_goes_on_waiting_is_still_woken_and_then_told() -> None:
+def test_a_task_whose_abort_fails_is_woken_and_then_cancelled() -> None:
     async def main() -> None:
         loop, told = current_loop(), list[str]()
         with loop.scope() as scope:

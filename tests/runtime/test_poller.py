@@ -229,7 +229,7 @@ def test_nothing_is_read_while_too_much_waits_to_be_sent() -> None:
     run(main)
 
 
-def test_link_that_ends_while_it_is_not_read_is_told() -> None:
+def test_the_end_of_a_paused_link_is_reported() -> None:
     async def main() -> None:
         link, raw = server_and_raw()
         served = Served(link, pause_bytes=100_000)
@@ -267,7 +267,7 @@ def test_an_error_ends_its_own_link_alone() -> None:
     run(main)
 
 
-def test_an_error_is_told_though_the_link_was_closed_or_cancelled_before_it() -> None:
+def test_an_error_is_raised_though_the_link_was_closed_or_cancelled_before_it() -> None:
     async def main() -> None:
         for is_cancelled in (False, True):
             server, client = link_pair()
@@ -412,7 +412,7 @@ def test_delivery_cancelled_at_any_step_loses_nothing() -> None:
 
 
 @pytest.mark.usefixtures("only_with_poller")
-def test_two_tasks_cannot_attend_to_one_socket() -> None:
+def test_a_socket_cannot_have_two_readers() -> None:
     async def main() -> None:
         poller = current_poller()
         assert isinstance(poller, Poller)
@@ -439,7 +439,7 @@ def test_two_tasks_cannot_attend_to_one_socket() -> None:
 
 
 @pytest.mark.usefixtures("only_with_poller")
-def test_what_is_to_come_after_reading_comes_once_all_is_read() -> None:
+def test_after_reading_calls_back_once_all_sockets_are_read() -> None:
     told: list[str] = []
 
     async def main() -> None:
@@ -541,7 +541,7 @@ def lingering(
 
 
 @pytest.mark.usefixtures("only_with_poller")
-def test_poller_takes_what_follows_closely_without_trio(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lingering_poller_reads_close_messages_without_trio(monkeypatch: pytest.MonkeyPatch) -> None:
     waits = Waits()
 
     async def body(echo: Echo) -> None:
@@ -554,9 +554,9 @@ def test_poller_takes_what_follows_closely_without_trio(monkeypatch: pytest.Monk
 
 @define(eq=False)
 class Looks:
-    """The poller's poll and its clock. The next message comes at look `there_at_look`, or else with the first sleep."""
+    """A fake epoll and clock. The next message comes at poll `there_at_poll`, or else with the first sleep."""
 
-    there_at_look: int
+    there_at_poll: int
     look_s: float
     looks: int = 0
     sleeps: list[float] = field(factory=list)
@@ -569,12 +569,12 @@ class Looks:
             return [(7, 1)]
         self.looks += 1
         self.now_s += self.look_s
-        return [(7, 1)] if self.looks == self.there_at_look else []
+        return [(7, 1)] if self.looks == self.there_at_poll else []
 
 
 @pytest.mark.usefixtures("only_with_poller")
 @pytest.mark.parametrize(
-    ("there_at_look", "look_s", "wait_s", "count", "sleeps"),
+    ("there_at_poll", "look_s", "wait_s", "count", "sleeps"),
     [
         (5, 0.00001, 0.002, 5, 0),
         (1000, 0.00001, 0.002, 80, 1),
@@ -592,10 +592,10 @@ class Looks:
         "not found while another process has turns",
     ],
 )
-def test_poller_looks_before_it_sleeps(
-    monkeypatch: pytest.MonkeyPatch, there_at_look: int, look_s: float, wait_s: float, count: int, sleeps: int
+def test_poller_busy_polls_before_it_sleeps(
+    monkeypatch: pytest.MonkeyPatch, there_at_poll: int, look_s: float, wait_s: float, count: int, sleeps: int
 ) -> None:
-    looks = Looks(there_at_look, look_s)
+    looks = Looks(there_at_poll, look_s)
     poller = Poller()
     poller._poll.close()
     for _ in range(100):
@@ -614,7 +614,7 @@ def test_poller_looks_before_it_sleeps(
 
 
 @pytest.mark.usefixtures("only_with_poller")
-def test_poller_does_not_look_while_a_thread_wants_the_interpreter(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_poller_does_not_busy_poll_while_a_thread_wants_the_interpreter(monkeypatch: pytest.MonkeyPatch) -> None:
     looks = Looks(1, look_s=0.00001)
     poller = Poller()
     poller._poll.close()
@@ -639,13 +639,13 @@ def test_poller_learns_how_long_messages_take_to_come(monkeypatch: pytest.Monkey
 
     def wait(count: int, wait_s: float) -> None:
         for _ in range(count):
-            looks.there_at_look = looks.looks + 1
+            looks.there_at_poll = looks.looks + 1
             poller.busy_poll.found([(7, 1)])
             poller._wait(wait_s, looks.now_s)
 
     wait(100, 0.0001)
     assert poller.busy_poll.is_active
-    # A look still finds each message, but after a longer time.
+    # A poll still finds each message, but after a longer time.
     looks.look_s = 0.0009
     wait(20, 0.001)
     assert not poller.busy_poll.is_active
@@ -655,7 +655,7 @@ def test_poller_learns_how_long_messages_take_to_come(monkeypatch: pytest.Monkey
 
 
 @pytest.mark.usefixtures("only_with_poller")
-def test_lingering_poller_looks_for_what_follows_closely(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lingering_poller_busy_polls_in_a_fast_exchange(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(busy_poll, "BUSY_POLL_S", 10.0)
     is_active: list[bool] = []
 
@@ -671,7 +671,7 @@ def test_lingering_poller_looks_for_what_follows_closely(monkeypatch: pytest.Mon
 
 
 @pytest.mark.usefixtures("only_with_poller")
-def test_what_is_sent_in_a_lone_exchange_lets_its_receiver_go_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_link_yields_the_cpu_after_a_send_while_busy_polling(monkeypatch: pytest.MonkeyPatch) -> None:
     yields: list[None] = []
     monkeypatch.setattr(os, "sched_yield", lambda: yields.append(None))
 
@@ -705,7 +705,7 @@ def test_poller_goes_back_to_trio_while_a_task_is_about_to_run_there(monkeypatch
 
 
 @pytest.mark.usefixtures("only_with_poller")
-def test_poller_that_was_not_told_to_linger_goes_back_to_trio() -> None:
+def test_poller_does_not_linger_by_default() -> None:
     waits = Waits()
 
     async def main() -> None:
@@ -721,7 +721,7 @@ def test_poller_that_was_not_told_to_linger_goes_back_to_trio() -> None:
 
 
 @pytest.mark.usefixtures("only_with_poller")
-def test_lingering_poller_sees_what_a_thread_tells_the_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lingering_poller_is_woken_by_a_kick(monkeypatch: pytest.MonkeyPatch) -> None:
     async def body(echo: Echo) -> None:
         done = trio.Event()
         worker = ThreadWorker("test")
@@ -763,7 +763,7 @@ def test_lingering_poller_keeps_to_deadlines(monkeypatch: pytest.MonkeyPatch) ->
 
 
 @pytest.mark.usefixtures("only_with_poller")
-def test_lingering_poller_asks_trio_now_and_then_what_else_there_is(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lingering_poller_returns_to_trio_regularly(monkeypatch: pytest.MonkeyPatch) -> None:
     async def body(echo: Echo) -> None:
         mine, other = socket.socketpair()
         is_over, ended = threading.Event(), trio.Event()

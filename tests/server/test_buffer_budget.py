@@ -66,12 +66,13 @@ class Rig:
         self.budget.limit_bytes = LIMIT
         self.links: dict[socket.socket, Link] = {}
         self.peak_bytes = 0
+        self.kernel_bytes = 32 * KIB
         self.pass_time = partial(pass_time, clock)
         self._nursery, self._stack = nursery, stack
 
     async def connect(self, protocol: str, data: bytes) -> socket.socket:
         ours, theirs = socket_pair()
-        ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 32 * KIB)
+        ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, self.kernel_bytes)
         self._stack.enter_context(theirs)
         if protocol == "coord":
             self.links[theirs] = WebSocketLink(ours, is_client=False, subprotocol="coord.v1")
@@ -160,6 +161,20 @@ def test_clients_that_do_not_read_are_closed_and_a_slow_reader_gets_its_answer(p
         assert not rig.budget.is_tight
         assert rig.log.of("client.connection.evicted")[0]["held_bytes"] > 900 * KIB
         assert bytes(MIB) in answer + await rig.read(reader)
+
+    play(scenario)
+
+
+def test_a_reader_that_is_too_slow_to_make_its_socket_writable_stays() -> None:
+    async def scenario(rig: Rig) -> None:
+        rig.kernel_bytes = 200 * KIB
+        readers = await rig.ask("coord", 5)
+        for _ in range(int(STALLED_S / TICK_S)):
+            await rig.pass_time(TICK_S)
+            for reader in readers:
+                await rig.read(reader, 30 * KIB)
+        assert rig.budget.is_tight
+        assert rig.count_open(readers) == 5
 
     play(scenario)
 

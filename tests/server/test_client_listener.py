@@ -1,4 +1,4 @@
-"""The gateway on real sockets: isolation, limits, hostile clients, and a clean end."""
+"""The client listener on real sockets: isolation, limits, hostile clients, and a clean end."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ HANDSHAKE = (
 
 
 class Served:
-    """A gateway that serves on a port, with the node behind it."""
+    """A listener that serves on a port, with the node behind it."""
 
     def __init__(self) -> None:
         self.node = FakeNode()
@@ -94,7 +94,7 @@ def test_stock_websocket_client() -> None:
     trio.run(main)
 
 
-def test_mistake_ends_its_own_connection_only() -> None:
+def test_a_bug_ends_only_its_own_connection() -> None:
     async def main() -> None:
         async with served() as made, await made.connect() as bystander, await made.connect() as victim:
             await bystander.recv()
@@ -189,7 +189,7 @@ def test_half_open_handshakes_are_bounded() -> None:
     trio.run(main)
 
 
-def test_connections_are_bounded_and_health_is_told_all_the_same() -> None:
+def test_connections_are_bounded_and_health_checks_are_still_answered() -> None:
     """An orchestrator that gets no answer would end the member. Then all its clients would move to the next one."""
 
     async def main() -> None:
@@ -207,7 +207,7 @@ def test_connections_are_bounded_and_health_is_told_all_the_same() -> None:
     trio.run(main)
 
 
-def test_a_connection_that_the_kernel_has_no_room_for_is_turned_away(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_connection_that_the_kernel_cannot_poll_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """The kernel limits a user's places in polls, whatever the number of descriptors."""
 
     async def main() -> None:
@@ -231,7 +231,7 @@ def test_a_connection_that_the_kernel_has_no_room_for_is_turned_away(monkeypatch
     trio.run(main)
 
 
-def test_node_without_cluster_says_how_it_stands_and_nothing_else() -> None:
+def test_a_node_without_a_cluster_answers_only_status() -> None:
     async def main() -> None:
         async with served() as made:
             cluster, made.node.cluster_id = made.node.cluster_id, 0
@@ -254,7 +254,7 @@ def test_node_without_cluster_says_how_it_stands_and_nothing_else() -> None:
     trio.run(main)
 
 
-def test_orderly_end() -> None:
+def test_graceful_shutdown() -> None:
     async def main() -> None:
         made = Served()
         with trio.fail_after(30):

@@ -112,7 +112,7 @@ async def test_broken_message_is_answered_and_the_connection_lives_on(bench: Ben
 
 
 @on_a_bench
-async def test_what_the_node_answers_leaves_when_the_node_says_so(bench: Bench) -> None:
+async def test_replies_are_sent_only_at_flush(bench: Bench) -> None:
     """Answers leave together with the other output of the node's turn, after its messages to other nodes."""
     sinks: list[Sink] = []
 
@@ -200,7 +200,7 @@ async def test_cancel_passes_and_opens_nothing(bench: Bench) -> None:
 
 
 @on_a_bench
-async def test_client_of_another_cluster_is_told_and_closed(bench: Bench) -> None:
+async def test_client_of_another_cluster_is_refused_and_closed(bench: Bench) -> None:
     bench.client.send(encode([0, 1, "me", bench.node.cluster_id]))
     assert (await bench.replies(get(b"a")))[0][0] == 1
     [[request_id, _, _, error]] = await bench.replies(encode([0, 1, "me", 5]))
@@ -226,7 +226,7 @@ async def test_answers_of_a_turn_leave_in_one_frame_each(bench: Bench) -> None:
 
 
 @on_a_bench
-async def test_progress_answer_travels_behind_the_events_it_vouches_for(bench: Bench) -> None:
+async def test_progress_answer_follows_the_events_that_it_covers(bench: Bench) -> None:
     """S30. In reverse, a watch's first event comes after the reply that creates the watch."""
     await bench.replies(put(b"a", b"1"))
     sink = bench.node.sinks[0]
@@ -278,7 +278,7 @@ async def test_client_that_does_not_read_is_not_read(bench: Bench) -> None:
     assert not bench.node.sinks[0].is_slow()
 
 
-def test_end_of_the_link_is_the_end() -> None:
+def test_the_node_forgets_a_connection_whose_link_ends() -> None:
     async def main() -> None:
         async with bench() as made:
             await made.replies(put(b"a", b"1"))
@@ -295,7 +295,7 @@ def test_end_of_the_link_is_the_end() -> None:
     trio.run(main)
 
 
-def test_mistake_in_the_node_comes_out_and_the_node_forgets_the_connection() -> None:
+def test_a_bug_in_the_node_is_raised_and_the_node_forgets_the_connection() -> None:
     async def main() -> None:
         made = Bench()
         made.client.send(encode([1, [[1, 43, 0, []]]]))

@@ -8,11 +8,11 @@ from coord.server.main import _log_start
 
 
 @pytest.mark.parametrize(
-    ("url", "authority", "is_exposed"),
+    ("url", "ca", "is_exposed"),
     [("https://10.0.0.1:7379", "a", False), ("https://10.0.0.1:7379", None, True), ("http://10.0.0.1:7379", "a", True)],
 )
-def test_only_a_port_without_certificates_is_called_exposed(url: str, authority: str | None, is_exposed: bool) -> None:
-    flags = {"listen-client-urls": url, "cert-file": "c", "key-file": "k", "trusted-ca-file": authority}
+def test_only_a_port_without_certificates_is_called_exposed(url: str, ca: str | None, is_exposed: bool) -> None:
+    flags = {"listen-client-urls": url, "cert-file": "c", "key-file": "k", "trusted-ca-file": ca}
     log = RecordingLog()
     _log_start(load({**flags, "insecure": True}, {}, str), log)
     assert log.of("config.bind.exposed") == [{"url": url}] * is_exposed

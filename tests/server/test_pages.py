@@ -60,7 +60,7 @@ def test_node_without_leader_is_alive_but_not_ready(pages: Pages) -> None:
     assert len(pages.log.of("http.check.failed")) == 2  # type: ignore[attr-defined]
 
 
-def test_whether_only_users_are_let_in_can_be_seen(pages: Pages) -> None:
+def test_readyz_shows_whether_authentication_is_enabled(pages: Pages) -> None:
     """Auth that was silently off after a restore has let strangers in elsewhere."""
     pages.node.is_auth_on = True  # type: ignore[misc]
     assert b"[+]auth is on\n" in get(pages, "/readyz?verbose").body
@@ -100,13 +100,13 @@ def test_unknown_pages_checks_and_methods(pages: Pages) -> None:
 
 
 @pytest.mark.parametrize("method", ["OPTIONS", "PUT", "DELETE", "TRACE", "PROPFIND"])
-def test_other_methods_are_told_which_there_are(pages: Pages, method: str) -> None:
+def test_other_methods_get_an_allow_header(pages: Pages, method: str) -> None:
     for target in ("/livez", "/metrics", "/", "*"):
         response = get(pages, target, method)
         assert (response.status, response.headers) == (405, (("Allow", "GET, HEAD"),))
 
 
-def test_who_asks_for_no_upgrade_where_links_are_opened_is_told_to(pages: Pages) -> None:
+def test_a_plain_request_for_the_root_gets_upgrade_required(pages: Pages) -> None:
     response = get(pages, "/")
     assert (response.status, response.headers) == (426, (("Upgrade", "websocket"),))
     assert b"proxy" in response.body

@@ -127,7 +127,7 @@ def test_killed_process_is_seen_at_once() -> None:
     trio.run(main)
 
 
-def test_client_that_calls_the_members_port_is_told_where_to_go() -> None:
+def test_a_client_at_the_peer_port_is_pointed_to_the_client_port() -> None:
     async def main() -> None:
         async with members(1) as (one,):
             with pytest.raises(LinkFailed, match="--advertise-client-urls") as failed:
@@ -181,7 +181,7 @@ def test_plain_http(head: bytes, status: bytes, text: bytes) -> None:
     trio.run(main)
 
 
-def test_too_many_links_are_turned_away() -> None:
+def test_too_many_links_are_refused() -> None:
     async def main() -> None:
         async with members(1) as (one,):
             one.listener.links_max = 2

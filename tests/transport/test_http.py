@@ -347,7 +347,7 @@ def test_handshakes_that_differ_only_in_their_keys_get_their_own_answers(more: b
     assert one(head(Host=b"foreign")).status == 403
 
 
-def test_admitting_cancelled_at_any_step_leaks_nothing() -> None:
+def test_routing_cancelled_at_any_step_leaks_nothing() -> None:
     async def main() -> None:
         router = Router("coord.v1", answer, hosts=())
         outcomes = []
@@ -377,7 +377,7 @@ def test_admitting_cancelled_at_any_step_leaks_nothing() -> None:
 
 @settings(max_examples=80, deadline=None)
 @given(st.binary(min_size=1, max_size=60) | st.text(max_size=30).map(str.encode), st.booleans())
-def test_any_bytes_end_the_visit(data: bytes, behind_a_start: bool) -> None:
+def test_any_bytes_end_the_handshake(data: bytes, behind_a_start: bool) -> None:
     async def main() -> None:
         seen = await visit((b"GET / HTTP/1.1\r\n" if behind_a_start else b"") + data + b"\r\n\r\n")
         assert not seen.admitted

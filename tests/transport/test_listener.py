@@ -108,7 +108,7 @@ def taken_at(count: int) -> list[float]:
     return times
 
 
-def test_a_crowd_comes_in_with_rests_and_a_few_come_at_once() -> None:
+def test_a_crowd_is_throttled_and_a_few_are_accepted_at_once() -> None:
     assert set(taken_at(10)) == {0}
     together = Counter(taken_at(100))
     # Only Linux tells how many wait.

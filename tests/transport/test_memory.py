@@ -26,7 +26,7 @@ def test_messages_arrive_in_order_and_in_batches() -> None:
     run(main)
 
 
-def test_close_is_told_behind_what_was_sent() -> None:
+def test_close_arrives_after_what_was_sent() -> None:
     async def main() -> None:
         wire = MemoryWire()
         wire.client.send(b"last")

@@ -35,7 +35,7 @@ def test_connections_of_one_program_count_together_and_are_remembered_for_an_hou
     assert list(connected.groups(excluded=None)) == [ClientGroup("app", ANN, 1)]
 
 
-def test_a_stream_of_strangers_does_not_fill_the_memory() -> None:
+def test_the_list_of_recent_clients_is_bounded() -> None:
     connected = ConnectedClients(lambda: 0.0)
     for number in range(RECENT_CLIENTS_KEPT + 5):
         client = ConnectedClient(str(number), NOBODY)

@@ -27,7 +27,7 @@ def test_addresses_take_turns() -> None:
     assert order == list("aabcaba")
 
 
-def test_one_address_cannot_take_all_places() -> None:
+def test_one_address_cannot_fill_the_queue() -> None:
     worker = HeldWorker()
     throttle = LoginThrottle(worker)
 

@@ -41,11 +41,11 @@ def test_it_is_made_once_and_again_for_another_host(tmp_path: Path) -> None:
     assert made[1:] == [["127.0.0.1", "2001:db8::1", "n1.example"]]
 
 
-def test_it_is_made_anew_before_it_ends_and_by_the_same_authority(tmp_path: Path) -> None:
+def test_it_is_renewed_before_its_expiry_by_the_same_ca(tmp_path: Path) -> None:
     made: list[list[str]] = []
     certificate = own(tmp_path, made, **{"self-signed-cert-validity": "2"})
     certificate.prepare()
-    authority = (tmp_path / "certificates" / "ca.crt").read_bytes()
+    ca = (tmp_path / "certificates" / "ca.crt").read_bytes()
     cert_file, key_file = map(Path, certificate.files)
     for days, is_renewed in ((31, False), (29, True), (-1, True)):
         made.clear()
@@ -57,7 +57,7 @@ def test_it_is_made_anew_before_it_ends_and_by_the_same_authority(tmp_path: Path
     found = read_certificate(*certificate.files)
     assert found is not None
     assert 729 < (found.expires_at - datetime.now(UTC).timestamp()) / 86_400 <= 730
-    assert (tmp_path / "certificates" / "ca.crt").read_bytes() == authority
+    assert (tmp_path / "certificates" / "ca.crt").read_bytes() == ca
 
 
 @pytest.mark.parametrize("damage", ["node.crt", "node.key", "ca.key"])
@@ -72,7 +72,7 @@ def test_a_damaged_file_is_replaced(tmp_path: Path, damage: str) -> None:
     assert read_certificate(*certificate.files)
 
 
-def test_certificates_that_are_given_count_more(tmp_path: Path) -> None:
+def test_given_certificates_take_precedence(tmp_path: Path) -> None:
     made: list[list[str]] = []
     own(tmp_path, made, **{"cert-file": "a", "key-file": "b"}).prepare()
     assert made == []

@@ -33,7 +33,7 @@ def with_certificate(directory: Path, host: str) -> ServeConfig:
     return ServeConfig(cert_file=certificate, key_file=key, peer_cert_file=certificate, peer_key_file=key)
 
 
-def test_a_move_that_is_not_finished_is_told_every_hour(tmp_path: Path) -> None:
+def test_an_unfinished_migration_is_logged_every_hour(tmp_path: Path) -> None:
     config = with_certificate(tmp_path, "n1.example")
     assert told(config) == told(ServeConfig()) == []
     for setting in ("accept", "prefer"):
@@ -43,7 +43,7 @@ def test_a_move_that_is_not_finished_is_told_every_hour(tmp_path: Path) -> None:
     assert reason.startswith("http://n1.example:7379 takes clients without TLS too")
 
 
-def test_a_wildcard_is_told_if_it_fits_several_members(tmp_path: Path) -> None:
+def test_a_wildcard_is_logged_if_it_matches_several_members(tmp_path: Path) -> None:
     config = with_certificate(tmp_path, "*.one.example")
     assert told(config, "n1.one.example", "n2.other.example") == []
     (reason,) = told(config, "n1.one.example", "n2.one.example")

@@ -67,7 +67,7 @@ def test_compressed_messages_are_refused_as_etcd_refuses_them() -> None:
         ({"token": "x" * HTTP2_HEADER_BYTES_MAX}, "200", "8"),
     ],
 )
-def test_call_with_wrong_headers_is_answered_and_nobody_hears_of_it(
+def test_call_with_invalid_headers_is_answered_without_an_event(
     headers: dict[str, str], http_status: str, status: str
 ) -> None:
     client = Client()
@@ -133,7 +133,7 @@ def test_messages_that_never_end_do_not_fill_the_memory() -> None:
     assert called(server.receive(call_frame(stream + 4)))
 
 
-def test_rest_that_a_client_sent_in_vain_is_forgotten_with_its_stream() -> None:
+def test_an_incomplete_message_is_dropped_with_its_stream() -> None:
     server = greeted(Http2Server())
     data = prefixed(b"question") + prefixed(bytes(100_000))[:16_000]
     for number in range(2 * HTTP2_UNREAD_BYTES_MAX // 16_000 + 2):
@@ -176,9 +176,7 @@ IDLE: dict[str, tuple[Callable[[int], bytes], str]] = {
 
 
 @pytest.mark.parametrize(("idle", "reason"), IDLE.values(), ids=IDLE)
-def test_frames_that_bring_nothing_are_bounded_between_answers_and_ticks(
-    idle: Callable[[int], bytes], reason: str
-) -> None:
+def test_idle_frames_are_bounded_between_answers_and_ticks(idle: Callable[[int], bytes], reason: str) -> None:
     server = greeted(Http2Server())
     server.receive(call_frame(1) + call_frame(3) + call_frame(5))
     many = b"".join(map(idle, range(HTTP2_IDLE_FRAMES_MAX // 2)))

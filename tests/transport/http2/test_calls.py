@@ -19,7 +19,7 @@ from coord.transport.http2.frames import (
 from tests.transport.http2.helpers import CALL, HEADERS_OF_CALL, Client, call_frame, greeted, prefixed
 
 
-def test_unary_call_is_told_whole_and_answered_in_one_piece() -> None:
+def test_unary_call_is_reported_whole_and_answered_in_one_chunk() -> None:
     client = Client()
     stream = client.call(b"question", token="secret", hasleader="true")
     called, message, half_closed = client.exchange()
@@ -38,7 +38,7 @@ def test_unary_call_is_told_whole_and_answered_in_one_piece() -> None:
     assert (client.server.buffered_bytes, client.server.open_count) == (0, 0)
 
 
-def test_answers_to_all_calls_that_came_together_leave_in_one_piece() -> None:
+def test_answers_to_all_calls_that_came_together_leave_in_one_chunk() -> None:
     client = Client()
     streams = [client.call(b"%d" % number) for number in range(100)]
     events = client.server.receive(client.machine.data_to_send())
@@ -69,7 +69,7 @@ def test_equal_headers_are_decoded_once_and_share_their_metadata() -> None:
     ("text", "timeout_ms"),
     [("5S", 5_000), ("4999931u", 5_000), ("1n", 1), ("0m", 0), ("99999999H", 99999999 * 3_600_000), ("2M", 120_000)],
 )
-def test_time_outs_are_whole_milliseconds_and_never_too_short(text: str, timeout_ms: int) -> None:
+def test_timeouts_are_whole_milliseconds_and_never_too_short(text: str, timeout_ms: int) -> None:
     client = Client()
     client.call(b"", grpc_timeout=text)
     called = client.exchange()[0]
@@ -192,7 +192,7 @@ def test_client_that_wants_a_smaller_header_table_is_obeyed() -> None:
         assert client.answers[stream].data == prefixed(b"yes")
 
 
-def test_cancelled_stream_is_told_and_takes_nothing_more() -> None:
+def test_cancelled_stream_is_reported_and_sends_nothing_more() -> None:
     client = Client(reads=False)
     stream = client.call(b"question", end=False)
     client.exchange()

@@ -80,7 +80,7 @@ def test_errors_arrive_with_code_and_text() -> None:
     with_channel(use)
 
 
-def test_stream_goes_both_ways_and_is_cancelled_by_its_time_out() -> None:
+def test_stream_goes_both_ways_and_is_cancelled_by_its_timeout() -> None:
     def use(channel: grpc.Channel, echo: Echo) -> None:
         got: list[bytes] = []
         questions: SimpleQueue[bytes | None] = SimpleQueue()

@@ -1,4 +1,4 @@
-"""Which certificates are withdrawn when the files of authorities and revocations change."""
+"""Which certificates are revoked when the CA file or the CRL changes."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ OTHER = b"words\r\n-----BEGIN CERTIFICATE-----\r\nAwQF\r\n-----END CERTIFICATE--
 
 def revoking(*serials: int, ends: datetime | None = None) -> bytes:
     now = datetime.now(UTC)
-    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "authority")])
+    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "ca")])
     made = x509.CertificateRevocationListBuilder(name, now, ends or now + timedelta(days=1))
     for serial in serials:
         made = made.add_revoked_certificate(x509.RevokedCertificateBuilder(serial, now).build())
     return made.sign(ec.generate_private_key(ec.SECP256R1()), hashes.SHA256()).public_bytes(Encoding.PEM)
 
 
-def test_an_authority_that_is_gone_withdraws_all_and_another_one_none() -> None:
+def test_a_removed_ca_revokes_all_and_an_added_one_none() -> None:
     both, one = read_trust(ONE + OTHER, b""), read_trust(ONE, b"")
     assert one.revokes(7, both)
     assert not both.revokes(7, one)
@@ -39,14 +39,14 @@ def test_other_blocks_and_half_written_ones_are_left_out() -> None:
 
 
 @pytest.mark.parametrize("serial", [0x7F_11_22_33_44_55, 0x80_11_22_33_44_55, 2**159 + 12345, 2**120 - 1])
-def test_a_serial_number_is_found_in_a_list_of_revocations(serial: int) -> None:
+def test_a_serial_number_is_found_in_a_crl(serial: int) -> None:
     before, now = read_trust(ONE, revoking()), read_trust(ONE, revoking(2**100, serial))
     assert now.revokes(serial, before)
     assert not now.revokes(serial + 1, before)
     assert not before.revokes(serial, before)
 
 
-def test_the_list_of_revocations_that_ends_first_counts() -> None:
+def test_the_crl_that_expires_first_counts() -> None:
     """From 2050 on, a time has another form. Many serial numbers make lengths of several bytes."""
     early, late = datetime(2049, 3, 4, 5, 6, 7, tzinfo=UTC), datetime(2071, 1, 2, tzinfo=UTC)
     long = revoking(*range(1, 5_000), ends=late)
@@ -55,5 +55,5 @@ def test_the_list_of_revocations_that_ends_first_counts() -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"MA==", b"MAA=", b"MAIwAA==", b"MIT/////", b"MAgwBhcBeBcBeA=="])
-def test_what_is_no_list_of_revocations_has_no_end(content: bytes) -> None:
+def test_what_is_no_crl_has_no_expiry(content: bytes) -> None:
     assert crl_expires_at(b"-----BEGIN X509 CRL-----\n%s\n-----END X509 CRL-----\n" % content) is None

@@ -1,4 +1,4 @@
-"""TLS over a socket that takes and brings bytes in pieces."""
+"""TLS over a socket that takes and brings bytes in parts."""
 
 from __future__ import annotations
 
@@ -21,20 +21,20 @@ from tests.transport.helpers import run
 @pytest.fixture
 def contexts(tmp_path: Path) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     """Settings for a server, and for a client that trusts it."""
-    authority = trustme.CA()
-    ca, certificate, key = (str(tmp_path / name) for name in ("ca", "certificate", "key"))
-    made = authority.issue_cert("localhost")
-    authority.cert_pem.write_to_path(ca)
+    ca = trustme.CA()
+    ca_file, certificate, key = (str(tmp_path / name) for name in ("ca_file", "certificate", "key"))
+    made = ca.issue_cert("localhost")
+    ca.cert_pem.write_to_path(ca_file)
     made.cert_chain_pems[0].write_to_path(certificate)
     made.private_key_pem.write_to_path(key)
-    return ServerTls(cert_file=certificate, key_file=key).context(), Tls(ca_file=ca).context()
+    return ServerTls(cert_file=certificate, key_file=key).context(), Tls(ca_file=ca_file).context()
 
 
-Story = Callable[[TlsSocket, TlsSocket], Awaitable[None]]
+Scenario = Callable[[TlsSocket, TlsSocket], Awaitable[None]]
 
 
-def between(contexts: tuple[ssl.SSLContext, ssl.SSLContext], story: Story) -> None:
-    """Run a story with the server's and the client's socket."""
+def between(contexts: tuple[ssl.SSLContext, ssl.SSLContext], scenario: Scenario) -> None:
+    """Run a scenario with the server's and the client's socket."""
 
     async def test() -> None:
         ends = socket.socketpair()
@@ -50,7 +50,7 @@ def between(contexts: tuple[ssl.SSLContext, ssl.SSLContext], story: Story) -> No
             nursery.start_soon(answer)
             client, _ = await secure(ends[1], contexts[1], "localhost")
         with found[0], client:
-            await story(found[0], client)
+            await scenario(found[0], client)
 
     run(test)
 
@@ -76,7 +76,7 @@ async def receive(sock: TlsSocket, size: int) -> bytes:
 def test_every_byte_arrives_once_though_the_system_takes_only_parts(
     contexts: tuple[ssl.SSLContext, ssl.SSLContext],
 ) -> None:
-    async def story(server: TlsSocket, client: TlsSocket) -> None:
+    async def scenario(server: TlsSocket, client: TlsSocket) -> None:
         pieces = [bytes((number % 251,)) * size for number, size in enumerate((1, 2, 70_000, 1, 16_384, 300_000, 1))]
         for sender, receiver in ((client, server), (server, client)):
             async with trio.open_nursery() as nursery:
@@ -88,27 +88,27 @@ def test_every_byte_arrives_once_though_the_system_takes_only_parts(
                 nursery.start_soon(send_each)
                 assert await receive(receiver, sum(map(len, pieces))) == b"".join(pieces)
 
-    between(contexts, story)
+    between(contexts, scenario)
 
 
 def test_what_the_system_does_not_take_stays_with_the_caller(contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
     """Otherwise a client that reads nothing would look as if it had read everything."""
 
-    async def story(server: TlsSocket, client: TlsSocket) -> None:
+    async def scenario(server: TlsSocket, client: TlsSocket) -> None:
         assert server.send(bytes(5_000_000)) < 200_000
 
-    between(contexts, story)
+    between(contexts, scenario)
 
 
 def test_close_notify_is_the_end_of_the_stream(contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
-    async def story(server: TlsSocket, client: TlsSocket) -> None:
+    async def scenario(server: TlsSocket, client: TlsSocket) -> None:
         await send_all(client, b"last")
         client.shutdown(socket.SHUT_WR)
         assert await receive(server, 4) == b"last"
         await trio.lowlevel.wait_readable(server)
         assert server.recv(100) == b""
 
-    between(contexts, story)
+    between(contexts, scenario)
 
 
 def test_what_comes_with_the_end_of_the_handshake_is_not_lost(
@@ -194,27 +194,27 @@ def words(server: ssl.SSLContext, client: ssl.SSLContext, host: str = "localhost
 @pytest.mark.parametrize("name", FAULTS)
 @pytest.mark.parametrize("is_of_server", [True, False])
 def test_both_sides_say_what_is_wrong_with_a_certificate(name: str, is_of_server: bool, tmp_path: Path) -> None:
-    fault, authority = FAULTS[name], trustme.CA()
+    fault, ca = FAULTS[name], trustme.CA()
     files = {}
     for side, is_wrong in (("server", is_of_server), ("client", not is_of_server)):
-        signer = trustme.CA() if is_wrong and name == "foreign" else authority
+        signer = trustme.CA() if is_wrong and name == "foreign" else ca
         made = signer.issue_cert("localhost", **(fault.made if is_wrong else {}))
         files[side] = str(tmp_path / f"{side}.crt"), str(tmp_path / f"{side}.key")
         made.cert_chain_pems[0].write_to_path(files[side][0])
         made.private_key_pem.write_to_path(files[side][1])
-    ca = str(tmp_path / "ca.crt")
-    authority.cert_pem.write_to_path(ca)
+    ca_file = str(tmp_path / "ca_file.crt")
+    ca.cert_pem.write_to_path(ca_file)
     (cert_file, key_file), (own_cert, own_key) = files["server"], files["client"]
     told = words(
-        ServerTls(cert_file=cert_file, key_file=key_file, trusted_ca_file=ca).context(),
-        Tls(ca_file=ca, cert_file=own_cert, key_file=own_key).context(),
+        ServerTls(cert_file=cert_file, key_file=key_file, trusted_ca_file=ca_file).context(),
+        Tls(ca_file=ca_file, cert_file=own_cert, key_file=own_key).context(),
     )
     owner, other = told if is_of_server else reversed(told)
     assert fault.owner in owner
     assert fault.other in other
 
 
-def test_a_name_that_the_certificate_lacks_is_told(contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
+def test_a_name_that_the_certificate_lacks_is_reported(contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
     server, client = words(*contexts, host="10.0.0.1")
     assert "lacks the name that was called" in server
     assert client.startswith("the certificate of the other side is not for 10.0.0.1: ")
@@ -226,7 +226,7 @@ def test_only_ciphers_without_known_weaknesses_are_spoken(contexts: tuple[ssl.SS
         assert cipher["kea"] in ("kx-any", "kx-ecdhe"), cipher["name"]
 
 
-def test_wrong_files_are_tried_again_though_they_stay_the_same(
+def test_invalid_files_are_retried_though_they_stay_the_same(
     contexts: tuple[ssl.SSLContext, ssl.SSLContext], tmp_path: Path
 ) -> None:
     """A key becomes readable by `chmod`, and a certificate becomes valid when its first second comes."""

@@ -184,7 +184,7 @@ def test_any_chunking_gives_the_same_messages(messages: list[bytes], draw: st.Da
         (frame(BINARY, b"x" * 600, fin=False) + frame(CONT, b"x" * 600), 1009),
     ],
 )
-def test_what_breaks_the_rules_is_told_and_closed(data: bytes, code: int) -> None:
+def test_a_protocol_violation_closes_the_link_with_its_code(data: bytes, code: int) -> None:
     async def main() -> None:
         link, raw = server_and_raw(max_message_bytes=1000)
         async with aborting(link):
@@ -264,7 +264,7 @@ def test_ping_is_answered_and_a_flood_of_them_is_not() -> None:
     run(main)
 
 
-def test_close_message_is_echoed_and_told() -> None:
+def test_close_message_is_echoed_and_reported() -> None:
     async def main() -> None:
         link, raw = server_and_raw()
         async with aborting(link):
@@ -321,7 +321,7 @@ def test_end_of_stream_and_reset_are_breaks() -> None:
     run(main)
 
 
-def test_closing_says_goodbye_behind_what_was_sent() -> None:
+def test_the_close_frame_follows_what_was_sent() -> None:
     async def main() -> None:
         server, client = link_pair()
         async with aborting(client):
