@@ -61,15 +61,15 @@ async def save(load: Load, endpoint: str, file: Path) -> tuple[Waits, Waits, flo
             # With equal lengths, the nodes' regular flushes could keep falling into the rests.
             run_s = RUN_S * random.uniform(0.5, 1.5)
             # Writes that are under way at a change count for the backup.
-            async with load.stretch(tail_s=TAIL_S) as stretch:
+            async with load.interval(tail_s=TAIL_S) as interval:
                 process.send_signal(signal.SIGCONT)
                 await trio.sleep(run_s)
                 process.send_signal(signal.SIGSTOP)
-            beside.buckets.update(stretch.since_sent.buckets)
+            beside.buckets.update(interval.since_sent.buckets)
             ran_s += run_s
-            async with load.stretch() as stretch:
+            async with load.interval() as interval:
                 await trio.sleep(REST_S)
-            resting.buckets.update(stretch.since_sent.buckets)
+            resting.buckets.update(interval.since_sent.buckets)
     finally:
         process.kill()
     if process.returncode:
@@ -93,10 +93,10 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> list[float]:
                 leader = await trio.to_thread.run_sync(cluster.leader)
                 source = next(node for node in cluster.nodes if (node is leader) == (options.source == "leader"))
                 await trio.sleep(SETTLE_S)
-                async with load.stretch() as before:
+                async with load.interval() as before:
                     await trio.sleep(options.seconds)
                 resting, beside, ran_s = await save(load, source.endpoint, Path(directory, f"backup-{number}"))
-                async with load.stretch() as after:
+                async with load.interval() as after:
                     await trio.sleep(options.seconds)
                 ratios.append(beside.percentile_ms(0.99) / resting.percentile_ms(0.99))
                 print(line("before", before.since_sent), line("in its rests", resting), sep="\n")
@@ -121,7 +121,7 @@ def main() -> int:
     parser.add_argument("--clients", type=int, default=50)
     parser.add_argument("--rate", type=float, default=1_000.0, help="writes a second")
     parser.add_argument("--pairs", type=int, default=1, help="how many backups")
-    parser.add_argument("--seconds", type=float, default=10.0, help="length of the stretches before and after a backup")
+    parser.add_argument("--seconds", type=float, default=10.0, help="length of the intervals before and after a backup")
     parser.add_argument("--source", choices=("leader", "follower"), default="leader", help="who sends the backup")
     parser.add_argument("--to", help="directory for the backup, best on another disk")
     parser.add_argument("--check", action="store_true", help="end with status 1 if the ratio is too large")

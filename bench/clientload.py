@@ -168,11 +168,11 @@ def first(endpoints: str) -> tuple[str, int]:
 
 def drawing(options: argparse.Namespace) -> Callable[[], bytes]:
     """Return a function for random keys, which threads may share."""
-    chance, keys = random.Random(1).random, options.keys
-    return lambda: key(int(chance() * keys))
+    draw, keys = random.Random(1).random, options.keys
+    return lambda: key(int(draw() * keys))
 
 
-async def with_tasks(opened: Tasks, crowd: Callable[..., Awaitable[None]], options: argparse.Namespace) -> Report:
+async def with_tasks(opened: Tasks, run_callers: Callable[..., Awaitable[None]], options: argparse.Namespace) -> Report:
     clock, draw = time.perf_counter, drawing(options)
     async with opened(options) as verbs:
         call = verbs[options.mode]
@@ -189,7 +189,7 @@ async def with_tasks(opened: Tasks, crowd: Callable[..., Awaitable[None]], optio
                     ended = clock()
                     took_s.append(ended - began)
 
-            await crowd(run, options.clients)
+            await run_callers(run, options.clients)
             cycles.elapsed_s = clock() - cycles.began
             return cycles
 
@@ -197,7 +197,7 @@ async def with_tasks(opened: Tasks, crowd: Callable[..., Awaitable[None]], optio
         return (await measure(options.seconds)).report()
 
 
-async def crowd_on_trio(run: Callable[[], Awaitable[None]], callers: int) -> None:
+async def callers_on_trio(run: Callable[[], Awaitable[None]], callers: int) -> None:
     import trio
 
     async with trio.open_nursery() as nursery:
@@ -205,7 +205,7 @@ async def crowd_on_trio(run: Callable[[], Awaitable[None]], callers: int) -> Non
             nursery.start_soon(run)
 
 
-async def crowd_on_asyncio(run: Callable[[], Coroutine[Any, Any, None]], callers: int) -> None:
+async def callers_on_asyncio(run: Callable[[], Coroutine[Any, Any, None]], callers: int) -> None:
     async with asyncio.TaskGroup() as group:
         for _ in range(callers):
             group.create_task(run())
@@ -214,17 +214,17 @@ async def crowd_on_asyncio(run: Callable[[], Coroutine[Any, Any, None]], callers
 def on_trio(opened: Tasks, options: argparse.Namespace) -> Report:
     import trio
 
-    return trio.run(with_tasks, opened, crowd_on_trio, options)
+    return trio.run(with_tasks, opened, callers_on_trio, options)
 
 
 def on_asyncio(opened: Tasks, options: argparse.Namespace) -> Report:
-    return asyncio.run(with_tasks(opened, crowd_on_asyncio, options))
+    return asyncio.run(with_tasks(opened, callers_on_asyncio, options))
 
 
 def on_uvloop(opened: Tasks, options: argparse.Namespace) -> Report:
     import uvloop
 
-    return uvloop.run(with_tasks(opened, crowd_on_asyncio, options))
+    return uvloop.run(with_tasks(opened, callers_on_asyncio, options))
 
 
 def with_threads(opened: Threads, options: argparse.Namespace) -> Report:

@@ -213,16 +213,18 @@ class ZooKeeper:
     def _leader_first(self) -> None:
         """Wait until all are ready. The leader becomes the first endpoint, as for coord and etcd."""
         deadline = time.monotonic() + READY_TIMEOUT_S
-        while set(roles := [told(port).get("Mode") for port in self.ports]) != {"leader", "follower"}:
+        while set(roles := [zookeeper_status(port).get("Mode") for port in self.ports]) != {"leader", "follower"}:
             if time.monotonic() > deadline:
                 raise TimeoutError(f"zookeeper is not ready after {READY_TIMEOUT_S:g} s; see {self.directory}")
             time.sleep(0.05)
         leader = self.ports.pop(roles.index("leader"))
         self.ports.insert(0, leader)
-        self.version = f"{told(leader)['Zookeeper version'].partition('-')[0]}, kazoo {metadata.version('kazoo')}"
+        self.version = (
+            f"{zookeeper_status(leader)['Zookeeper version'].partition('-')[0]}, kazoo {metadata.version('kazoo')}"
+        )
 
 
-def told(port: int) -> dict[str, str]:
+def zookeeper_status(port: int) -> dict[str, str]:
     """Return the status of a ZooKeeper server, or nothing if there is none."""
     try:
         with socket.create_connection((HOST, port), timeout=1) as link, link.makefile("rw") as stream:

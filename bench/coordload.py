@@ -78,7 +78,7 @@ async def fill(options: argparse.Namespace) -> Cycles:
 
 
 async def closed_loop(options: argparse.Namespace, call: Callable[[coord.Client, bytes], Awaitable[object]]) -> Cycles:
-    clock, chance, keys = time.perf_counter, random.Random(1).random, options.keys
+    clock, draw, keys = time.perf_counter, random.Random(1).random, options.keys
     async with connected(options, options.conns) as clients:
 
         async def measure(seconds: float) -> Cycles:
@@ -87,7 +87,7 @@ async def closed_loop(options: argparse.Namespace, call: Callable[[coord.Client,
 
             async def run(client: coord.Client) -> None:
                 while (began := clock()) < ends:
-                    await call(client, key(int(chance() * keys)))
+                    await call(client, key(int(draw() * keys)))
                     took_s.append(clock() - began)
 
             await callers(clients, options.clients, run)

@@ -124,12 +124,12 @@ class Load:
     async def check(self, client: coord.Client) -> int:
         """Return how many acknowledged writes since the last check are missing."""
         self.may_write = trio.Event()
-        told, self.acknowledged = self.acknowledged, {}
+        expected, self.acknowledged = self.acknowledged, {}
         found = {}
         async for pair in client.range(PREFIX, prefix=True, keys_only=True, page=PAGE, timeout=RECOVER_TIMEOUT_S):
             found[pair.key] = pair.mod_revision
         self.may_write.set()
-        return sum(found.get(key, 0) < revision for key, revision in told.items())
+        return sum(found.get(key, 0) < revision for key, revision in expected.items())
 
 
 async def leader_of(nodes: Sequence[Node]) -> Node:
@@ -197,7 +197,7 @@ async def applied(node: Node) -> float:
 
 
 @frozen
-class Way:
+class Fault:
     """A way to lose a node, with its limits."""
 
     name: str
@@ -228,7 +228,7 @@ class Way:
         )
 
 
-async def measure(cluster: Cluster, options: argparse.Namespace, ways: Sequence[Way]) -> dict[str, list[Loss]]:
+async def measure(cluster: Cluster, options: argparse.Namespace, faults: Sequence[Fault]) -> dict[str, list[Loss]]:
     """Lose nodes in each way, as often as requested, under load. Print each loss."""
     load = Load(bytes(options.value_bytes), options.settle_s)
     losses: dict[str, list[Loss]] = {}
@@ -236,27 +236,27 @@ async def measure(cluster: Cluster, options: argparse.Namespace, ways: Sequence[
         endpoints = [node.endpoint for node in cluster.nodes]
         nursery.start_soon(load.run, endpoints, options.conns, options.clients)
         print(" ".join(f"{name:>8}" for name in ("way", "node", "gap ms", "back ms", "missing", "unknown", "refused")))
-        for way in ways:
-            losses[way.name] = found = []
-            for number in range(vars(options)[way.name]):
-                nodes = cluster.nodes if way.lose is restart else [await leader_of(cluster.nodes)]
+        for fault in faults:
+            losses[fault.name] = found = []
+            for number in range(vars(options)[fault.name]):
+                nodes = cluster.nodes if fault.lose is restart else [await leader_of(cluster.nodes)]
                 for node in nodes:
-                    loss = await lose(way, cluster, node, load, client)
+                    loss = await lose(fault, cluster, node, load, client)
                     found.append(loss)
                     figures = (loss.gap_ms, loss.back_ms, loss.missing, loss.unknown, loss.refused)
                     line = " ".join(f"{figure:>8.0f}" for figure in figures)
-                    print(f"{way.name:>8} {node.name:>4} {number + 1:>3} {line}", flush=True)
+                    print(f"{fault.name:>8} {node.name:>4} {number + 1:>3} {line}", flush=True)
         nursery.cancel_scope.cancel()
     print(f"{load.count} writes acknowledged, {load.unknown} of unknown outcome, {load.refused} refused")
     return losses
 
 
-async def lose(way: Way, cluster: Cluster, node: Node, load: Load, client: coord.Client) -> Loss:
+async def lose(fault: Fault, cluster: Cluster, node: Node, load: Load, client: coord.Client) -> Loss:
     """Lose a node under load, and wait until it follows again."""
     await load.go_on()
     unknown, refused = load.unknown, load.refused
     load.gap_s = 0.0
-    gap_s, back_s = await way.lose(cluster, node, load)
+    gap_s, back_s = await fault.lose(cluster, node, load)
     if (await leader_of(cluster.nodes)) is node:
         raise RuntimeError(f"{node.name} was gone, and leads again")
     missing = await load.check(client)
@@ -286,19 +286,19 @@ def parse_arguments() -> argparse.Namespace:
 
 def main() -> int:
     options = parse_arguments()
-    ways = (
-        Way("kills", kill, options.limit_ms),
-        Way("pauses", pause, PAUSE_ELECTIONS * ServeConfig().election_timeout_ms),
-        Way("rolling", restart, options.limit_ms, part=1.0, may_fail=False),
+    faults = (
+        Fault("kills", kill, options.limit_ms),
+        Fault("pauses", pause, PAUSE_ELECTIONS * ServeConfig().election_timeout_ms),
+        Fault("rolling", restart, options.limit_ms, part=1.0, may_fail=False),
     )
     with running(3, *COMPACTION) as cluster:
-        losses = trio.run(measure, cluster, options, [way for way in ways if vars(options)[way.name]])
+        losses = trio.run(measure, cluster, options, [fault for fault in faults if vars(options)[fault.name]])
     if options.json is not None:
         options.json.write_text(json.dumps({name: [asdict(loss) for loss in some] for name, some in losses.items()}))
-    for way in ways:
-        if way.name in losses:
-            print(way.summary(losses[way.name]))
-    return int(any(way.verdict(losses[way.name]) for way in ways if way.name in losses))
+    for fault in faults:
+        if fault.name in losses:
+            print(fault.summary(losses[fault.name]))
+    return int(any(fault.verdict(losses[fault.name]) for fault in faults if fault.name in losses))
 
 
 if __name__ == "__main__":

@@ -30,7 +30,7 @@ SECONDS = 1.0
 RECORDED = Path(__file__).parent.parent / "tests/transport/http2/recorded"
 
 
-def pieces(recording: bytes, calls: int) -> Iterator[bytes]:
+def chunks(recording: bytes, calls: int) -> Iterator[bytes]:
     """Cut the data after this many DATA frames. Each of them ends a call."""
     at = start = len(PREFACE)
     yield PREFACE
@@ -91,7 +91,7 @@ def main() -> None:
     for path in [Path(name) for name in sys.argv[1:]] or sorted(RECORDED.glob("*.bin")):
         recording = path.read_bytes()
         for together in (1, 50):
-            arrivals = list(pieces(recording, together))
+            arrivals = list(chunks(recording, together))
             ours, theirs = microseconds(with_coord, arrivals), microseconds(with_h2, arrivals)
             print(f"{path.stem:20} {together:8} {ours:8.1f} {theirs:8.1f}")
 

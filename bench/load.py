@@ -73,8 +73,8 @@ class Load:
         self.options, self.mode = options, mode
         self.left = options.total
         self.latencies_s: list[float] = []
-        self.chance = random.Random(options.seed)
-        self.value = self.chance.randbytes(options.value_bytes)
+        self.randomness = random.Random(options.seed)
+        self.value = self.randomness.randbytes(options.value_bytes)
 
     async def run(self, endpoints: str) -> float:
         async with trio.open_nursery() as connections:
@@ -100,7 +100,7 @@ class Load:
         clock, latencies = time.perf_counter, self.latencies_s
         while self.left > 0:
             self.left -= 1
-            key = b"%08d" % int(self.chance.random() * self.options.keys)
+            key = b"%08d" % int(self.randomness.random() * self.options.keys)
             started = clock()
             if self.mode == "put":
                 await client.put(key, self.value)

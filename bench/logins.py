@@ -3,7 +3,7 @@
     python bench/logins.py --check                 the exit status is 1 if a p99 doubles, or the leader changes
     python bench/logins.py --part 0.05 --pairs 1   a try
 
-Three nodes get writes at a steady rate. Again and again, a stretch with a crowd is followed by one without logins.
+Three nodes get writes at a steady rate. Again and again, a interval with a crowd is followed by one without logins.
 Both are equally long, because a longer one meets more stalls of the machine. The result is the median of the pairs'
 ratios. Each login has a connection of its own. The crowd stands for other machines. So it sends prepared bytes, and its
 process runs only while a processor is free.
@@ -32,7 +32,7 @@ from coord.protocol.client_protocol import requests_frame
 from coord.protocol.ops import SUBPROTOCOL, Method
 from coord.transport.websocket.frames import masked_binary_frame
 from coordload import connected
-from permissions import PASSWORD, USER, add_users, turn
+from permissions import PASSWORD, USER, add_users, set_auth
 from steady import Load
 
 RATIO_MAX = 2.0
@@ -66,7 +66,7 @@ CROWDS = (
 """The node has to hash the password of each stranger. More of them only take longer."""
 
 _staying: list[socket.socket] = []
-"""Those who were let in stay connected, as clients do, until the stretch is over."""
+"""Those who were let in stay connected, as clients do, until the interval is over."""
 
 
 def leave() -> None:
@@ -127,18 +127,19 @@ async def measure(cluster: Cluster, elsewhere: Executor, options: argparse.Names
         await trio.sleep(SETTLE_S)
         for crowd in (crowd for crowd in CROWDS if crowd.name in ratios for _ in range(options.pairs)):
             began = time.monotonic()
-            async with load.stretch(tail_s=0.1) as beside:
+            async with load.interval(tail_s=0.1) as beside:
                 outcomes = await trio.to_thread.run_sync(elsewhere.submit(log_in, leader, crowd, options.part).result)
             took_s = time.monotonic() - began
             await trio.to_thread.run_sync(elsewhere.submit(leave).result)
             await trio.sleep(SETTLE_S)
-            async with load.stretch() as without:
+            async with load.interval() as without:
                 await trio.sleep(max(took_s, options.seconds))
-            calm_ms, busy_ms = (stretch.since_sent.percentile_ms(0.99) for stretch in (without, beside))
+            calm_ms, busy_ms = (interval.since_sent.percentile_ms(0.99) for interval in (without, beside))
             ratios[crowd.name].append(busy_ms / calm_ms)
-            told = ", ".join(f"{count} {outcome}" for outcome, count in sorted(outcomes.items()))
+            summary = ", ".join(f"{count} {outcome}" for outcome, count in sorted(outcomes.items()))
             print(
-                f"{crowd.name:10} p99 {busy_ms:5.1f} ms, then {calm_ms:5.1f} ms; {told} in {took_s:.1f} s", flush=True
+                f"{crowd.name:10} p99 {busy_ms:5.1f} ms, then {calm_ms:5.1f} ms; {summary} in {took_s:.1f} s",
+                flush=True,
             )
         print(f"{load.failed} writes failed")
         nursery.cancel_scope.cancel()
@@ -151,7 +152,7 @@ def main() -> int:
     parser.add_argument("--crowds", nargs="+", choices=names, default=names)
     parser.add_argument("--part", type=float, default=1.0, help="of each crowd that comes")
     parser.add_argument("--pairs", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=1.0, help="of a stretch without logins, at least")
+    parser.add_argument("--seconds", type=float, default=1.0, help="of a interval without logins, at least")
     parser.add_argument("--rate", type=float, default=1_000.0, help="writes a second")
     parser.add_argument("--clients", type=int, default=50)
     parser.add_argument("--keys", type=int, default=10_000)
@@ -162,7 +163,7 @@ def main() -> int:
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(files_max, 10_000), files_max))
     with running(3) as cluster, ProcessPoolExecutor(1, get_context("spawn")) as elsewhere:
         add_users(cluster.nodes[0].endpoint)
-        turn(cluster.nodes[0].endpoint, is_enabled=True)
+        set_auth(cluster.nodes[0].endpoint, is_enabled=True)
         os.environ |= {secured.USER: USER, secured.PASSWORD: PASSWORD}
         elsewhere.submit(log_in, cluster.leader().endpoint, CROWDS[0], 0).result()  # its start is not measured
         changes = -cluster.metrics()["coord_server_leader_changes_seen_total"]

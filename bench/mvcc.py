@@ -72,13 +72,13 @@ def apply(machine: StateMachine, entries: list[bytes], first: int = 2) -> float:
 
 def index(count: int) -> None:
     """Fill an index with `count` random keys. Print the memory, the longest put and the longest garbage collection."""
-    chance = random.Random(1)
+    randomness = random.Random(1)
     before = resident_mib()
     keys = KeyIndex()
     longest = 0.0
     started = time.process_time()
     for number in range(count):
-        key = b"%08x" % chance.getrandbits(32)
+        key = b"%08x" % randomness.getrandbits(32)
         put = time.thread_time()
         keys.replace(key, keys.latest(key), (number + 2, 0, number + 2, 1, 0))
         longest = max(longest, time.thread_time() - put)

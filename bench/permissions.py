@@ -59,7 +59,7 @@ def add_users(endpoint: str) -> None:
             client.user_grant(name, role)
 
 
-def turn(endpoint: str, *, is_enabled: bool) -> None:
+def set_auth(endpoint: str, *, is_enabled: bool) -> None:
     with coord.connect_sync(endpoint, user="root", password=PASSWORD) as root:
         if is_enabled:
             root.auth_enable(insecure=True)
@@ -67,18 +67,18 @@ def turn(endpoint: str, *, is_enabled: bool) -> None:
             root.auth_disable()
 
 
-def begun_anew(side: sides.ClusterSide, row: Row, options: argparse.Namespace) -> Speed:
+def per_run(side: sides.ClusterSide, row: Row, options: argparse.Namespace) -> Speed:
     """Return a measure that runs a whole load each time."""
 
     def speed(is_enabled: bool) -> float:
-        turn(side.members[0].endpoint, is_enabled=is_enabled)
+        set_auth(side.members[0].endpoint, is_enabled=is_enabled)
         return load(side, row, options).value
 
     return speed
 
 
 @contextmanager
-def under_way(side: sides.ClusterSide, row: Row, options: argparse.Namespace) -> Iterator[Speed]:
+def during_one_load(side: sides.ClusterSide, row: Row, options: argparse.Namespace) -> Iterator[Speed]:
     """Yield a measure that looks at one long load for a moment each time. The nodes count its work."""
     name = "coord_mvcc_range_total" if row.mode == "get" else "coord_mvcc_current_revision"
     endpoints = [member.endpoint for member in side.members]
@@ -114,7 +114,7 @@ def measure(side: sides.ClusterSide, row: Row, options: argparse.Namespace) -> l
     is_long = not row.is_grpc and row.mode != "watch"
     least = options.pairs * (MOMENTS_PER_LOAD if is_long else 1)
     ratios: list[float] = []
-    with under_way(side, row, options) if is_long else nullcontext(begun_anew(side, row, options)) as speed:
+    with during_one_load(side, row, options) if is_long else nullcontext(per_run(side, row, options)) as speed:
         while len(ratios) < least or (len(ratios) < least * options.patience and not is_clear(ratios)):
             speeds = {is_enabled: speed(is_enabled) for is_enabled in random.sample((False, True), 2)}
             ratios.append(speeds[True] / speeds[False] if speeds[False] else math.inf)

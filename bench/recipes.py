@@ -50,7 +50,7 @@ class Sessions:
     lost: set[int] = field(factory=set)
     missed: set[int] = field(factory=set)
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         while True:
             for number, session in enumerate(self.all):
                 left_s = session.remaining_s
@@ -84,10 +84,10 @@ async def many_sessions(clients: Sequence[coord.Client], count: int, ttl_s: int)
     async with trio.open_nursery() as opening:
         for number in range(count):
             opening.start_soon(open_one, clients[number % len(clients)])
-    async with trio.open_nursery() as looking:
-        looking.start_soon(sessions.look)
+    async with trio.open_nursery() as polling:
+        polling.start_soon(sessions.poll)
         yield sessions
-        looking.cancel_scope.cancel()
+        polling.cancel_scope.cancel()
 
 
 @asynccontextmanager

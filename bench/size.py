@@ -115,11 +115,11 @@ class RawClient:
 
     def put_many(self, keys: Iterator[bytes], value_bytes: int) -> None:
         """Put all keys, with a few frames in flight."""
-        chance = random.Random(1)
+        randomness = random.Random(1)
         unanswered = request_id = 0
         while True:
             some = list(islice(keys, FRAME_PUTS))
-            writes = [[0, int(Op.PUT), None, [key, chance.randbytes(value_bytes)]] for key in some]
+            writes = [[0, int(Op.PUT), None, [key, randomness.randbytes(value_bytes)]] for key in some]
             while unanswered > (FRAMES_OPEN * FRAME_PUTS if writes else 0):
                 unanswered -= len(self.replies())
             if not writes:
@@ -245,7 +245,7 @@ def watch(client: RawClient, connection: int, count: int) -> None:
 
 
 @define
-class Home:
+class NodeDirectory:
     """The directory and addresses of a node that is started again."""
 
     directory: Path
@@ -282,7 +282,7 @@ class Home:
         return [int(port) for port in kept.read_text().split()]
 
 
-def measure_load(home: Home, keys: int, value_bytes: int) -> list[Figure]:
+def measure_load(home: NodeDirectory, keys: int, value_bytes: int) -> list[Figure]:
     figures: list[Figure] = []
     with home.node() as (endpoint, pid):
         with probing("load", endpoint, pid, figures):
@@ -298,7 +298,7 @@ def measure_load(home: Home, keys: int, value_bytes: int) -> list[Figure]:
     return figures
 
 
-def measure_start(home: Home, keys: int) -> list[Figure]:
+def measure_start(home: NodeDirectory, keys: int) -> list[Figure]:
     started = time.perf_counter()
     with home.node() as (endpoint, pid):
         client = RawClient(endpoint)
@@ -317,7 +317,7 @@ def measure_start(home: Home, keys: int) -> list[Figure]:
         ]
 
 
-def measure_compact(home: Home, keys: int, value_bytes: int) -> list[Figure]:
+def measure_compact(home: NodeDirectory, keys: int, value_bytes: int) -> list[Figure]:
     """Put every key again, and then compact away the old values."""
     figures: list[Figure] = []
     with home.node() as (endpoint, pid):
@@ -333,7 +333,7 @@ def measure_compact(home: Home, keys: int, value_bytes: int) -> list[Figure]:
     return figures
 
 
-def measure_snapshot(home: Home) -> list[Figure]:
+def measure_snapshot(home: NodeDirectory) -> list[Figure]:
     """Take a snapshot of the store next to a loop that only reads the clock. Threads switch as in a node."""
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     store = open_store(RealDisk(), home.directory / "data" / "store")
@@ -377,7 +377,7 @@ def parse_arguments() -> argparse.Namespace:
 def measure(options: argparse.Namespace, directory: Path) -> Iterator[list[Figure]]:
     """Run the requested measurements, in an order in which each can use the data of the last."""
     wanted = set(options.figures)
-    home = Home(directory)
+    home = NodeDirectory(directory)
     if "idle" in wanted:
         yield measure_idle()
     if "load" in wanted or (wanted & {"start", "compact", "snapshot"} and not home.is_loaded):
@@ -392,15 +392,15 @@ def measure(options: argparse.Namespace, directory: Path) -> Iterator[list[Figur
         yield measure_watches(options.conns, options.watches)
 
 
-def tell(measured: Iterable[list[Figure]], *, is_json: bool) -> None:
+def print_figures(measured: Iterable[list[Figure]], *, is_json: bool) -> None:
     """Print each figure at once, or all as one JSON document."""
-    told: list[Figure] = []
+    collected: list[Figure] = []
     for figures in measured:
-        told += figures
+        collected += figures
         for figure in figures if not is_json else ():
             print(figure.line, flush=True)
     if is_json:
-        print(json.dumps([asdict(figure) for figure in told]))
+        print(json.dumps([asdict(figure) for figure in collected]))
 
 
 def main() -> None:
@@ -409,7 +409,7 @@ def main() -> None:
         options.data_dir.mkdir(parents=True, exist_ok=True)
     place = nullcontext(options.data_dir) if options.data_dir else tempfile.TemporaryDirectory(prefix="coord-bench-")
     with place as directory:
-        tell(measure(options, Path(directory).absolute()), is_json=options.json)
+        print_figures(measure(options, Path(directory).absolute()), is_json=options.json)
 
 
 if __name__ == "__main__":

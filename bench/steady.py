@@ -2,7 +2,7 @@
 
 Checks that coord stays stable, and measures the effect of a compaction and a snapshot.
 
-    python bench/steady.py --check            ten minutes; the exit status is 1 if a promise does not hold
+    python bench/steady.py --check            ten minutes; the exit status is 1 if a figure does not hold
     python bench/steady.py --minutes 60       longer
     python bench/steady.py --minutes 1        a try
 
@@ -87,7 +87,7 @@ class Waits:
 
 
 @define(eq=False)
-class Stretch:
+class Interval:
     """The writes that were answered during a period."""
 
     began: float
@@ -113,7 +113,7 @@ class Load:
     is_paced: bool = False
     failed: int = 0
     due: deque[float] = field(factory=deque)
-    open: list[Stretch] = field(factory=list)
+    open: list[Interval] = field(factory=list)
     """The current periods."""
     _idle: trio.lowlevel.ParkingLot = field(factory=trio.lowlevel.ParkingLot)
 
@@ -134,14 +134,14 @@ class Load:
             await trio.sleep(PACE_S)
 
     @asynccontextmanager
-    async def stretch(self, tail_s: float = 0.0) -> AsyncIterator[Stretch]:
+    async def interval(self, tail_s: float = 0.0) -> AsyncIterator[Interval]:
         """Count waiting times until the block ends, and `tail_s` longer."""
-        stretch = Stretch(trio.current_time())
-        self.open.append(stretch)
-        yield stretch
+        interval = Interval(trio.current_time())
+        self.open.append(interval)
+        yield interval
         await trio.sleep(tail_s)
-        self.open.remove(stretch)
-        stretch.ended = trio.current_time()
+        self.open.remove(interval)
+        interval.ended = trio.current_time()
 
     async def _caller(self, client: coord.Client, number: int) -> None:
         value, clock = bytes(self.options.value_bytes), trio.current_time
@@ -154,9 +154,9 @@ class Load:
             except CoordError:
                 self.failed += 1
             answered = clock()
-            for stretch in self.open:
-                stretch.since_sent.add(answered - sent)
-                stretch.since_due.add(answered - due)
+            for interval in self.open:
+                interval.since_sent.add(answered - sent)
+                interval.since_due.add(answered - due)
 
     async def _next_due(self) -> float:
         while not self.due:
@@ -193,7 +193,7 @@ def anonymous_mib(node: Node) -> float:
 
 
 @define
-class Promise:
+class Figure:
     """One line of the result. `limit` is the largest allowed value, or None if it is only information."""
 
     what: str
@@ -218,7 +218,9 @@ async def compact_all(client: coord.Client) -> None:
     await client.compact(revision, physical=True, timeout=TIMEOUT_S)
 
 
-async def late_follower(cluster: Cluster, load: Load, options: argparse.Namespace) -> tuple[Stretch, Callable[[], int]]:
+async def late_follower(
+    cluster: Cluster, load: Load, options: argparse.Namespace
+) -> tuple[Interval, Callable[[], int]]:
     """Stop a follower until the others' logs no longer have what it needs.
 
     Return the effect of its return, and a function that counts its snapshots since then.
@@ -228,7 +230,7 @@ async def late_follower(cluster: Cluster, load: Load, options: argparse.Namespac
     log = follower.log
     assert log is not None
     await trio.to_thread.run_sync(follower.stop)
-    async with load.stretch() as stopped:
+    async with load.interval() as stopped:
         wanted = options.behind_mib * MIB / options.value_bytes
         with trio.fail_after(TIMEOUT_S + wanted / options.rate):
             while True:
@@ -236,7 +238,7 @@ async def late_follower(cluster: Cluster, load: Load, options: argparse.Namespac
                 if stopped.count >= wanted:
                     break
     seen = log.stat().st_size
-    async with load.stretch(tail_s=1.0) as back:
+    async with load.interval(tail_s=1.0) as back:
         reached = metrics(leader.endpoint)["coord_server_proposals_applied_total"]
         follower.start(cluster.initial_cluster)
         await trio.to_thread.run_sync(follower.wait_ready, TIMEOUT_S)
@@ -266,7 +268,7 @@ def slow_syncs(cluster: Cluster) -> list[tuple[float, float]]:
 
 
 async def peak(load: Load, options: argparse.Namespace) -> float:
-    async with load.stretch() as closed_loop:
+    async with load.interval() as closed_loop:
         await trio.sleep(options.peak_seconds)
     return closed_loop.a_second
 
@@ -275,7 +277,7 @@ def term(cluster: Cluster) -> int:
     return int(max(metrics(node.endpoint)["coord_server_raft_term"] for node in cluster.nodes))
 
 
-async def measure(cluster: Cluster, options: argparse.Namespace) -> tuple[list[Promise], Memory]:
+async def measure(cluster: Cluster, options: argparse.Namespace) -> tuple[list[Figure], Memory]:
     seconds = options.minutes * 60
     options.endpoints = cluster.endpoints
     async with (
@@ -295,10 +297,10 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> tuple[list[P
         memory, first_term, failed = Memory(cluster.nodes), term(cluster), load.failed
         nursery.start_soon(memory.watch)
         began = trio.current_time()
-        async with load.stretch() as all_of_it:
-            async with load.stretch() as plain:
+        async with load.interval() as all_of_it:
+            async with load.interval() as plain:
                 await trio.sleep(seconds * COMPACT_AT)
-            async with load.stretch(tail_s=1.0) as compaction:
+            async with load.interval(tail_s=1.0) as compaction:
                 await compact_all(operator)
             print("compacted", flush=True)
             await trio.sleep_until(began + seconds * STOP_AT)
@@ -308,45 +310,45 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> tuple[list[P
             await trio.sleep_until(max(began + seconds, calm + seconds * CALM_LEAST))
         changes, syncs = term(cluster) - first_term, slow_syncs(cluster)
         nursery.cancel_scope.cancel()
-    promises = [
-        Promise("peak of puts", peak_a_s, "/s"),
-        Promise("puts that were due", options.rate, "/s"),
-        Promise("puts that were acknowledged", all_of_it.a_second, "/s"),
+    results = [
+        Figure("peak of puts", peak_a_s, "/s"),
+        Figure("puts that were due", options.rate, "/s"),
+        Figure("puts that were acknowledged", all_of_it.a_second, "/s"),
         *of_waits("sent", all_of_it.since_sent),
         *of_waits("due", all_of_it.since_due),
-        Promise("writes that failed", load.failed - failed, "", 0),
-        Promise("leader changes", changes, "", 0),
+        Figure("writes that failed", load.failed - failed, "", 0),
+        Figure("leader changes", changes, "", 0),
         *of_event("compaction", compaction, plain, syncs),
-        Promise("late followers caught up otherwise than by snapshot", not snapshots(), "", 0),
-        Promise("snapshots that the late follower got", snapshots(), "", 1),
+        Figure("late followers caught up otherwise than by snapshot", not snapshots(), "", 0),
+        Figure("snapshots that the late follower got", snapshots(), "", 1),
         *of_event("snapshot", snapshot, plain, syncs),
         *of_memory(memory.sums(calm - began)),
     ]
-    return promises, memory
+    return results, memory
 
 
-def of_waits(since: str, waits: Waits) -> Iterator[Promise]:
+def of_waits(since: str, waits: Waits) -> Iterator[Figure]:
     for part in (0.5, 0.99, 0.999):
-        yield Promise(f"p{part * 100:g} of all, since a write was {since}", waits.percentile_ms(part), "ms")
-    yield Promise(f"longest wait of all, since a write was {since}", waits.longest_ms, "ms")
+        yield Figure(f"p{part * 100:g} of all, since a write was {since}", waits.percentile_ms(part), "ms")
+    yield Figure(f"longest wait of all, since a write was {since}", waits.longest_ms, "ms")
 
 
-def of_event(name: str, event: Stretch, plain: Stretch, syncs: Sequence[tuple[float, float]]) -> Iterator[Promise]:
+def of_event(name: str, event: Interval, plain: Interval, syncs: Sequence[tuple[float, float]]) -> Iterator[Figure]:
     slowest_ms = max((ms for ended, ms in syncs if event.began <= ended <= event.ended), default=0.0)
-    yield Promise(f"{name}: took, and a second", event.ended - event.began, "s")
-    yield Promise(f"{name}: throughput lost", max(0.0, 100 - 100 * event.a_second / plain.a_second), "%", 20)
-    yield Promise(f"{name}: longest wait since a write was sent", event.since_sent.longest_ms, "ms", 250)
-    yield Promise(f"{name}: longest wait since a write was due", event.since_due.longest_ms, "ms")
-    yield Promise(f"{name}: longest sync of a log, 0 if none took 100 ms", slowest_ms, "ms")
+    yield Figure(f"{name}: took, and a second", event.ended - event.began, "s")
+    yield Figure(f"{name}: throughput lost", max(0.0, 100 - 100 * event.a_second / plain.a_second), "%", 20)
+    yield Figure(f"{name}: longest wait since a write was sent", event.since_sent.longest_ms, "ms", 250)
+    yield Figure(f"{name}: longest wait since a write was due", event.since_due.longest_ms, "ms")
+    yield Figure(f"{name}: longest sync of a log, 0 if none took 100 ms", slowest_ms, "ms")
 
 
-def of_memory(sums: Sequence[tuple[float, float]]) -> Iterator[Promise]:
+def of_memory(sums: Sequence[tuple[float, float]]) -> Iterator[Figure]:
     half = len(sums) // 2
     before, after = (fmean(mib for _, mib in some) for some in (sums[:half], sums[half:]))
     slope, _ = linear_regression(*zip(*sums, strict=True))
-    yield Promise("memory of the nodes at the end, mean", after, "MiB")
-    yield Promise("memory: slope when calm", slope * 60, "MiB/min")
-    yield Promise("memory: growth when calm", 100 * after / before - 100, "%", 10)
+    yield Figure("memory of the nodes at the end, mean", after, "MiB")
+    yield Figure("memory: slope when calm", slope * 60, "MiB/min")
+    yield Figure("memory: growth when calm", 100 * after / before - 100, "%", 10)
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -360,7 +362,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--clients", type=int, default=1_000)
     parser.add_argument("--keys", type=int, default=100_000)
     parser.add_argument("--value-bytes", type=int, default=256)
-    parser.add_argument("--check", action="store_true", help="end with status 1 if a promise does not hold")
+    parser.add_argument("--check", action="store_true", help="end with status 1 if a figure does not hold")
     parser.add_argument("--json", type=Path, help="write the figures, and memory over time, here")
     return parser.parse_args()
 
@@ -368,13 +370,13 @@ def parse_arguments() -> argparse.Namespace:
 def main() -> int:
     options = parse_arguments()
     with running(3, *FLAGS, logs=True) as cluster:
-        promises, memory = trio.run(measure, cluster, options)
+        results, memory = trio.run(measure, cluster, options)
     if options.json is not None:
-        figures = [{**asdict(promise), "holds": promise.holds} for promise in promises]
+        figures = [{**asdict(figure), "holds": figure.holds} for figure in results]
         options.json.write_text(json.dumps({"figures": figures, "memory_mib": memory.samples}) + "\n")
-    for promise in promises:
-        print(promise.line)
-    return int(options.check and not all(promise.holds for promise in promises))
+    for figure in results:
+        print(figure.line)
+    return int(options.check and not all(figure.holds for figure in results))
 
 
 if __name__ == "__main__":

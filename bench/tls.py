@@ -34,27 +34,30 @@ HEAD = f"{'':17} {'coord / etcd':^39} {'':5} {'with TLS / without':^39}\n" + (
 
 
 @frozen
-class Rivals:
-    """A cluster of each system. Whatever starts or asks them does so inside of `speaking`."""
+class Clusters:
+    """A cluster of each system. Whatever starts or asks them does so inside of `environment`."""
 
     etcd: sides.ClusterSide
     coord: sides.ClusterSide
-    speaking: Callable[[], AbstractContextManager[None]]
+    environment: Callable[[], AbstractContextManager[None]]
 
 
 def start(
-    stack: ExitStack, directory: Path, speaking: Callable[[], AbstractContextManager[None]], options: argparse.Namespace
-) -> Rivals:
+    stack: ExitStack,
+    directory: Path,
+    environment: Callable[[], AbstractContextManager[None]],
+    options: argparse.Namespace,
+) -> Clusters:
     """Start and fill both clusters. They end with `stack`."""
-    with speaking():
-        rivals = Rivals(sides.etcd_side(directory), sides.coord_side(directory), speaking)
-        stack.enter_context(running(rivals.etcd, rivals.coord))
-        for side in (rivals.etcd, rivals.coord):
+    with environment():
+        clusters = Clusters(sides.etcd_side(directory), sides.coord_side(directory), environment)
+        stack.enter_context(running(clusters.etcd, clusters.coord))
+        for side in (clusters.etcd, clusters.coord):
             load(side, FILLING, options)
-    return rivals
+    return clusters
 
 
-def measure(row: Row, plain: Rivals, secure: Rivals, options: argparse.Namespace) -> tuple[Result, Result]:
+def measure(row: Row, plain: Clusters, secure: Clusters, options: argparse.Namespace) -> tuple[Result, Result]:
     """Return the results of a row without TLS, and with it."""
     without, within = Result(row, [], []), Result(row, [], [])
     turns = [
@@ -64,8 +67,8 @@ def measure(row: Row, plain: Rivals, secure: Rivals, options: argparse.Namespace
         (plain, plain.coord, without.ours),
     ]
     for number in range(options.rounds):
-        for rivals, side, samples in turns:
-            with rivals.speaking():
+        for clusters, side, samples in turns:
+            with clusters.environment():
                 samples.append(load(side, row, options))
         turns.reverse()
         print(f"{row.name}, round {number + 1} of {options.rounds}", file=sys.stderr, flush=True)

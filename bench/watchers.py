@@ -24,7 +24,7 @@ from coord.limits import KIB, MIB
 from coord.protocol.ops import ClientMessage, Method, Notification, Op, ServerMessage
 from coord.types import prefix_end
 from load import cpu_s, node
-from size import SETTLE_S, TIMEOUT_S, Figure, RawClient, private_mib, tell
+from size import SETTLE_S, TIMEOUT_S, Figure, RawClient, print_figures, private_mib
 
 PREFIX = b"bench/watchers/"
 PUTS_OPEN = 10
@@ -159,7 +159,7 @@ def main() -> None:
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     counts = map(int, options.counts.split(","))
-    tell((measure(count, options.conns, options.events) for count in counts), is_json=options.json)
+    print_figures((measure(count, options.conns, options.events) for count in counts), is_json=options.json)
 
 
 if __name__ == "__main__":

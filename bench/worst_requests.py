@@ -1,6 +1,6 @@
 """Sends a node the worst request of each kind that the limits allow, and measures what it does to the node.
 
-    python bench/worst_requests.py                                  all rows, by every door
+    python bench/worst_requests.py                                  all rows, on every API
     python bench/worst_requests.py --list                           their names
     python bench/worst_requests.py 'tiny-*' txn-gets --doors grpc   some of them
     python bench/worst_requests.py delete-million --scale 0.2       with a fifth of the keys
@@ -34,10 +34,10 @@ from pathlib import Path
 
 from attrs import define, evolve, frozen
 
+from bare_clients import BROKEN, CLIENTS, BareClient, NativeClient, Refused
 from cluster import Node
 from coord.limits import LEASE_TTL_S_MAX
 from coord.protocol.ops import Method, Op
-from doors import BROKEN, DOORS, Door, OwnDoor, Refused
 from timed_node import BEGAN, LONGEST, numbers_of
 from worst_rows import ROWS, STORES, Row, Send, Setting
 
@@ -60,7 +60,7 @@ def loop_s(pid: int) -> float:
 
 def probe(endpoint: str, pid: int, user: str, pipe: Connection) -> None:
     """Ask until the pipe says stop. Then send it the longest wait of each probe, or infinity if one has failed."""
-    own = OwnDoor(endpoint)
+    own = NativeClient(endpoint)
     if user:
         own.log_in(user)
     longest = dict.fromkeys(PROBES, 0.0)
@@ -96,7 +96,7 @@ def probe(endpoint: str, pid: int, user: str, pipe: Connection) -> None:
 @frozen
 class Result:
     row: Row
-    door: str
+    api: str
     pause_ms: float
     memory_mib: float
     work_s: float
@@ -118,10 +118,10 @@ class Result:
         waits = "".join(f"{'failed':>9}" if ms == float("inf") else f"{ms:6.0f} ms" for ms in self.waits_ms)
         misses = f"MISSES {', '.join(self.misses)}; " if self.misses else ""
         figures = f"{self.pause_ms:6.0f} ms{self.memory_mib:6.0f} MiB{self.work_s:6.1f} s{waits}"
-        return f"{self.row.name:21}{self.door:6}{figures}  {misses}{self.outcome}"
+        return f"{self.row.name:21}{self.api:6}{figures}  {misses}{self.outcome}"
 
 
-HEADING = f"{'row':21}{'door':6}{'pause':>9}{'memory':>10}{'work':>8}{''.join(f'{name:>9}' for name in PROBES)}  answer"
+HEADING = f"{'row':21}{'api':6}{'pause':>9}{'memory':>10}{'work':>8}{''.join(f'{name:>9}' for name in PROBES)}  answer"
 
 
 @define
@@ -167,23 +167,23 @@ class Bench:
         return self.start("copy")
 
     @contextmanager
-    def setting(self, node: Node, door: str, user: str) -> Iterator[Setting]:
+    def setting(self, node: Node, api: str, user: str) -> Iterator[Setting]:
         with ExitStack() as stack:
 
-            def open_door() -> Door:
-                opened = stack.enter_context(closing(DOORS[door](node.endpoint)))
+            def connect() -> BareClient:
+                opened = stack.enter_context(closing(CLIENTS[api](node.endpoint)))
                 if user:
                     opened.log_in(user)
                 return opened
 
-            own = stack.enter_context(closing(OwnDoor(node.endpoint)))
+            own = stack.enter_context(closing(NativeClient(node.endpoint)))
             if self.store == "users":
                 own.log_in("root")
-            yield Setting(door, open_door, own, self.scale)
+            yield Setting(api, connect, own, self.scale)
 
-    def run(self, row: Row, door: str) -> Result:
+    def run(self, row: Row, api: str) -> Result:
         node = self.node_with(row.store)
-        with self.setting(node, door, row.user) as at:
+        with self.setting(node, api, row.user) as at:
             send = row.prepare(at)
             context = multiprocessing.get_context("spawn")
             pipe, its_pipe = context.Pipe()
@@ -192,7 +192,7 @@ class Bench:
             prober.start()
             its_pipe.close()
             pipe.recv()
-            result = self.measure(row, door, node, send)
+            result = self.measure(row, api, node, send)
             pipe.send(loop_s(node.pid))
             result = evolve(result, waits_ms=pipe.recv())
             prober.join()
@@ -200,7 +200,7 @@ class Bench:
                 self.end()
         return result
 
-    def measure(self, row: Row, door: str, node: Node, send: Send) -> Result:
+    def measure(self, row: Row, api: str, node: Node, send: Send) -> Result:
         """Send, and watch the node until it has answered and rests."""
         numbers = numbers_of(self.directory / "pauses")
         numbers[LONGEST] = 0.0
@@ -214,12 +214,12 @@ class Bench:
             # An ended process has no such line.
             peak = Path(f"/proc/{node.pid}/status").read_text().partition("VmHWM:")[2]
             if not peak:
-                return Result(row, door, numbers[LONGEST] * 1000, memory_mib, now_s - began_s, [], "IT ENDED", False)
+                return Result(row, api, numbers[LONGEST] * 1000, memory_mib, now_s - began_s, [], "IT ENDED", False)
             memory_mib = int(peak.split()[0]) / 1024
             is_finished = was_answered and now_s - before_s < 0.05
         pause_s = max(numbers[LONGEST], now_s - (numbers[BEGAN] or now_s))
         outcome = answer.result() if answer.done() else f"none in {self.patience_s:g} s"
-        return Result(row, door, pause_s * 1000, memory_mib, now_s - began_s, [], outcome, is_finished)
+        return Result(row, api, pause_s * 1000, memory_mib, now_s - began_s, [], outcome, is_finished)
 
 
 def _outcome(send: Send) -> str:
@@ -249,7 +249,7 @@ def _in_thread(function: Callable[[], str]) -> Future[str]:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("rows", nargs="*", default=["*"], help="names of rows, or patterns with *")
-    parser.add_argument("--doors", default=",".join(DOORS), help="of: %(default)s")
+    parser.add_argument("--doors", dest="apis", default=",".join(CLIENTS), help="of: %(default)s")
     parser.add_argument("--scale", type=float, default=1.0, help="the share of keys, bytes and requests")
     parser.add_argument("--patience", type=float, default=30.0, help="a row ends after so many seconds of work")
     parser.add_argument("--list", action="store_true", help="only name the rows")
@@ -258,20 +258,20 @@ def main() -> int:
     for pattern in flags.rows:
         if not any(fnmatch(row.name, pattern) for row in ROWS):
             parser.error(f"no row is called {pattern}; --list names them")
-    doors = flags.doors.split(",")
-    if not set(doors) <= set(DOORS):
-        parser.error(f"the doors are {', '.join(DOORS)}")
+    apis = flags.apis.split(",")
+    if not set(apis) <= set(CLIENTS):
+        parser.error(f"the APIs are {', '.join(CLIENTS)}")
     rows = [row for row in ROWS if any(fnmatch(row.name, pattern) for pattern in flags.rows)]
     if flags.list:
-        print(*(f"{row.name:22}store: {row.store:9}doors: {', '.join(row.doors)}" for row in rows), sep="\n")
+        print(*(f"{row.name:22}store: {row.store:9}apis: {', '.join(row.apis)}" for row in rows), sep="\n")
         return 0
     print(HEADING, flush=True)
     results = []
     with tempfile.TemporaryDirectory(prefix="coord-bench-") as directory:
         bench = Bench(Path(directory), flags.scale, flags.patience)
         try:
-            for row, door in ((row, door) for row in rows for door in doors if door in row.doors):
-                results.append(bench.run(row, door))
+            for row, api in ((row, api) for row in rows for api in apis if api in row.apis):
+                results.append(bench.run(row, api))
                 print(results[-1].line, flush=True)
         finally:
             bench.end()

@@ -12,12 +12,12 @@ from typing import Any
 
 from attrs import frozen
 
+from bare_clients import PASSWORD, BareClient, NativeClient, Refused, Values
 from coord import limits
 from coord.codec import array_head, encode
 from coord.etcd.encoding.protobuf import write
 from coord.protocol.ops import Method, Op
 from coord.protocol.passwords import hash_password
-from doors import PASSWORD, Door, OwnDoor, Refused, Values
 
 LEASE = 7
 ALL = (b"k/", b"k0")
@@ -34,9 +34,9 @@ Send = Callable[[], int]
 class Setting:
     """What a row works with."""
 
-    door_name: str
-    open_door: Callable[[], Door]
-    own: OwnDoor
+    api: str
+    connect: Callable[[], BareClient]
+    own: NativeClient
     """Logged in as root, if there are users."""
     scale: float
 
@@ -52,13 +52,13 @@ class Row:
     changes: bool = False
     """Whether the next row needs a new copy of the store."""
     user: str = ""
-    doors: tuple[str, ...] = ("coord", "grpc", "json")
+    apis: tuple[str, ...] = ("coord", "grpc", "json")
 
 
 # ---- stores
 
 
-def _put(own: OwnDoor, numbers: range, value_bytes: int, lease: int = 0) -> None:
+def _put(own: NativeClient, numbers: range, value_bytes: int, lease: int = 0) -> None:
     step = max(1, min(10_000, 8 * limits.MIB // value_bytes))
     value = bytes(value_bytes)
     for first in range(0, len(numbers), step):
@@ -97,7 +97,7 @@ STORES: dict[str, Callable[[Setting], None]] = {
 
 
 def _calls(method: str, requests: Callable[[Setting], Sequence[Values]]) -> Callable[[Setting], Send]:
-    return lambda at: at.open_door().encoded(method, requests(at))
+    return lambda at: at.connect().encoded(method, requests(at))
 
 
 def _call(method: str, *values: Any) -> Callable[[Setting], Send]:
@@ -132,7 +132,7 @@ def _wide(operation: Callable[[int], Values]) -> Callable[[Setting], Send]:
     """As in etcd, each nested transaction gets all operations that are left. Only the size of a request bounds them."""
 
     def requests(at: Setting) -> list[Values]:
-        width = max(2, round({"coord": 36, "grpc": 31, "json": 28}[at.door_name] * at.scale ** (1 / 3)))
+        width = max(2, round({"coord": 36, "grpc": 31, "json": 28}[at.api] * at.scale ** (1 / 3)))
         numbers = itertools.count()
 
         def level(depth: int) -> list[Values]:
@@ -149,21 +149,21 @@ def _wide_crowd(at: Setting) -> Send:
     def wide(leaf: Any, nest: Callable[[list[Any]], Any], width: int) -> list[Any]:
         return [nest([nest([leaf] * width)] * width)] * width
 
-    if at.door_name == "coord":
+    if at.api == "coord":
         operations = wide([int(Op.DELETE_RANGE), [b"ab"]], lambda inner: [int(Op.TXN), [[], inner, []]], 39)
         body = encode([[0, int(Op.TXN), None, [[], operations, []]]])
-    elif at.door_name == "grpc":
+    elif at.api == "grpc":
         body = write("TxnRequest", [[], wide([None, None, [b"ab"], None], _nested, 31), []])
     else:
         operations = wide(
             {"request_delete_range": {"key": "YWI="}}, lambda inner: {"request_txn": {"success": inner}}, 31
         )
         body = json.dumps({"success": operations}, separators=(",", ":")).encode()
-    doors = [at.open_door() for _ in range(at.count(80))]
+    clients = [at.connect() for _ in range(at.count(80))]
 
     def send() -> int:
-        with ThreadPoolExecutor(len(doors)) as threads:
-            return sum(threads.map(lambda door: door.raw("KV/Txn", body), doors))
+        with ThreadPoolExecutor(len(clients)) as threads:
+            return sum(threads.map(lambda client: client.raw("KV/Txn", body), clients))
 
     return send
 
@@ -185,8 +185,8 @@ def _tiny(kind: str) -> Callable[[Setting], Send]:
             ("json", "unknown"): b'{"other":[' + b"[]," * (size // 3) + b"[]]}",
             ("json", "nested"): b'{"other":' + b"[" * (size // 2) + b"]" * (size // 2) + b"}",
         }
-        door = at.open_door()
-        return lambda: door.raw("KV/Txn", bodies[at.door_name, kind])
+        client = at.connect()
+        return lambda: client.raw("KV/Txn", bodies[at.api, kind])
 
     return prepare
 
@@ -204,7 +204,7 @@ def _watched(change: Values | None, streams: int, watches: int = 1, start: int =
 
     def prepare(at: Setting) -> Send:
         def watch() -> Iterator[bytes]:
-            return at.open_door().watch([*ALL, start, False, [], True], at.count(watches))
+            return at.connect().watch([*ALL, start, False, [], True], at.count(watches))
 
         def send() -> int:
             with ThreadPoolExecutor(streams) as threads:
@@ -285,13 +285,13 @@ def _import(at: Setting) -> Send:
 
 
 def _small_puts(at: Setting) -> list[Values]:
-    count = 1_000 if at.door_name == "json" else limits.REQUESTS_OPEN_PER_CONNECTION
+    count = 1_000 if at.api == "json" else limits.REQUESTS_OPEN_PER_CONNECTION
     return [[b"k/%d" % number, b""] for number in range(at.count(count))]
 
 
 def _compact(at: Setting) -> Send:
     at.own.ask(Op.DELETE_RANGE, ALL)
-    return at.open_door().encoded("KV/Compact", [[at.count(1_000_000) + 2, True]])
+    return at.connect().encoded("KV/Compact", [[at.count(1_000_000) + 2, True]])
 
 
 _OWN = ("coord",)
@@ -313,18 +313,18 @@ ROWS = [
     Row("txn-wide-many", "empty", _wide_crowd, True),
     *(Row(f"tiny-{kind}", "empty", _tiny(kind)) for kind in _TINY),
     Row("watches-many", "empty", _watched(None, 1, 20_000), True),
-    Row("lease-expires", "empty", _lease_expires, True, doors=_OWN),
-    Row("leases-grant", "empty", _own(Op.LEASE_GRANT, _leases), True, doors=_OWN),
+    Row("lease-expires", "empty", _lease_expires, True, apis=_OWN),
+    Row("leases-grant", "empty", _own(Op.LEASE_GRANT, _leases), True, apis=_OWN),
     Row("leases-list", "empty", _after(_grant_leases, _call("Lease/LeaseLeases")), True),
     Row(
         "leases-renew", "empty",
         _after(_grant_leases, _own(Method.LEASE_KEEP_ALIVE, lambda at: [[[lease for _, lease in _leases(at)]]])),
-        True, doors=_OWN,
+        True, apis=_OWN,
     ),
-    Row("import", "empty", _import, True, doors=_OWN),
+    Row("import", "empty", _import, True, apis=_OWN),
     *(Row(f"stranger-{kind}", "users", _tiny(kind)) for kind in _TINY),
     *(Row(f"user-{kind}", "users", _tiny(kind), user="app") for kind in _TINY),
-    Row("grants-many", "users", _own(Op.ROLE_GRANT, lambda at: _grants(at, "app")), True, doors=_OWN),
+    Row("grants-many", "users", _own(Op.ROLE_GRANT, lambda at: _grants(at, "app")), True, apis=_OWN),
     Row(
         "grants-used", "users",
         _after(lambda at: at.own.ask(Op.ROLE_GRANT, *_grants(at, "app")), _wide(lambda n: _set(b"k/0000000/%x" % n))),
@@ -352,10 +352,10 @@ ROWS = [
     Row("txn-wide-gets", "million", _wide(lambda number: _get(b"k/%06d" % number, b"k/%06d" % (number + 1)))),
     Row("compares-million", "million", _txn([_WRITE], [_UNEQUAL] * OPS)),
     Row("lease-keys", "million", _call("Lease/LeaseTimeToLive", LEASE, True)),
-    Row("hash", "million", _call("Maintenance/HashKV", 0), doors=_OWN),
+    Row("hash", "million", _call("Maintenance/HashKV", 0), apis=_OWN),
     Row("lease-revoke", "million", _call("Lease/LeaseRevoke", LEASE), True),
     Row("delete-million", "million", _call("KV/DeleteRange", *ALL, False), True),
     Row("txn-deletes", "million", _txn([_delete(*part) for part in _PARTS]), True),
     Row("watch-million", "million", _watched([None, None, ALL, None], 1), True),
-    Row("compact-million", "million", _compact, True, doors=_OWN),
+    Row("compact-million", "million", _compact, True, apis=_OWN),
 ]  # fmt: skip

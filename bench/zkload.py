@@ -76,9 +76,9 @@ def each(options: argparse.Namespace, caller: int) -> Iterator[str]:
 
 def drawn(options: argparse.Namespace, caller: int) -> Iterator[str]:
     """Yield random keys until the time is over."""
-    chance, ends = random.Random(caller), time.perf_counter() + options.seconds
+    randomness, ends = random.Random(caller), time.perf_counter() + options.seconds
     while time.perf_counter() < ends:
-        yield path(chance.randrange(options.keys))
+        yield path(randomness.randrange(options.keys))
 
 
 def create(client: KazooClient, path: str, value: bytes) -> IAsyncResult:

@@ -31,12 +31,12 @@ def play(
     arguments: list[str] | None,
     run: Callable[[int, Show | None], Report],
     must_happen: Collection[str],
-    seeds_telling: int,
+    coverage_seeds: int,
     others: Mapping[str, Callable[[int, Show | None], Report]] | None = None,
 ) -> int:
     """Play the seeds in `arguments`, and return how many failed.
 
-    With at least `seeds_telling` seeds, each required event that never happened counts as a failure too. `others` are
+    With at least `coverage_seeds` seeds, each required event that never happened counts as a failure too. `others` are
     further ways to play a seed. Each has an option with its name.
     """
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -62,7 +62,7 @@ def play(
         return failed
     print(f"{played} seeds, {failed} failed; {', '.join(f'{name}: {happened[name]}' for name in sorted(happened))}")
     never = [name for name in must_happen if not happened[name]]
-    if never and played >= seeds_telling:
+    if never and played >= coverage_seeds:
         print(f"never happened: {', '.join(never)}")
         return failed + len(never)
     return failed

@@ -23,8 +23,10 @@ def check_history(history: History, played: Replay) -> list[str]:
     """Return all errors in a history."""
     found: list[str] = []
     by_identity: dict[Identity, list[ReplayedWrite]] = {}
-    for judged in played.writes:
-        by_identity.setdefault(_identity(judged.client, judged.number, judged.op, judged.arguments), []).append(judged)
+    for replayed in played.writes:
+        by_identity.setdefault(_identity(replayed.client, replayed.number, replayed.op, replayed.arguments), []).append(
+            replayed
+        )
     effects: list[tuple[Operation, ReplayedWrite]] = []
     calls = Counter(_identity_of(one) for one in history.operations if one.kind is Kind.WRITE)
     for operation in history.operations:
@@ -103,12 +105,12 @@ def _check_write(operation: Operation, sent: list[ReplayedWrite], calls: int) ->
         return
     if not operation.session and len(sent) > calls:
         yield f"stands {len(sent)} times in the log: {operation}"
-    effective = [judged for judged in sent if judged.answer.ok]
+    effective = [replayed for replayed in sent if replayed.answer.ok]
     if operation.outcome is Outcome.DONE:
         answer = Answer(operation.revision, True, operation.result)
         if not sent:
             yield f"was answered, but never committed: {operation}"
-        elif not any(_same(judged.answer, answer) for judged in sent):
+        elif not any(_same(replayed.answer, answer) for replayed in sent):
             yield f"was answered wrongly: {operation}\n  the model says {sent[0].answer}"
     elif operation.outcome is Outcome.REFUSED and len(effective) >= calls:
         yield f"was refused, but happened at entry {effective[0].index}: {operation}"
@@ -134,11 +136,11 @@ def _check_positions(effects: list[tuple[Operation, ReplayedWrite]]) -> Iterable
     by_call = sorted(effects, key=lambda effect: effect[0].called_order)
     place = 0
     latest: tuple[Operation, ReplayedWrite] | None = None
-    for operation, judged in by_call:
+    for operation, replayed in by_call:
         while place < len(in_order) and in_order[place][0].precedes(operation):
             candidate = in_order[place]
             if latest is None or candidate[1].index > latest[1].index:
                 latest = candidate
             place += 1
-        if latest is not None and judged.index < latest[1].index:
+        if latest is not None and replayed.index < latest[1].index:
             yield f"took effect before it was sent: {operation}\n  stands before {latest[0]}"

@@ -77,16 +77,16 @@ def _check_keys(played: Replay) -> Iterator[str]:
 
 
 @define
-class Lasting:
+class LeaseDurations:
     """The leases that lasted too long, and how many could be checked."""
 
     found: list[str] = field(factory=list)
-    judged: int = 0
+    checked: int = 0
     lengthened: int = 0
     """How many of these lasted longer than their TTL, after a change of leaders."""
 
 
-def check_lasting(history: History, played: Replay, ledger: Ledger, late_s: float = LATE_S) -> Lasting:
+def check_durations(history: History, played: Replay, ledger: Ledger, late_s: float = LATE_S) -> LeaseDurations:
     """Check how long leases lasted after their last sign of life (S23).
 
     This asks no node. The leader changed where the term in the ledger changes. If a busy cluster committed nothing for
@@ -96,21 +96,21 @@ def check_lasting(history: History, played: Replay, ledger: Ledger, late_s: floa
     changes = [at for (_, before), (at, term) in pairwise(times) if term != before]
     quiet = [(begin, end) for (begin, _), (end, _) in pairwise(times) if end - begin > QUIET_S]
     ends = {end.lease: end.at for end in played.lease_ends}
-    lasting = Lasting()
+    durations = LeaseDurations()
     for lease, heard_at in _heard(history, played, ledger).items():
         ended_at = ends.get(lease, times[-1][0])
         later = [at for at in changes if heard_at < at <= ended_at]
         counted = [at - heard_at - _overlap_s(quiet, heard_at, at) for at in (*later, ended_at)]
         ttl_s = played.grants[lease]
         allowed_s = _allowed_s(ttl_s, counted[:-1], late_s)
-        lasting.judged += 1
-        lasting.lengthened += bool(later) and counted[-1] > ttl_s
+        durations.checked += 1
+        durations.lengthened += bool(later) and counted[-1] > ttl_s
         if counted[-1] > allowed_s:
-            lasting.found.append(
+            durations.found.append(
                 f"lease {lease:x} of {ttl_s} s lasted until {ended_at:.3f}: {counted[-1]:.3f} s were counted since its "
                 f"holder was heard last, over {len(later)} changes of leaders, and {allowed_s:.3f} s are allowed"
             )
-    return lasting
+    return durations
 
 
 def _allowed_s(ttl_s: float, changes: Sequence[float], late_s: float) -> float:
@@ -128,9 +128,9 @@ def _allowed_s(ttl_s: float, changes: Sequence[float], late_s: float) -> float:
 def _heard(history: History, played: Replay, ledger: Ledger) -> dict[int, float]:
     """Return the latest possible time of each last sign of life. Leases without a known time are left out."""
     heard = {
-        judged.answer.result[0]: ledger.committed_at[judged.index]
-        for judged in played.writes
-        if judged.op == Op.LEASE_GRANT and judged.answer.ok
+        replayed.answer.result[0]: ledger.committed_at[replayed.index]
+        for replayed in played.writes
+        if replayed.op == Op.LEASE_GRANT and replayed.answer.ok
     }
     for operation in history.operations:
         if operation.kind is Kind.RENEWAL:

@@ -41,7 +41,7 @@ class Call:
     called: float
     returned: float
     step: Step
-    told: str = ""
+    text: str = ""
 
 
 @define(eq=False)
@@ -62,7 +62,7 @@ def check_linearizable(history: History, initial: Mapping[bytes, bytes] | None =
     for key, calls in sorted(calls_by_key(history).items()):
         verdict = search(calls, initial=(initial or {}).get(key))
         if verdict is not Verdict.LEGAL:
-            shown = "\n  ".join(call.told for call in calls)
+            shown = "\n  ".join(call.text for call in calls)
             found.append(f"the calls on {key!r} are {verdict.value}:\n  {shown}")
     return found
 

@@ -35,7 +35,7 @@ class Received:
     """The events of a watch: whole revisions, and how far they are complete."""
 
     revisions: dict[int, list[Event]] = field(factory=dict)
-    vouched: int = 0
+    complete_through: int = 0
     """All events up to this revision must be there."""
     open_revision: int = 0
     """A revision whose last fragment has not arrived."""
@@ -45,19 +45,19 @@ class Received:
 def _check(record: WatchRecord, model: Model) -> Iterator[str]:
     received = Received()
     for item in record.received:
-        yield from _take(record, received, item)
+        yield from _receive(record, received, item)
     if not record.start:
         if record.received:
             yield "was told something before it was created"
         return
-    if received.vouched > model.revision:
-        yield f"was told of revision {received.vouched}, which never was"
+    if received.complete_through > model.revision:
+        yield f"was told of revision {received.complete_through}, which never was"
     yield from _compare(record, received, model)
     if received.end is not None and received.end.compact_revision > 0:
         yield from _check_compacted(record, received, received.end.compact_revision, model)
 
 
-def _take(record: WatchRecord, received: Received, item: WatchEvents | WatchProgress | WatchEnd) -> Iterator[str]:
+def _receive(record: WatchRecord, received: Received, item: WatchEvents | WatchProgress | WatchEnd) -> Iterator[str]:
     if received.end is not None:
         yield f"was told {item!r:.80} after its end"
     if isinstance(item, WatchEnd):
@@ -70,24 +70,24 @@ def _take(record: WatchRecord, received: Received, item: WatchEvents | WatchProg
         if item.revision < record.start - 1:
             yield f"was told of progress to {item.revision}, before its start (S40)"
         # A progress may be repeated, but must not go back.
-        if item.revision < received.vouched:
-            yield f"progress went back from {received.vouched} to {item.revision}"
-        received.vouched = max(received.vouched, item.revision)
+        if item.revision < received.complete_through:
+            yield f"progress went back from {received.complete_through} to {item.revision}"
+        received.complete_through = max(received.complete_through, item.revision)
         return
-    if item.revision <= received.vouched and item.revision != received.open_revision:
+    if item.revision <= received.complete_through and item.revision != received.open_revision:
         repeated = "again" if item.revision in received.revisions else "late"
-        yield f"got revision {item.revision} {repeated}, after {received.vouched}"
+        yield f"got revision {item.revision} {repeated}, after {received.complete_through}"
     if record.start and item.revision < record.start:
         yield f"got revision {item.revision}, below its start"
     received.revisions.setdefault(item.revision, []).extend(item.events)
     received.open_revision = item.revision if item.is_fragment else 0
     if not item.is_fragment:
-        received.vouched = max(received.vouched, item.revision)
+        received.complete_through = max(received.complete_through, item.revision)
 
 
 def _compare(record: WatchRecord, received: Received, model: Model) -> Iterator[str]:
     for revision in sorted(
-        one for one in {*model.events, *received.revisions} if record.start <= one <= received.vouched
+        one for one in {*model.events, *received.revisions} if record.start <= one <= received.complete_through
     ):
         expected = _wanted(record, model.events.get(revision, []))
         got = received.revisions.get(revision, [])
@@ -130,7 +130,7 @@ def _is_in(key: bytes, start: bytes, end: bytes) -> bool:
 def _check_compacted(record: WatchRecord, received: Received, compact_revision: int, model: Model) -> Iterator[str]:
     if compact_revision > model.compact_revision:
         yield f"was ended for a compaction at {compact_revision} that never was"
-    if compact_revision <= received.vouched:
+    if compact_revision <= received.complete_through:
         yield f"was ended for a compaction at {compact_revision}, below what it had been given"
 
 

@@ -51,7 +51,7 @@ MUST_HAPPEN: Final = (
     "locks owned",
     "sessions lost",
 )
-SEEDS_TELLING: Final = 20
+COVERAGE_SEEDS: Final = 20
 """In this many seeds, everything must happen at least once."""
 
 
@@ -239,7 +239,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--on", choices=RUNS, action="append")
     chosen, others = parser.parse_known_args(arguments)
     return sum(
-        play(others, lambda seed, show, on=on: run(seed, show, on), MUST_HAPPEN, SEEDS_TELLING)  # type: ignore[misc]
+        play(others, lambda seed, show, on=on: run(seed, show, on), MUST_HAPPEN, COVERAGE_SEEDS)  # type: ignore[misc]
         for on in chosen.on or RUNS
     )
 

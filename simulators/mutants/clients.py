@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from simulators.mutants.hunt import Hunted, Mutant, Patch
+from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 if TYPE_CHECKING:
     from simulators.programs.exactly_once_sim import Plan
@@ -260,9 +260,9 @@ PLANS: Final[dict[str, dict[str, Any]]] = {
 OWNERS: Final = ("pause program", "cut off", "kill program", "drop all answers", "kill", "pause")
 
 
-def hunt(seed: int, setting: str) -> Hunted:
-    """Run one seed of a simulator of programs, or a scene."""
-    from simulators.nodes import scenes as cluster_scenes
+def hunt(seed: int, setting: str) -> SeedResult:
+    """Run one seed of a simulator of programs, or a scenario."""
+    from simulators.nodes import scenarios
     from simulators.programs import (
         exactly_once_scenarios,
         exactly_once_sim,
@@ -273,11 +273,13 @@ def hunt(seed: int, setting: str) -> Hunted:
 
     report: exactly_once_sim.Report | recipe_sim.Report
     try:
-        if scene := {**exactly_once_scenarios.SCENARIOS, **recipe_scenarios.SCENARIOS, **watch_scenarios.SCENARIOS}.get(
-            setting
-        ):
-            cluster_scenes.play(scene, seed, **exactly_once_scenarios.OPTIONS.get(setting, {}))
-            return Hunted(1, "")
+        if scenario := {
+            **exactly_once_scenarios.SCENARIOS,
+            **recipe_scenarios.SCENARIOS,
+            **watch_scenarios.SCENARIOS,
+        }.get(setting):
+            scenarios.play(scenario, seed, **exactly_once_scenarios.OPTIONS.get(setting, {}))
+            return SeedResult(1, "")
         if setting == "owners":
             drawn = recipe_sim.Plan.of(seed)
             drawn.faults, drawn.tracks, drawn.seconds = OWNERS, 3, 20.0
@@ -285,9 +287,9 @@ def hunt(seed: int, setting: str) -> Hunted:
         else:
             report = exactly_once_sim.run(seed, plan=_plan(seed, setting))
     except Exception as error:
-        return Hunted(0, f"a run failed: {error!r}")
+        return SeedResult(0, f"a run failed: {error!r}")
     found = [what for what in report.found if not what.startswith(exactly_once_sim.VACUOUS)]
-    return Hunted(report.lines, found[0] if found else "")
+    return SeedResult(report.lines, found[0] if found else "")
 
 
 def _plan(seed: int, setting: str) -> Plan:

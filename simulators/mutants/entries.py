@@ -1,14 +1,14 @@
-"""Bugs planted in the slices and the bounds of large entries (S39). The scenes for such entries must find them."""
+"""Bugs planted in the slices and the bounds of large entries (S39). The scenarios for such entries must find them."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from simulators.mutants.hunt import Hunted, Mutant, Patch
+from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 
-def _mutant(name: str, scene: str, module: str, old: str, new: str) -> Mutant:
-    return Mutant(name, "S39", (Patch(module, old, new),), 3, setting=scene)
+def _mutant(name: str, scenario: str, module: str, old: str, new: str) -> Mutant:
+    return Mutant(name, "S39", (Patch(module, old, new),), 3, setting=scenario)
 
 
 MUTANTS: Final = (
@@ -43,8 +43,8 @@ MUTANTS: Final = (
 )
 
 
-def hunt(seed: int, setting: str = "") -> Hunted:
-    """Play a scene."""
+def hunt(seed: int, setting: str = "") -> SeedResult:
+    """Play a scenario."""
     from simulators.mutants.nodes import hunt
 
     return hunt(seed, setting)

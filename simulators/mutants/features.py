@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from simulators.mutants.hunt import Hunted, Mutant, Patch
+from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 SEEDS_MAX: Final = 60
 
@@ -107,7 +107,7 @@ MUTANTS: Final = (
         "S30",
         (Patch("coord.node.watches.broadcaster", "if watch.is_open and (reason :=", "if False and (reason :="),),
         SEEDS_MAX,
-        finds="without the right",
+        finds="without permission",
         setting="users",
     ),
     # All members of a run agree on this, and so does the model. Only the old source knows better.
@@ -122,14 +122,14 @@ MUTANTS: Final = (
 )
 
 
-def hunt(seed: int, setting: str) -> Hunted:
+def hunt(seed: int, setting: str) -> SeedResult:
     """Run one short seed with the features that `setting` names, and few other clients and faults."""
     from simulators.nodes.plan import Plan
-    from simulators.nodes.restores import Way
+    from simulators.nodes.restores import RestoreMethod
     from simulators.nodes.sim import run
 
     plan = Plan.plain(seed)
-    plan.features, plan.way, plan.version = tuple(setting.split()), Way.REVISION, 2
+    plan.features, plan.restore_method, plan.version = tuple(setting.split()), RestoreMethod.REVISION, 2
     plan.size, plan.seconds, plan.workers, plan.holders, plan.leavers, plan.faults = 3, 8.0, 1, 0, 0, ()
     report = run(seed, plan=plan)
-    return Hunted(report.lines, "\n".join(report.found))
+    return SeedResult(report.lines, "\n".join(report.found))

@@ -29,9 +29,8 @@ LISTS: Final = (
     "simulators.mutants.nodes",
     "simulators.mutants.clients",
     "simulators.mutants.loops",
-    "simulators.mutants.past",
+    "simulators.mutants.rollback",
     "simulators.mutants.features",
-    "simulators.mutants.files",
     "simulators.mutants.reads",
     "simulators.mutants.entries",
     "simulators.mutants.scripted",
@@ -64,7 +63,7 @@ class Mutant:
 
 
 @frozen
-class Hunted:
+class SeedResult:
     """The result of one seed. `failure` is empty if nothing was found."""
 
     steps: int
@@ -148,22 +147,22 @@ def find(list_name: str, name: str) -> Mutant:
     return next(mutant for mutant in mutants if mutant.name == name)
 
 
-def run_here(list_name: str, mutant: Mutant) -> Finding:
+def run_in_process(list_name: str, mutant: Mutant) -> Finding:
     """Plant the bug in this process, and run seed after seed."""
     plant(mutant)
-    hunt: Callable[..., Hunted] = importlib.import_module(list_name).hunt
+    hunt: Callable[..., SeedResult] = importlib.import_module(list_name).hunt
     setting = (mutant.setting,) if mutant.setting else ()
     started = time.perf_counter()
     steps = 0
     for count in range(mutant.seeds_max):
-        hunted = hunt(mutant.first_seed + count, *setting)
-        steps += hunted.steps
-        if hunted.failure and mutant.finds in hunted.failure:
-            return Finding(count + 1, steps, time.perf_counter() - started, hunted.failure)
+        result = hunt(mutant.first_seed + count, *setting)
+        steps += result.steps
+        if result.failure and mutant.finds in result.failure:
+            return Finding(count + 1, steps, time.perf_counter() - started, result.failure)
     return Finding(mutant.seeds_max, steps, time.perf_counter() - started, "")
 
 
-def run_apart(list_name: str, mutant: Mutant, timeout_s: float = 600.0) -> Finding:
+def run_in_subprocess(list_name: str, mutant: Mutant, timeout_s: float = 600.0) -> Finding:
     """Hunt the bug in a separate process."""
     command = [sys.executable, "-m", "simulators.mutants.hunt", "--one", f"{list_name}:{mutant.name}"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False, cwd=ROOT)
@@ -182,19 +181,19 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     if options.one:
         list_name, _, name = options.one.partition(":")
-        finding = run_here(list_name, find(list_name, name))
+        finding = run_in_process(list_name, find(list_name, name))
         print(json.dumps({name: getattr(finding, name) for name in ("seeds", "steps", "seconds", "failure")}))
         return 0
     survivors = 0
     for list_name, mutant in read_lists(options.lists or LISTS):
         if options.names and mutant.name not in options.names:
             continue
-        finding = run_apart(list_name, mutant)
+        finding = run_in_subprocess(list_name, mutant)
         survivors += not finding.failure
-        told = finding.failure.splitlines()[0][:100] if finding.failure else "SURVIVES"
+        summary = finding.failure.splitlines()[0][:100] if finding.failure else "SURVIVES"
         print(
             f"{mutant.name:<42} {mutant.rule:<7} {finding.seeds:>5} seeds {finding.steps:>9} steps "
-            f"{finding.seconds:>6.1f} s  {told}",
+            f"{finding.seconds:>6.1f} s  {summary}",
             flush=True,
         )
     return 1 if survivors else 0

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from simulators.mutants.hunt import Hunted, Mutant, Patch
+from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 
 def _mutant(on: str, name: str, *patches: tuple[str, str, str], rule: str = "", seeds_max: int = 30) -> Mutant:
@@ -138,12 +138,12 @@ _ON_THREADS: Final = (
 MUTANTS: Final = (*_CORE, *_ON_ASYNCIO, *_ON_THREADS)
 
 
-def hunt(seed: int, setting: str) -> Hunted:
+def hunt(seed: int, setting: str) -> SeedResult:
     """Run one seed on the event loop that `setting` names."""
     from simulators.loops import sim
 
     try:
         report = sim.run(seed, on=setting)
     except Exception as error:
-        return Hunted(0, f"a run failed: {error!r}")
-    return Hunted(report.lines, report.found[0] if report.found else "")
+        return SeedResult(0, f"a run failed: {error!r}")
+    return SeedResult(report.lines, report.found[0] if report.found else "")

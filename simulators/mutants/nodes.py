@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from simulators.mutants.hunt import Hunted, Mutant, Patch
+from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 if TYPE_CHECKING:
     from simulators.nodes.plan import Plan
@@ -40,14 +40,14 @@ MUTANTS: Final = (
             "if isinstance(answer, Welcome) and responder is not None and responder.boot_id == boot_id_of(hello)",
             "if isinstance(answer, Welcome) and hello.member",
         ),
-        setting="a_copy_of_a_member_starts_elsewhere",
+        setting="a_clone_of_a_member_starts_elsewhere",
         seeds_max=5,
     ),
     _mutant(
         "take a message of another sender",
         "S2",
         ("coord.node.peers.links", "        if message.sender != member:\n", "        if False:\n"),
-        setting="a_member_speaks_for_another",
+        setting="a_member_impersonates_another",
         seeds_max=5,
     ),
     # A crash at that moment forgets what others rely on. The check at the disks finds it without one.
@@ -328,7 +328,7 @@ MUTANTS: Final = (
             "        elif missed := self.leases.clear_checkpoints(ids):\n",
             "        elif (missed := self.leases.clear_checkpoints(ids)) and False:\n",
         ),
-        setting="a_renewal_meets_a_checkpoint_on_its_way",
+        setting="a_renewal_overtakes_a_proposed_checkpoint",
         seeds_max=20,
     ),
     # The checkpoint under way has less time than the renewal that was acknowledged meanwhile.
@@ -346,7 +346,7 @@ MUTANTS: Final = (
             "        for lease, remaining_ms in applied.leases_checkpointed:\n"
             "            self._with_checkpoint.add(lease)\n",
         ),
-        setting="a_renewal_meets_a_checkpoint_on_its_way",
+        setting="a_renewal_overtakes_a_proposed_checkpoint",
         seeds_max=20,
     ),
     _mutant(
@@ -434,20 +434,20 @@ PLANS: Final[dict[str, dict[str, Any]]] = {
 """Limits a drawn plan to what the bug needs, so that it is found soon."""
 
 
-def hunt(seed: int, setting: str = "") -> Hunted:
-    """Run one seed of the simulator of whole nodes, or a scene."""
-    from simulators.nodes import scenes as cluster_scenes
+def hunt(seed: int, setting: str = "") -> SeedResult:
+    """Run one seed of the simulator of whole nodes, or a scenario."""
+    from simulators.nodes import scenarios
     from simulators.nodes.sim import VACUOUS, run
 
     try:
-        if scene := cluster_scenes.SCENES.get(setting):
-            cluster_scenes.play(scene, seed, cluster_scenes.SIZES.get(setting, 3))
-            return Hunted(1, "")
+        if scenario := scenarios.SCENARIOS.get(setting):
+            scenarios.play(scenario, seed, scenarios.SIZES.get(setting, 3))
+            return SeedResult(1, "")
         report = run(seed, plan=_plan(seed, setting))
     except Exception as error:
-        return Hunted(0, f"a node failed: {_innermost(error)!r}")
+        return SeedResult(0, f"a node failed: {_innermost(error)!r}")
     found = [what for what in report.found if not what.startswith(VACUOUS)]
-    return Hunted(report.lines, found[0] if found else "")
+    return SeedResult(report.lines, found[0] if found else "")
 
 
 def _plan(seed: int, setting: str) -> Plan:

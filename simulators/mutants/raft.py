@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from simulators.mutants.hunt import Hunted, Mutant, Patch
+from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 _CORE: Final = "coord.raft.core"
 _ELECTION: Final = "coord.raft.election"
@@ -271,9 +271,9 @@ TOO_RARE: Final = (
 """Random schedules find these once in some thousand seeds. Scripts in tests/raft find them at once."""
 
 
-def hunt(seed: int) -> Hunted:
+def hunt(seed: int) -> SeedResult:
     """Run one seed of the Raft simulator."""
     from simulators.raft.sim import run_seed
 
     outcome = run_seed(seed)
-    return Hunted(outcome.steps, outcome.failures[0][1] if outcome.failures else "")
+    return SeedResult(outcome.steps, outcome.failures[0][1] if outcome.failures else "")

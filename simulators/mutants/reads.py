@@ -1,16 +1,16 @@
-"""Bugs planted in the renewal of leases (S22) and in readiness (S41). Their scenes must find them."""
+"""Bugs planted in the renewal of leases (S22) and in readiness (S41). Their scenarios must find them."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from simulators.mutants.hunt import Hunted, Mutant, Patch
+from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 SEEDS_MAX: Final = 3
 
 
-def _mutant(name: str, rule: str, scene: str, module: str, old: str, new: str) -> Mutant:
-    return Mutant(name, rule, (Patch(f"coord.node.{module}", old, new),), SEEDS_MAX, setting=scene)
+def _mutant(name: str, rule: str, scenario: str, module: str, old: str, new: str) -> Mutant:
+    return Mutant(name, rule, (Patch(f"coord.node.{module}", old, new),), SEEDS_MAX, setting=scenario)
 
 
 MUTANTS: Final = (
@@ -41,7 +41,7 @@ MUTANTS: Final = (
     _mutant(
         "be ready by heartbeats alone",
         "S41",
-        "a_member_is_called_but_cannot_call",
+        "a_member_receives_but_cannot_send",
         "members.readiness",
         "if self.clock() - self._confirmed_at > 2 * self._round_interval_s:",
         "if False:",
@@ -49,7 +49,7 @@ MUTANTS: Final = (
     _mutant(
         "keep watches by heartbeats alone",
         "S41",
-        "a_member_is_called_but_cannot_call",
+        "a_member_receives_but_cannot_send",
         "members.readiness",
         "            if self.is_cut_off:\n",
         "            if False:\n",
@@ -57,16 +57,16 @@ MUTANTS: Final = (
 )
 
 
-def hunt(seed: int, setting: str = "") -> Hunted:
-    """Run one seed of a scene."""
-    from simulators.nodes.read_scenes import READ_SCENES
-    from simulators.nodes.scenes import play
+def hunt(seed: int, setting: str = "") -> SeedResult:
+    """Run one seed of a scenario."""
+    from simulators.nodes.read_scenarios import READ_SCENARIOS
+    from simulators.nodes.scenarios import play
 
     try:
-        play(READ_SCENES[setting], seed)
+        play(READ_SCENARIOS[setting], seed)
     except Exception as error:
         inner: BaseException = error
         while isinstance(inner, BaseExceptionGroup):
             inner = inner.exceptions[0]
-        return Hunted(0, repr(inner))
-    return Hunted(1, "")
+        return SeedResult(0, repr(inner))
+    return SeedResult(1, "")

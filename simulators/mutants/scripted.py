@@ -1,13 +1,13 @@
 """Planted bugs that no drawn fault reaches: they lie in files, in commands, or within one pass of an event loop.
 
-A test plays the scene for each. The setting of a mutant names that test.
+A test plays the scenario for each. The setting of a mutant names that test.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from simulators.mutants.hunt import Hunted, Mutant, Patch
+from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 
 def _mutant(name: str, rule: str, test: str, *patches: tuple[str, str, str]) -> Mutant:
@@ -16,6 +16,8 @@ def _mutant(name: str, rule: str, test: str, *patches: tuple[str, str, str]) -> 
 
 _SCOPES: Final = "coord.runtime.on_asyncio.scopes"
 _STREAMS: Final = "tests/etcd/test_slow_streams.py::"
+_TXN: Final = "tests/cli/commands/test_txn.py::test_whatever_is_added_is_obeyed_or_refused"
+_MIRROR: Final = "tests/tools/mirror/test_cluster.py::"
 _ASYNCIO: Final = "tests/client/test_asyncio.py::"
 
 MUTANTS: Final = (
@@ -73,12 +75,54 @@ MUTANTS: Final = (
         "tests/node/watches/test_large_revisions.py::test_a_compaction_waits_for_a_client_that_reads",
         ("coord.node.compose", " or not node.watches.may_remove(revision)", ""),
     ),
+    _mutant(
+        "drop the rest of a compare's line",
+        "S42",
+        _TXN,
+        ("coord.cli.commands.txn", "    if rest:  # S42\n", "    if False:\n"),
+    ),
+    _mutant(
+        "drop a second transaction",
+        "S42",
+        _TXN,
+        ("coord.cli.commands.txn", "    _check_end(source)\n", ""),
+    ),
+    _mutant(
+        "keep the last permission of an interval",
+        "S42",
+        "tests/etcd/files/test_auth.py::test_the_permissions_of_one_interval_are_united",
+        ("coord.etcd.files.auth", "permit(role, (key, range_end), kind)", "role[key, range_end] = kind"),
+    ),
+    _mutant(
+        "end a level with one child",
+        "etcd",
+        "tests/etcd/files/test_bolt.py::test_trees_of_all_sizes_are_as_bbolt_needs_them",
+        ("coord.etcd.files.bolt_writer", "len(level.children) - _CHILDREN_MIN)", "len(level.children) - 1)"),
+    ),
+    _mutant(
+        "trust a watch after a compaction",
+        "etcd",
+        _MIRROR + "test_no_compaction_hides_a_delete",
+        ("coord.tools.mirror.engine", "kept=whole)", "kept=whole + 1 if whole < self.lag.newest else 0)"),
+    ),
+    _mutant(
+        "let a page jump to its full size",
+        "etcd",
+        _MIRROR + "test_pages_stay_small_and_shrink_after_a_timeout",
+        ("coord.tools.mirror.cluster", "self.keys + max(self.keys // 8, 1), ", ""),
+    ),
+    _mutant(
+        "give up a page that is late",
+        "etcd",
+        _MIRROR + "test_pages_stay_small_and_shrink_after_a_timeout",
+        ("coord.tools.mirror.cluster", "            except MirrorError:\n", "            except ():\n"),
+    ),
 )
 
 
-def hunt(seed: int, setting: str) -> Hunted:
+def hunt(seed: int, setting: str) -> SeedResult:
     """Run the test that `setting` names."""
     import pytest
 
     status = pytest.main(["-q", "-x", "-p", "no:cacheprovider", "--assert=plain", "--tb=native", setting])
-    return Hunted(1, f"{setting.rpartition('::')[2]} fails" if status == pytest.ExitCode.TESTS_FAILED else "")
+    return SeedResult(1, f"{setting.rpartition('::')[2]} fails" if status == pytest.ExitCode.TESTS_FAILED else "")

@@ -22,8 +22,8 @@ from coord.protocol.ops import Method, Op
 from coord.testing.checks.history import History, Kind, Operation, WatchEnd, WatchRecord
 from coord.testing.cluster import Member
 from coord.testing.sim.connection import Connection, ConnectionLost
+from simulators.checks.auth import Access
 from simulators.checks.locks import Holding
-from simulators.checks.users import Access
 from simulators.nodes.etcd_connection import WRITES, EtcdConnection
 
 EVERYTHING: Final = (b"\0", b"\0")
@@ -43,7 +43,7 @@ class World:
 
     processes: Sequence[Member]
     history: History
-    chance: random.Random
+    randomness: random.Random
     trace: Callable[..., None]
     ends_at: float
     calls: int = 0
@@ -52,12 +52,12 @@ class World:
     accesses: list[Access] = field(factory=list)
     holdings: list[Holding] = field(factory=list)
     happened: Counter[str] = field(factory=Counter)
-    """See `simulators.nodes.tally`."""
+    """See `simulators.nodes.coverage`."""
 
-    def key(self, chance: random.Random) -> bytes:
+    def key(self, randomness: random.Random) -> bytes:
         """Return one of the few current keys."""
         self.calls += 1
-        return b"%c/%03d" % (chance.choice(b"abc"), self.calls // EPOCH_CALLS)
+        return b"%c/%03d" % (randomness.choice(b"abc"), self.calls // EPOCH_CALLS)
 
     @property
     def is_over(self) -> bool:
@@ -71,7 +71,7 @@ class Caller:
 
     name: str
     world: World
-    chance: random.Random
+    randomness: random.Random
     user: str = ""
     dial_etcd: Callable[[Caller, Member], EtcdConnection] | None = None
     """Makes it a client of etcd's API."""
@@ -91,12 +91,12 @@ class Caller:
         if self._connection is None or self._connection.is_lost or anew:
             if self._connection is not None:
                 self._connection.close()
-            self.member = self.chance.choice(self.world.processes)
+            self.member = self.randomness.choice(self.world.processes)
             self._is_logged_in, self._password = not self.user, None
             if self.dial_etcd is not None:
                 self._connection = self.dial_etcd(self, self.member)
             else:
-                self._connection = Connection(self.member, self.chance)
+                self._connection = Connection(self.member, self.randomness)
                 if self.user == ROOT:
                     self._connection.login, self._is_logged_in = Login(ROOT), True  # as with a certificate
         return self._connection
@@ -107,7 +107,9 @@ class Caller:
         user = None if self._is_logged_in or node is None else node.machine.auth.users.get(self.user)
         if user is not None:
             self._is_logged_in = True
-            password = self.world.passwords.get(self.chance.choice((user.password, user.old_password or user.password)))
+            password = self.world.passwords.get(
+                self.randomness.choice((user.password, user.old_password or user.password))
+            )
             if password is not None and await self.try_password(connection, password):
                 self._password = password
 
@@ -139,13 +141,13 @@ class Caller:
         self._tags += 1
         return f"{self.name}.{self._tags}".encode()
 
-    async def write(self, op: Op, arguments: list[Any], *, is_numbered: bool) -> Operation:
+    async def write(self, op: Op, arguments: list[Any], *, exactly_once: bool) -> Operation:
         """Do one write. A numbered one is repeated until it is answered or out of time."""
         assert self.dial_etcd is None or op in WRITES
-        is_numbered = is_numbered and self.dial_etcd is None
-        if is_numbered and not self.session and not await self._register():
-            is_numbered = False
-        session = self.session if is_numbered else 0
+        exactly_once = exactly_once and self.dial_etcd is None
+        if exactly_once and not self.session and not await self._register():
+            exactly_once = False
+        session = self.session if exactly_once else 0
         number = 0
         if session:
             self.number += 1
@@ -162,7 +164,7 @@ class Caller:
         is_local = is_local and self.dial_etcd is None
         if is_local:
             request += [b"", 0, 0, 0, 0, True, False, False, 0, 0, 0, 0, self.seen][len(request) - 1 :]
-            self.connect(anew=self.chance.random() < 0.5)
+            self.connect(anew=self.randomness.random() < 0.5)
         operation = self._call(Kind.LOCAL_READ if is_local else Kind.READ, request)
         await self._send(operation, lambda to: to.request(Method.RANGE, request, _TIMEOUT_S))
         return operation
@@ -221,7 +223,7 @@ class Caller:
             self._failed(operation, error, connection)
             if is_final or not isinstance(error, OutcomeUnknown):
                 return
-            await trio.sleep(self.chance.uniform(0.01, 0.2))
+            await trio.sleep(self.randomness.uniform(0.01, 0.2))
 
     def _done(self, operation: Operation, revision: int, result: Any) -> None:
         self.world.history.done(operation, revision, result, trio.current_time())
@@ -233,7 +235,7 @@ class Caller:
         self.world.history.failed(operation, error, trio.current_time())
         where = connection.process.name
         self.world.trace("failed", client=self.name, at=where, code=str(error.code), text=error.text)
-        self.world.happened["calls without the right"] += error.code is Code.PERMISSION_DENIED
+        self.world.happened["calls without permission"] += error.code is Code.PERMISSION_DENIED
         self.world.happened["logins that a change ended"] += error.code is Code.UNAUTHENTICATED
         if is_auth_error(error) or (isinstance(error, Unavailable) and not isinstance(error, Behind)):
             self.connect(anew=True)
@@ -241,21 +243,21 @@ class Caller:
 
 async def work(caller: Caller) -> None:
     """Make random calls until the world ends."""
-    chance, world = caller.chance, caller.world
+    randomness, world = caller.randomness, caller.world
     while not world.is_over:
-        await trio.sleep(chance.expovariate(CALLS_PER_S))
-        key = world.key(chance)
-        match chance.randrange(12):
+        await trio.sleep(randomness.expovariate(CALLS_PER_S))
+        key = world.key(randomness)
+        match randomness.randrange(12):
             case 0 | 1 | 2:
-                await caller.write(Op.PUT, [key, caller.tag()], is_numbered=chance.random() < 0.4)
+                await caller.write(Op.PUT, [key, caller.tag()], exactly_once=randomness.random() < 0.4)
             case 3:
-                await caller.write(Op.DELETE_RANGE, [key], is_numbered=True)
+                await caller.write(Op.DELETE_RANGE, [key], exactly_once=True)
             case 4 | 5:
                 await _swap(caller, key)
             case 6:
-                other = world.key(chance)
+                other = world.key(randomness)
                 puts = [[int(Op.PUT), [one, caller.tag()]] for one in sorted({b"m" + key, b"m" + other})]
-                await caller.write(Op.TXN, [[], puts, []], is_numbered=chance.random() < 0.4)
+                await caller.write(Op.TXN, [[], puts, []], exactly_once=randomness.random() < 0.4)
             case 7:
                 await caller.read(*EVERYTHING)
             case 8:
@@ -266,22 +268,24 @@ async def work(caller: Caller) -> None:
 
 async def work_widely(caller: Caller) -> None:
     """Make calls on many keys at once, which a member has to do in slices."""
-    chance, world = caller.chance, caller.world
+    randomness, world = caller.randomness, caller.world
     keys = [b"w/%02d" % number for number in range(20)]
     while not world.is_over:
-        await trio.sleep(chance.expovariate(CALLS_PER_S / 3))
-        some, is_numbered = sorted(chance.sample(keys, 2)), chance.random() < 0.5
+        await trio.sleep(randomness.expovariate(CALLS_PER_S / 3))
+        some, exactly_once = sorted(randomness.sample(keys, 2)), randomness.random() < 0.5
         # A limit, no revision, an order and its target.
-        ranged = [*some, chance.choice((0, 3)), 0, chance.randrange(3), chance.choice((0, 3, 4))]
-        match chance.randrange(5):
+        ranged = [*some, randomness.choice((0, 3)), 0, randomness.randrange(3), randomness.choice((0, 3, 4))]
+        match randomness.randrange(5):
             case 0 | 1:
-                puts = [[int(Op.PUT), [key, caller.tag()]] for key in chance.sample(keys, chance.randint(2, 12))]
+                puts = [
+                    [int(Op.PUT), [key, caller.tag()]] for key in randomness.sample(keys, randomness.randint(2, 12))
+                ]
                 branch = [*puts[:1], [int(Op.RANGE), ranged], *puts[1:], [int(Op.RANGE), some]]
                 # The versions of all those keys are below a bound.
-                compare = [0, 2, some[0], chance.randint(1, 9), some[1]]
-                await caller.write(Op.TXN, [[compare], branch, branch[::-1]], is_numbered=is_numbered)
+                compare = [0, 2, some[0], randomness.randint(1, 9), some[1]]
+                await caller.write(Op.TXN, [[compare], branch, branch[::-1]], exactly_once=exactly_once)
             case 2:
-                await caller.write(Op.DELETE_RANGE, [*some, True], is_numbered=is_numbered)
+                await caller.write(Op.DELETE_RANGE, [*some, True], exactly_once=exactly_once)
             case _:
                 await caller.read(*ranged)
 
@@ -293,55 +297,55 @@ async def _swap(caller: Caller, key: bytes) -> None:
         tag = caller.tag()
         compare = [3, 0, key, pairs[0][5]] if pairs else [1, 0, key, 0]
         branches = [[[int(Op.PUT), [key, tag]]], [[int(Op.RANGE), [key]]]]
-        await caller.write(Op.TXN, [[compare], *branches], is_numbered=caller.chance.random() < 0.5)
+        await caller.write(Op.TXN, [[compare], *branches], exactly_once=caller.randomness.random() < 0.5)
 
 
 async def hold_leases(caller: Caller) -> None:
     """Hold leases with keys, one after the other. Renew each for a while, and then revoke it or let it end."""
-    chance, world = caller.chance, caller.world
+    randomness, world = caller.randomness, caller.world
     while not world.is_over:
-        lease, ttl_s = chance.randrange(1, 2**63), chance.randint(1, 4)
+        lease, ttl_s = randomness.randrange(1, 2**63), randomness.randint(1, 4)
         # The members' minimum turns one second into two.
-        granted = await caller.write(Op.LEASE_GRANT, [ttl_s, lease], is_numbered=True)
+        granted = await caller.write(Op.LEASE_GRANT, [ttl_s, lease], exactly_once=True)
         if not granted.is_done:
             await trio.sleep(0.1)
             continue
         ttl_s = granted.result[1]
         for name in (b"l/1/", b"l/2/"):
-            await caller.write(Op.PUT, [name + b"%x" % lease, caller.tag(), lease], is_numbered=True)
-        ends = trio.current_time() + chance.uniform(0, 8)
+            await caller.write(Op.PUT, [name + b"%x" % lease, caller.tag(), lease], exactly_once=True)
+        ends = trio.current_time() + randomness.uniform(0, 8)
         while trio.current_time() < ends:
-            await trio.sleep(ttl_s * chance.choice((0.2, 0.3, 0.6)))
+            await trio.sleep(ttl_s * randomness.choice((0.2, 0.3, 0.6)))
             renewed = await caller.renew([lease])
             if renewed.is_done and renewed.result[0][1] == 0:
                 break
         else:
-            if chance.random() < 0.4:
-                await caller.write(Op.LEASE_REVOKE, [lease], is_numbered=True)
+            if randomness.random() < 0.4:
+                await caller.write(Op.LEASE_REVOKE, [lease], exactly_once=True)
                 continue
-        await trio.sleep(chance.uniform(0.5, 1.2) * ttl_s)
+        await trio.sleep(randomness.uniform(0.5, 1.2) * ttl_s)
         await caller.renew([lease])
 
 
 async def leave_leases(caller: Caller) -> None:
     """Take leases with a key, one after the other, and never renew them, like a client that dies."""
-    chance, world = caller.chance, caller.world
+    randomness, world = caller.randomness, caller.world
     while not world.is_over:
-        lease, ttl_s = chance.randrange(1, 2**63), chance.randint(3, 6)
-        granted = await caller.write(Op.LEASE_GRANT, [ttl_s, lease], is_numbered=True)
+        lease, ttl_s = randomness.randrange(1, 2**63), randomness.randint(3, 6)
+        granted = await caller.write(Op.LEASE_GRANT, [ttl_s, lease], exactly_once=True)
         if granted.is_done:
-            await caller.write(Op.PUT, [b"l/3/%x" % lease, caller.tag(), lease], is_numbered=True)
-        await trio.sleep(chance.uniform(0.3, 1.5))
+            await caller.write(Op.PUT, [b"l/3/%x" % lease, caller.tag(), lease], exactly_once=True)
+        await trio.sleep(randomness.uniform(0.3, 1.5))
 
 
 async def compact(caller: Caller) -> None:
     """Compact sometimes, a little below the newest revision."""
     while not caller.world.is_over:
-        await trio.sleep(caller.chance.uniform(0.5, 3))
+        await trio.sleep(caller.randomness.uniform(0.5, 3))
         read = await caller.read(b"a")
         if read.is_done and read.revision > 20:
-            at = read.revision - caller.chance.randint(0, 15)
-            await caller.write(Op.COMPACT, [at], is_numbered=True)
+            at = read.revision - caller.randomness.randint(0, 15)
+            await caller.write(Op.COMPACT, [at], exactly_once=True)
 
 
 async def watch_everything(caller: Caller) -> None:
@@ -351,16 +355,16 @@ async def watch_everything(caller: Caller) -> None:
 
 async def watch(caller: Caller) -> None:
     """Watch some keys."""
-    await _watch(caller, *caller.chance.choice((EVERYTHING, (b"l/", b"l0"), (b"a", b"c"))))
+    await _watch(caller, *caller.randomness.choice((EVERYTHING, (b"l/", b"l0"), (b"a", b"c"))))
 
 
 async def _watch(caller: Caller, key: bytes, range_end: bytes) -> None:
     """Watch one range for the whole run, through different members. Each watch resumes where the last one ended."""
-    chance, world = caller.chance, caller.world
-    prev_kv, asked = chance.random() < 0.5, 0
+    randomness, world = caller.randomness, caller.world
+    prev_kv, asked = randomness.random() < 0.5, 0
     while not world.is_over:
         connection = caller.connect(anew=True)
-        filtered = chance.random() < 0.2
+        filtered = randomness.random() < 0.2
         record = WatchRecord(
             caller.name, key, range_end, asked, world.history.tick(), no_delete=filtered, prev_kv=prev_kv
         )
@@ -379,33 +383,33 @@ async def _watch(caller: Caller, key: bytes, range_end: bytes) -> None:
             access.ended_at = trio.current_time()
             world.accesses += [access] * bool(caller.user)
             world.happened["watches through etcd's API"] += caller.dial_etcd is not None
-            asked = max(record.next_revision + _step(chance, record), 1)
+            asked = max(record.next_revision + _step(randomness, record), 1)
 
 
-def _step(chance: random.Random, record: WatchRecord) -> int:
+def _step(randomness: random.Random, record: WatchRecord) -> int:
     """Return the offset at which a watch resumes. It is mostly 0, but can also ask for history or the future."""
     last = record.received[-1] if record.received else None
     if isinstance(last, WatchEnd) and last.compact_revision:
         return max(last.compact_revision - record.next_revision, 0)
-    return chance.choice((0, 0, 0, 0, -20, 10))
+    return randomness.choice((0, 0, 0, 0, -20, 10))
 
 
 async def _follow(caller: Caller, connection: AnyConnection, record: WatchRecord) -> None:
     """Read from one watch for a while, sometimes slowly. Ask for progress at the end."""
-    chance = caller.chance
-    ends = min(trio.current_time() + chance.uniform(0.5, 10), caller.world.ends_at)
+    randomness = caller.randomness
+    ends = min(trio.current_time() + randomness.uniform(0.5, 10), caller.world.ends_at)
     while trio.current_time() < ends and not connection.is_lost:
-        connection.read_slowly(chance.random() < 0.2)
+        connection.read_slowly(randomness.random() < 0.2)
         await trio.sleep(0.3)
-        if chance.random() < 0.2:
-            await _ask_progress(connection)
+        if randomness.random() < 0.2:
+            await _request_progress(connection)
         if record.has_ended:
             return
     connection.read_slowly(False)
-    await _ask_progress(connection)
+    await _request_progress(connection)
 
 
-async def _ask_progress(connection: AnyConnection) -> None:
+async def _request_progress(connection: AnyConnection) -> None:
     try:
         with trio.move_on_after(3):
             await connection.progress()

@@ -13,9 +13,9 @@ from coord.protocol.ops import Op
 from coord.testing.cluster import Cluster
 from coord.testing.sim.connection import ConnectionLost
 from simulators.checks.locks import Holding
+from simulators.nodes.auth import ROOT_PASSWORD
 from simulators.nodes.clients import Caller
 from simulators.nodes.etcd_connection import EtcdConnection
-from simulators.nodes.users import ROOT_PASSWORD
 
 NAMES: Final = (b"n/1", b"n/2")
 _TTL_S: Final = 2
@@ -25,15 +25,15 @@ _ELECTION: Final = ("v3electionpb.Election/Campaign", "v3electionpb.Election/Res
 
 async def contend_by_etcd(caller: Caller) -> None:
     """Lock or campaign, each time with a new lease. Calls are given up, and repeated through other members."""
-    chance, world = caller.chance, caller.world
+    randomness, world = caller.randomness, caller.world
     while not world.is_over:
-        await trio.sleep(chance.uniform(0.01, 0.3))
-        lease, name, is_election = chance.randrange(1, 2**63), chance.choice(NAMES), chance.random() < 0.4
+        await trio.sleep(randomness.uniform(0.01, 0.3))
+        lease, name, is_election = randomness.randrange(1, 2**63), randomness.choice(NAMES), randomness.random() < 0.4
         called_at = trio.current_time()
-        if not (await caller.write(Op.LEASE_GRANT, [_TTL_S, lease], is_numbered=False)).is_done:
+        if not (await caller.write(Op.LEASE_GRANT, [_TTL_S, lease], exactly_once=False)).is_done:
             continue
         take, release = _ELECTION if is_election else _LOCK
-        for attempt in range(chance.randint(2, 5)):
+        for attempt in range(randomness.randint(2, 5)):
             if (answer := await _call(caller, take, name, lease, caller.tag())) is not None:
                 world.happened["elections by etcd's API" if is_election else "locks by etcd's API"] += 1
                 world.happened["owners that had given up a call"] += attempt > 0
@@ -42,18 +42,18 @@ async def contend_by_etcd(caller: Caller) -> None:
                 await _call(caller, release, answer[1])
                 break
             await caller.renew([lease])
-        if chance.random() < 0.95:
-            await caller.write(Op.LEASE_REVOKE, [lease], is_numbered=False)
+        if randomness.random() < 0.95:
+            await caller.write(Op.LEASE_REVOKE, [lease], exactly_once=False)
 
 
 async def _call(caller: Caller, method: str, *fields: Any) -> list[Any] | None:
     """Make a call without much patience. It may be so slow on its way that it arrives after the next one."""
-    chance, connection = caller.chance, caller.connect()
+    randomness, connection = caller.randomness, caller.connect()
     assert isinstance(connection, EtcdConnection)
     try:
-        with trio.move_on_after(chance.choice((0.01, 0.03, 0.3, 1.0))):
+        with trio.move_on_after(randomness.choice((0.01, 0.03, 0.3, 1.0))):
             await caller.log_in(connection)
-            connection.channel.delay(chance.choice((0.0, 0.0, 0.1, 0.3)))
+            connection.channel.delay(randomness.choice((0.0, 0.0, 0.1, 0.3)))
             return await connection.call(method, method.rpartition("/")[2], *fields)
     except (ApiError, ConnectionLost) as error:
         caller.world.trace("failed", client=caller.name, at=caller.member.name, call=method, text=str(error))
@@ -80,7 +80,7 @@ async def contend_by_recipe(caller: Caller, cluster: Cluster) -> None:
 async def _lock(caller: Caller, session: Session) -> None:
     called_at = trio.current_time()
     try:
-        async with session.lock(caller.chance.choice(NAMES), wait=caller.chance.choice((0.3, 1.5))) as lock:
+        async with session.lock(caller.randomness.choice(NAMES), wait=caller.randomness.choice((0.3, 1.5))) as lock:
             caller.world.happened["locks by coord's recipe"] += 1
             await _hold(caller, Holding(caller.name, lock.key, called_at, trio.current_time(), lock.fence))
     except LockTimeout:
@@ -91,6 +91,6 @@ async def _hold(caller: Caller, holding: Holding) -> None:
     caller.world.holdings.append(holding)
     caller.world.trace("holds", client=caller.name, key=holding.key, fence=holding.fence)
     try:
-        await trio.sleep(caller.chance.uniform(0.05, 0.5))
+        await trio.sleep(caller.randomness.uniform(0.05, 0.5))
     finally:
         holding.released_at = trio.current_time()

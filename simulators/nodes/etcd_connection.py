@@ -19,7 +19,7 @@ from coord.etcd.encoding import protobuf
 from coord.protocol.ops import Method, Op
 from coord.testing.checks.history import WatchEnd, WatchEvents, WatchProgress, WatchRecord
 from coord.testing.sim.connection import Process
-from simulators.nodes.grpc import Channel, Failed, Stream
+from simulators.nodes.grpc import Channel, GrpcError, Stream
 
 Message = list[Any]
 
@@ -69,7 +69,7 @@ class EtcdConnection:
     channel: Channel
     _token: str = ""
     _watching: Stream | None = None
-    _told: trio.lowlevel.ParkingLot = field(factory=trio.lowlevel.ParkingLot)
+    _updated: trio.lowlevel.ParkingLot = field(factory=trio.lowlevel.ParkingLot)
 
     @property
     def is_lost(self) -> bool:
@@ -93,7 +93,7 @@ class EtcdConnection:
         try:
             stream.send(protobuf.write(f"{name}Request", fields), is_last=True)
             return protobuf.read(f"{name}Response", await stream.receive())
-        except Failed as failed:
+        except GrpcError as failed:
             status, text = failed.args
             raise ApiError(text, code=CODES[status]) if status in CODES else OutcomeUnknown(text) from None
         finally:
@@ -123,7 +123,7 @@ class EtcdConnection:
         create = [record.key, record.range_end, record.requested_start, False, filters, record.prev_kv]
         refusals: list[str] = []
 
-        def take(data: bytes) -> None:
+        def on_message(data: bytes) -> None:
             header, _, is_created, is_cancelled, *_ = response = protobuf.read("WatchResponse", data)
             if is_created and is_cancelled:
                 refusals.append(response[5])
@@ -131,18 +131,18 @@ class EtcdConnection:
                 record.start, record.created_order = record.requested_start or header[2] + 1, tick()
                 record.created_at = trio.current_time()
             elif not record.has_ended or response[7]:
-                record.received += told_of(response)
-            self._told.unpark_all()
+                record.received += watch_items_of(response)
+            self._updated.unpark_all()
 
         def end(text: str) -> None:
             if record.start and not record.has_ended:
                 record.received.append(WatchEnd(0, text))
             refusals.append(text)
-            self._told.unpark_all()
+            self._updated.unpark_all()
 
-        stream.take, stream.on_end = take, end
+        stream.on_message, stream.on_end = on_message, end
         stream.send(protobuf.write("WatchRequest", [create]))
-        await self._told.park()
+        await self._updated.park()
         if not record.start:
             raise ApiError(refusals[0])
 
@@ -151,7 +151,7 @@ class EtcdConnection:
         assert self._watching is not None
         if self._watching.status is None and not self.is_lost:
             self._watching.send(protobuf.write("WatchRequest", [None, None, []]))
-            await self._told.park()
+            await self._updated.park()
 
     def _open(self, method: str) -> Stream:
         return self.channel.open(f"/{method}", {"token": self._token} if self._token else {})
@@ -194,7 +194,7 @@ def _pair(key_value: Message | None) -> Message | None:
     return key_value and [*key_value[:4], key_value[5], key_value[4]]
 
 
-def told_of(response: Message) -> list[WatchEvents | WatchProgress | WatchEnd]:
+def watch_items_of(response: Message) -> list[WatchEvents | WatchProgress | WatchEnd]:
     """Return what a `WatchResponse` tells a watch that is created."""
     header, _, _, is_cancelled, compact_revision, reason, _, events = response
     if is_cancelled:

@@ -6,19 +6,20 @@ import random
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
+from functools import partial
 
 import trio
 from attrs import define, field
 
 from coord.testing.cluster import Cluster, State
 from coord.testing.deterministic import fork
-from simulators.nodes.copies import copy_machine, run_copy
+from simulators.nodes.clones import clone_machine, run_clone
 
 Fault = Callable[["Nemesis"], Awaitable[None]]
 
-_FORGETFUL_SIZE_MIN = 3
+_ROLLBACK_SIZE_MIN = 3
 """With two members, neither can do without what the other knows."""
-_BACK_WITHIN_S = 30.0
+_CATCH_UP_TIMEOUT_S = 30.0
 
 
 @define(eq=False)
@@ -26,7 +27,7 @@ class Nemesis:
     """Draws faults. `counts` says how often each happened."""
 
     cluster: Cluster
-    chance: random.Random
+    randomness: random.Random
     faults: Mapping[str, Fault]
     ends_at: float
     counts: Counter[str] = field(factory=Counter)
@@ -34,9 +35,9 @@ class Nemesis:
     """The initial number of members."""
     is_changing: bool = False
     """The members are being changed."""
-    touched: set[str] = field(factory=set)
+    busy: set[str] = field(factory=set)
     """Members with a fault."""
-    _striking: int = 0
+    _active: int = 0
     """How many faults are active."""
     _is_exclusive: bool = False
     """One of them allows no other at the same time."""
@@ -48,57 +49,57 @@ class Nemesis:
         """Run a number of faults at the same time, until the end."""
         async with trio.open_nursery() as nursery:
             for _ in range(tracks if self.faults else 0):
-                nursery.start_soon(self._track, fork(self.chance))
+                nursery.start_soon(self._track, fork(self.randomness))
 
-    async def _track(self, chance: random.Random) -> None:
+    async def _track(self, randomness: random.Random) -> None:
         while True:
-            await trio.sleep(chance.uniform(0.05, 1.5))
+            await trio.sleep(randomness.uniform(0.05, 1.5))
             if trio.current_time() >= self.ends_at:
                 return
-            await self.strike(chance)
+            await self.inject(randomness)
 
-    async def strike(self, chance: random.Random) -> None:
+    async def inject(self, randomness: random.Random) -> None:
         """Start one fault, and wait until it ends."""
         while self._is_exclusive:  # noqa: ASYNC110  # virtual time
             await trio.sleep(0.05)
-        kind = chance.choice(tuple(self.faults))
+        kind = randomness.choice(tuple(self.faults))
         self.cluster.trace("fault", kind=kind)
         self.counts[kind] += 1
-        self._striking += 1
+        self._active += 1
         try:
             await self.faults[kind](self)
         finally:
-            self._striking -= 1
+            self._active -= 1
 
     @asynccontextmanager
-    async def alone(self) -> AsyncIterator[None]:
+    async def exclusive(self) -> AsyncIterator[None]:
         """Wait until all other faults have ended, and allow none meanwhile."""
         # A fault that waits here has not done anything yet.
-        self._striking -= 1
+        self._active -= 1
         try:
             while self._is_exclusive:  # noqa: ASYNC110  # virtual time
                 await trio.sleep(0.05)
             self._is_exclusive = True
             try:
-                while self._striking:  # noqa: ASYNC110  # virtual time
+                while self._active:  # noqa: ASYNC110  # virtual time
                     await trio.sleep(0.05)
                 yield
             finally:
                 self._is_exclusive = False
         finally:
-            self._striking += 1
+            self._active += 1
 
     # -- how faults choose ----------------------------------------------------------------------------------------
 
     def victim(self) -> str | None:
         """Return a member without another fault, the leader more often than others, or None."""
-        free = [name for name in self.cluster.in_state(State.UP) if name not in self.touched]
+        free = [name for name in self.cluster.in_state(State.UP) if name not in self.busy]
         if not free:
             return None
         leader = self.cluster.leader_now()
-        if leader in free and self.chance.random() < 0.5:
+        if leader in free and self.randomness.random() < 0.5:
             return leader
-        return self.chance.choice(free)
+        return self.randomness.choice(free)
 
     def begin_change(self) -> bool:
         """Begin a change of the members, unless one is under way. Its end resets `is_changing`."""
@@ -106,24 +107,24 @@ class Nemesis:
         self.is_changing = True
         return is_free
 
-    async def while_touching(self, name: str, body: Callable[[], Awaitable[None]]) -> None:
+    async def while_busy(self, name: str, body: Callable[[], Awaitable[None]]) -> None:
         """Do something to a member, without another fault there."""
-        self.touched.add(name)
+        self.busy.add(name)
         try:
             await body()
         finally:
-            self.touched.discard(name)
+            self.busy.discard(name)
 
-    async def last(self, low_s: float, high_s: float) -> None:
+    async def wait(self, low_s: float, high_s: float) -> None:
         """Wait for the duration of a fault, but not beyond the end."""
         left_s = self.ends_at - trio.current_time()
-        await trio.sleep(max(0.0, min(self.chance.uniform(low_s, high_s), left_s)))
+        await trio.sleep(max(0.0, min(self.randomness.uniform(low_s, high_s), left_s)))
 
     def pair(self) -> tuple[str, str]:
         """Return two members."""
         names = self.cluster.names
-        one = self.chance.choice(names)
-        return one, self.chance.choice([name for name in names if name != one] or names)
+        one = self.randomness.choice(names)
+        return one, self.randomness.choice([name for name in names if name != one] or names)
 
 
 async def _kill(nemesis: Nemesis, *, power: bool = True) -> None:
@@ -134,10 +135,10 @@ async def _kill(nemesis: Nemesis, *, power: bool = True) -> None:
 
     async def body() -> None:
         await cluster.kill(name, power=power)
-        await nemesis.last(0.01, nemesis.chance.choice((0.3, 2.0, 6.0)))
+        await nemesis.wait(0.01, nemesis.randomness.choice((0.3, 2.0, 6.0)))
         await cluster.start(name)
 
-    await nemesis.while_touching(name, body)
+    await nemesis.while_busy(name, body)
 
 
 async def _crash(nemesis: Nemesis) -> None:
@@ -147,16 +148,16 @@ async def _crash(nemesis: Nemesis) -> None:
 async def _blackout(nemesis: Nemesis) -> None:
     """The power fails everywhere at once."""
     cluster = nemesis.cluster
-    names = [name for name in cluster.in_state(State.UP) if name not in nemesis.touched]
-    nemesis.touched.update(names)
+    names = [name for name in cluster.in_state(State.UP) if name not in nemesis.busy]
+    nemesis.busy.update(names)
     async with trio.open_nursery() as nursery:
         for name in names:
             nursery.start_soon(cluster.kill, name)
-    await nemesis.last(0.1, 1.0)
+    await nemesis.wait(0.1, 1.0)
     async with trio.open_nursery() as nursery:
         for name in names:
             nursery.start_soon(cluster.start, name)
-    nemesis.touched.difference_update(names)
+    nemesis.busy.difference_update(names)
 
 
 async def _pause(nemesis: Nemesis) -> None:
@@ -168,10 +169,10 @@ async def _pause(nemesis: Nemesis) -> None:
 
     async def body() -> None:
         cluster.pause(name)
-        await nemesis.last(0.05, nemesis.chance.choice((0.5, 3.0, 7.0)))
+        await nemesis.wait(0.05, nemesis.randomness.choice((0.5, 3.0, 7.0)))
         cluster.resume(name)
 
-    await nemesis.while_touching(name, body)
+    await nemesis.while_busy(name, body)
 
 
 async def _slow_disk(nemesis: Nemesis) -> None:
@@ -179,18 +180,18 @@ async def _slow_disk(nemesis: Nemesis) -> None:
     name = nemesis.victim()
     if name is None:
         return
-    cluster, chance = nemesis.cluster, nemesis.chance
+    cluster, randomness = nemesis.cluster, nemesis.randomness
 
     async def body() -> None:
-        cluster.slow_disk(name, chance.choice((0.02, 0.1, 0.6)), log_only=chance.random() < 0.5)
-        await nemesis.last(0.3, 4.0)
-        if chance.random() < 0.4:
+        cluster.slow_disk(name, randomness.choice((0.02, 0.1, 0.6)), log_only=randomness.random() < 0.5)
+        await nemesis.wait(0.3, 4.0)
+        if randomness.random() < 0.4:
             await cluster.kill(name)
-            await nemesis.last(0.01, 1.0)
+            await nemesis.wait(0.01, 1.0)
             await cluster.start(name)
         cluster.slow_disk(name)
 
-    await nemesis.while_touching(name, body)
+    await nemesis.while_busy(name, body)
 
 
 async def _fail_disk(nemesis: Nemesis) -> None:
@@ -201,26 +202,26 @@ async def _fail_disk(nemesis: Nemesis) -> None:
 
     async def body() -> None:
         await cluster.fail_disk(name)
-        await nemesis.last(0.01, 2.0)
+        await nemesis.wait(0.01, 2.0)
         await cluster.start(name)
 
-    await nemesis.while_touching(name, body)
+    await nemesis.while_busy(name, body)
 
 
-async def _go_back(nemesis: Nemesis) -> None:
+async def _roll_back(nemesis: Nemesis) -> None:
     """Replace the disks of up to all members but one by older copies, each from another moment.
 
     The guarantee needs a member that has every write and answers. So no other fault strikes until all have caught up.
     """
-    cluster, chance = nemesis.cluster, nemesis.chance
-    if len(cluster.names) < _FORGETFUL_SIZE_MIN:
+    cluster, randomness = nemesis.cluster, nemesis.randomness
+    if len(cluster.names) < _ROLLBACK_SIZE_MIN:
         return
     copies = {}
-    for _ in range(chance.randint(1, len(cluster.names) - 1)):
+    for _ in range(randomness.randint(1, len(cluster.names) - 1)):
         if (name := nemesis.victim()) is not None:
             copies[name] = cluster.members[name].host.image(), cluster.node(name).member_id
-        await nemesis.last(0.1, 1.5)
-    async with nemesis.alone():
+        await nemesis.wait(0.1, 1.5)
+    async with nemesis.exclusive():
         # Another member can have a name now. The copy of a removed one would only replace it.
         up = cluster.in_state(State.UP)
         names = [name for name, (_, member) in copies.items() if name in up and cluster.node(name).member_id == member]
@@ -230,12 +231,12 @@ async def _go_back(nemesis: Nemesis) -> None:
             for name in names:
                 cluster.put_back(name, copies[name][0])
             if len(names) > 1:
-                nemesis.counts["several go back"] += 1
+                nemesis.counts["rollback of several disks"] += 1
         async with trio.open_nursery() as nursery:
             for name in names:
-                nursery.start_soon(_start_after, cluster, name, chance.choice((0.0, 0.0, 0.3, 2.0)))
+                nursery.start_soon(_start_after, cluster, name, randomness.choice((0.0, 0.0, 0.3, 2.0)))
         for name in names:
-            await _current(cluster, name)
+            await _wait_caught_up(cluster, name)
 
 
 def _has_everything(cluster: Cluster, name: str) -> bool:
@@ -250,63 +251,63 @@ async def _start_after(cluster: Cluster, name: str, seconds: float) -> None:
     await cluster.start(name)
 
 
-async def _current(cluster: Cluster, name: str) -> None:
+async def _wait_caught_up(cluster: Cluster, name: str) -> None:
     """Wait until a member has everything that was committed when it started."""
     committed = max(cluster.node(other).raft.log.committed for other in cluster.names)
-    with trio.move_on_after(_BACK_WITHIN_S):
+    with trio.move_on_after(_CATCH_UP_TIMEOUT_S):
         node = cluster.node(name)
         while node.rejoin.is_rejoining or node.machine.applied_index < committed:  # noqa: ASYNC110  # virtual time
             await trio.sleep(0.05)
 
 
-async def _copy(nemesis: Nemesis) -> None:
+async def _clone(nemesis: Nemesis) -> None:
     """Copy a member's machine while it runs, and start the copy elsewhere. Sometimes the member is away then."""
     name = nemesis.victim()
     if name is None:
         return
-    cluster, chance = nemesis.cluster, nemesis.chance
+    cluster, randomness = nemesis.cluster, nemesis.randomness
 
     async def body() -> None:
-        copy = copy_machine(cluster, name)
-        await nemesis.last(0.0, 1.0)
-        away = chance.choice(("", "paused", "dead"))
+        copy = clone_machine(cluster, name)
+        await nemesis.wait(0.0, 1.0)
+        away = randomness.choice(("", "paused", "dead"))
         if away == "paused":
             cluster.pause(name)
         elif away == "dead":
             await cluster.kill(name)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(run_copy, cluster, copy, chance.uniform(0.5, 6.0))
-            await nemesis.last(0.1, 3.0)
+            nursery.start_soon(run_clone, cluster, copy, randomness.uniform(0.5, 6.0))
+            await nemesis.wait(0.1, 3.0)
             if away == "paused":
                 cluster.resume(name)
             elif away == "dead":
                 await cluster.start(name)
 
-    await nemesis.while_touching(name, body)
+    await nemesis.while_busy(name, body)
 
 
 async def _isolate(nemesis: Nemesis) -> None:
     cluster = nemesis.cluster
-    name = nemesis.victim() or nemesis.chance.choice(cluster.names)
+    name = nemesis.victim() or nemesis.randomness.choice(cluster.names)
     cluster.partition([name], [other for other in cluster.names if other != name])
-    await nemesis.last(0.3, 5.0)
+    await nemesis.wait(0.3, 5.0)
     cluster.heal()
 
 
 async def _split(nemesis: Nemesis) -> None:
     cluster = nemesis.cluster
     names = list(cluster.names)
-    nemesis.chance.shuffle(names)
-    half = nemesis.chance.randint(1, max(len(names) - 1, 1))
+    nemesis.randomness.shuffle(names)
+    half = nemesis.randomness.randint(1, max(len(names) - 1, 1))
     cluster.partition(names[:half], names[half:])
-    await nemesis.last(0.3, 5.0)
+    await nemesis.wait(0.3, 5.0)
     cluster.heal()
 
 
 async def _one_way(nemesis: Nemesis) -> None:
     one, other = nemesis.pair()
     nemesis.cluster.cut(one, other)
-    await nemesis.last(0.3, 6.0)
+    await nemesis.wait(0.3, 6.0)
     nemesis.cluster.heal()
 
 
@@ -319,11 +320,41 @@ async def _reset(nemesis: Nemesis) -> None:
 
 async def _slow(nemesis: Nemesis) -> None:
     one, other = nemesis.pair()
-    delay_s = nemesis.chance.choice((0.02, 0.1, 0.5))
+    delay_s = nemesis.randomness.choice((0.02, 0.1, 0.5))
     nemesis.cluster.trace("slow", sender=one, receiver=other, delay_s=delay_s)
     nemesis.cluster.network.slow(one, other, delay_s)
-    await nemesis.last(0.3, 4.0)
+    await nemesis.wait(0.3, 4.0)
     nemesis.cluster.network.slow(one, other, 0.0)
+
+
+async def _cut_one_way(nemesis: Nemesis, *, is_heard: bool) -> None:
+    """Cut one direction between a member and all others."""
+    cluster = nemesis.cluster
+    name = nemesis.victim() or nemesis.randomness.choice(cluster.names)
+    for other in cluster.names:
+        if other != name:
+            cluster.cut(*((other, name) if is_heard else (name, other)))
+    await nemesis.wait(0.3, 5.0)
+    cluster.heal()
+
+
+async def _starve(nemesis: Nemesis) -> None:
+    """Let a member run only for moments, as on a host whose processors are all taken."""
+    name = nemesis.victim()
+    if name is None:
+        return
+    cluster, randomness = nemesis.cluster, nemesis.randomness
+
+    async def body() -> None:
+        ends_at = min(trio.current_time() + randomness.uniform(1.0, 6.0), nemesis.ends_at)
+        stall_s = randomness.choice((0.2, 0.5, 1.2))
+        while trio.current_time() < ends_at:
+            cluster.pause(name)
+            await nemesis.wait(0.12, stall_s)
+            cluster.resume(name)
+            await trio.sleep(randomness.uniform(0.001, 0.03))
+
+    await nemesis.while_busy(name, body)
 
 
 FAULTS: dict[str, Fault] = {
@@ -333,11 +364,18 @@ FAULTS: dict[str, Fault] = {
     "pause": _pause,
     "slow disk": _slow_disk,
     "fail disk": _fail_disk,
-    "go back": _go_back,
-    "copy": _copy,
+    "rollback": _roll_back,
+    "copy": _clone,
     "isolate": _isolate,
     "split": _split,
     "one way": _one_way,
     "reset": _reset,
     "slow": _slow,
 }
+
+PARTIAL_FAULTS: dict[str, Fault] = {
+    "unheard": partial(_cut_one_way, is_heard=False),
+    "deaf": partial(_cut_one_way, is_heard=True),
+    "starve": _starve,
+}
+"""Gray failures: a member only receives, only sends, or hardly gets a CPU."""

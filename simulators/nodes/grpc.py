@@ -23,17 +23,17 @@ _PREFIX: Final = struct.Struct("!BL")
 _WORD: Final = struct.Struct("!L")
 
 
-class Failed(Exception):
+class GrpcError(Exception):
     """A call ended without a further message. `args` are gRPC's status and its text."""
 
 
 @define(eq=False)
 class Stream:
-    """One call. `take` gets its messages, if they are not to wait for `receive`."""
+    """One call. `on_message` gets its messages, if they are not to wait for `receive`."""
 
     channel: Channel
     id: int
-    take: Callable[[bytes], None] | None = None
+    on_message: Callable[[bytes], None] | None = None
     on_end: Callable[[str], None] = lambda text: None
     status: tuple[int, str] | None = None
     _unread: bytes = b""
@@ -46,10 +46,10 @@ class Stream:
         self.channel.send(frames.frame(frames.DATA, flags, self.id, _PREFIX.pack(0, len(message)) + message))
 
     async def receive(self) -> bytes:
-        """Return the next message. Raises `Failed` and `ConnectionLost`."""
+        """Return the next message. Raises `GrpcError` and `ConnectionLost`."""
         while not self._messages:
             if self.status is not None:
-                raise Failed(*self.status)
+                raise GrpcError(*self.status)
             if self.channel.is_lost:
                 raise ConnectionLost(f"the link to {self.channel.url} has ended")
             await self._changed.park()
@@ -68,7 +68,7 @@ class Stream:
             if len(self._unread) < end:
                 break
             message, self._unread = self._unread[_PREFIX.size : end], self._unread[end:]
-            (self.take or self._messages.append)(message)
+            (self.on_message or self._messages.append)(message)
         self._changed.unpark_all()
 
     def end(self, status: int, text: str) -> None:
@@ -147,24 +147,24 @@ class Channel:
                 self.send(b"".join(self._unsent))
             data = b""
             while not self.is_lost:
-                data = self._take_frames(data + b"".join(await self._link.recv_many()))
+                data = self._handle_frames(data + b"".join(await self._link.recv_many()))
         except (LinkFailed, LinkClosed):
             pass
         finally:
             self.close()
 
-    def _take_frames(self, data: bytes) -> bytes:
+    def _handle_frames(self, data: bytes) -> bytes:
         """Handle the whole frames in `data`, and return the rest."""
         while len(data) >= frames.HEAD_BYTES:
             high, low, kind, flags, stream_id = frames.unpack_head(data)
             end = frames.HEAD_BYTES + (high << 8 | low)
             if len(data) < end:
                 break
-            self._take(kind, flags, self.streams.get(stream_id), data[frames.HEAD_BYTES : end])
+            self._handle_frame(kind, flags, self.streams.get(stream_id), data[frames.HEAD_BYTES : end])
             data = data[end:]
         return data
 
-    def _take(self, kind: int, flags: int, stream: Stream | None, payload: bytes) -> None:
+    def _handle_frame(self, kind: int, flags: int, stream: Stream | None, payload: bytes) -> None:
         if kind in (frames.SETTINGS, frames.PING) and not flags & frames.ACK:
             self.send(frames.frame(kind, frames.ACK, 0, payload if kind == frames.PING else b""))
         elif kind == frames.HEADERS:

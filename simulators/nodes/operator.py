@@ -20,7 +20,7 @@ from coord.testing.cluster import Cluster, State
 from coord.testing.sim.connection import ConnectionLost
 from coord.testing.sim.node import peer_url
 
-ASK_S: Final = 3.0
+REQUEST_TIMEOUT_S: Final = 3.0
 PAUSE_S: Final = 0.25
 """Between two attempts."""
 LEAVE_S: Final = 3.0
@@ -32,18 +32,18 @@ class Operator:
     """Makes one change at a time. Each method continues until it is done, or until `gives_up` returns True."""
 
     cluster: Cluster
-    chance: random.Random
+    randomness: random.Random
     gives_up: Callable[[], bool]
 
-    async def ask(self, method: Method, *arguments: Any) -> Any | None:
+    async def request(self, method: Method, *arguments: Any) -> Any | None:
         """Ask some member. Return None unless it confirmed the change."""
         up = self.cluster.in_state(State.UP)
         if not up:
             return None
-        connection = self.cluster.connection(self.chance.choice(up))
+        connection = self.cluster.connection(self.randomness.choice(up))
         try:
-            with trio.move_on_after(ASK_S):
-                _, result = await connection.request(method, list(arguments), ASK_S)
+            with trio.move_on_after(REQUEST_TIMEOUT_S):
+                _, result = await connection.request(method, list(arguments), REQUEST_TIMEOUT_S)
                 self.cluster.trace("operator", method=method.name, result=result)
                 return result
         except (ApiError, ConnectionLost) as error:
@@ -55,7 +55,7 @@ class Operator:
     async def find(self, name: str) -> Member | None:
         """Return the member with the peer URL of a name, or None if the cluster has none. It waits for an answer."""
         while True:
-            rows = await self.ask(Method.MEMBER_LIST, True)
+            rows = await self.request(Method.MEMBER_LIST, True)
             if rows is not None:
                 found = [member for member in map(Member.from_wire, rows) if peer_url(name) in member.peer_urls]
                 return found[0] if found else None
@@ -64,7 +64,7 @@ class Operator:
     async def remove(self, name: str, *, must: bool = False) -> bool:
         """Remove a member, wait for the end of its process, and drop its machine. Return True if it is gone."""
         while (member := await self.find(name)) is not None:
-            if await self.ask(Method.MEMBER_REMOVE, [member.id]) is None:
+            if await self.request(Method.MEMBER_REMOVE, [member.id]) is None:
                 if self.gives_up() and not must:
                     return False
                 await trio.sleep(PAUSE_S)
@@ -78,10 +78,10 @@ class Operator:
     async def add(self, name: str, *, is_learner: bool = False, must: bool = False, release: Release = OWN) -> bool:
         """Add a member, start it on an empty disk, and wait until it is a voter or learner. Return True if it is."""
         while (member := await self.find(name)) is None:
-            if await self.ask(Method.MEMBER_ADD, [peer_url(name)], is_learner) is None:
+            if await self.request(Method.MEMBER_ADD, [peer_url(name)], is_learner) is None:
                 if self.gives_up() and not must:
                     # The request may still succeed, and the member must then be started.
-                    await trio.sleep(ASK_S)
+                    await trio.sleep(REQUEST_TIMEOUT_S)
                     if await self.find(name) is None:
                         return False
                 await trio.sleep(PAUSE_S)
@@ -98,7 +98,7 @@ class Operator:
     async def promote(self, name: str) -> bool:
         """Promote a learner. Return True if it votes."""
         while (member := await self.find(name)) is not None and member.is_learner:
-            if await self.ask(Method.MEMBER_PROMOTE, member.id) is None:
+            if await self.request(Method.MEMBER_PROMOTE, member.id) is None:
                 if self.gives_up():
                     return False
                 await trio.sleep(PAUSE_S)
@@ -118,4 +118,4 @@ class Operator:
     async def move(self, name: str | None) -> None:
         """Transfer the leadership once, to a member or to the leader's choice."""
         member = await self.find(name) if name is not None else None
-        await self.ask(Method.MOVE_LEADER, 0 if member is None else member.id)
+        await self.request(Method.MOVE_LEADER, 0 if member is None else member.id)

@@ -8,10 +8,9 @@ from typing import Any, Final
 from attrs import define
 
 from coord.protocol.features import NEWEST, USERS
-from simulators.nodes.changes import CHANGES
-from simulators.nodes.faults import FAULTS, Fault
-from simulators.nodes.partial_faults import PARTIAL_FAULTS
-from simulators.nodes.restores import Way
+from simulators.nodes.faults import FAULTS, PARTIAL_FAULTS, Fault
+from simulators.nodes.operator_faults import CHANGES
+from simulators.nodes.restores import RestoreMethod
 
 EVERYTHING: Final[dict[str, Fault]] = {**FAULTS, **CHANGES, **PARTIAL_FAULTS}
 ALONE: Final = ("kill", "crash", "blackout", "pause", "slow disk", "fail disk", "stop", "grow", "silence", "starve")
@@ -35,7 +34,7 @@ class Plan:
     options: dict[str, Any]
     leavers: int
     features: tuple[str, ...] = ()
-    way: Way = Way.BACKUP
+    restore_method: RestoreMethod = RestoreMethod.BACKUP
     """For the feature "restore"."""
     version: int = NEWEST
     """For the feature "releases": the highest cluster version that the operator asks for."""
@@ -43,36 +42,39 @@ class Plan:
     @staticmethod
     def plain(seed: int) -> Plan:
         """Draw a plan without features. Each seed has another subset of the faults, and other sizes."""
-        chance = random.Random(seed)
-        size = chance.choice((1, 3, 3, 3, 5, 5))
-        faults = tuple(name for name in (*FAULTS, *CHANGES) if chance.random() < 0.5)
+        randomness = random.Random(seed)
+        size = randomness.choice((1, 3, 3, 3, 5, 5))
+        faults = tuple(name for name in (*FAULTS, *CHANGES) if randomness.random() < 0.5)
         return Plan(
             seed=seed,
             size=size,
-            seconds=chance.choice((8.0, 10.0, 12.0)),
-            workers=chance.randint(3, 5),
-            watchers=chance.randint(1, 3),
-            holders=chance.randint(0, 2),
-            compacts=chance.random() < 0.6,
+            seconds=randomness.choice((8.0, 10.0, 12.0)),
+            workers=randomness.randint(3, 5),
+            watchers=randomness.randint(1, 3),
+            holders=randomness.randint(0, 2),
+            compacts=randomness.random() < 0.6,
             faults=tuple(name for name in faults if size > 1 or name in ALONE),
-            tracks=chance.choice((1, 2, 2)),
+            tracks=randomness.choice((1, 2, 2)),
             options={
-                "snapshot_count": chance.choice((10, 30, 200, 10_000)),
+                "snapshot_count": randomness.choice((10, 30, 200, 10_000)),
                 # How far behind a member may be before it needs a snapshot.
-                "catch_up_entries": chance.choice((20, 60, 5000)),
+                "catch_up_entries": randomness.choice((20, 60, 5000)),
                 "hash_check_interval_s": (0.3, 1.0, 3.0)[seed % 3],
             },
-            leavers=chance.randint(0, 1),
+            leavers=randomness.randint(0, 1),
         )
 
     @staticmethod
     def of(seed: int) -> Plan:
         """Draw a whole plan. Every fourth seed has all features at once, and the others have about half of them."""
-        plan, chance = Plan.plain(seed), random.Random(f"features {seed}")
-        plan.features = tuple(name for name in FEATURES if chance.random() < 0.5 or seed % 4 == 0)
-        partial = [name for name in PARTIAL_FAULTS if chance.random() < 0.5]
+        plan, randomness = Plan.plain(seed), random.Random(f"features {seed}")
+        plan.features = tuple(name for name in FEATURES if randomness.random() < 0.5 or seed % 4 == 0)
+        partial = [name for name in PARTIAL_FAULTS if randomness.random() < 0.5]
         plan.faults += tuple(name for name in partial if plan.size > 1 or name in ALONE)
-        plan.way, plan.version = chance.choice(tuple(Way)), chance.randint(USERS.since, NEWEST)
+        plan.restore_method, plan.version = (
+            randomness.choice(tuple(RestoreMethod)),
+            randomness.randint(USERS.since, NEWEST),
+        )
         # The features bring clients of their own.
         plan.workers = max(2, plan.workers - len(plan.features) // 2)
         return plan

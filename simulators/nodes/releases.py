@@ -14,9 +14,9 @@ from coord.protocol.features import NEWEST, OLDEST
 from coord.protocol.features import RELEASES as NAMES
 from coord.protocol.ops import Method
 from coord.protocol.release import OWN, Release
-from simulators.nodes.changes import GROWN_MAX, operator_of
-from simulators.nodes.end import renew_outdated
+from simulators.nodes.convergence import upgrade_outdated
 from simulators.nodes.faults import Fault, Nemesis
+from simulators.nodes.operator_faults import GROWN_MAX, operator_of
 
 OLDER: Final = tuple(Release(name, version) for version, name in NAMES.items() if version < NEWEST)
 
@@ -30,11 +30,11 @@ async def _other_release(nemesis: Nemesis) -> None:
 
     async def body() -> None:
         host = cluster.members[name].host
-        if nemesis.chance.random() < 0.5:
+        if nemesis.randomness.random() < 0.5:
             await cluster.stop(name)
         else:
-            await cluster.kill(name, power=nemesis.chance.random() < 0.5)
-        host.release = nemesis.chance.choice(OLDER) if host.release is OWN else OWN
+            await cluster.kill(name, power=nemesis.randomness.random() < 0.5)
+        host.release = nemesis.randomness.choice(OLDER) if host.release is OWN else OWN
         try:
             await cluster.start(name)
         except DataDirError as error:
@@ -42,7 +42,7 @@ async def _other_release(nemesis: Nemesis) -> None:
             host.release = OWN
             await cluster.start(name)
 
-    await nemesis.while_touching(name, body)
+    await nemesis.while_busy(name, body)
 
 
 async def _add_older(nemesis: Nemesis) -> None:
@@ -53,17 +53,17 @@ async def _add_older(nemesis: Nemesis) -> None:
     name = cluster.new_name()
 
     async def body() -> None:
-        await operator_of(nemesis).add(name, release=nemesis.chance.choice(OLDER))
+        await operator_of(nemesis).add(name, release=nemesis.randomness.choice(OLDER))
 
-    await nemesis.while_touching(name, body)
+    await nemesis.while_busy(name, body)
     nemesis.is_changing = False
 
 
 async def _change_version(nemesis: Nemesis, highest: int) -> None:
     """Finish the upgrade, or go back."""
-    version = nemesis.chance.choice((*range(OLDEST, highest + 1), highest))
-    await operator_of(nemesis).ask(Method.CLUSTER_VERSION, version)
-    await renew_outdated(nemesis.cluster, but=nemesis.touched)
+    version = nemesis.randomness.choice((*range(OLDEST, highest + 1), highest))
+    await operator_of(nemesis).request(Method.CLUSTER_VERSION, version)
+    await upgrade_outdated(nemesis.cluster, but=nemesis.busy)
 
 
 def release_faults(highest: int) -> dict[str, Fault]:

@@ -31,15 +31,15 @@ from coord.testing.cluster import Cluster, State
 from coord.testing.sim.connection import ConnectionLost
 from coord.testing.sim.node import peer_url
 from simulators.nodes.clients import Caller
-from simulators.nodes.directories import copy_files, put_in, take_out, workplace
-from simulators.nodes.end import BACK_WITHIN_S
+from simulators.nodes.convergence import RECOVERY_TIMEOUT_S
+from simulators.nodes.data_dirs import copy_files, export_data_dir, import_data_dir, temp_directory
 from simulators.nodes.operator import Operator
 
 ARCHIVE: Final = Path("/archive")
 """Where a member keeps its archive."""
 
 
-class Way(StrEnum):
+class RestoreMethod(StrEnum):
     """How the operator gets a cluster again."""
 
     BACKUP = "restores of a backup"
@@ -60,7 +60,7 @@ class Backup:
 async def back_up(caller: Caller, cluster: Cluster, backups: list[Backup]) -> None:
     """Fetch backups from any member."""
     while not caller.world.is_over:
-        await trio.sleep(caller.chance.uniform(0.2, 1.5))
+        await trio.sleep(caller.randomness.uniform(0.2, 1.5))
         connection, committed = caller.connect(anew=True), max(cluster.ledger.entries, default=0)
         try:
             with trio.move_on_after(3):
@@ -80,8 +80,8 @@ class Disaster:
     """The loss of a cluster. After `strike`, `lost` is its ledger, and `model` the state of the new one at `at`."""
 
     cluster: Cluster
-    chance: random.Random
-    way: Way
+    randomness: random.Random
+    restore_method: RestoreMethod
     """It becomes `BACKUP` if what is left allows nothing else."""
     backups: list[Backup] = field(factory=list)
     found: list[str] = field(factory=list)
@@ -94,60 +94,64 @@ class Disaster:
     @property
     def is_point_in_time(self) -> bool:
         """True if the operator named a moment."""
-        return self.way in (Way.REVISION, Way.TIME)
+        return self.restore_method in (RestoreMethod.REVISION, RestoreMethod.TIME)
 
     async def strike(self) -> None:
         """Kill all members, and return when the new cluster has all its voters. No other fault may be active."""
-        cluster, chance = self.cluster, self.chance
-        with trio.fail_after(BACK_WITHIN_S):
+        cluster, randomness = self.cluster, self.randomness
+        with trio.fail_after(RECOVERY_TIMEOUT_S):
             while not self.backups:  # noqa: ASYNC110  # virtual time
                 await trio.sleep(0.1)
-        first = chance.choice(cluster.names)
-        if self.way is Way.RECOVER:
+        first = randomness.choice(cluster.names)
+        if self.restore_method is RestoreMethod.RECOVER:
             # So it lags behind, or has entries that were never committed.
             cluster.partition([first], [name for name in cluster.names if name != first])
-            await trio.sleep(chance.choice((0.0, 0.3, 1.5)))
+            await trio.sleep(randomness.choice((0.0, 0.3, 1.5)))
         async with trio.open_nursery() as nursery:
             for name in cluster.names:
                 nursery.start_soon(cluster.kill, name)
         cluster.heal()
-        await trio.sleep(chance.uniform(0.1, 0.8))
+        await trio.sleep(randomness.uniform(0.1, 0.8))
         self.lost, self.played, self.at = cluster.ledger, replay(cluster.ledger), trio.current_time()
-        with workplace() as work:
-            kept = self._recover(first, work / "old") if self.way is Way.RECOVER else None
+        with temp_directory() as work:
+            kept = self._recover(first, work / "old") if self.restore_method is RestoreMethod.RECOVER else None
             kept = kept or self._restore(first, work)
-        cluster.trace("restored", member=first, way=self.way.value, index=len(kept))
+        cluster.trace("restored", member=first, method=self.restore_method.value, index=len(kept))
         replay(Ledger(kept, dict.fromkeys(kept, 0.0)), self.model)
         self.model.restore(JUMP, is_point_in_time=self.is_point_in_time)
         cluster.ledger = Ledger(first_index=len(kept) + JUMP + 1)
         await self._start(first)
 
     def _random64(self) -> int:
-        return self.chance.randrange(1, 2**64)
+        return self.randomness.randrange(1, 2**64)
 
     def _recover(self, name: str, path: Path) -> dict[int, tuple[int, bytes]] | None:
         """Do what `coord recover` does. Return the entries that count, or None if this member is not fit for it."""
         cluster, host = self.cluster, self.cluster.members[name].host
-        take_out(host, path)
+        export_data_dir(host, path)
         with open_survivor(RealDisk(), path) as survivor:
             urls = sorted(url for member in survivor.machine.members.values() for url in member.peer_urls)
             if survivor.is_alone or urls != sorted(map(peer_url, cluster.names)):
-                self.way = Way.BACKUP
+                self.restore_method = RestoreMethod.BACKUP
                 return None
             force_new_cluster(RealDisk(), survivor, self._random64)
             # What it knew to be committed must be the ledger's. The rest counts too, whoever else had it.
             committed = survivor.applied[0] - survivor.uncertain
             tail = {index: (term, data) for index, term, data in survivor.log.entries if index > committed}
-        put_in(path, host)
+        import_data_dir(path, host)
         return self._entries_to(committed) | tail
 
     def _restore(self, name: str, work: Path) -> dict[int, tuple[int, bytes]]:
         """Do what `coord snapshot restore` does. Return the entries that count."""
-        backup = self.chance.choice(self.backups)
+        backup = self.randomness.choice(self.backups)
         contents = inspect(BytesIO(backup.data).read, "backup")
         if contents.head.index < backup.committed:
             self.found.append(f"a backup ends with entry {contents.head.index}, but {backup.committed} was committed")
-        data = backup.data if self.way is Way.BACKUP else self._move_on(backup.data, contents.meta.revision, work)
+        data = (
+            backup.data
+            if self.restore_method is RestoreMethod.BACKUP
+            else self._replay_archives(backup.data, contents.meta.revision, work)
+        )
         for member in self.cluster.members.values():
             member.host.settings = evolve(member.host.settings, names=tuple(self.cluster.names), is_existing=False)
         host = self.cluster.members[name].host
@@ -155,14 +159,14 @@ class Disaster:
         (own,) = (evolve(one, client_urls=flags.client_urls) for one in flags.members if one.id == flags.member_id)
         founders = NewCluster(flags.token, own, [one for one in flags.members if one.id != own.id])
         restored = restore(RealDisk(), BytesIO(data).read, "backup", work / "new", founders, self._random64)
-        put_in(work / "new", host)
+        import_data_dir(work / "new", host)
         return self._entries_to(restored.head.index)
 
-    def _move_on(self, backup: bytes, revision: int, work: Path) -> bytes:
+    def _replay_archives(self, backup: bytes, revision: int, work: Path) -> bytes:
         """Return a backup of a later moment, from the archives of all members."""
         for member in self.cluster.members.values():
             copy_files(member.host.disk, ARCHIVE, work / "archive")
-        moment = self._moment(revision)
+        moment = self._restore_point(revision)
         try:
             reached = archives.replay(RealDisk(), BytesIO(backup).read, "backup", work / "archive", moment, work)
         except DamageError:
@@ -170,7 +174,7 @@ class Disaster:
         except NodeError as error:
             # The archives lack the last second, and what lost disks had.
             self.cluster.trace("no replay", moment=moment, error=str(error).replace(str(work), ""))
-            self.way = Way.BACKUP
+            self.restore_method = RestoreMethod.BACKUP
             return backup
         if moment.revision > revision:
             self.model.last_revision = moment.revision
@@ -182,19 +186,19 @@ class Disaster:
             self.found.append(f"a restore to {moment} has reached revision {reached.revision}, not {least}")
         return reached.file.read_bytes()
 
-    def _moment(self, revision: int) -> archives.RestorePoint:
+    def _restore_point(self, revision: int) -> archives.RestorePoint:
         """Draw a moment from a revision on. Half of them are just before a part of an import, if there is one."""
-        made_by, chance = self.played.made_by, self.chance
+        made_by, randomness = self.played.made_by, self.randomness
         # The archives are written once a second.
         later = [
             one for one, index in made_by.items() if one > revision and self.lost.committed_at[index] < self.at - 2
         ]
         parts = [one for one in later if decode_entry(self.lost.entries[made_by[one]][1])[0] == EntryKind.IMPORT_STEP]
-        if self.way is Way.ARCHIVE or not later:
-            self.way = Way.ARCHIVE
+        if self.restore_method is RestoreMethod.ARCHIVE or not later:
+            self.restore_method = RestoreMethod.ARCHIVE
             return archives.RestorePoint()
-        following = chance.choice(parts if parts and chance.random() < 0.5 else later)
-        if self.way is Way.REVISION:
+        following = randomness.choice(parts if parts and randomness.random() < 0.5 else later)
+        if self.restore_method is RestoreMethod.REVISION:
             return archives.RestorePoint(revision=following - 1)
         return archives.RestorePoint(time_ms=int(self.lost.committed_at[made_by[following]] * 1000))
 
@@ -209,10 +213,10 @@ class Disaster:
             if member.name != first:
                 member.host.wipe()
                 member.host.settings = evolve(member.host.settings, names=tuple(cluster.names), is_existing=True)
-        with trio.fail_after(BACK_WITHIN_S):
+        with trio.fail_after(RECOVERY_TIMEOUT_S):
             await cluster.start(first)
             for name in cluster.in_state(State.DOWN):
-                await Operator(cluster, self.chance, lambda: False).start(name)
+                await Operator(cluster, self.randomness, lambda: False).start(name)
             while not all(map(self._has_all_voters, cluster.names)):  # noqa: ASYNC110  # virtual time
                 await trio.sleep(0.05)
 

@@ -3,7 +3,7 @@
     python -m simulators.nodes.sim --seed 7 --trace
     python -m simulators.nodes.sim --seeds 0:100
     python -m simulators.nodes.sim --seeds 0:100 --mixed      releases and the cluster version change often
-    python -m simulators.nodes.sim --seeds 0:100 --forgetful  several disks go back in time at once
+    python -m simulators.nodes.sim --seeds 0:100 --rollbacks  several disks go back in time at once
 
 A run fails if a check finds an error, if the members differ at the end, or if the cluster does not recover. It also
 fails if too little happened to check.
@@ -28,23 +28,23 @@ from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
 from simulators.checks.linearizability import calls_by_key
 from simulators.nodes.clients import World
-from simulators.nodes.end import check_end, converge
+from simulators.nodes.convergence import check_end, converge
+from simulators.nodes.coverage import ALL_FEATURES, count_events, must_happen
 from simulators.nodes.faults import Nemesis
 from simulators.nodes.imports import check_imports
-from simulators.nodes.old_machine import JUDGED, OldMachine
+from simulators.nodes.old_release import COMPARED, OldRelease
 from simulators.nodes.plan import EVERYTHING, FEATURES, Plan
 from simulators.nodes.releases import release_faults
 from simulators.nodes.restores import ARCHIVE, Disaster
 from simulators.nodes.slices import small_slices
-from simulators.nodes.tally import ALL_FEATURES, must_happen, tally
-from simulators.nodes.verdict import Life, check_life, check_whole, split
+from simulators.nodes.verify import Lifetime, check_lifetime, check_monotonic, split
 from simulators.nodes.workload import Workload
 from simulators.seeds import play
 
 VACUOUS = "too little happened to judge it by"
-LASTS_S_MAX = 120.0
+DURATION_S_MAX = 120.0
 """In virtual time. A longer run hangs."""
-SEEDS_TELLING = 100
+COVERAGE_SEEDS = 100
 """In this many seeds, everything must happen at least once."""
 DONE_MIN = 20
 """A run with fewer answered calls proves nothing."""
@@ -64,12 +64,12 @@ class Report:
     unknown: int = 0
     refused: int = 0
     events: int = 0
-    judged: int = 0
+    searched: int = 0
     """How many calls the search for an order has checked."""
     entries: int = 0
     faults: Counter[str] = field(factory=Counter)
     happened: Counter[str] = field(factory=Counter)
-    """See `simulators.nodes.tally`."""
+    """See `simulators.nodes.coverage`."""
 
     def __str__(self) -> str:
         faults = " ".join(f"{name}:{count}" for name, count in sorted(self.faults.items())) or "none"
@@ -77,7 +77,7 @@ class Report:
         return (
             f"seed {self.plan.seed}: {verdict}, {self.plan.size} members, {self.done} calls done, "
             f"{self.refused} refused, {self.unknown} unknown, {self.entries} entries, "
-            f"{self.events} watch events, {self.judged} judged; features {' '.join(self.plan.features) or 'none'}; "
+            f"{self.events} watch events, {self.searched} searched; features {' '.join(self.plan.features) or 'none'}; "
             f"faults {faults}; trace {self.digest[:12]}"
         )
 
@@ -86,7 +86,7 @@ def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None 
     """Run a seed and check it. Raises what a node raises."""
     report = Report(plan or Plan.of(seed))
     with small_slices(random.Random(seed)) if "slices" in report.plan.features else nullcontext():
-        trace = run_traced(seed, lambda trace: _play(report, trace), LASTS_S_MAX, show)
+        trace = run_traced(seed, lambda trace: _play(report, trace), DURATION_S_MAX, show)
     report.digest, report.lines = trace.digest, trace.lines
     return report
 
@@ -99,35 +99,35 @@ def run_mixed(seed: int, show: Callable[[str], None] | None = None) -> Report:
     return run(seed, show, plan)
 
 
-def run_forgetful(seed: int, show: Callable[[str], None] | None = None) -> Report:
+def run_rollbacks(seed: int, show: Callable[[str], None] | None = None) -> Report:
     """Run a seed with three or five members, several of whose disks are replaced by older copies at once."""
     plan = Plan.plain(seed)
     # There are few other faults and few clients, so that this happens often.
-    others = [name for name in plan.faults if name != "go back"]
-    plan.faults = ("go back", *others[: seed % 3])
+    others = [name for name in plan.faults if name != "rollback"]
+    plan.faults = ("rollback", *others[: seed % 3])
     plan.size, plan.workers, plan.watchers, plan.tracks = (3, 5)[seed % 2], 3, 1, 2
     return run(seed, show, plan)
 
 
 async def _play(report: Report, trace: Trace) -> None:
     plan = report.plan
-    chance = random.Random(plan.seed)
+    randomness = random.Random(plan.seed)
     async with open_cluster(plan.size, seed=plan.seed, trace=trace, **_options(plan)) as cluster:
         if "users" in plan.features:
             cluster.login = Login(ROOT)
-        world = World(cluster.processes, History(), fork(chance), trace, trio.current_time() + plan.seconds)
-        old = OldMachine()
+        world = World(cluster.processes, History(), fork(randomness), trace, trio.current_time() + plan.seconds)
+        old = OldRelease()
         async with trio.open_nursery() as background:
             workload = Workload(plan, cluster, world, background)
             if "releases" in plan.features:
                 background.start_soon(old.collect, cluster)
             async with trio.open_nursery() as nursery:
                 workload.start(nursery)
-                disaster = await _strike(report, workload, chance)
+                disaster = await _inject_faults(report, workload, randomness)
             background.cancel_scope.cancel()
         report.found += await converge(cluster, world)
         if not report.found:
-            _judge(report, workload, disaster, old)
+            _check_run(report, workload, disaster, old)
 
 
 def _options(plan: Plan) -> dict[str, Any]:
@@ -139,7 +139,7 @@ def _options(plan: Plan) -> dict[str, Any]:
     return options
 
 
-async def _strike(report: Report, workload: Workload, chance: random.Random) -> Disaster | None:
+async def _inject_faults(report: Report, workload: Workload, randomness: random.Random) -> Disaster | None:
     """Run the faults until the end of the world. A restore comes between two series of them."""
     plan, cluster, world = report.plan, workload.cluster, workload.world
     faults = {kind: EVERYTHING[kind] for kind in plan.faults}
@@ -149,54 +149,54 @@ async def _strike(report: Report, workload: Workload, chance: random.Random) -> 
     if "restore" in plan.features:
         world.ends_at = float("inf")
         restores_at = trio.current_time() + plan.seconds * _BEFORE_RESTORE
-        await Nemesis(cluster, fork(chance), faults, restores_at, report.faults).run(plan.tracks)
+        await Nemesis(cluster, fork(randomness), faults, restores_at, report.faults).run(plan.tracks)
         await trio.sleep_until(restores_at)
-        disaster = Disaster(cluster, fork(chance), plan.way, workload.backups)
+        disaster = Disaster(cluster, fork(randomness), plan.restore_method, workload.backups)
         await disaster.strike()
         world.ends_at = trio.current_time() + plan.seconds * (1 - _BEFORE_RESTORE)
-    await Nemesis(cluster, fork(chance), faults, world.ends_at, report.faults).run(plan.tracks)
+    await Nemesis(cluster, fork(randomness), faults, world.ends_at, report.faults).run(plan.tracks)
     return disaster
 
 
-def _lives(cluster: Cluster, history: History, disaster: Disaster | None) -> list[Life]:
+def _lifetimes(cluster: Cluster, history: History, disaster: Disaster | None) -> list[Lifetime]:
     if disaster is None:
-        return [Life(cluster.ledger, replay(cluster.ledger), history, {})]
+        return [Lifetime(cluster.ledger, replay(cluster.ledger), history, {})]
     before, after = split(history, disaster.at)
     initial = disaster.model.now
     return [
-        Life(disaster.lost, disaster.played, before, {}, ends_at=disaster.at),
-        Life(cluster.ledger, replay(cluster.ledger, disaster.model), after, initial, begins_at=disaster.at),
+        Lifetime(disaster.lost, disaster.played, before, {}, ends_at=disaster.at),
+        Lifetime(cluster.ledger, replay(cluster.ledger, disaster.model), after, initial, begins_at=disaster.at),
     ]
 
 
-def _judge(report: Report, workload: Workload, disaster: Disaster | None, old: OldMachine) -> None:
+def _check_run(report: Report, workload: Workload, disaster: Disaster | None, old: OldRelease) -> None:
     cluster, world, history = workload.cluster, workload.world, workload.world.history
-    lives = _lives(cluster, history, disaster)
-    first, last = lives[0], lives[-1]
+    lifetimes = _lifetimes(cluster, history, disaster)
+    first, last = lifetimes[0], lifetimes[-1]
     if disaster is not None:
         report.found += disaster.found
-        world.happened[disaster.way.value] += 1
+        world.happened[disaster.restore_method.value] += 1
     report.found += check_end(cluster, last.played)
-    for life in lives:
-        report.found += check_life(life, world)
-    report.found += check_whole(world, has_restore=disaster is not None)
+    for lifetime in lifetimes:
+        report.found += check_lifetime(lifetime, world)
+    report.found += check_monotonic(world, has_restore=disaster is not None)
     is_point_in_time = disaster is not None and disaster.is_point_in_time
     report.found += check_imports(
-        workload.tries, last.played.model.now, last.begins_at, is_point_in_time=is_point_in_time
+        workload.attempts, last.played.model.now, last.begins_at, is_point_in_time=is_point_in_time
     )
     if old.stored:
         report.found += old.check(first.ledger, first.played)
     counts = Counter(operation.outcome for operation in history.operations)
     report.done, report.refused = counts[Outcome.DONE], counts[Outcome.REFUSED]
     report.unknown = counts[Outcome.UNKNOWN]
-    report.entries = sum(len(life.ledger.entries) for life in lives)
+    report.entries = sum(len(lifetime.ledger.entries) for lifetime in lifetimes)
     report.events = sum(len(record.received) for record in history.watches)
-    others = {"calls done": report.done, "faults": report.faults.total(), JUDGED: old.compared}
+    others = {"calls done": report.done, "faults": report.faults.total(), COMPARED: old.compared}
     others[ALL_FEATURES] = set(report.plan.features) == set(FEATURES)
-    report.happened = tally(cluster, lives, report.faults) + world.happened + Counter(others)
-    report.judged = sum(map(len, calls_by_key(history).values()))
+    report.happened = count_events(cluster, lifetimes, report.faults) + world.happened + Counter(others)
+    report.searched = sum(map(len, calls_by_key(history).values()))
     writes = history.count(Kind.WRITE, Outcome.DONE)
-    if report.done < DONE_MIN or writes < DONE_MIN // 4 or not report.events or not report.judged:
+    if report.done < DONE_MIN or writes < DONE_MIN // 4 or not report.events or not report.searched:
         report.found.append(f"{VACUOUS}: {report}")
     if report.plan.faults and not report.faults:
         report.found.append(f"{VACUOUS}: no fault struck")
@@ -206,8 +206,8 @@ def main(arguments: list[str] | None = None) -> int:
     """See the module's docstring. Return the number of failed seeds."""
     given = sys.argv[1:] if arguments is None else arguments
     # The narrower ways to play leave out most of it.
-    expected = () if {"--mixed", "--forgetful"} & set(given) else must_happen()
-    return play(arguments, run, expected, SEEDS_TELLING, {"mixed": run_mixed, "forgetful": run_forgetful})
+    expected = () if {"--mixed", "--rollbacks"} & set(given) else must_happen()
+    return play(arguments, run, expected, COVERAGE_SEEDS, {"mixed": run_mixed, "rollbacks": run_rollbacks})
 
 
 if __name__ == "__main__":

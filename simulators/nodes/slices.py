@@ -18,10 +18,10 @@ _OTHERS = ("WATCH_REVISION_RECORDS_MAX", "WATCH_CATCH_UP_REVISIONS")
 
 
 @contextmanager
-def small_slices(chance: random.Random) -> Iterator[None]:
+def small_slices(randomness: random.Random) -> Iterator[None]:
     """Draw each size of a slice in coord anew. It is found by its name: an integer constant with `SLICE` in it."""
     _import_all()
-    seed = chance.getrandbits(64)
+    seed = randomness.getrandbits(64)
     with ExitStack() as patches:
         for module in [module for name, module in sys.modules.items() if name.startswith("coord.")]:
             for name, value in tuple(vars(module).items()):

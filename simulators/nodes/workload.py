@@ -16,14 +16,14 @@ from coord.testing.sim.network import HTTP2
 from coord.testing.sim.node import client_url
 from coord.transport.link import CLIENT_PING_TIMEOUTS
 from simulators.nodes import clients
+from simulators.nodes.auth import GUESSED, LIMITED, TRUSTED, guess_passwords, manage_users
 from simulators.nodes.clients import Caller, World
 from simulators.nodes.contenders import contend_by_etcd, contend_by_recipe
 from simulators.nodes.etcd_connection import EtcdConnection
 from simulators.nodes.grpc import Channel
-from simulators.nodes.imports import Tried, import_often
+from simulators.nodes.imports import ImportAttempt, import_often
 from simulators.nodes.plan import Plan
 from simulators.nodes.restores import Backup, back_up
-from simulators.nodes.users import GUESSED, LIMITED, TRUSTED, guess_passwords, manage_users
 
 
 @define(eq=False)
@@ -34,7 +34,7 @@ class Workload:
     cluster: Cluster
     world: World
     links: trio.Nursery
-    tries: list[Tried] = field(factory=list)
+    attempts: list[ImportAttempt] = field(factory=list)
     backups: list[Backup] = field(factory=list)
     _numbers: count[int] = field(factory=count)
 
@@ -64,7 +64,7 @@ class Workload:
                 start(contend_by_etcd, TRUSTED, is_etcd=True)
                 start(contend_by_recipe, ROOT, cluster)
         if "imports" in plan.features:
-            start(import_often, ROOT if self._draws("users") else TRUSTED, self.tries)
+            start(import_often, ROOT if self._draws("users") else TRUSTED, self.attempts)
         if "restore" in plan.features:
             start(back_up, ROOT, cluster, self.backups)
 
@@ -72,15 +72,15 @@ class Workload:
         """Return a new client. It has a user only if the plan has users."""
         user = user if "users" in self.plan.features else ""
         dial = partial(dial_etcd, self.cluster, self.links) if is_etcd else None
-        return Caller(f"{name}{next(self._numbers)}", self.world, fork(self.world.chance), user, dial)
+        return Caller(f"{name}{next(self._numbers)}", self.world, fork(self.world.randomness), user, dial)
 
     def _draws(self, feature: str) -> bool:
-        return feature in self.plan.features and self.world.chance.random() < 0.5
+        return feature in self.plan.features and self.world.randomness.random() < 0.5
 
 
 def dial_etcd(cluster: Cluster, links: trio.Nursery, caller: Caller, member: Member) -> EtcdConnection:
     """Return a connection to a member's etcd gateway."""
     endpoint = cluster.network.endpoint(caller.name, HTTP2, CLIENT_PING_TIMEOUTS)
-    channel = Channel(endpoint, client_url(member.name), caller.chance.choice((300, 65_535, 65_535)))
+    channel = Channel(endpoint, client_url(member.name), caller.randomness.choice((300, 65_535, 65_535)))
     links.start_soon(channel.run)
     return EtcdConnection(member, channel)

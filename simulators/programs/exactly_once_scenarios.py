@@ -1,4 +1,4 @@
-"""Short scenarios about exactly once: the outcome of one write. They have the form of `nodes.scenes`."""
+"""Short scenarios about exactly once: the outcome of one write. They have the form of `nodes.scenarios`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from coord.client.client import Client
 from coord.errors import ApiError, ConnectionFailed, OutcomeUnknown
 from coord.testing.checks.ledger import replay
 from coord.testing.cluster import Cluster
-from simulators.nodes.scenes import Scene, others
+from simulators.nodes.scenarios import Scenario, others
 
 ME: Final = "me"
 
@@ -136,7 +136,7 @@ async def a_forgotten_client_is_in_doubt(cluster: Cluster) -> None:
         assert revision == await _revision_of(cluster, b"later")
 
 
-SCENARIOS: Final[dict[str, Scene]] = {
+SCENARIOS: Final[dict[str, Scenario]] = {
     scenario.__name__: scenario
     for scenario in (
         answers_are_dropped,

@@ -39,10 +39,10 @@ from coord.testing.checks.history import History
 from coord.testing.checks.ledger import Replay, replay
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
-from simulators.nodes.changes import CHANGES
 from simulators.nodes.clients import World
-from simulators.nodes.end import check_end, converge
+from simulators.nodes.convergence import check_end, converge
 from simulators.nodes.faults import FAULTS, Fault, Nemesis
+from simulators.nodes.operator_faults import CHANGES
 from simulators.programs.link_faults import LINK_FAULTS
 from simulators.seeds import play
 
@@ -67,7 +67,7 @@ MUST_HAPPEN: Final = (
     "elections",
     "writes that are in the log twice",
 )
-SEEDS_TELLING: Final = 40
+COVERAGE_SEEDS: Final = 40
 """In this many seeds, everything must happen at least once."""
 _REFUSALS: Final = (Unavailable, DeadlineExceeded, ConnectionFailed)
 """Errors of calls that had no effect."""
@@ -394,7 +394,7 @@ def _tally(report: Report, cluster: Cluster, call_log: CallLog, played: Replay) 
 
 def main(arguments: list[str] | None = None) -> int:
     """See the module's docstring. Return the number of failed seeds."""
-    return play(arguments, run, MUST_HAPPEN, SEEDS_TELLING)
+    return play(arguments, run, MUST_HAPPEN, COVERAGE_SEEDS)
 
 
 if __name__ == "__main__":

@@ -15,18 +15,18 @@ DURATIONS_S: Final = ((0.05, 0.5), (0.5, 4.0), (5.0, 12.0))
 def _program(nemesis: Nemesis) -> str | None:
     """Return a running program without another fault, or None."""
     programs = nemesis.cluster.programs.by_name
-    free = [name for name, one in programs.items() if not one.ended.is_set() and name not in nemesis.touched]
-    return nemesis.chance.choice(free) if free else None
+    free = [name for name, one in programs.items() if not one.ended.is_set() and name not in nemesis.busy]
+    return nemesis.randomness.choice(free) if free else None
 
 
 async def _drop_answers(nemesis: Nemesis) -> None:
     """Deliver requests, but no answers. Then mostly break the link, so that the answers are lost."""
-    cluster, randomness = nemesis.cluster, nemesis.chance
+    cluster, randomness = nemesis.cluster, nemesis.randomness
     program, member = _program(nemesis), randomness.choice(cluster.names)
     if program is None:
         return
     cluster.cut(member, program)
-    await nemesis.last(0.05, 3.0)
+    await nemesis.wait(0.05, 3.0)
     if randomness.random() < 0.7:
         cluster.reset(member, program)
     cluster.network.heal(member, program)
@@ -38,19 +38,19 @@ async def _drop_all_answers(nemesis: Nemesis) -> None:
     pairs = [(member, program) for member in cluster.names for program in cluster.programs.by_name]
     for member, program in pairs:
         cluster.cut(member, program)
-    await nemesis.last(0.05, 1.5)
+    await nemesis.wait(0.05, 1.5)
     for member, program in pairs:
         cluster.reset(member, program)
         cluster.network.heal(member, program)
 
 
 async def _drop_requests(nemesis: Nemesis) -> None:
-    cluster, randomness = nemesis.cluster, nemesis.chance
+    cluster, randomness = nemesis.cluster, nemesis.randomness
     program, member = _program(nemesis), randomness.choice(cluster.names)
     if program is None:
         return
     cluster.cut(program, member)
-    await nemesis.last(0.05, 3.0)
+    await nemesis.wait(0.05, 3.0)
     if randomness.random() < 0.3:
         cluster.reset(member, program)
     cluster.network.heal(program, member)
@@ -59,19 +59,19 @@ async def _drop_requests(nemesis: Nemesis) -> None:
 async def _reset_links(nemesis: Nemesis) -> None:
     program = _program(nemesis)
     if program is not None:
-        nemesis.cluster.reset(program, nemesis.chance.choice(nemesis.cluster.names))
+        nemesis.cluster.reset(program, nemesis.randomness.choice(nemesis.cluster.names))
     await trio.lowlevel.checkpoint()
 
 
 async def _delay(nemesis: Nemesis) -> None:
     """Delay one link, so that messages on another overtake it."""
-    cluster, randomness = nemesis.cluster, nemesis.chance
+    cluster, randomness = nemesis.cluster, nemesis.randomness
     program, member = _program(nemesis), randomness.choice(cluster.names)
     if program is None:
         return
     pair = randomness.choice(((program, member), (member, program)))
     cluster.slow(*pair, randomness.choice((0.1, 0.4, 1.5)))
-    await nemesis.last(0.3, 4.0)
+    await nemesis.wait(0.3, 4.0)
     cluster.slow(*pair, 0.0)
 
 
@@ -84,10 +84,10 @@ async def _pause_program(nemesis: Nemesis) -> None:
 
     async def body() -> None:
         cluster.pause(name)
-        await nemesis.last(*nemesis.chance.choice(DURATIONS_S))
+        await nemesis.wait(*nemesis.randomness.choice(DURATIONS_S))
         cluster.resume(name)
 
-    await nemesis.while_touching(name, body)
+    await nemesis.while_busy(name, body)
 
 
 async def _kill_program(nemesis: Nemesis) -> None:
@@ -105,7 +105,7 @@ async def _cut_off(nemesis: Nemesis) -> None:
     for member in cluster.names:
         cluster.cut(name, member)
         cluster.cut(member, name)
-    await nemesis.last(*nemesis.chance.choice(DURATIONS_S))
+    await nemesis.wait(*nemesis.randomness.choice(DURATIONS_S))
     cluster.network.heal(name, None)
     cluster.network.heal(None, name)
 

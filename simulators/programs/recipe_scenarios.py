@@ -1,4 +1,4 @@
-"""Short scenarios about sessions and what they own. They have the form of `nodes.scenes`."""
+"""Short scenarios about sessions and what they own. They have the form of `nodes.scenarios`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from coord.client.recipes.lock.aio import Lock
 from coord.client.recipes.session.aio import Session
 from coord.errors import CoordError, LockTimeout
 from coord.testing.cluster import Cluster
-from simulators.nodes.scenes import Scene
+from simulators.nodes.scenarios import Scenario
 from simulators.programs.beliefs import Belief, Observer
 
 TTL_S: Final = 5
@@ -247,7 +247,7 @@ async def a_program_is_cancelled_from_outside(cluster: Cluster) -> None:
         assert not [pair.key async for pair in other.range("", prefix=True)], "a contender, or the item"
 
 
-SCENARIOS: Final[dict[str, Scene]] = {
+SCENARIOS: Final[dict[str, Scenario]] = {
     scenario.__name__: scenario
     for scenario in (
         an_acknowledgement_is_late,

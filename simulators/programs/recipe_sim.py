@@ -30,10 +30,10 @@ from coord.testing.checks.history import History
 from coord.testing.checks.ledger import replay
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
-from simulators.nodes.changes import CHANGES
 from simulators.nodes.clients import World
-from simulators.nodes.end import check_end, converge
+from simulators.nodes.convergence import check_end, converge
 from simulators.nodes.faults import FAULTS, Fault, Nemesis
+from simulators.nodes.operator_faults import CHANGES
 from simulators.programs.beliefs import Observer
 from simulators.programs.link_faults import LINK_FAULTS
 from simulators.programs.recipe_programs import EFFECT, LEAD, SERVICE, TTL_S, ProgramRun, drain
@@ -70,7 +70,7 @@ MUST_HAPPEN: Final = (
     "elections",
     "leases expired",
 )
-SEEDS_TELLING: Final = 20
+COVERAGE_SEEDS: Final = 20
 """In this many seeds, everything must happen at least once."""
 
 
@@ -155,8 +155,8 @@ async def _play(report: Report, trace: Trace) -> None:
 
 async def _strike_one_by_one(nemesis: Nemesis) -> None:
     while trio.current_time() < nemesis.ends_at:
-        await nemesis.strike(nemesis.chance)
-        await nemesis.last(TTL_S, 1.5 * TTL_S)
+        await nemesis.inject(nemesis.randomness)
+        await nemesis.wait(TTL_S, 1.5 * TTL_S)
 
 
 async def _supervise(
@@ -257,7 +257,7 @@ def _check_queue(report: Report, observer: Observer) -> None:
 
 def main(arguments: list[str] | None = None) -> int:
     """See the module's docstring. Return the number of failed seeds."""
-    return play(arguments, run, MUST_HAPPEN, SEEDS_TELLING)
+    return play(arguments, run, MUST_HAPPEN, COVERAGE_SEEDS)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Short scenarios about the watches of real clients. They have the form of `nodes.scenes`.
+"""Short scenarios about the watches of real clients. They have the form of `nodes.scenarios`.
 
 The check of watches compares all received events with the committed entries. None may be missing.
 """
@@ -19,7 +19,7 @@ from coord.testing.checks.ledger import replay
 from coord.testing.cluster import Cluster
 from coord.types import Event, KeyValue
 from simulators.checks.watches import check_watches
-from simulators.nodes.scenes import Scene
+from simulators.nodes.scenarios import Scenario
 
 SELDOM: Final = "cfg/"
 OFTEN: Final = "work/"
@@ -163,7 +163,7 @@ def _pair(pair: KeyValue) -> list[Any]:
     return list(pair)
 
 
-SCENARIOS: Final[dict[str, Scene]] = {
+SCENARIOS: Final[dict[str, Scenario]] = {
     scenario.__name__: scenario
     for scenario in (
         a_watch_without_news_outlives_compactions,

@@ -95,7 +95,7 @@ class LogModel:
         verdicts = [state.differences(recovery, self.released) for state in states]
         assert not all(verdicts), f"recovered {recovery}, which is none of {states}: {verdicts}"
 
-    def settle(self, recovery: Recovery) -> None:
+    def resume_from(self, recovery: Recovery) -> None:
         """Go on from the recovered state. What was cut off must never come back."""
         self.check(recovery)
         states = [self.acknowledged, *self.under_way]

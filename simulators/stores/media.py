@@ -55,11 +55,11 @@ class LmdbMedium:
 
     directory: Path
     seed: int = 0
-    chance: random.Random = field(init=False)
+    randomness: random.Random = field(init=False)
     store: Store | None = None
 
     def __attrs_post_init__(self) -> None:
-        self.chance = random.Random(self.seed)
+        self.randomness = random.Random(self.seed)
 
     def open(self, marker: tuple[int, int] | None = None) -> Store:
         """See `Medium`."""
@@ -81,7 +81,7 @@ class LmdbMedium:
     def lose_power(self) -> None:
         """See `Medium`."""
         self.close()
-        if self.chance.random() < 0.6:
+        if self.randomness.random() < 0.6:
             shutil.copy(self.directory / "synced.mdb", self.directory / "store" / "data.mdb")
 
     def kill(self) -> None:

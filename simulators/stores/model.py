@@ -57,7 +57,7 @@ class StoreModel:
     """Drives a store, in steps that a test can run in any order."""
 
     medium: Medium
-    chance: random.Random
+    randomness: random.Random
     store: Store = field(init=False)
     log: list[Effects] = field(factory=list)
     durable: int = 0
@@ -81,16 +81,16 @@ class StoreModel:
 
     def apply(self) -> None:
         """Commit and apply an entry. It is not durable in the member's own log yet."""
-        chance = self.chance
+        randomness = self.randomness
         records = []
-        for _ in range(chance.randint(0, 3)):
+        for _ in range(randomness.randint(0, 3)):
             self.revision += 1
-            for sub in range(chance.choice((1, 1, 1, 3))):
-                records.append((self.revision, sub, chance.randbytes(chance.choice((0, 9, 300, 5000)))))
+            for sub in range(randomness.choice((1, 1, 1, 3))):
+                records.append((self.revision, sub, randomness.randbytes(randomness.choice((0, 9, 300, 5000)))))
         rows: list[tuple[Table, bytes, bytes | None]] = []
-        for _ in range(chance.randint(0, 2)):
-            value = chance.choice((None, b"", chance.randbytes(40)))
-            rows.append((chance.choice(list(Table)), b"row%d" % chance.randrange(6), value))
+        for _ in range(randomness.randint(0, 2)):
+            value = randomness.choice((None, b"", randomness.randbytes(40)))
+            rows.append((randomness.choice(list(Table)), b"row%d" % randomness.randrange(6), value))
         rows.append((Table.META, b"revision", b"%d" % self.revision))
         self.log.append(Effects(1 + self.index // 10, records, rows))
         self._take_effect(self.index)
@@ -110,12 +110,12 @@ class StoreModel:
 
     def make_durable(self) -> None:
         """Make some more entries of the log durable."""
-        self.durable = min(self.index, self.durable + self.chance.randint(1, 4))
+        self.durable = min(self.index, self.durable + self.randomness.randint(1, 4))
 
     def remove(self) -> None:
         """Remove some records, like compaction."""
-        count = min(len(self.state.records), self.chance.randint(0, 5))
-        positions = self.chance.sample(sorted(self.state.records), count)
+        count = min(len(self.state.records), self.randomness.randint(0, 5))
+        positions = self.randomness.sample(sorted(self.state.records), count)
         self.store.remove(positions)
         for position in positions:
             del self.state.records[position]
@@ -165,17 +165,17 @@ class StoreModel:
         self.store = self.medium.open()
         self.job, self.is_run = None, False
         del self.log[self.durable :]
-        self._judge_recovered()
+        self._check_recovered()
         for index in range(self.store.applied_index + 1, self.index + 1):
             self._take_effect(index)
         self.revision = max((r for effects in self.log for r, _, _ in effects.records), default=1)
         self.check()
 
-    def _judge_recovered(self) -> None:
+    def _check_recovered(self) -> None:
         applied = (self.store.applied_index, self.store.applied_term)
         assert applied[0] <= self.durable, "S3: the store is ahead of its own log"
         assert applied[0] >= self.released, "S4: the log below the store's state is gone"
-        found = held_by(self.store)
+        found = content_of(self.store)
         matching = [cut for cut in self.cuts if cut[:2] == applied and cut[2] == found]
         assert matching, f"S6: the store at {applied} is at none of its cuts"
         self.cuts = matching[-1:]
@@ -183,7 +183,7 @@ class StoreModel:
 
     def check(self) -> None:
         """Compare all reads of the store with the model."""
-        assert held_by(self.store) == self.state, "S7: what was written is not what is read"
+        assert content_of(self.store) == self.state, "S7: what was written is not what is read"
         for (revision, sub), record in self.state.records.items():
             assert self.store.read(revision, sub) == record
         first = self.revision // 2
@@ -205,10 +205,10 @@ class StoreModel:
             (1, lambda: self.crash(of_power=True)),
             (1, lambda: self.crash(of_power=False)),
         ]
-        self.chance.choices([step for _, step in steps], [weight for weight, _ in steps])[0]()
+        self.randomness.choices([step for _, step in steps], [weight for weight, _ in steps])[0]()
 
 
-def held_by(store: Store) -> State:
+def content_of(store: Store) -> State:
     """Return the whole content of a store."""
     records = {(revision, sub): record for revision, sub, record in store.scan(0, 2**63 - 1)}
     assert list(records) == sorted(records), "a scan is out of order"

@@ -25,8 +25,8 @@ def test_every_client_makes_every_load(endpoint: str, client: str) -> None:
     """coord also speaks etcd's protocol, so the clients of etcd need no etcd here."""
     for mode, callers in (("put", 5), ("get", 5), ("lock", 1)):
         sizes = [f"--clients={callers}", "--seconds=0.1", "--keys=50", "--value-bytes=7"]
-        told = run("clientload.py", f"--client={client}", f"--endpoints={endpoint}", f"--mode={mode}", *sizes).stdout
-        report = json.loads(told)
+        output = run("clientload.py", f"--client={client}", f"--endpoints={endpoint}", f"--mode={mode}", *sizes).stdout
+        report = json.loads(output)
         assert report["operations"] >= callers
         assert report["cpu_s"] > 0
         assert 0 < report["p50_ms"] <= report["p99_ms"]
@@ -132,12 +132,12 @@ def test_what_is_missing_is_left_out_and_named(
     monkeypatch.setattr(clients.importlib.util, "find_spec", lambda _: None)
     monkeypatch.setattr(sys, "argv", ["clients.py"])
     assert clients.main() == 2
-    told = dict(line.split(" is left out: ") for line in capsys.readouterr().err.splitlines())
-    assert set(told) == {side.name for side in clients.SIDES}
-    assert told["redis"] == f"apt-get install redis-server redis-tools; {sys.executable} -m pip install redis"
-    assert told["uvloop"] == f"{sys.executable} -m pip install uvloop"
-    assert "needs Go" in told["aetcd"]
-    assert told["kazoo"].count("kazoo") == 1
+    output = dict(line.split(" is left out: ") for line in capsys.readouterr().err.splitlines())
+    assert set(output) == {side.name for side in clients.SIDES}
+    assert output["redis"] == f"apt-get install redis-server redis-tools; {sys.executable} -m pip install redis"
+    assert output["uvloop"] == f"{sys.executable} -m pip install uvloop"
+    assert "needs Go" in output["aetcd"]
+    assert output["kazoo"].count("kazoo") == 1
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ SVG = "{http://www.w3.org/2000/svg}"
 def test_curves_are_measured_and_drawn(tmp_path: Path) -> None:
     kept = tmp_path / "curves.json"
     sizes = ["--quick", "--seconds=0.2", f"--json={kept}", f"--draw={tmp_path / 'plots'}"]
-    told = run("curves.py", "keys", "log", *sizes).stdout
+    output = run("curves.py", "keys", "log", *sizes).stdout
     curves = {name: curve["points"] for name, curve in json.loads(kept.read_text()).items()}
     assert [(point["x"], point["mode"]) for point in curves["keys"]] == [
         (keys, mode) for keys in (1_000, 10_000) for mode in ("put", "get")
@@ -34,7 +34,7 @@ def test_curves_are_measured_and_drawn(tmp_path: Path) -> None:
         (puts, mode) for puts in (1_000, 10_000) for mode in ("with all history", "compacted")
     ]
     assert all(point["recovery_s"] > 0 and point["entries"] > 0 for point in curves["log"])
-    drawn = [Path(path) for path in told.splitlines() if path.endswith(".svg")]
+    drawn = [Path(path) for path in output.splitlines() if path.endswith(".svg")]
     assert [path.name for path in drawn] == ["keys-ops-per-s.svg", "keys-p99-ms.svg", "log-recovery-s.svg"]
     for path in drawn:
         assert {"1\N{NO-BREAK SPACE}000", "10\N{NO-BREAK SPACE}000"} <= texts(path)

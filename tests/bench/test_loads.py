@@ -27,21 +27,21 @@ READY_AFTER = 100
 @pytest.mark.parametrize("mode", MODES)
 def test_every_load_runs_and_ends(endpoint: str, mode: str) -> None:
     sizes = ["--conns=2", "--clients=10", "--seconds=0.2", "--keys=200", "--total=100"]
-    told = run("coordload.py", f"--endpoints={endpoint}", f"--mode={mode}", *sizes).stdout
-    report = json.loads(told.splitlines()[-1])
+    output = run("coordload.py", f"--endpoints={endpoint}", f"--mode={mode}", *sizes).stdout
+    report = json.loads(output.splitlines()[-1])
     assert report["errors"] == 0
     assert report["operations"] > 0
     assert report["ops_per_s"] == pytest.approx(report["operations"] / report["seconds"])
     assert {"fill": 200, "watch": 1000}.get(mode, report["operations"]) == report["operations"]
     # A slow machine may not make that many writes.
-    assert ("ready" in told) is (mode == "failover" and report["operations"] >= READY_AFTER)
+    assert ("ready" in output) is (mode == "failover" and report["operations"] >= READY_AFTER)
     assert (report["gap_ms"] > 0) is (mode == "failover" and report["operations"] > READY_AFTER)
 
 
 def test_a_crowd_of_waiters_is_no_herd() -> None:
     """A released lock wakes one waiter, which sends one request. No session misses a renewal."""
-    told = run("recipes.py", "waiters", "--waiters=40", "--json", "--check").stdout
-    figures = {figure["what"].partition(": ")[2]: figure["value"] for figure in json.loads(told)}
+    output = run("recipes.py", "waiters", "--waiters=40", "--json", "--check").stdout
+    figures = {figure["what"].partition(": ")[2]: figure["value"] for figure in json.loads(output)}
     assert 0.9 < figures["watch events a hand-off"] < 1.5
     assert 0.9 < figures["transactions and ranges a hand-off"] < 1.5
     assert figures["hand-offs a second"] > 0

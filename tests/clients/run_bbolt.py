@@ -10,7 +10,7 @@ import coord
 from coord.cli.commands.mirror import cluster_of
 from coord.cli.flags import parse
 from coord.cli.global_flags import settings_of
-from simulators.etcd_files import rows_for, written
+from simulators.fuzz.etcd_files import rows_for, written
 from tests.integration.processes import ProcessCluster
 
 from .run_etcd_files import on_coord

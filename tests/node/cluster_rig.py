@@ -16,7 +16,7 @@ from coord.testing.sim.network import SimNetwork
 from coord.testing.sim.node import SimClient, SimHost, SimSettings
 from coord.transport.link import PingTimeouts
 from coord.types import Role
-from simulators.nodes.end import hash_of
+from simulators.nodes.convergence import hash_of
 
 NAMES = ("n1", "n2", "n3")
 

@@ -39,7 +39,7 @@ def test_mutant_still_changes_the_source(mutant: mutants.Mutant) -> None:
     "name", ["vote twice in a term", "acknowledge before the sync", "join a running ReadIndex round"]
 )
 def test_simulator_finds(name: str) -> None:
-    finding = mutants.run_apart(LIST, mutants.find(LIST, name), timeout_s=120)
+    finding = mutants.run_in_subprocess(LIST, mutants.find(LIST, name), timeout_s=120)
 
     assert finding.failure
 

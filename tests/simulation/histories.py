@@ -25,7 +25,7 @@ EVERYTHING = (b"\0", b"\0")
 class Perfect:
     """A single server. Each call takes effect at one moment between its beginning and its end."""
 
-    chance: random.Random
+    randomness: random.Random
     history: History = field(factory=History)
     ledger: Ledger = field(factory=Ledger)
     model: ReplayModel = field(factory=ReplayModel)
@@ -106,16 +106,18 @@ class Perfect:
         return found + check_watches(self.history, played.model) + check_linearizable(self.history)
 
 
-def random_request(chance: random.Random, tag: bytes) -> tuple[Kind, list[Any], bool]:
+def random_request(randomness: random.Random, tag: bytes) -> tuple[Kind, list[Any], bool]:
     """Return a call, and whether it must be numbered because no other detail distinguishes it from another call."""
-    key = chance.choice(KEYS)
-    match chance.randrange(7):
+    key = randomness.choice(KEYS)
+    match randomness.randrange(7):
         case 0 | 1:
             return Kind.WRITE, [0, int(Op.PUT), None, [key, tag]], False
         case 2:
             return Kind.WRITE, [0, int(Op.DELETE_RANGE), None, [key]], True
         case 3:
-            compare: list[Any] = [1, 0, key, 0] if chance.random() < 0.5 else [3, 0, key, b"%d" % chance.randrange(40)]
+            compare: list[Any] = (
+                [1, 0, key, 0] if randomness.random() < 0.5 else [3, 0, key, b"%d" % randomness.randrange(40)]
+            )
             branches = [[[int(Op.PUT), [key, tag]]], [[int(Op.RANGE), [key]]]]
             return Kind.WRITE, [0, int(Op.TXN), None, [[compare], *branches]], False
         case 4:
@@ -126,28 +128,28 @@ def random_request(chance: random.Random, tag: bytes) -> tuple[Kind, list[Any], 
 
 def perfect(seed: int, calls: int = 120, clients: int = 5) -> Perfect:
     """Return a random history with overlapping calls, some of which never get an answer."""
-    chance = random.Random(seed)
-    server = Perfect(chance)
+    randomness = random.Random(seed)
+    server = Perfect(randomness)
     sessions = [server.write(0, 0, [0, int(Op.REGISTER), None, []]).result for _ in range(clients)]
     numbers = [0] * clients
     open_calls: dict[int, tuple[Operation, Any]] = {}
     for place in range(calls):
-        who = chance.randrange(clients)
+        who = randomness.randrange(clients)
         if who in open_calls:
             operation, answer = open_calls.pop(who)
             if answer is None:
                 answer = server.act(operation)
-            if operation.kind is not Kind.WRITE or chance.random() < 0.95:
+            if operation.kind is not Kind.WRITE or randomness.random() < 0.95:
                 server.finish(operation, answer)
             continue
-        kind, request, must_be_numbered = random_request(chance, b"%d" % place)
+        kind, request, must_be_numbered = random_request(randomness, b"%d" % place)
         session = 0
-        if kind is Kind.WRITE and (must_be_numbered or chance.random() < 0.5):
+        if kind is Kind.WRITE and (must_be_numbered or randomness.random() < 0.5):
             session = sessions[who]
             numbers[who] += 1
             request[0] = numbers[who]
         operation = server.call(f"c{who}", kind, request, session)
-        open_calls[who] = (operation, server.act(operation) if chance.random() < 0.5 else None)
+        open_calls[who] = (operation, server.act(operation) if randomness.random() < 0.5 else None)
     server.watch()
     server.watch(asked=max(server.model.revision // 2, 1), prev_kv=False)
     return server

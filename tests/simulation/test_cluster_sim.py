@@ -6,19 +6,19 @@ from collections import Counter
 
 import pytest
 
-from simulators.nodes.imports import End
+from simulators.nodes.coverage import FAULTS_INJECTED, must_happen
+from simulators.nodes.imports import ImportOutcome
 from simulators.nodes.plan import Plan
-from simulators.nodes.restores import Way
-from simulators.nodes.sim import SEEDS_TELLING, Report, main, run, run_forgetful, run_mixed
-from simulators.nodes.tally import STRUCK, must_happen
+from simulators.nodes.restores import RestoreMethod
+from simulators.nodes.sim import COVERAGE_SEEDS, Report, main, run, run_mixed, run_rollbacks
 from tests.long_runs import long_run
 from tests.simulation.conftest import Reports
 
 SEEDS = range(12)
 TWICE = range(100, 103)
 MIXED = range(200, 203)
-MORE = long_run(range(1000, 1000 + SEEDS_TELLING))
-FORGETFUL = long_run(range(2000, 2030))
+MORE = long_run(range(1000, 1000 + COVERAGE_SEEDS))
+ROLLBACKS = long_run(range(2000, 2030))
 RARE = {
     "leaders that stepped down for want of a quorum",
     "logs cut",
@@ -29,9 +29,9 @@ RARE = {
     "numbered writes that stand in the log twice",
     "watches ended by compaction",
     "versions lowered",
-    *(End.REFUSED, End.UNKNOWN, End.GIVEN_UP),
-    *(Way.ARCHIVE, Way.REVISION, Way.TIME, Way.RECOVER),
-    *STRUCK,
+    *(ImportOutcome.REFUSED, ImportOutcome.UNKNOWN, ImportOutcome.GIVEN_UP),
+    *(RestoreMethod.ARCHIVE, RestoreMethod.REVISION, RestoreMethod.TIME, RestoreMethod.RECOVER),
+    *FAULTS_INJECTED,
 }
 """Too rare for so few seeds. The command expects them over many seeds."""
 
@@ -88,11 +88,11 @@ def test_a_seed_is_played_and_told_from_the_shell(capsys: pytest.CaptureFixture[
     assert capsys.readouterr().out == ""
 
 
-@pytest.mark.parametrize("seed", [3, *(pytest.param(seed, marks=pytest.mark.sim) for seed in FORGETFUL)])
+@pytest.mark.parametrize("seed", [3, *(pytest.param(seed, marks=pytest.mark.sim) for seed in ROLLBACKS)])
 def test_disks_go_back_in_time(reports: Reports, seed: int) -> None:
-    report = reports.of_long_run(run_forgetful, seed)
+    report = reports.of_long_run(run_rollbacks, seed)
     assert report.found == []
-    assert report.faults["go back"] or seed % 3, "every third seed has no other fault"
+    assert report.faults["rollback"] or seed % 3, "every third seed has no other fault"
 
 
 @pytest.mark.sim
@@ -105,4 +105,4 @@ def test_more_seeds(reports: Reports, seed: int) -> None:
 def test_all_has_happened_that_must(reports: Reports) -> None:
     happened = sum((report.happened for report in reports.of_all(run, MORE)), Counter())
     never = [name for name in must_happen() if not happened[name]]
-    assert not never or len(MORE) < SEEDS_TELLING, happened
+    assert not never or len(MORE) < COVERAGE_SEEDS, happened

@@ -15,10 +15,10 @@ from coord.client.client import Client
 from coord.client.recipes.observer.state import Owner
 from coord.errors import CoordError, LeadershipLost
 from coord.testing import Cluster
-from simulators.nodes.scenes import play
+from simulators.nodes.scenarios import play
 from simulators.programs.beliefs import Belief, Observer
 from tests.long_runs import long_run
-from tests.simulation.troubles import TTL_S, disturb
+from tests.simulation.faults import TTL_S, disturb
 
 
 @define(eq=False)
@@ -26,7 +26,7 @@ class Story:
     """Programs that want to lead, and one that observes."""
 
     cluster: Cluster
-    chance: random.Random
+    randomness: random.Random
     observer: Observer
     led: int = 0
     proclaimed: dict[int, list[bytes]] = field(factory=dict)
@@ -49,14 +49,14 @@ class Story:
             self.observer.enter(Belief(leadership, "a", "lead", run))
             self.led += 1
             values = self.proclaimed[leadership.fence] = [value]
-            for number in range(self.chance.choice([0, 1, 3])):
+            for number in range(self.randomness.choice([0, 1, 3])):
                 values.append(b"%s %d" % (value, number))
                 await leadership.proclaim(values[-1])
                 await client.put("who", values[-1], fence=leadership)
-                await trio.sleep(self.chance.choice([0.0, 1.0]))
-            if self.chance.random() < 0.3:
+                await trio.sleep(self.randomness.choice([0.0, 1.0]))
+            if self.randomness.random() < 0.3:
                 await leadership.resign()
-            await trio.sleep(self.chance.choice([0.0, 2.0]))
+            await trio.sleep(self.randomness.choice([0.0, 2.0]))
 
     async def look(self) -> None:
         """Observe from beginning to end in a single block."""
@@ -77,7 +77,7 @@ class Story:
 
 
 def elect(seed: int, faults: int) -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         story = Story(cluster, random.Random(f"elections {seed}"), Observer(cluster.trace))
         cluster.launch("looker", story.look)
         programs = [f"p{number}" for number in range(3)]
@@ -90,7 +90,7 @@ def elect(seed: int, faults: int) -> None:
         for name in programs:
             launch(name)
         for _ in range(faults):
-            await disturb(cluster, story.chance, programs, launch)
+            await disturb(cluster, story.randomness, programs, launch)
         led = story.led
         await cluster.advance(4.0 * TTL_S)
         assert story.led > led + 3, "they get on when all is well again"
@@ -104,7 +104,7 @@ def elect(seed: int, faults: int) -> None:
             assert await client.leases() == []
         await cluster.kill("looker")
 
-    play(scene, seed)
+    play(scenario, seed)
 
 
 @pytest.mark.parametrize("seed", [1, 2])
@@ -119,7 +119,7 @@ def test_more_seeds(seed: int) -> None:
 
 
 def test_a_leader_that_stands_still_is_replaced_and_stops_when_it_wakes() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         told: list[str] = []
 
         async def lead() -> None:
@@ -150,4 +150,4 @@ def test_a_leader_that_stands_still_is_replaced_and_stops_when_it_wakes() -> Non
                 await cluster.advance(0.1)
                 assert told == ["first leads", "first has stopped"]
 
-    play(scene)
+    play(scenario)

@@ -76,7 +76,7 @@ def test_a_write_applied_twice_is_found() -> None:
 
 
 def test_a_numbered_write_may_stand_in_the_log_twice() -> None:
-    server = Perfect(perfect(0).chance)
+    server = Perfect(perfect(0).randomness)
     session = server.write(0, 0, [0, int(Op.REGISTER), None, []]).result
     operation = server.do("c", Kind.WRITE, [1, int(Op.PUT), None, [b"a", b"once"]], session)
     server.write(session, 1, operation.request)
@@ -85,7 +85,7 @@ def test_a_numbered_write_may_stand_in_the_log_twice() -> None:
 
 
 def test_a_refused_write_that_happened_is_found() -> None:
-    server = Perfect(perfect(0).chance)
+    server = Perfect(perfect(0).randomness)
     operation = server.call("c", Kind.WRITE, [0, int(Op.PUT), None, [b"a", b"x"]])
     server.act(operation)
     server.history.failed(operation, FailedPrecondition("etcdserver: no leader"), server.now)
@@ -93,7 +93,7 @@ def test_a_refused_write_that_happened_is_found() -> None:
 
 
 def test_a_write_of_unknown_outcome_may_have_happened_or_not() -> None:
-    server = Perfect(perfect(0).chance)
+    server = Perfect(perfect(0).randomness)
     for value in (b"x", b"y"):
         operation = server.call("c", Kind.WRITE, [0, int(Op.PUT), None, [b"a", value]])
         if value == b"x":
@@ -104,7 +104,7 @@ def test_a_write_of_unknown_outcome_may_have_happened_or_not() -> None:
 
 
 def test_a_wrong_answer_is_found() -> None:
-    server = Perfect(perfect(0).chance)
+    server = Perfect(perfect(0).randomness)
     session = server.write(0, 0, [0, int(Op.REGISTER), None, []]).result
     server.put(b"a", b"1")
     operation = server.do("c", Kind.WRITE, [1, int(Op.DELETE_RANGE), None, [b"a"]], session)
@@ -113,7 +113,7 @@ def test_a_wrong_answer_is_found() -> None:
 
 
 def test_a_revision_that_is_not_its_own_is_found() -> None:
-    server = Perfect(perfect(0).chance)
+    server = Perfect(perfect(0).randomness)
     server.put(b"a", b"1")
     operation = server.put(b"a", b"2")
     operation.revision -= 1
@@ -121,7 +121,7 @@ def test_a_revision_that_is_not_its_own_is_found() -> None:
 
 
 def test_a_log_that_stands_against_time_is_found() -> None:
-    server = Perfect(perfect(0).chance)
+    server = Perfect(perfect(0).randomness)
     first, second = (
         server.call("c", Kind.WRITE, [0, int(Op.TXN), None, [[], [[int(Op.PUT), [key, key]]], []]])
         for key in (b"a", b"b")
@@ -135,7 +135,7 @@ def test_a_log_that_stands_against_time_is_found() -> None:
 
 
 def test_a_local_read_may_be_old_but_not_older_than_its_client_has_seen() -> None:
-    server = Perfect(perfect(0).chance)
+    server = Perfect(perfect(0).randomness)
     request = [b"\0", b"\0", 0, 0, 0, 0, True]
     server.put(b"a", b"1")
     old = server.model.read(request)

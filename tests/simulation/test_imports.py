@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from simulators.nodes.imports import End
+from simulators.nodes.imports import ImportOutcome
 from simulators.nodes.plan import Plan
 from simulators.nodes.sim import run
 
@@ -15,4 +15,4 @@ def test_an_import_leaves_all_its_keys_or_none(seed: int) -> None:
     plan.features, plan.seconds, plan.workers, plan.compacts = ("imports",), 5.0, 1, True
     report = run(seed, plan=plan)
     assert report.found == []
-    assert report.happened[End.COMMITTED]
+    assert report.happened[ImportOutcome.COMMITTED]

@@ -9,14 +9,14 @@ import pytest
 from coord.protocol.ops import Op
 from coord.testing.checks.history import Kind, Operation, Outcome
 from coord.testing.checks.ledger import replay
-from simulators.checks.leases import Lasting, check_lasting, check_leases
+from simulators.checks.leases import LeaseDurations, check_durations, check_leases
 from tests.simulation.histories import Perfect
 
 LEASE = 0xBEEF
 TTL_S = 10
 
 
-def scene() -> Perfect:
+def scenario() -> Perfect:
     """Return a lease of ten seconds with two keys, granted at about 0 and renewed at 5."""
     server = Perfect(random.Random(1))
     server.do("holder", Kind.WRITE, [0, int(Op.LEASE_GRANT), None, [TTL_S, LEASE]])
@@ -31,68 +31,68 @@ def renew(server: Perfect) -> Operation:
     return server.do("holder", Kind.RENEWAL, [LEASE])
 
 
-def judge(server: Perfect) -> list[str]:
+def problems(server: Perfect) -> list[str]:
     return check_leases(server.history, replay(server.ledger))
 
 
 def test_a_lease_that_ends_after_its_time_is_accepted() -> None:
-    server = scene()
+    server = scenario()
     server.now = 15.1
     server.expire(LEASE)
-    assert judge(server) == []
+    assert problems(server) == []
     assert replay(server.ledger).model.now == {}
     assert renew(server).result == [[LEASE, 0]]
-    assert judge(server) == []
+    assert problems(server) == []
 
 
 @pytest.mark.parametrize("at", [8.0, 14.9])
 def test_a_lease_that_ends_early_is_found(at: float) -> None:
-    server = scene()
+    server = scenario()
     server.now = at
     server.expire(LEASE)
-    assert any("s early" in what for what in judge(server))
+    assert any("s early" in what for what in problems(server))
 
 
 def test_a_lease_that_was_never_renewed_counts_from_its_grant() -> None:
-    server = scene()
+    server = scenario()
     server.history.operations = [one for one in server.history.operations if one.kind is not Kind.RENEWAL]
     server.now = 9.0
     server.expire(LEASE)
-    assert any("s early" in what for what in judge(server))
+    assert any("s early" in what for what in problems(server))
 
 
 def test_drift_is_allowed_where_it_is_said() -> None:
-    server = scene()
+    server = scenario()
     server.now = 14.1
     server.expire(LEASE)
     assert check_leases(server.history, replay(server.ledger), drift=0.1) == []
 
 
 def test_a_lease_that_is_gone_is_not_renewed() -> None:
-    server = scene()
+    server = scenario()
     server.do("holder", Kind.WRITE, [0, int(Op.LEASE_REVOKE), None, [LEASE]])
     renewal = renew(server)
-    assert judge(server) == []
+    assert problems(server) == []
     renewal.result = [[LEASE, TTL_S]]
-    assert any("gone since" in what for what in judge(server))
+    assert any("gone since" in what for what in problems(server))
 
 
 def test_a_lease_that_is_there_is_not_told_gone() -> None:
-    server = scene()
+    server = scenario()
     renew(server).result = [[LEASE, 0]]
-    assert any("before it was" in what for what in judge(server))
+    assert any("before it was" in what for what in problems(server))
 
 
 def test_a_lease_that_never_was_is_not_renewed() -> None:
-    server = scene()
+    server = scenario()
     server.do("holder", Kind.RENEWAL, [77]).result = [[77, 5]]
-    assert any("which never was" in what for what in judge(server))
+    assert any("which never was" in what for what in problems(server))
 
 
 def test_a_ttl_is_the_granted_one() -> None:
-    server = scene()
+    server = scenario()
     renew(server).result = [[LEASE, TTL_S + 5]]
-    assert any("not 10 s" in what for what in judge(server))
+    assert any("not 10 s" in what for what in problems(server))
 
 
 # ---- how long they last (S23)
@@ -116,9 +116,9 @@ def busy(ends: float, *changes: float, quiet: tuple[float, float] = (0.0, 0.0)) 
     return server
 
 
-def lasting(server: Perfect) -> Lasting:
-    found = check_lasting(server.history, replay(server.ledger), server.ledger)
-    assert found.judged
+def durations(server: Perfect) -> LeaseDurations:
+    found = check_durations(server.history, replay(server.ledger), server.ledger)
+    assert found.checked
     return found
 
 
@@ -132,14 +132,14 @@ def lasting(server: Perfect) -> Lasting:
     ],
 )
 def test_a_lease_that_lasts_as_long_as_it_may_is_accepted(ends: float, changes: tuple[float, ...]) -> None:
-    found = lasting(busy(ends, *changes))
+    found = durations(busy(ends, *changes))
     assert found.found == []
     assert found.lengthened == bool(changes)
 
 
 @pytest.mark.parametrize(("ends", "changes"), [(15.9, ()), (24.0, (14.0,)), (18.0, (12.0,)), (24.8, (9.0, 14.0))])
 def test_a_lease_that_lasts_for_too_long_is_found(ends: float, changes: tuple[float, ...]) -> None:
-    (found,) = lasting(busy(ends, *changes)).found
+    (found,) = durations(busy(ends, *changes)).found
     assert f"over {len(changes)} changes of leaders" in found
 
 
@@ -147,19 +147,19 @@ def test_a_lease_that_never_ends_is_found() -> None:
     server = busy(15.4)
     last = len(server.ledger.entries)
     del server.ledger.entries[last]
-    assert lasting(server).found == []
+    assert durations(server).found == []
     server.now = 15.4
     while server.now < 16.0:
         server.put(b"k", b"v")
-    assert len(lasting(server).found) == 1
+    assert len(durations(server).found) == 1
 
 
 def test_nobody_counts_while_nothing_is_committed() -> None:
-    assert lasting(busy(18.0, quiet=(7.0, 9.8))).found == []
-    assert len(lasting(busy(18.0, quiet=(2.0, 4.8))).found) == 1
+    assert durations(busy(18.0, quiet=(7.0, 9.8))).found == []
+    assert len(durations(busy(18.0, quiet=(2.0, 4.8))).found) == 1
 
 
 def test_a_lease_whose_holder_may_have_been_heard_later_is_not_judged() -> None:
     server = busy(17.0)
     server.call("holder", Kind.RENEWAL, [LEASE])
-    assert check_lasting(server.history, replay(server.ledger), server.ledger) == Lasting()
+    assert check_durations(server.history, replay(server.ledger), server.ledger) == LeaseDurations()

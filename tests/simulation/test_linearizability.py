@@ -81,16 +81,16 @@ def test_illegal(name: str) -> None:
 
 def crowd(seed: int, calls: int = 200, clients: int = 8) -> list[Call]:
     """Return a legal history of a register with overlapping calls. The outcome of two calls is unknown."""
-    chance = random.Random(seed)
+    randomness = random.Random(seed)
     value: Value = None
     made: list[Call] = []
     free = [0.0] * clients
     for place in range(calls):
         now = place * 1.0
         who = min(range(clients), key=lambda one: free[one])
-        called = max(free[who], now - chance.uniform(0, 4))
-        returned = max(called, now) + chance.uniform(0, 4)
-        if chance.random() < 0.5:
+        called = max(free[who], now - randomness.uniform(0, 4))
+        returned = max(called, now) + randomness.uniform(0, 4)
+        if randomness.random() < 0.5:
             value = b"%d" % place
             is_unknown = place in (70, 140)
             made.append(put(value, called, INFINITE if is_unknown else returned))

@@ -9,7 +9,7 @@ import trio
 
 from coord.errors import SessionLost
 from coord.testing import Cluster
-from simulators.nodes.scenes import play
+from simulators.nodes.scenarios import play
 
 TTL_S = 6
 
@@ -17,7 +17,7 @@ TTL_S = 6
 def test_the_cluster_loses_its_leader_and_the_holder_its_node_but_not_the_lock() -> None:
     """S23, S30: leaders are killed, and each member is silent for longer than the TTL."""
 
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         async with cluster.client() as client, client.session(ttl=TTL_S) as session, session.lock("a") as lock:
             for _ in range(4):
                 leader = await cluster.leader()
@@ -34,7 +34,7 @@ def test_the_cluster_loses_its_leader_and_the_holder_its_node_but_not_the_lock()
                 await cluster.advance(2.0)
             lock.check()
 
-    play(scene)
+    play(scenario)
 
 
 @pytest.mark.parametrize("left", [0, 1])

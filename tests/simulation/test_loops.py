@@ -7,13 +7,13 @@ from collections import Counter
 import pytest
 
 from simulators.loops.faults import FAULTS
-from simulators.loops.sim import MUST_HAPPEN, SEEDS_TELLING, Plan, Report, run
+from simulators.loops.sim import COVERAGE_SEEDS, MUST_HAPPEN, Plan, Report, run
 from simulators.loops.virtual import RUNS
 from tests.long_runs import long_run
 from tests.simulation.conftest import Reports
 
 SEEDS = range(2)
-MORE = long_run(range(1000, 1000 + 3 * SEEDS_TELLING))
+MORE = long_run(range(1000, 1000 + 3 * COVERAGE_SEEDS))
 
 
 def played(seed: int, on: str) -> Report:
@@ -67,4 +67,4 @@ def test_more_seeds(reports: Reports, seed: int, play: object) -> None:
 def test_all_has_happened_that_must(reports: Reports, play: object) -> None:
     happened = sum((report.happened for report in reports.of_all(play, MORE)), Counter())
     never = [name for name in MUST_HAPPEN if not happened[name]]
-    assert not never or len(MORE) < SEEDS_TELLING, happened
+    assert not never or len(MORE) < COVERAGE_SEEDS, happened

@@ -11,14 +11,14 @@ import trio
 from coord.client.client import Client
 from coord.errors import LockTimeout
 from coord.testing import Cluster
-from simulators.nodes.scenes import play
+from simulators.nodes.scenarios import play
 from simulators.programs.recipe_scenarios import SCENARIOS
-from simulators.programs.recipe_sim import KINDS, MUST_HAPPEN, ONE_BY_ONE, SEEDS_TELLING, Plan, Report, run
+from simulators.programs.recipe_sim import COVERAGE_SEEDS, KINDS, MUST_HAPPEN, ONE_BY_ONE, Plan, Report, run
 from tests.long_runs import long_run
 from tests.simulation.conftest import Reports
 
 SEEDS = range(len(KINDS))
-MORE = long_run(range(1000, 1000 + SEEDS_TELLING))
+MORE = long_run(range(1000, 1000 + COVERAGE_SEEDS))
 RARE = {"ownerships lost", "sessions lost", "resigned"}
 """Too rare for so few seeds. The command expects them over many seeds."""
 
@@ -73,7 +73,7 @@ def test_more_seeds(reports: Reports, seed: int) -> None:
 def test_all_has_happened_that_must(reports: Reports) -> None:
     happened = sum((report.happened for report in reports.of_all(run, MORE)), Counter())
     never = [name for name in MUST_HAPPEN if not happened[name]]
-    assert not never or len(MORE) < SEEDS_TELLING, happened
+    assert not never or len(MORE) < COVERAGE_SEEDS, happened
 
 
 # -- a cancel at every await ------------------------------------------------------------------------------------------
@@ -162,7 +162,7 @@ RECIPES = (session, lock, contended, timed_out, election, registry, double_barri
 def test_a_cancel_at_any_await_leaves_nothing(recipe: Recipe) -> None:
     """No key, lease, watch or task stays, and the call ends within a second."""
 
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         async with cluster.client() as client:
             await client.put("effect", b"")
             await recipe(client, "name/0")
@@ -179,7 +179,7 @@ def test_a_cancel_at_any_await_leaves_nothing(recipe: Recipe) -> None:
                 await _assert_nothing_left(cluster, client, tasks)
             assert count > 5
 
-    play(scene)
+    play(scenario)
 
 
 async def _assert_nothing_left(cluster: Cluster, client: Client, tasks: int) -> None:

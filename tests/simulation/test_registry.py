@@ -6,8 +6,8 @@ import trio
 
 from coord.client.recipes.discovery.aio import Discovery
 from coord.testing import Cluster
-from simulators.nodes.scenes import play
-from tests.simulation.troubles import TTL_S
+from simulators.nodes.scenarios import play
+from tests.simulation.faults import TTL_S
 
 
 async def register_for_ever(cluster: Cluster, address: str, ttl_s: int = TTL_S) -> None:
@@ -23,7 +23,7 @@ async def shown(api: Discovery, addresses: list[str], within_s: float) -> None:
 
 
 def test_who_leaves_is_gone_at_once_and_who_crashes_when_its_lease_ends() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         left = trio.Event()
 
         async def serve() -> None:
@@ -49,12 +49,12 @@ def test_who_leaves_is_gone_at_once_and_who_crashes_when_its_lease_ends() -> Non
             await cluster.advance(2.0 * TTL_S)
             assert [instance.address for instance in api] == ["crashes"]
 
-    play(scene)
+    play(scenario)
 
 
 def test_an_outage_is_nobodys_but_the_clusters() -> None:
     # S28: all members are down for longer than any TTL. Services keep serving, and clients still know their addresses.
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         addresses = ["a:1", "b:1", "c:1"]
         for address in addresses:
             cluster.launch(address, register_for_ever, cluster, address)
@@ -79,11 +79,11 @@ def test_an_outage_is_nobodys_but_the_clusters() -> None:
             for address in addresses:
                 await cluster.kill(address)
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_view_in_the_minority_says_that_it_is_stale_and_goes_on_elsewhere() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         leader = await cluster.leader()
         alone = next(name for name in cluster.names if name != leader)
         rest = [name for name in cluster.names if name != alone]
@@ -106,11 +106,11 @@ def test_a_view_in_the_minority_says_that_it_is_stale_and_goes_on_elsewhere() ->
             for name in ("serves", "comes"):
                 await cluster.kill(name)
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_service_that_stood_still_is_registered_again() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         ended: list[str] = []
 
         async def serve() -> None:
@@ -131,11 +131,11 @@ def test_a_service_that_stood_still_is_registered_again() -> None:
             assert ended == []
             await cluster.kill("sleepy")
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_view_survives_compaction_while_it_was_cut_off() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         async with cluster.client("looker") as client, cluster.client("me") as mine, client.discover("api") as api:
             cluster.launch("stays", register_for_ever, cluster, "stays")
             cluster.launch("goes", register_for_ever, cluster, "goes")
@@ -150,4 +150,4 @@ def test_a_view_survives_compaction_while_it_was_cut_off() -> None:
             await shown(api, ["stays"], 15.0)
             await cluster.kill("stays")
 
-    play(scene)
+    play(scenario)

@@ -13,7 +13,7 @@ from simulators.checks.watches import check_watches
 from tests.simulation.histories import Perfect
 
 
-def scene(*, asked: int = 1, prev_kv: bool = True) -> tuple[Perfect, WatchRecord]:
+def scenario(*, asked: int = 1, prev_kv: bool = True) -> tuple[Perfect, WatchRecord]:
     """Return a watch that received every event: puts, a second put of a key, and a revision with two events."""
     server = Perfect(random.Random(1))
     server.put(b"a", b"1")
@@ -98,30 +98,30 @@ SPOILERS: dict[Callable[[WatchRecord], None], str] = {
 
 def test_what_was_told_in_full_is_accepted() -> None:
     for asked, prev_kv in ((1, True), (3, True), (1, False)):
-        server, _ = scene(asked=asked, prev_kv=prev_kv)
+        server, _ = scenario(asked=asked, prev_kv=prev_kv)
         assert check_watches(server.history, server.model) == []
 
 
 @pytest.mark.parametrize("spoil", SPOILERS, ids=lambda spoil: spoil.__name__)
 def test_what_was_told_wrongly_is_found(spoil: Callable[[WatchRecord], None]) -> None:
-    server, record = scene()
+    server, record = scenario()
     spoil(record)
     found = check_watches(server.history, server.model)
     assert any(SPOILERS[spoil] in what for what in found), found
 
 
 def test_a_filter_leaves_out_what_it_says() -> None:
-    server, record = scene()
+    server, record = scenario()
     record.key, record.range_end = b"b", b""
     found = check_watches(server.history, server.model)
     assert any("events of revision 2" in what for what in found), found
-    server, record = scene()
+    server, record = scenario()
     record.no_put = True
     assert check_watches(server.history, server.model)
 
 
 def test_a_watch_resumes_behind_its_last_whole_revision() -> None:
-    _, record = scene()
+    _, record = scenario()
     assert record.next_revision == 6
     halve_and_say_so(record)
     record.received = record.received[:4]
@@ -143,7 +143,7 @@ def test_a_watch_from_now_on_starts_behind_what_was_acknowledged() -> None:
 
 
 def test_a_compacted_start_ends_with_the_revision() -> None:
-    server, record = scene()
+    server, record = scenario()
     server.do("someone", Kind.WRITE, [0, int(Op.COMPACT), None, [5]])
     record.received = [WatchEnd(5, "compacted")]
     assert check_watches(server.history, server.model) == []
@@ -152,7 +152,7 @@ def test_a_compacted_start_ends_with_the_revision() -> None:
 
 
 def test_progress_before_the_start_is_found() -> None:
-    server, record = scene(asked=4)
+    server, record = scenario(asked=4)
     record.received.insert(0, WatchProgress(3))
     assert check_watches(server.history, server.model) == []
     record.received[0] = WatchProgress(2)

@@ -12,8 +12,8 @@ from coord.protocol.ops import AlarmAction, Op
 from coord.testing.cluster import Cluster, State
 from coord.testing.sim.connection import ConnectionLost
 from coord.types import AlarmType
-from simulators.nodes.end import state_of
-from simulators.nodes.scenes import SCENES, SIZES, others, play
+from simulators.nodes.convergence import state_of
+from simulators.nodes.scenarios import SCENARIOS, SIZES, others, play
 
 
 async def until(condition: Callable[[], bool], within_s: float = 20.0) -> None:
@@ -28,20 +28,20 @@ def applied(cluster: Cluster, name: str) -> int:
 
 
 def test_what_is_written_through_one_is_read_through_another() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         for name in cluster.names:
             await cluster.connection(name).put(b"k", name.encode())
             for reader in cluster.names:
                 assert await cluster.connection(reader).get(b"k") == name.encode()
 
-    play(scene)
+    play(scenario)
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_a_killed_leader_is_replaced_at_once_and_nothing_is_lost(seed: int) -> None:
     """S10: the leader's links break and its port refuses connections, so nobody waits for a timeout."""
 
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         leader, one, _ = await others(cluster)
         await cluster.connection(leader).put(b"k", b"acknowledged")
         await cluster.advance(1.0)
@@ -55,13 +55,13 @@ def test_a_killed_leader_is_replaced_at_once_and_nothing_is_lost(seed: int) -> N
         assert await cluster.connection(leader).get(b"k") == b"new"
         assert await cluster.leader() != leader
 
-    play(scene, seed)
+    play(scenario, seed)
 
 
 def test_a_leader_that_was_paused_answers_nothing_old() -> None:
     """S8, S11: it answers requests from before the pause with the state that the others have reached since."""
 
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         leader, one, _ = await others(cluster)
         await cluster.connection(leader).put(b"k", b"old")
         cluster.pause(leader)
@@ -79,11 +79,11 @@ def test_a_leader_that_was_paused_answers_nothing_old() -> None:
             cluster.resume(leader)
         assert seen == [b"new"]
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_short_pause_changes_no_leader() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         leader, one, _ = await others(cluster)
         await cluster.advance(0.5)
         term = cluster.node(one).raft.term
@@ -95,11 +95,11 @@ def test_a_short_pause_changes_no_leader() -> None:
         assert await cluster.leader() == leader
         assert cluster.node(one).raft.term == term
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_leader_that_is_cut_off_acknowledges_nothing_and_the_others_go_on() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         leader, one, other = await others(cluster)
         cluster.partition([leader], [one, other])
         with pytest.raises((OutcomeUnknown, ConnectionLost)):
@@ -113,11 +113,11 @@ def test_a_leader_that_is_cut_off_acknowledges_nothing_and_the_others_go_on() ->
         for name in cluster.names:
             assert await cluster.connection(name).get(b"k") == b"kept"
 
-    play(scene)
+    play(scenario)
 
 
 def test_an_isolated_member_campaigns_without_raising_its_term() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         _, one, other = await others(cluster)
         for name in (one, other):
             await cluster.kill(name)
@@ -131,11 +131,11 @@ def test_an_isolated_member_campaigns_without_raising_its_term() -> None:
         # S33: it waits one election timeout for the third member.
         assert await cluster.leader(within_s=1.2)
 
-    play(scene)
+    play(scenario)
 
 
 def test_power_that_fails_everywhere_loses_nothing_acknowledged() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         for place in range(5):
             await cluster.connection(cluster.names[place % 3]).put(b"k", b"%d" % place)
             async with trio.open_nursery() as nursery:
@@ -145,11 +145,11 @@ def test_power_that_fails_everywhere_loses_nothing_acknowledged() -> None:
                 await cluster.start(name)
             assert await cluster.connection(cluster.names[0]).get(b"k") == b"%d" % place
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_member_that_was_down_for_long_gets_a_snapshot() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         leader, one, other = await others(cluster)
         await cluster.kill(one)
         client = cluster.connection(leader)
@@ -164,18 +164,18 @@ def test_a_member_that_was_down_for_long_gets_a_snapshot() -> None:
         await until(lambda: applied(cluster, one) == applied(cluster, leader))
         assert state_of(cluster, one) == state_of(cluster, leader)
 
-    play(scene, catch_up_entries=20)
+    play(scenario, catch_up_entries=20)
 
 
-@pytest.mark.parametrize("name", SCENES)
+@pytest.mark.parametrize("name", SCENARIOS)
 def test_a_rule_holds_in_a_scenario_that_random_faults_seldom_reach(name: str) -> None:
-    play(SCENES[name], size=SIZES.get(name, 3))
+    play(SCENARIOS[name], size=SIZES.get(name, 3))
 
 
 def test_a_client_that_comes_under_the_corrupt_alarm_can_disarm_it() -> None:
     """No client can be registered under this alarm, so disarming it must work without a registration."""
 
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         leader, _, _ = await others(cluster)
         activate = [int(AlarmAction.ACTIVATE), cluster.node(leader).member_id, int(AlarmType.CORRUPT)]
         await cluster.connection(leader).write(0, 0, [0, int(Op.ALARM), None, activate], 5.0)
@@ -185,4 +185,4 @@ def test_a_client_that_comes_under_the_corrupt_alarm_can_disarm_it() -> None:
             assert len((await client.alarm_disarm()).alarms) == 1
             await client.put("a", b"1")
 
-    play(scene)
+    play(scenario)

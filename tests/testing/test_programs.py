@@ -12,7 +12,7 @@ from coord.errors import ConnectionFailed, DeadlineExceeded, OutcomeUnknown, Una
 from coord.limits import PING_TIMEOUT_S
 from coord.testing import Cluster, open_cluster, run_seeded
 from coord.testing.deterministic import Trace
-from simulators.nodes.scenes import others, play
+from simulators.nodes.scenarios import others, play
 
 
 async def tick(cluster: Cluster, ticks: list[float], **options: float) -> None:
@@ -35,7 +35,7 @@ def connections(cluster: Cluster) -> int:
 
 
 def test_a_client_calls_watches_and_leaves() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         async with cluster.client(name="me") as client:
             assert client.endpoints == ["n1:7379", "n2:7379", "n3:7379"]
             revision = await client.put("k", b"v")
@@ -51,11 +51,11 @@ def test_a_client_calls_watches_and_leaves() -> None:
         await cluster.advance(0.1)
         assert connections(cluster) == 0
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_client_fails_over_when_a_member_is_killed() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         leader = await cluster.leader()
         async with cluster.client() as client:
             await client.put("k", b"1")
@@ -65,11 +65,11 @@ def test_a_client_fails_over_when_a_member_is_killed() -> None:
             await client.put("k", b"2")
             assert trio.current_time() - killed_at < 0.3
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_graceful_shutdown_costs_a_client_no_call() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         ticks: list[float] = []
         cluster.launch("ticker", tick, cluster, ticks)
         for name in cluster.names:
@@ -78,11 +78,11 @@ def test_a_graceful_shutdown_costs_a_client_no_call() -> None:
             await cluster.start(name)
         assert max(after - before for before, after in pairwise(ticks)) < 0.5
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_paused_member_is_silent_and_its_links_stay_open() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         leader = await cluster.leader()
         async with cluster.client(endpoints=[leader]) as client:
             await client.put("k", b"v")
@@ -94,11 +94,11 @@ def test_a_paused_member_is_silent_and_its_links_stay_open() -> None:
             assert await client.get("k", timeout=2.0) is not None
             assert accepted(cluster) == before
 
-    play(scene)
+    play(scenario)
 
 
 def test_what_is_cut_one_way_is_written_and_not_answered() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         leader = await cluster.leader()
         async with cluster.client("me", endpoints=[leader]) as client, cluster.client("she") as other:
             await client.put("k", b"1")
@@ -111,11 +111,11 @@ def test_what_is_cut_one_way_is_written_and_not_answered() -> None:
             cluster.heal()
             await client.put("k", b"3", timeout=1.0)
 
-    play(scene)
+    play(scenario)
 
 
 def test_what_is_cut_the_other_way_is_not_written() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         leader = await cluster.leader()
         async with cluster.client("me", endpoints=[leader]) as client, cluster.client("she") as other:
             await client.put("k", b"1")
@@ -126,11 +126,11 @@ def test_what_is_cut_the_other_way_is_not_written() -> None:
             assert pair is not None
             assert pair.value == b"1"
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_member_that_is_silent_to_clients_leads_on() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         leader = await cluster.leader()
         async with cluster.client(endpoints=[leader]) as client:
             await client.put("k", b"v")
@@ -144,11 +144,11 @@ def test_a_member_that_is_silent_to_clients_leads_on() -> None:
             cluster.unsilence(leader)
             assert await client.get("k", timeout=2.0) is not None
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_reset_loses_what_is_on_its_way_and_the_client_comes_again() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         leader = await cluster.leader()
         async with cluster.client("me", endpoints=[leader]) as client:
             await client.get("k")
@@ -167,11 +167,11 @@ def test_a_reset_loses_what_is_on_its_way_and_the_client_comes_again() -> None:
             assert read.is_set()
             assert accepted(cluster) == before + 1
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_delay_is_as_long_as_asked_for() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         leader = await cluster.leader()
         async with cluster.client("me", endpoints=[leader]) as client:
             for there_s, back_s in ((0.3, 0.0), (0.0, 0.4), (0.3, 0.4)):
@@ -185,11 +185,11 @@ def test_a_delay_is_as_long_as_asked_for() -> None:
             await client.get("k")
             assert trio.current_time() - began < 0.1
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_partition_takes_programs_in() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         leader, one, other = await others(cluster)
         answered = {"near": 0.0, "far": 0.0}
 
@@ -213,12 +213,12 @@ def test_a_partition_takes_programs_in() -> None:
         await cluster.advance(2.0)
         assert answered["near"] > trio.current_time() - 0.5
 
-    play(scene)
+    play(scenario)
 
 
 @pytest.mark.parametrize("pause_s", [0.5, PING_TIMEOUT_S - 2])
 def test_a_paused_program_takes_no_step_and_goes_on_on_its_links(pause_s: float) -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         ticks: list[float] = []
         cluster.launch("ticker", tick, cluster, ticks, timeout=60.0)
         # By then the client has found the leader, and stays connected to it.
@@ -232,11 +232,11 @@ def test_a_paused_program_takes_no_step_and_goes_on_on_its_links(pause_s: float)
         assert len(ticks) > before + 5
         assert accepted(cluster) == links
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_killed_program_runs_no_cleanup() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         ticks: list[float] = []
         cleaned: list[str] = []
 
@@ -262,11 +262,11 @@ def test_a_killed_program_runs_no_cleanup() -> None:
         assert len(ticks) > before + 5
         assert cleaned == []
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_program_that_fails_fails_the_run() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         async def fail() -> None:
             await trio.sleep(1.0)
             raise ZeroDivisionError
@@ -276,11 +276,11 @@ def test_a_program_that_fails_fails_the_run() -> None:
         raise AssertionError("not reached")
 
     with pytest.raises(ZeroDivisionError):
-        play(scene)
+        play(scenario)
 
 
 def test_a_name_is_of_one_process_at_a_time() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         program = cluster.launch("a", trio.sleep, 1.0)
         with pytest.raises(ValueError, match="a is running"):
             cluster.launch("a", trio.sleep, 1.0)
@@ -289,7 +289,7 @@ def test_a_name_is_of_one_process_at_a_time() -> None:
         await program.ended.wait()
         cluster.launch("a", trio.sleep, 1.0)
 
-    play(scene)
+    play(scenario)
 
 
 def test_one_seed_gives_one_run() -> None:

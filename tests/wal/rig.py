@@ -44,7 +44,7 @@ class Rig:
         """Recover the log as a new process does. The model then expects what was found."""
         self.disk.make_directory(self.directory.parent)
         self._wal, recovery = self.recover_on(self.disk)
-        self.model.settle(recovery)
+        self.model.resume_from(recovery)
         return recovery
 
     def issue(

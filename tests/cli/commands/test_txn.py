@@ -14,7 +14,7 @@ from coord.client import op
 from coord.client.txn import Compare
 from coord.tools.errors import CommandError
 from coord.types import CompareResult, CompareTarget, SortOrder, SortTarget
-from simulators.txn_input import read, try_surplus
+from simulators.fuzz.txn_input import read, try_surplus
 
 
 @pytest.mark.parametrize(

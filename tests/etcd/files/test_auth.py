@@ -24,7 +24,7 @@ from coord.tools.errors import CommandError
 from coord.tools.importer.keys import ImportResult
 from coord.tools.importer.users import import_users
 from coord.types import PermissionType
-from simulators.etcd_files import try_permissions
+from simulators.fuzz.etcd_files import try_permissions
 from tests.clients.etcd import EtcdNode
 from tests.clients.run_etcd_files import founded, place, started
 from tests.integration.cluster import NodeProcess

@@ -15,7 +15,7 @@ from coord.etcd.files.bolt_pages import BRANCH, HEAD, read_meta
 from coord.etcd.files.bolt_reader import Bolt
 from coord.etcd.files.bolt_writer import PAGE_BYTES
 from coord.limits import MIB
-from simulators.etcd_files import check_trees, rows_for
+from simulators.fuzz.etcd_files import check_trees, rows_for
 from tests.etcd.files.files import RELEASES, contents, made, opened, real, written
 
 

@@ -11,7 +11,7 @@ from coord.codec import decode
 from coord.protocol.entries import decode_entry
 from coord.protocol.ops import EntryKind, Method, Op
 from coord.testing.cluster import Cluster
-from simulators.nodes.end import state_of
+from simulators.nodes.convergence import state_of
 from tests.node.members.test_clients_of_members import client, play, settled
 
 TTL_S = 20

@@ -17,7 +17,7 @@ from coord.testing.checks.durability import DurabilityChecker, DurableLog, NotDu
 from coord.testing.cluster import Cluster
 from coord.testing.sim.disk import SimDisk
 from coord.transport.memory import MemoryWire
-from simulators.nodes.scenes import others, play
+from simulators.nodes.scenarios import others, play
 from tests.wal.rig import Rig, random_step
 
 
@@ -150,7 +150,7 @@ def test_a_wiped_disk_is_not_checked() -> None:
 
 
 def test_every_simulated_cluster_checks_durability() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         leader, *_ = await others(cluster)
         before = cluster.durability.checked
         for number in range(10):
@@ -158,4 +158,4 @@ def test_every_simulated_cluster_checks_durability() -> None:
         # At least three disks are checked for a commit, and two acknowledgements come before or after it.
         assert cluster.durability.checked >= before + 40
 
-    play(scene)
+    play(scenario)

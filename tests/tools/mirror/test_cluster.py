@@ -15,7 +15,7 @@ from coord.errors import DeadlineExceeded, ResourceExhausted, answer_too_large
 from coord.limits import MIB
 from coord.tools.importer.keys import _current
 from coord.tools.mirror.cluster import PAGE_KEYS_MAX, MirrorError, PageSize, _body
-from simulators.mirrors import InMemory, try_compactions, try_pages
+from simulators.fuzz.mirror import InMemory, try_compactions, try_pages
 
 
 def test_no_compaction_hides_a_delete() -> None:

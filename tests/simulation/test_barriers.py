@@ -12,14 +12,14 @@ from attrs import define
 from coord.client.client import Client
 from coord.errors import CoordError
 from coord.testing import Cluster
-from simulators.nodes.scenes import play
-from tests.simulation.troubles import TTL_S, disturb
+from simulators.nodes.scenarios import play
+from tests.simulation.faults import TTL_S, disturb
 
 NAME = "step"
 
 
 def test_who_died_waiting_is_replaced_and_who_died_inside_holds_up_nobody() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         told: list[str] = []
 
         async def take_part(name: str, seconds: float) -> None:
@@ -51,11 +51,11 @@ def test_who_died_waiting_is_replaced_and_who_died_inside_holds_up_nobody() -> N
         async with cluster.client() as client:
             assert [pair async for pair in client.range(f"{NAME}/", prefix=True)] == []
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_barrier_holds_until_it_is_released_or_its_holder_is_dead() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         passed: list[float] = []
 
         async def hold() -> None:
@@ -87,7 +87,7 @@ def test_a_barrier_holds_until_it_is_released_or_its_holder_is_dead() -> None:
         assert len(passed) == 2
         assert min(passed) > killed_at + 4.0 * TTL_S
 
-    play(scene)
+    play(scenario)
 
 
 @define(eq=False)
@@ -95,7 +95,7 @@ class Rounds:
     """Programs that meet at a barrier again and again, with sessions that may be lost."""
 
     cluster: Cluster
-    chance: random.Random
+    randomness: random.Random
     entered: int = 0
     is_over: bool = False
 
@@ -110,18 +110,18 @@ class Rounds:
         with trio.move_on_after(5.0 * TTL_S):
             async with client.session(ttl=TTL_S) as session, session.double_barrier(NAME, 3):
                 self.entered += 1
-                await trio.sleep(self.chance.choice([0.1, 1.0, 2.0]))
+                await trio.sleep(self.randomness.choice([0.1, 1.0, 2.0]))
 
 
 @pytest.mark.parametrize("seed", [1, 2])
 def test_they_meet_again_whatever_happens(seed: int) -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         rounds = Rounds(cluster, random.Random(f"rounds {seed}"))
         programs = [f"p{number}" for number in range(4)]
         for name in programs:
             cluster.launch(name, rounds.work)
         for _ in range(5):
-            await disturb(cluster, rounds.chance, programs, lambda name: cluster.launch(name, rounds.work) and None)
+            await disturb(cluster, rounds.randomness, programs, lambda name: cluster.launch(name, rounds.work) and None)
         entered = rounds.entered
         await cluster.advance(6.0 * TTL_S)
         assert rounds.entered > entered + 9, "they get on when all is well again"
@@ -131,4 +131,4 @@ def test_they_meet_again_whatever_happens(seed: int) -> None:
             assert [pair async for pair in client.range(f"{NAME}/", prefix=True)] == []
             assert await client.leases() == []
 
-    play(scene, seed)
+    play(scenario, seed)

@@ -1,4 +1,4 @@
-"""Short scenes with disks that are replaced by an older copy (S1, S31 to S35). Each one asserts that nothing is lost.
+"""Short scenarios with disk rollbacks (S1, S31 to S35). Each one asserts that nothing is lost.
 
 In most of them, one of three members is down while the others acknowledge writes. Then one of these forgets them. It
 must not form a quorum with the member that was down. This is tested before the third member dies, while it restarts,
@@ -24,92 +24,92 @@ from simulators.nodes.operator import Operator
 WRITES: Final = 5
 
 
-async def a_member_forgets_and_its_leader_dies(cluster: Cluster) -> None:
+async def a_follower_is_rolled_back_and_its_leader_dies(cluster: Cluster) -> None:
     """Only the leader knew. Its information must survive its end, and a restart of the member."""
-    leader, forgetful, absent = await _others(cluster)
-    await _forget(cluster, forgetful, leader, absent)
-    await cluster.start(forgetful)
+    leader, victim, absent = await _others(cluster)
+    await _lose_writes(cluster, victim, leader, absent)
+    await cluster.start(victim)
     await cluster.advance(3.0)
     await cluster.kill(leader)
-    await cluster.kill(forgetful, power=False)
-    await _start_all(cluster, forgetful, absent)
-    await _must_have_no_leader(cluster, 10.0)
+    await cluster.kill(victim, power=False)
+    await _start_all(cluster, victim, absent)
+    await _assert_no_leader(cluster, 10.0)
     await cluster.start(leader)
-    await _must_be_whole(cluster)
+    await _assert_nothing_lost(cluster)
 
 
-async def a_member_forgets_again_when_nobody_else_knows(cluster: Cluster) -> None:
+async def a_second_rollback_comes_while_the_leader_is_down(cluster: Cluster) -> None:
     """The member has passed on what it was told. The one that was down during the writes tells it again."""
-    leader, forgetful, absent = await _others(cluster)
-    copy = await _forget(cluster, forgetful, leader, absent)
-    await cluster.start(forgetful)
+    leader, victim, absent = await _others(cluster)
+    copy = await _lose_writes(cluster, victim, leader, absent)
+    await cluster.start(victim)
     await cluster.advance(3.0)
     await cluster.kill(leader)
     await cluster.start(absent)
     await cluster.advance(3.0)
-    await cluster.kill(forgetful)
-    cluster.put_back(forgetful, copy)
-    await cluster.start(forgetful)
-    await _must_have_no_leader(cluster, 10.0)
+    await cluster.kill(victim)
+    cluster.put_back(victim, copy)
+    await cluster.start(victim)
+    await _assert_no_leader(cluster, 10.0)
     await cluster.start(leader)
-    await _must_be_whole(cluster)
+    await _assert_nothing_lost(cluster)
 
 
-async def a_member_forgets_while_its_leader_restarts(cluster: Cluster) -> None:
+async def a_follower_is_rolled_back_while_its_leader_restarts(cluster: Cluster) -> None:
     """The leader sees the member's end, and restarts. What it knew must be on its disk, or be told again."""
-    leader, forgetful, absent = await _others(cluster)
-    await _forget(cluster, forgetful, leader, absent)
+    leader, victim, absent = await _others(cluster)
+    await _lose_writes(cluster, victim, leader, absent)
     await cluster.advance(1.0)
     await cluster.kill(leader)
-    await _start_all(cluster, leader, forgetful, absent)
-    await _must_be_whole(cluster)
+    await _start_all(cluster, leader, victim, absent)
+    await _assert_nothing_lost(cluster)
 
 
-async def a_leader_forgets(cluster: Cluster) -> None:
+async def a_leader_is_rolled_back(cluster: Cluster) -> None:
     """Its followers have what it acknowledged. They may not know that it was committed, and are heard last."""
     leader, follower, absent = await _others(cluster)
-    await _forget(cluster, leader, leader, absent)
+    await _lose_writes(cluster, leader, leader, absent)
     for name in (leader, absent):
         cluster.slow(follower, name, 0.3)
     await _start_all(cluster, absent, leader)
-    await _must_be_whole(cluster)
+    await _assert_nothing_lost(cluster)
     assert cluster.node(follower).rejoin.why == "", "the member that kept everything was taken for another"
 
 
-async def a_leader_forgets_and_its_follower_dies(cluster: Cluster) -> None:
+async def a_leader_is_rolled_back_and_its_follower_dies(cluster: Cluster) -> None:
     """The follower said what is committed, but had no further effect: its disk is slow, and then it ends."""
     leader, follower, absent = await _others(cluster)
-    await _forget(cluster, leader, leader, absent)
+    await _lose_writes(cluster, leader, leader, absent)
     cluster.slow_disk(follower, 60.0, log_only=True)
     await cluster.start(leader)
     await cluster.advance(0.5)
     await cluster.kill(follower, power=False)
     await cluster.kill(leader)
     await _start_all(cluster, absent, leader)
-    await _must_have_no_leader(cluster, 10.0)
+    await _assert_no_leader(cluster, 10.0)
     await cluster.start(follower)
-    await _must_be_whole(cluster)
+    await _assert_nothing_lost(cluster)
 
 
-async def a_leader_forgets_its_term(cluster: Cluster) -> None:
+async def a_leader_is_rolled_back_to_before_its_term(cluster: Cluster) -> None:
     """Its follower has an entry of that term, which nobody knows to be committed.
 
     No other member may lead in that term.
     """
-    follower, forgetful, absent = await _others(cluster)
+    follower, victim, absent = await _others(cluster)
     await cluster.kill(absent)
-    copy = cluster.members[forgetful].host.image()
-    member = cluster.node(forgetful).member_id
+    copy = cluster.members[victim].host.image()
+    member = cluster.node(victim).member_id
     await cluster.connection(follower).request(Method.MOVE_LEADER, [member], timeout_s=10.0)
-    while cluster.leader_now() != forgetful:
+    while cluster.leader_now() != victim:
         await cluster.advance(0.0005)
-    cluster.slow(follower, forgetful, 1.0)
+    cluster.slow(follower, victim, 1.0)
     await cluster.advance(0.05)
-    term = cluster.node(forgetful).raft.term
-    await cluster.kill(forgetful)
+    term = cluster.node(victim).raft.term
+    await cluster.kill(victim)
     cluster.heal()
-    cluster.put_back(forgetful, copy)
-    await cluster.start(forgetful)
+    cluster.put_back(victim, copy)
+    await cluster.start(victim)
     await cluster.advance(0.1)
     await cluster.kill(follower)
     await cluster.start(absent)
@@ -120,19 +120,19 @@ async def a_leader_forgets_its_term(cluster: Cluster) -> None:
         assert cluster.node(leader).raft.term > term, f"two members led in term {term}"
 
 
-async def a_member_forgets_that_it_came_back(cluster: Cluster) -> None:
+async def a_member_is_rolled_back_to_before_its_rejoin(cluster: Cluster) -> None:
     """The same copy is restored twice. The log names an incarnation of this member that its disk never had."""
-    leader, forgetful, absent = await _others(cluster)
-    copy = await _forget(cluster, forgetful, leader, absent)
-    await _start_all(cluster, forgetful, absent)
-    await _must_be_whole(cluster)
-    await cluster.kill(forgetful)
-    cluster.put_back(forgetful, copy)
-    await cluster.start(forgetful)
-    await _must_be_whole(cluster)
+    leader, victim, absent = await _others(cluster)
+    copy = await _lose_writes(cluster, victim, leader, absent)
+    await _start_all(cluster, victim, absent)
+    await _assert_nothing_lost(cluster)
+    await cluster.kill(victim)
+    cluster.put_back(victim, copy)
+    await cluster.start(victim)
+    await _assert_nothing_lost(cluster)
 
 
-async def a_member_forgets_its_cluster_while_one_leads_that_came_back(cluster: Cluster) -> None:
+async def a_member_is_rolled_back_under_a_leader_that_rejoined(cluster: Cluster) -> None:
     """The member knows the leader's old incarnation, and nobody else can tell it the new one."""
     await cluster.leader()
     copies = {name: member.host.image() for name, member in cluster.members.items()}
@@ -141,16 +141,16 @@ async def a_member_forgets_its_cluster_while_one_leads_that_came_back(cluster: C
     cluster.put_back(one, copies[one])
     await cluster.start(one)
     await cluster.connection(other).put(b"acknowledged/0", b"yes", timeout_s=10.0)
-    await _until_back(cluster, one)
-    await _lead(cluster, one)
+    await _wait_rejoined(cluster, one)
+    await _transfer_leadership(cluster, one)
     await cluster.kill(other)
     cluster.put_back(other, copies[other])
     await cluster.start(other)
-    await _until_back(cluster, other)
+    await _wait_rejoined(cluster, other)
     assert cluster.leader_now() == one, "the lead has changed, which hides what this story is about"
 
 
-async def one_leads_that_came_back_while_another_was_away(cluster: Cluster) -> None:
+async def a_leader_rejoined_twice_while_a_member_was_down(cluster: Cluster) -> None:
     """The leader's disk was replaced by the same copy twice.
 
     It cannot name the incarnation that the other member knows.
@@ -167,42 +167,42 @@ async def one_leads_that_came_back_while_another_was_away(cluster: Cluster) -> N
         await cluster.kill(twice)
         cluster.put_back(twice, copy)
         await cluster.start(twice)
-        await _until_back(cluster, twice)
+        await _wait_rejoined(cluster, twice)
         await cluster.advance(1.0)
-    await _lead(cluster, twice)
+    await _transfer_leadership(cluster, twice)
     await cluster.start(away)
-    await _until_back(cluster, away)
+    await _wait_rejoined(cluster, away)
     assert cluster.leader_now() == twice, "the lead has changed, which hides what this story is about"
 
 
-async def a_copy_ends_with_entries_that_were_never_committed(cluster: Cluster) -> None:
+async def a_rollback_restores_uncommitted_entries(cluster: Cluster) -> None:
     """S31: its log is longer than what the member has acknowledged since, but it is another log."""
-    forgetful, one, other = await _others(cluster)
-    cluster.partition([forgetful], [one, other])
+    victim, one, other = await _others(cluster)
+    cluster.partition([victim], [one, other])
     for _ in range(4 * WRITES):
         with trio.move_on_after(0.02):
-            await cluster.connection(forgetful).put(b"acknowledged/0", b"never committed")
-    copy = cluster.members[forgetful].host.image()
+            await cluster.connection(victim).put(b"acknowledged/0", b"never committed")
+    copy = cluster.members[victim].host.image()
     await cluster.advance(3.0)
     cluster.heal()
     await _write(cluster, await cluster.leader())
-    await _until_back(cluster, forgetful)
-    await _put_back(cluster, forgetful, copy)
-    await cluster.start(forgetful)
-    await _must_be_whole(cluster)
+    await _wait_rejoined(cluster, victim)
+    await _roll_back(cluster, victim, copy)
+    await cluster.start(victim)
+    await _assert_nothing_lost(cluster)
     assert cluster.happened["node.past.lost"] == 1, "nobody has noticed"
 
 
 async def a_hello_is_overtaken_and_its_sender_does_not_answer(cluster: Cluster) -> None:
     """S32: no disk is touched. The receiver learns of later acknowledgements while the hello is under way."""
-    leader, slow, judge = await _others(cluster)
-    cluster.slow(slow, judge, 0.3)
-    cluster.reset(slow, judge)
+    leader, slow, receiver = await _others(cluster)
+    cluster.slow(slow, receiver, 0.3)
+    cluster.reset(slow, receiver)
     await cluster.advance(0.05)
     await _write(cluster, leader)
-    cluster.reset(leader, judge)
+    cluster.reset(leader, receiver)
     await cluster.advance(0.1)
-    cluster.slow(slow, judge, 1.1)
+    cluster.slow(slow, receiver, 1.1)
     await cluster.kill(leader)
     await cluster.advance(1.2)
     cluster.heal()
@@ -211,21 +211,21 @@ async def a_hello_is_overtaken_and_its_sender_does_not_answer(cluster: Cluster) 
     await cluster.leader()
 
 
-async def a_replaced_leader_reaches_a_member_that_forgot_the_election(cluster: Cluster) -> None:
+async def a_deposed_leader_reaches_a_member_that_lost_the_new_term(cluster: Cluster) -> None:
     """S33: the member that knows better is heard a moment later."""
-    replaced, forgetful, knowing = await _others(cluster)
-    copy = cluster.members[forgetful].host.image()
+    replaced, victim, knowing = await _others(cluster)
+    copy = cluster.members[victim].host.image()
     cluster.pause(replaced)
-    cluster.partition([replaced], [forgetful, knowing])
+    cluster.partition([replaced], [victim, knowing])
     await cluster.advance(3.0)
     await _write(cluster, knowing)
-    await _put_back(cluster, forgetful, copy)
-    for name in (forgetful, knowing):
+    await _roll_back(cluster, victim, copy)
+    for name in (victim, knowing):
         cluster.reset(replaced, name)
     cluster.heal()
-    cluster.partition([replaced, forgetful], [forgetful, knowing])
-    cluster.slow(knowing, forgetful, 0.3)
-    await cluster.start(forgetful)
+    cluster.partition([replaced, victim], [victim, knowing])
+    cluster.slow(knowing, victim, 0.3)
+    await cluster.start(victim)
     cluster.resume(replaced)
     for _ in range(10):
         with suppress(ApiError):
@@ -233,21 +233,21 @@ async def a_replaced_leader_reaches_a_member_that_forgot_the_election(cluster: C
             assert found == b"yes", "a read misses an acknowledged write"
         await cluster.advance(0.02)
     cluster.heal()
-    await _must_be_whole(cluster)
+    await _assert_nothing_lost(cluster)
 
 
-async def the_member_that_knows_starts_a_moment_later(cluster: Cluster) -> None:
+async def the_intact_member_starts_a_moment_later(cluster: Cluster) -> None:
     """S33: its port refuses the first question."""
-    leader, forgetful, absent = await _others(cluster)
-    await _forget(cluster, forgetful, leader, absent)
+    leader, victim, absent = await _others(cluster)
+    await _lose_writes(cluster, victim, leader, absent)
     await cluster.kill(leader)
-    await _start_all(cluster, forgetful, absent)
-    await _must_have_no_leader(cluster, 0.7)
+    await _start_all(cluster, victim, absent)
+    await _assert_no_leader(cluster, 0.7)
     await cluster.start(leader)
-    await _must_be_whole(cluster)
+    await _assert_nothing_lost(cluster)
 
 
-async def a_copy_is_from_when_the_member_was_alone(cluster: Cluster) -> None:
+async def a_member_is_rolled_back_to_a_single_voter(cluster: Cluster) -> None:
     """S34: it takes itself for a quorum, and knows nobody to ask."""
     first = await cluster.leader()
     await cluster.connection(first).put(b"acknowledged/0", b"not yet")
@@ -256,14 +256,14 @@ async def a_copy_is_from_when_the_member_was_alone(cluster: Cluster) -> None:
     for _ in range(2):
         await operator.add(cluster.new_name())
     await _write(cluster, first)
-    await _put_back(cluster, first, copy)
+    await _roll_back(cluster, first, copy)
     # By then the others dial it only once a second.
     await cluster.advance(5.0)
     await cluster.start(first)
-    await _must_be_whole(cluster)
+    await _assert_nothing_lost(cluster)
 
 
-async def two_members_are_convicted_by_different_judges(cluster: Cluster) -> None:
+async def two_rollbacks_are_detected_by_different_members(cluster: Cluster) -> None:
     """S35: each judge can do without one member, but the cluster cannot do without both."""
     intact, one, other = await _others(cluster)
     copies = {}
@@ -275,29 +275,29 @@ async def two_members_are_convicted_by_different_judges(cluster: Cluster) -> Non
     await _write(cluster, intact)
     await cluster.kill(intact)
     for name, copy in copies.items():
-        await _put_back(cluster, name, copy)
+        await _roll_back(cluster, name, copy)
     await _start_all(cluster, one, other)
     await cluster.advance(2.0)
     cluster.pause(other)
     await cluster.start(intact)
     await cluster.advance(2.0)
     cluster.resume(other)
-    await _must_be_whole(cluster)
-    assert cluster.happened["node.past.lost"] == len(copies), "the scene has not happened"
+    await _assert_nothing_lost(cluster)
+    assert cluster.happened["node.past.lost"] == len(copies), "the scenario has not happened"
 
 
-async def only_a_convicted_member_has_the_writes(cluster: Cluster) -> None:
+async def only_a_rolled_back_member_has_the_writes(cluster: Cluster) -> None:
     """S35: the other two are a majority, but must not go on without it."""
-    convicted, forgetful, absent = await _others(cluster)
-    await _forget(cluster, forgetful, convicted, absent)
-    await cluster.kill(convicted)
-    copy = cluster.members[convicted].host.image()
+    suspect, victim, absent = await _others(cluster)
+    await _lose_writes(cluster, victim, suspect, absent)
+    await cluster.kill(suspect)
+    copy = cluster.members[suspect].host.image()
     # The member that lacks the writes sees one more start of it, and nothing else.
-    await _start_all(cluster, convicted, absent)
+    await _start_all(cluster, suspect, absent)
     await cluster.advance(0.5)
-    await _put_back(cluster, convicted, copy)
-    await _start_all(cluster, convicted, forgetful)
-    await _must_be_whole(cluster)
+    await _roll_back(cluster, suspect, copy)
+    await _start_all(cluster, suspect, victim)
+    await _assert_nothing_lost(cluster)
 
 
 async def _write(cluster: Cluster, name: str) -> None:
@@ -305,7 +305,7 @@ async def _write(cluster: Cluster, name: str) -> None:
         await cluster.connection(name).put(b"acknowledged/%d" % number, b"yes", timeout_s=10.0)
 
 
-async def _put_back(cluster: Cluster, name: str, copy: SimHost) -> None:
+async def _roll_back(cluster: Cluster, name: str, copy: SimHost) -> None:
     await cluster.kill(name)
     cluster.put_back(name, copy)
 
@@ -317,35 +317,35 @@ async def _others(cluster: Cluster) -> tuple[str, str, str]:
     return leader, one, other
 
 
-async def _forget(cluster: Cluster, forgetful: str, leader: str, absent: str) -> SimHost:
+async def _lose_writes(cluster: Cluster, victim: str, leader: str, absent: str) -> SimHost:
     """Have writes acknowledged without one member, and then forgotten by another.
 
     Return the copy of that one's disk.
     """
     await cluster.kill(absent)
-    copy = cluster.members[forgetful].host.image()
+    copy = cluster.members[victim].host.image()
     await _write(cluster, leader)
     # The others learn of the last commit with the next tick.
     await cluster.advance(0.1)
-    await _put_back(cluster, forgetful, copy)
+    await _roll_back(cluster, victim, copy)
     return copy
 
 
-async def _lead(cluster: Cluster, name: str) -> None:
+async def _transfer_leadership(cluster: Cluster, name: str) -> None:
     """Transfer the leadership to a member."""
     member = cluster.node(name).member_id
     while cluster.leader_now() != name:
         await cluster.connection(await cluster.leader()).request(Method.MOVE_LEADER, [member], timeout_s=10.0)
 
 
-async def _until_back(cluster: Cluster, name: str) -> None:
+async def _wait_rejoined(cluster: Cluster, name: str) -> None:
     """Wait until a member has everything that the leader knows to be committed."""
     with trio.fail_after(30.0):
-        while (leader := cluster.leader_now()) is None or not _is_back(cluster, name, leader):
+        while (leader := cluster.leader_now()) is None or not _has_rejoined(cluster, name, leader):
             await cluster.advance(0.05)
 
 
-def _is_back(cluster: Cluster, name: str, leader: str) -> bool:
+def _has_rejoined(cluster: Cluster, name: str, leader: str) -> bool:
     node = cluster.node(name)
     return not node.rejoin.is_rejoining and node.machine.applied_index >= cluster.node(leader).raft.log.committed
 
@@ -356,14 +356,14 @@ async def _start_all(cluster: Cluster, *names: str) -> None:
             nursery.start_soon(cluster.start, name)
 
 
-async def _must_have_no_leader(cluster: Cluster, seconds: float) -> None:
+async def _assert_no_leader(cluster: Cluster, seconds: float) -> None:
     ends = trio.current_time() + seconds
     while trio.current_time() < ends:
         assert cluster.leader_now() is None, "members that lack what was acknowledged have a leader"
         await cluster.advance(0.05)
 
 
-async def _must_be_whole(cluster: Cluster) -> None:
+async def _assert_nothing_lost(cluster: Cluster) -> None:
     """All members return, and each has everything that was acknowledged."""
     for name in cluster.names:
         for number in range(WRITES):
@@ -384,24 +384,24 @@ async def _get(cluster: Cluster, name: str, key: bytes) -> bytes | None:
                 await cluster.advance(0.1)
 
 
-PAST_SCENES: Final[dict[str, Callable[[Cluster], Awaitable[None]]]] = {
-    scene.__name__: scene
-    for scene in (
-        a_member_forgets_and_its_leader_dies,
-        a_member_forgets_again_when_nobody_else_knows,
-        a_member_forgets_while_its_leader_restarts,
-        a_leader_forgets,
-        a_leader_forgets_and_its_follower_dies,
-        a_leader_forgets_its_term,
-        a_member_forgets_that_it_came_back,
-        a_member_forgets_its_cluster_while_one_leads_that_came_back,
-        one_leads_that_came_back_while_another_was_away,
-        a_copy_ends_with_entries_that_were_never_committed,
+ROLLBACK_SCENARIOS: Final[dict[str, Callable[[Cluster], Awaitable[None]]]] = {
+    scenario.__name__: scenario
+    for scenario in (
+        a_follower_is_rolled_back_and_its_leader_dies,
+        a_second_rollback_comes_while_the_leader_is_down,
+        a_follower_is_rolled_back_while_its_leader_restarts,
+        a_leader_is_rolled_back,
+        a_leader_is_rolled_back_and_its_follower_dies,
+        a_leader_is_rolled_back_to_before_its_term,
+        a_member_is_rolled_back_to_before_its_rejoin,
+        a_member_is_rolled_back_under_a_leader_that_rejoined,
+        a_leader_rejoined_twice_while_a_member_was_down,
+        a_rollback_restores_uncommitted_entries,
         a_hello_is_overtaken_and_its_sender_does_not_answer,
-        a_replaced_leader_reaches_a_member_that_forgot_the_election,
-        the_member_that_knows_starts_a_moment_later,
-        a_copy_is_from_when_the_member_was_alone,
-        two_members_are_convicted_by_different_judges,
-        only_a_convicted_member_has_the_writes,
+        a_deposed_leader_reaches_a_member_that_lost_the_new_term,
+        the_intact_member_starts_a_moment_later,
+        a_member_is_rolled_back_to_a_single_voter,
+        two_rollbacks_are_detected_by_different_members,
+        only_a_rolled_back_member_has_the_writes,
     )
 }

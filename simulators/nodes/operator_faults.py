@@ -24,22 +24,22 @@ VOTERS_MIN: Final = 3
 
 async def _grow(nemesis: Nemesis) -> None:
     """Add a voter, or a learner that is promoted or removed later."""
-    cluster, chance = nemesis.cluster, nemesis.chance
+    cluster, randomness = nemesis.cluster, nemesis.randomness
     if len(cluster.names) >= nemesis.size + GROWN_MAX or not nemesis.begin_change():
         return
     operator = operator_of(nemesis)
     name = cluster.new_name()
-    is_learner = chance.random() < 0.4
+    is_learner = randomness.random() < 0.4
 
     async def body() -> None:
         if await operator.add(name, is_learner=is_learner) and is_learner:
-            await nemesis.last(0.0, 1.0)
-            if chance.random() < 0.6:
+            await nemesis.wait(0.0, 1.0)
+            if randomness.random() < 0.6:
                 await operator.promote(name)
             else:
                 await operator.remove(name)
 
-    await nemesis.while_touching(name, body)
+    await nemesis.while_busy(name, body)
     nemesis.is_changing = False
 
 
@@ -53,13 +53,13 @@ async def _shrink(nemesis: Nemesis) -> None:
     async def body() -> None:
         await operator_of(nemesis).remove(name)
 
-    await nemesis.while_touching(name, body)
+    await nemesis.while_busy(name, body)
     nemesis.is_changing = False
 
 
 async def _replace(nemesis: Nemesis) -> None:
     """A member loses its disk. It is removed and added again, and sometimes started with an empty disk before."""
-    cluster, chance = nemesis.cluster, nemesis.chance
+    cluster, randomness = nemesis.cluster, nemesis.randomness
     name = nemesis.victim()
     if name is None or not _have_all_joined(nemesis) or not nemesis.begin_change():
         return
@@ -67,16 +67,16 @@ async def _replace(nemesis: Nemesis) -> None:
 
     async def body() -> None:
         await cluster.wipe(name)
-        await nemesis.last(0.0, 1.0)
-        if chance.random() < 0.5:
+        await nemesis.wait(0.0, 1.0)
+        if randomness.random() < 0.5:
             await _start_empty(nemesis, name)
-            await nemesis.last(0.0, 2.0)
+            await nemesis.wait(0.0, 2.0)
         await cluster.kill(name)
         # Its process is gone for good, so this must not give up.
         await operator.remove(name, must=True)
         await operator.add(name, must=True)
 
-    await nemesis.while_touching(name, body)
+    await nemesis.while_busy(name, body)
     nemesis.is_changing = False
 
 
@@ -90,8 +90,8 @@ async def _start_empty(nemesis: Nemesis, name: str) -> None:
 
 
 async def _move(nemesis: Nemesis) -> None:
-    cluster, chance = nemesis.cluster, nemesis.chance
-    await operator_of(nemesis).move(chance.choice((None, *cluster.names)))
+    cluster, randomness = nemesis.cluster, nemesis.randomness
+    await operator_of(nemesis).move(randomness.choice((None, *cluster.names)))
 
 
 async def _stop(nemesis: Nemesis) -> None:
@@ -101,40 +101,40 @@ async def _stop(nemesis: Nemesis) -> None:
 
     async def body() -> None:
         await nemesis.cluster.stop(name)
-        await nemesis.last(0.0, 1.0)
+        await nemesis.wait(0.0, 1.0)
         await nemesis.cluster.start(name)
 
-    await nemesis.while_touching(name, body)
+    await nemesis.while_busy(name, body)
 
 
 async def _roll(nemesis: Nemesis) -> None:
     """Restart one member after the other, as in an upgrade."""
     cluster = nemesis.cluster
     for name in list(cluster.names):
-        if name not in nemesis.touched and name in cluster.in_state(State.UP):
+        if name not in nemesis.busy and name in cluster.in_state(State.UP):
 
             async def body(name: str = name) -> None:
                 await cluster.stop(name)
                 await cluster.start(name)
 
-            await nemesis.while_touching(name, body)
-            await nemesis.last(0.0, 0.5)
+            await nemesis.while_busy(name, body)
+            await nemesis.wait(0.0, 0.5)
 
 
 async def _silence(nemesis: Nemesis) -> None:
     """Cut the links between clients and some members. The members still hear each other."""
-    cluster, chance = nemesis.cluster, nemesis.chance
-    names = chance.sample(cluster.names, chance.randint(1, max(len(cluster.names) - 1, 1)))
+    cluster, randomness = nemesis.cluster, nemesis.randomness
+    names = randomness.sample(cluster.names, randomness.randint(1, max(len(cluster.names) - 1, 1)))
     for name in names:
         cluster.silence(name)
-    await nemesis.last(0.3, 5.0)
+    await nemesis.wait(0.3, 5.0)
     for name in names:
         cluster.unsilence(name)
 
 
 def operator_of(nemesis: Nemesis) -> Operator:
     """Return an operator that gives up when the faults end."""
-    return Operator(nemesis.cluster, fork(nemesis.chance), lambda: trio.current_time() >= nemesis.ends_at)
+    return Operator(nemesis.cluster, fork(nemesis.randomness), lambda: trio.current_time() >= nemesis.ends_at)
 
 
 def _have_all_joined(nemesis: Nemesis) -> bool:

@@ -1,4 +1,4 @@
-"""Short scenes for safety rules that random faults seldom test. Each one asserts that its rule holds.
+"""Short scenarios for safety rules that random faults seldom test. Each one asserts that its rule holds.
 
 The tests run them on coord as it is, and the hunt for planted bugs runs them on broken code.
 """
@@ -21,25 +21,25 @@ from coord.testing.cluster import Cluster, State, open_cluster
 from coord.testing.deterministic import run_seeded
 from coord.testing.sim.connection import ConnectionLost
 from coord.testing.sim.node import peer_url
-from simulators.nodes.copies import copy_machine, run_copy
-from simulators.nodes.end import hash_of
-from simulators.nodes.entry_scenes import ENTRY_SCENES
-from simulators.nodes.past_scenes import PAST_SCENES
+from simulators.nodes.clones import clone_machine, run_clone
+from simulators.nodes.convergence import hash_of
+from simulators.nodes.entry_scenarios import ENTRY_SCENARIOS
+from simulators.nodes.rollback_scenarios import ROLLBACK_SCENARIOS
 
-Scene = Callable[[Cluster], Awaitable[None]]
+Scenario = Callable[[Cluster], Awaitable[None]]
 
-_LASTS_S_MAX: Final = 300.0
+_DURATION_S_MAX: Final = 300.0
 _LEASE: Final = 7
 _TTL_S: Final = 40
 
 
-def play(scene: Scene, seed: int = 1, size: int = 3, **options: Any) -> None:
-    """Run a scene on a cluster that has just started."""
+def play(scenario: Scenario, seed: int = 1, size: int = 3, **options: Any) -> None:
+    """Run a scenario on a cluster that has just started."""
 
     async def main() -> None:
-        with trio.fail_after(_LASTS_S_MAX):
+        with trio.fail_after(_DURATION_S_MAX):
             async with open_cluster(size, seed=seed, **options) as cluster:
-                await scene(cluster)
+                await scenario(cluster)
 
     run_seeded(seed, main)
 
@@ -82,16 +82,16 @@ async def a_wiped_member_votes(cluster: Cluster) -> None:
         nursery.cancel_scope.cancel()
 
 
-async def a_copy_of_a_member_starts_elsewhere(cluster: Cluster) -> None:
+async def a_clone_of_a_member_starts_elsewhere(cluster: Cluster) -> None:
     """S1: the copy has a newer boot. It starts while the member runs, and while it is paused. The member goes on."""
     leader, *_ = await others(cluster)
     await cluster.connection(leader).put(b"k", b"v")
-    assert "lives at" in await run_copy(cluster, copy_machine(cluster, leader), 5.0)
+    assert "lives at" in await run_clone(cluster, clone_machine(cluster, leader), 5.0)
     assert cluster.leader_now() == leader, "a copy took the lead away"
-    copy = copy_machine(cluster, leader)
+    copy = clone_machine(cluster, leader)
     cluster.pause(leader)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(run_copy, cluster, copy, 20.0)
+        nursery.start_soon(run_clone, cluster, copy, 20.0)
         await cluster.advance(8.0)
         cluster.resume(leader)
         await cluster.advance(5.0)
@@ -99,14 +99,14 @@ async def a_copy_of_a_member_starts_elsewhere(cluster: Cluster) -> None:
     await cluster.connection(await cluster.leader()).put(b"k", b"after all", timeout_s=20.0)
 
 
-async def a_member_speaks_for_another(cluster: Cluster) -> None:
+async def a_member_impersonates_another(cluster: Cluster) -> None:
     """S2: a link claims, in the name of a dead member, that it has what the leader waits for."""
     leader, liar, dead = await others(cluster)
     await cluster.connection(leader).put(b"k", b"v")
     await cluster.advance(1.0)
     node = cluster.node(leader)
     hello = cluster.node(liar).peers.handler.hello(node.member_id, Purpose.MESSAGES)
-    slandered = cluster.node(dead).member_id
+    dead_id = cluster.node(dead).member_id
     for name in (liar, dead):
         await cluster.kill(name)
     answers: list[str] = []
@@ -125,7 +125,7 @@ async def a_member_speaks_for_another(cluster: Cluster) -> None:
         link = await cluster.network.endpoint(liar, PEER_SUBPROTOCOL).dial(peer_url(leader))
         link.send(encode_hello(hello))
         assert isinstance(decode_answer(await link.recv()), Welcome)
-        link.send(encode_frame([AppendReply(slandered, node.member_id, node.raft.term, node.raft.log.last_index)]))
+        link.send(encode_frame([AppendReply(dead_id, node.member_id, node.raft.term, node.raft.log.last_index)]))
         await cluster.advance(5.0)
     assert answers != [""], "a write was acknowledged that one member has"
 
@@ -156,7 +156,7 @@ async def a_checkpoint_of_another_term_comes(cluster: Cluster) -> None:
     await cluster.advance(2.0)
     await _renew(cluster)
     await _change_leader(cluster)
-    await _must_live(cluster, _TTL_S / 2)
+    await _assert_lease_lives(cluster, _TTL_S / 2)
 
 
 async def a_renewal_comes_late(cluster: Cluster) -> None:
@@ -168,10 +168,10 @@ async def a_renewal_comes_late(cluster: Cluster) -> None:
     await cluster.advance(_TTL_S * 0.8)
     await _renew(cluster)
     await _change_leader(cluster)
-    await _must_live(cluster, _TTL_S * 0.9)
+    await _assert_lease_lives(cluster, _TTL_S * 0.9)
 
 
-async def a_renewal_meets_a_checkpoint_on_its_way(cluster: Cluster) -> None:
+async def a_renewal_overtakes_a_proposed_checkpoint(cluster: Cluster) -> None:
     """S23: with slow disks and fast rounds, a renewal overtakes a checkpoint that was proposed earlier."""
     leader = await cluster.leader()
     await _grant(cluster, leader)
@@ -188,7 +188,7 @@ async def a_renewal_meets_a_checkpoint_on_its_way(cluster: Cluster) -> None:
     for name in cluster.names:
         if name != leader:
             cluster.slow_disk(name, None)
-    await _must_live(cluster, _TTL_S * 0.9)
+    await _assert_lease_lives(cluster, _TTL_S * 0.9)
 
 
 async def leaders_change_after_a_holder_died(cluster: Cluster) -> None:
@@ -199,7 +199,7 @@ async def leaders_change_after_a_holder_died(cluster: Cluster) -> None:
         await cluster.advance(_TTL_S * part)
         ends += _TTL_S / 2
         await _change_leader(cluster)
-    while await _is_there(cluster):
+    while await _lease_exists(cluster):
         assert trio.current_time() < ends + 2.0, "a lease that nobody renews outlives its leaders for too long"
         await cluster.advance(0.5)
 
@@ -215,7 +215,7 @@ async def power_fails_while_a_log_lags_behind(cluster: Cluster) -> None:
         await cluster.advance(0.1)
     await cluster.kill(lagging)
     await cluster.start(lagging)
-    await _must_be_one(cluster)
+    await _assert_same_hash(cluster)
 
 
 async def a_member_dies_within_a_compaction(cluster: Cluster) -> None:
@@ -224,7 +224,7 @@ async def a_member_dies_within_a_compaction(cluster: Cluster) -> None:
     await _compact(cluster, leader)
     await cluster.kill(dying, power=False)
     await cluster.start(dying)
-    await _must_be_one(cluster)
+    await _assert_same_hash(cluster)
 
 
 async def a_snapshot_is_taken_within_a_compaction(cluster: Cluster) -> None:
@@ -235,7 +235,7 @@ async def a_snapshot_is_taken_within_a_compaction(cluster: Cluster) -> None:
     cluster.node(leader).flusher.catch_up_entries = 0
     await _compact(cluster, leader)
     await cluster.start(behind)
-    await _must_be_one(cluster)
+    await _assert_same_hash(cluster)
     assert cluster.happened["snapshot.state.installed"], "no snapshot was taken"
 
 
@@ -255,7 +255,7 @@ async def _compact(cluster: Cluster, name: str) -> None:
     await cluster.advance(2.0)
 
 
-async def _must_be_one(cluster: Cluster) -> None:
+async def _assert_same_hash(cluster: Cluster) -> None:
     """Assert that all members have the same keys, after they have heard of each other."""
     await cluster.advance(5.0)
     hashes = {name: hash_of(cluster.node(name).machine) for name in cluster.names}
@@ -285,37 +285,37 @@ async def _change_leader(cluster: Cluster) -> None:
     await cluster.leader()
 
 
-async def _is_there(cluster: Cluster) -> bool:
+async def _lease_exists(cluster: Cluster) -> bool:
     node = cluster.node(await cluster.leader())
     return node.machine.lease_ttl(_LEASE) > 0
 
 
-async def _must_live(cluster: Cluster, seconds: float) -> None:
+async def _assert_lease_lives(cluster: Cluster, seconds: float) -> None:
     ends = trio.current_time() + seconds
     while trio.current_time() < ends:
-        assert await _is_there(cluster), f"a lease ended {ends - trio.current_time():.1f} s too early"
+        assert await _lease_exists(cluster), f"a lease ended {ends - trio.current_time():.1f} s too early"
         await cluster.advance(0.5)
 
 
-SCENES: Final[dict[str, Scene]] = (
+SCENARIOS: Final[dict[str, Scenario]] = (
     {
-        scene.__name__: scene
-        for scene in (
+        scenario.__name__: scenario
+        for scenario in (
             a_wiped_member_votes,
-            a_copy_of_a_member_starts_elsewhere,
-            a_member_speaks_for_another,
+            a_clone_of_a_member_starts_elsewhere,
+            a_member_impersonates_another,
             an_expiry_of_another_term_comes,
             a_checkpoint_of_another_term_comes,
             a_renewal_comes_late,
-            a_renewal_meets_a_checkpoint_on_its_way,
+            a_renewal_overtakes_a_proposed_checkpoint,
             leaders_change_after_a_holder_died,
             power_fails_while_a_log_lags_behind,
             a_member_dies_within_a_compaction,
             a_snapshot_is_taken_within_a_compaction,
         )
     }
-    | PAST_SCENES
-    | ENTRY_SCENES
+    | ROLLBACK_SCENARIOS
+    | ENTRY_SCENARIOS
 )
-SIZES: Final = {"one_leads_that_came_back_while_another_was_away": 5, "a_copy_is_from_when_the_member_was_alone": 1}
-"""The number of members of a scene, if it is not three."""
+SIZES: Final = {"a_leader_rejoined_twice_while_a_member_was_down": 5, "a_member_is_rolled_back_to_a_single_voter": 1}
+"""The number of members of a scenario, if it is not three."""

@@ -57,10 +57,10 @@ def _check(access: Access, passwords: Mapping[str, str], played: Replay, ledger:
             # A linearizable read sees every change of rights that was committed before it.
             first = max((index for index, at in ledger.committed_at.items() if at < access.called_at), default=first)
         if not may_read(first, what.request[:2]):
-            yield f"{who} read without the right: {what}"
+            yield f"{who} read without permission: {what}"
     elif isinstance(what, WatchRecord):
-        for told in what.received:
-            made_by = played.made_by.get(told.revision, 0) if isinstance(told, WatchEvents) else None
+        for item in what.received:
+            made_by = played.made_by.get(item.revision, 0) if isinstance(item, WatchEvents) else None
             if made_by is not None and not may_read(max(made_by - 1, access.applied), [what.key, what.range_end]):
-                yield f"{who} got events of entry {made_by} without the right, on {what.key!r}…{what.range_end!r}"
+                yield f"{who} got events of entry {made_by} without permission, on {what.key!r}…{what.range_end!r}"
                 return

@@ -39,40 +39,40 @@ Step = tuple[Op, list[Any]]
 
 async def manage_users(caller: Caller, etcd: Caller, cluster: Cluster, version: int) -> None:
     """Work as root, by both protocols. With a `version`, raise the cluster to it first, and lower it afterwards."""
-    chance, world = caller.chance, caller.world
-    operator = Operator(cluster, chance, lambda: world.is_over)
-    removes_at = trio.current_time() + chance.uniform(2, 10)
+    randomness, world = caller.randomness, caller.world
+    operator = Operator(cluster, randomness, lambda: world.is_over)
+    removes_at = trio.current_time() + randomness.uniform(2, 10)
     while not world.is_over:
-        await trio.sleep(chance.uniform(0.01, 0.05))
+        await trio.sleep(randomness.uniform(0.01, 0.05))
         if (leader := cluster.leader_now()) is None:
             continue
         machine = cluster.node(leader).machine
         if trio.current_time() < removes_at:
-            step = next(_missing(machine.auth, world, chance), None)
+            step = next(_missing(machine.auth, world, randomness), None)
             if version and not USERS.is_on(machine.version):
-                await operator.ask(Method.CLUSTER_VERSION, version)
+                await operator.request(Method.CLUSTER_VERSION, version)
                 continue
             if step is None:
-                step = _change(machine.auth, world, chance)
-                await trio.sleep(chance.uniform(0.0, 0.4))
+                step = _change(machine.auth, world, randomness)
+                await trio.sleep(randomness.uniform(0.0, 0.4))
         elif (step := next(_left(machine.auth), None)) is None:
             if version:
-                await operator.ask(Method.CLUSTER_VERSION, OLDEST)
-            await trio.sleep(chance.uniform(0.2, 3))
-            removes_at = trio.current_time() + chance.uniform(2, 10)
+                await operator.request(Method.CLUSTER_VERSION, OLDEST)
+            await trio.sleep(randomness.uniform(0.2, 3))
+            removes_at = trio.current_time() + randomness.uniform(2, 10)
             continue
         op, arguments = step
         # etcd knows no old passwords.
-        is_for_etcd = op in WRITES and (op != Op.USER_PASSWORD or len(arguments) == 2) and chance.random() < 0.5
-        await (etcd if is_for_etcd else caller).write(op, arguments, is_numbered=chance.random() < 0.5)
+        is_for_etcd = op in WRITES and (op != Op.USER_PASSWORD or len(arguments) == 2) and randomness.random() < 0.5
+        await (etcd if is_for_etcd else caller).write(op, arguments, exactly_once=randomness.random() < 0.5)
 
 
-def _missing(auth: AuthStore, world: World, chance: random.Random) -> Iterator[Step]:
+def _missing(auth: AuthStore, world: World, randomness: random.Random) -> Iterator[Step]:
     for role in ("all", "some"):
         if role not in auth.roles:
             yield Op.ROLE_ADD, [role]
         elif not auth.roles[role]:
-            keys = EVERYTHING if role == "all" else chance.choice(_RANGES)
+            keys = EVERYTHING if role == "all" else randomness.choice(_RANGES)
             yield Op.ROLE_GRANT, [role, int(PermissionType.READWRITE), *keys]
     for name, role in _ROLES.items():
         if name not in auth.users:
@@ -83,10 +83,10 @@ def _missing(auth: AuthStore, world: World, chance: random.Random) -> Iterator[S
         yield Op.AUTH_ENABLE, [True]
 
 
-def _change(auth: AuthStore, world: World, chance: random.Random) -> Step:
+def _change(auth: AuthStore, world: World, randomness: random.Random) -> Step:
     """Return a change. What it takes from the usual users and roles comes back with the next steps."""
-    name = chance.choice((TRUSTED, LIMITED, GUESSED, GUESSED))
-    match chance.randrange(12):
+    name = randomness.choice((TRUSTED, LIMITED, GUESSED, GUESSED))
+    match randomness.randrange(12):
         case 0 | 1 | 2:
             return Op.USER_PASSWORD, [name, _new_hash(world)]
         case 3 if auth.users[name].old_generation:
@@ -94,13 +94,13 @@ def _change(auth: AuthStore, world: World, chance: random.Random) -> Step:
         case 3:
             return Op.USER_PASSWORD, [name, _new_hash(world), int(OldPassword.STAYS)]
         case 4 | 5:
-            return Op.ROLE_REVOKE, ["some", *chance.choice(sorted(auth.roles["some"]))]
+            return Op.ROLE_REVOKE, ["some", *randomness.choice(sorted(auth.roles["some"]))]
         case 6 | 7:
             return Op.USER_REVOKE if "all" in auth.users[name].roles else Op.USER_GRANT, [name, "all"]
         case 8:
-            return chance.choice(((Op.USER_DELETE, [name]), (Op.ROLE_DELETE, ["some"]), (Op.AUTH_DISABLE, [])))
+            return randomness.choice(((Op.USER_DELETE, [name]), (Op.ROLE_DELETE, ["some"]), (Op.AUTH_DISABLE, [])))
         case _:
-            return Op.ROLE_GRANT, ["some", chance.randrange(3), *chance.choice(_RANGES)]
+            return Op.ROLE_GRANT, ["some", randomness.randrange(3), *randomness.choice(_RANGES)]
 
 
 def _left(auth: AuthStore) -> Iterator[Step]:
@@ -124,10 +124,10 @@ def _hashed(password: str) -> str:
 
 async def guess_passwords(caller: Caller) -> None:
     """Try the present password of a user, those that it had, and the empty one."""
-    chance, world = caller.chance, caller.world
+    randomness, world = caller.randomness, caller.world
     had = [""]
     while not world.is_over:
-        await trio.sleep(chance.uniform(0.05, 0.4))
+        await trio.sleep(randomness.uniform(0.05, 0.4))
         connection = caller.connect(anew=True)
         node = caller.member.node
         # A name that the member does not know costs a full hash.
@@ -137,6 +137,6 @@ async def guess_passwords(caller: Caller) -> None:
             had.append(password)
         try:
             with trio.move_on_after(2):
-                await caller.try_password(connection, chance.choice(("", *had[-3:], password)))
+                await caller.try_password(connection, randomness.choice(("", *had[-3:], password)))
         except (ApiError, ConnectionLost):
             continue

@@ -75,17 +75,10 @@ def check_trees(data: bytes) -> None:
     assert sorted(used) == list(range(_FIRST_PAGE_OF_TREES, meta.end)), "a page is in no tree, or in two"
 
 
-def try_tree(chance: random.Random) -> None:
-    """A tree of any size is one that bbolt can change."""
-    rows = rows_for(chance.randrange(80), chance.choice((300, 900, 1500, 5000)))
-    with tempfile.TemporaryDirectory() as directory:
-        check_trees(written(Path(directory, "file"), {b"key": rows}))
-
-
-def try_permissions(chance: random.Random) -> None:
+def try_permissions(randomness: random.Random) -> None:
     """A role of etcd allows here what any of its permissions allows."""
     intervals = ((b"a", b""), (b"a", b"b"), (b"b", b"\0"))
-    listed = [[chance.choice(list(PermissionType)), *chance.choice(intervals)] for _ in range(4)]
+    listed = [[randomness.choice(list(PermissionType)), *randomness.choice(intervals)] for _ in range(4)]
     buckets: dict[bytes, Iterable[Pair]] = {b"key": [], b"meta": []}
     buckets[b"authRoles"] = [(b"app", write("Role", [b"app", listed]))]
     with tempfile.TemporaryDirectory() as directory:

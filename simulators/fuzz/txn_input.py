@@ -28,10 +28,10 @@ def read(text: str) -> object:
         sys.stdin = before
 
 
-def try_surplus(chance: random.Random) -> None:
+def try_surplus(randomness: random.Random) -> None:
     """S42: what is added to a line or to the input is refused, or changes the transaction."""
-    lines = [line for part in _PARTS for line in (*chance.sample(part, chance.randrange(3)), "")]
+    lines = [line for part in _PARTS for line in (*randomness.sample(part, randomness.randrange(3)), "")]
     plain = read("".join(f"{line}\n" for line in lines))
     assert plain is not None, f"{lines} are refused"
-    lines[chance.randrange(len(lines))] += chance.choice(_SURPLUS)
+    lines[randomness.randrange(len(lines))] += randomness.choice(_SURPLUS)
     assert read("".join(f"{line}\n" for line in lines)) != plain, f"a part is dropped of {lines}"

@@ -105,28 +105,28 @@ class InMemory(Cluster):
         return None
 
 
-def try_compactions(chance: random.Random) -> None:
+def try_compactions(randomness: random.Random) -> None:
     """The target becomes equal, whenever the source compacts, and whenever the mirror is stopped."""
     source, target = InMemory.new("source"), InMemory.new("target")
     calls_left = 0
 
     def write() -> None:
         present = list(source.values())
-        keys = chance.sample([b"%d" % number for number in range(8)], chance.choice((1, 1, 4)))
+        keys = randomness.sample([b"%d" % number for number in range(8)], randomness.choice((1, 1, 4)))
         source.history.append({key: None if key in present else b"%d" % source.newest for key in keys})
 
     def go_on(writes: float) -> None:
         nonlocal calls_left
         if (calls_left := calls_left - 1) < 0:
             raise Stopped
-        while chance.random() < writes:
+        while randomness.random() < writes:
             write()
-        if chance.random() < writes / 3:
-            source.compacted = max(source.compacted, source.newest - chance.randrange(3))
+        if randomness.random() < writes / 3:
+            source.compacted = max(source.compacted, source.newest - randomness.randrange(3))
 
     tick_s, engine.TICK_S = engine.TICK_S, 0.0  # type: ignore[misc]
     try:
-        for calls, writes in (*((chance.randrange(30), 0.3) for _ in range(3)), (100, 0.0)):
+        for calls, writes in (*((randomness.randrange(30), 0.3) for _ in range(3)), (100, 0.0)):
             calls_left, source.before = calls, lambda writes=writes: go_on(writes)  # type: ignore[misc]
             mirror = engine.Mirror(
                 source, target, KeyMapping(b"", b""), TxnLimits(3, MIB), lambda _: None, "m", lambda _: None
@@ -140,12 +140,12 @@ def try_compactions(chance: random.Random) -> None:
     assert target.values() == source.values(), "the target is not as the source"
 
 
-def try_pages(chance: random.Random) -> None:
+def try_pages(randomness: random.Random) -> None:
     """Large values behind small ones come in small pages, also if large answers take too long."""
-    source, small = InMemory.new("source"), chance.randrange(100)
+    source, small = InMemory.new("source"), randomness.randrange(100)
     large = bytes(MIB // 4)
     source.history.append({b"%03d" % number: b"" if number < small else large for number in range(small + 40)})
-    source.late_bytes = chance.choice((len(large), 1 << 62))
+    source.late_bytes = randomness.choice((len(large), 1 << 62))
     try:
         keys = [key for key, _, _ in source.pairs(b"")]
     except MirrorError:

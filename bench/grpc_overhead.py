@@ -1,6 +1,6 @@
 """Measures the processor time that etcd's protocol costs a node for each call, without the work itself.
 
-    .venv/bin/python bench/front_door.py
+    .venv/bin/python bench/grpc_overhead.py
 
 The node is replaced by one that answers at once. So this measures HTTP/2, protobuf, the translation and the limits.
 Calls come one at a time and fifty at a time. Then the same messages are encoded and decoded by coord's table, and by
@@ -103,7 +103,7 @@ def microseconds(prepare: Callable[[], Callable[[], object]]) -> float:
     return least / CALLS * 1e6
 
 
-def a_door(data: list[bytes]) -> Callable[[], object]:
+def connection_for(data: list[bytes]) -> Callable[[], object]:
     """Return a function that passes all arriving data to a new connection."""
     node: Any = Node()
     link: Any = Link()
@@ -135,8 +135,8 @@ def main() -> None:
     print("µs a call")
     for name in CALLED:
         for together in (1, 50):
-            door = partial(a_door, arrivals(name, together))
-            print(f"{name}, {together} at a time: {microseconds(door):.1f}")
+            prepare = partial(connection_for, arrivals(name, together))
+            print(f"{name}, {together} at a time: {microseconds(prepare):.1f}")
     print(f"a put read, a pair written, by coord's table: {microseconds(lambda: by_table):.1f}")
     print(f"the same by Google's runtime: {microseconds(lambda: by_runtime):.1f}")
 

@@ -1,10 +1,10 @@
-"""Bugs planted in the protection against disks that went back in time. Their scenes must find them."""
+"""Bugs planted in the protection against disks that went back in time. Their scenarios must find them."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from simulators.mutants.hunt import Hunted, Mutant, Patch
+from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 SEEDS_MAX: Final = 20
 
@@ -24,7 +24,7 @@ MUTANTS: Final = (
             Patch("coord.raft.vote_guard", "        if last < self.committed:\n", "        if False:\n"),
         ),
         SEEDS_MAX,
-        setting="a_member_forgets_and_its_leader_dies",
+        setting="a_follower_is_rolled_back_and_its_leader_dies",
     ),
     Mutant(
         "vote with a disk that went back",
@@ -42,14 +42,14 @@ MUTANTS: Final = (
             ),
         ),
         SEEDS_MAX,
-        setting="a_member_forgets_and_its_leader_dies",
+        setting="a_follower_is_rolled_back_and_its_leader_dies",
     ),
     Mutant(
         "ignore what others know to be committed",
         "S1",
         (Patch("coord.raft.vote_guard", "        if last < self.committed:\n", "        if False:\n"),),
         SEEDS_MAX,
-        setting="a_leader_forgets_and_its_follower_dies",
+        setting="a_leader_is_rolled_back_and_its_follower_dies",
     ),
     Mutant(
         "vote before the others are heard",
@@ -62,14 +62,14 @@ MUTANTS: Final = (
             ),
         ),
         SEEDS_MAX,
-        setting="a_leader_forgets",
+        setting="a_leader_is_rolled_back",
     ),
     Mutant(
         "vote in a term that had a leader",
         "S1",
         (Patch("coord.raft.vote_guard", "return max(term, knowledge.last[0], campaigned)", "return 0"),),
         SEEDS_MAX,
-        setting="a_leader_forgets_its_term",
+        setting="a_leader_is_rolled_back_to_before_its_term",
     ),
     Mutant(
         "take an earlier return for another directory's",
@@ -80,14 +80,14 @@ MUTANTS: Final = (
             ),
         ),
         SEEDS_MAX,
-        setting="a_member_forgets_that_it_came_back",
+        setting="a_member_is_rolled_back_to_before_its_rejoin",
     ),
     Mutant(
         "know a member that came back twice by its first return",
         "S1",
         (Patch("coord.node.identity.hello_check", " and not _was_published_since(knowledge, local):\n", ":\n"),),
         SEEDS_MAX,
-        setting="one_leads_that_came_back_while_another_was_away",
+        setting="a_leader_rejoined_twice_while_a_member_was_down",
     ),
     Mutant(
         "know a position in the log by its index",
@@ -98,7 +98,7 @@ MUTANTS: Final = (
             Patch("coord.raft.follower", "        if state.log.last_term == state.term:\n", "        if True:\n"),
         ),
         SEEDS_MAX,
-        setting="a_copy_ends_with_entries_that_were_never_committed",
+        setting="a_rollback_restores_uncommitted_entries",
     ),
     Mutant(
         "convict on a late hello",
@@ -124,7 +124,7 @@ MUTANTS: Final = (
             ),
         ),
         SEEDS_MAX,
-        setting="a_replaced_leader_reaches_a_member_that_forgot_the_election",
+        setting="a_deposed_leader_reaches_a_member_that_lost_the_new_term",
     ),
     Mutant(
         "take a refused connection for an answer",
@@ -137,21 +137,21 @@ MUTANTS: Final = (
             ),
         ),
         SEEDS_MAX,
-        setting="the_member_that_knows_starts_a_moment_later",
+        setting="the_intact_member_starts_a_moment_later",
     ),
     Mutant(
         "lead at once as the only voter",
         "S34",
         (Patch("coord.node.identity.rejoin", "await_peers(round(LISTEN_S / options.tick_s))", "await_peers()"),),
         SEEDS_MAX,
-        setting="a_copy_is_from_when_the_member_was_alone",
+        setting="a_member_is_rolled_back_to_a_single_voter",
     ),
     Mutant(
         "never count a convicted member",
         "S35",
         (Patch("coord.node.identity.rejoin", "            self._count_all(True)\n", "            pass\n"),),
         SEEDS_MAX,
-        setting="two_members_are_convicted_by_different_judges",
+        setting="two_rollbacks_are_detected_by_different_members",
     ),
     Mutant(
         "never publish the leader anew",
@@ -164,13 +164,13 @@ MUTANTS: Final = (
             ),
         ),
         SEEDS_MAX,
-        setting="only_a_convicted_member_has_the_writes",
+        setting="only_a_rolled_back_member_has_the_writes",
     ),
 )
 
 
-def hunt(seed: int, setting: str = "") -> Hunted:
-    """Run one seed of a scene."""
+def hunt(seed: int, setting: str = "") -> SeedResult:
+    """Run one seed of a scenario."""
     from simulators.mutants.nodes import hunt
 
     return hunt(seed, setting)

@@ -18,7 +18,7 @@ from coord.testing.cluster import Cluster, State
 from coord.testing.deterministic import fork
 from simulators.nodes.clients import Caller, World
 
-BACK_WITHIN_S = 30.0
+RECOVERY_TIMEOUT_S = 30.0
 """In virtual time, for elections, catching up and snapshots."""
 _KEYS_MAX = 100_000
 
@@ -36,19 +36,19 @@ async def converge(cluster: Cluster, world: World) -> list[str]:
     for name in cluster.in_state(State.DOWN):
         cluster.members[name].host.release = OWN
         await cluster.start(name)
-    await renew_outdated(cluster)
-    with trio.move_on_after(BACK_WITHIN_S):
+    await upgrade_outdated(cluster)
+    with trio.move_on_after(RECOVERY_TIMEOUT_S):
         for name in cluster.names:
             await _write_through(cluster, world, name)
-        while not _is_at_rest(cluster):  # noqa: ASYNC110  # virtual time
+        while not _has_converged(cluster):  # noqa: ASYNC110  # virtual time
             await trio.sleep(0.05)
         return []
     states = ", ".join(f"{name} {_applied(cluster, name)}" for name in cluster.names)
-    late = f"did not come back within {BACK_WITHIN_S:g} s: leader {cluster.leader_now()}, applied {states}"
-    return [*_told_to_differ(cluster), late]
+    late = f"did not come back within {RECOVERY_TIMEOUT_S:g} s: leader {cluster.leader_now()}, applied {states}"
+    return [*_hash_mismatches(cluster), late]
 
 
-def _told_to_differ(cluster: Cluster) -> list[str]:
+def _hash_mismatches(cluster: Cluster) -> list[str]:
     """Return the reports of leaders that members differ, which stops all writes."""
     found = [
         f"{member.name} told that members differ: {told}"
@@ -60,7 +60,7 @@ def _told_to_differ(cluster: Cluster) -> list[str]:
     return found
 
 
-async def renew_outdated(cluster: Cluster, *, but: Collection[str] = ()) -> None:
+async def upgrade_outdated(cluster: Cluster, *, but: Collection[str] = ()) -> None:
     """Start the newer release on members that the others refuse because of their old one."""
     nodes = (cluster.members[name].node for name in cluster.in_state(State.UP))
     # A member that is still starting has no node yet.
@@ -75,13 +75,13 @@ async def renew_outdated(cluster: Cluster, *, but: Collection[str] = ()) -> None
 
 async def _write_through(cluster: Cluster, world: World, name: str) -> None:
     member = cluster.members[name]
-    only = World([member], world.history, world.chance, world.trace, world.ends_at)
-    caller = Caller(f"last-{name}", only, fork(world.chance), cluster.login.name)
-    while not (await caller.write(Op.PUT, [b"last", caller.tag()], is_numbered=False)).is_done:  # noqa: ASYNC110
+    only = World([member], world.history, world.randomness, world.trace, world.ends_at)
+    caller = Caller(f"last-{name}", only, fork(world.randomness), cluster.login.name)
+    while not (await caller.write(Op.PUT, [b"last", caller.tag()], exactly_once=False)).is_done:  # noqa: ASYNC110
         await trio.sleep(0.1)
 
 
-def _is_at_rest(cluster: Cluster) -> bool:
+def _has_converged(cluster: Cluster) -> bool:
     """Return True if all members have applied all that is committed, and no import waits for its next part."""
     applied, *others = {_applied(cluster, name) for name in cluster.names}
     if others or applied[0] < max(cluster.ledger.entries):
@@ -107,7 +107,7 @@ def differences(cluster: Cluster) -> list[str]:
         for what, value in state.items():
             if value != states[first][what]:
                 found.append(f"{name} and {first} differ in {what}: {value!r:.200} and {states[first][what]!r:.200}")
-    return found + _told_to_differ(cluster)
+    return found + _hash_mismatches(cluster)
 
 
 def check_end(cluster: Cluster, played: Replay) -> list[str]:

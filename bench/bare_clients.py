@@ -38,7 +38,7 @@ class Refused(Exception):
     """The node has answered with an error."""
 
 
-class Door(Protocol):
+class BareClient(Protocol):
     def log_in(self, user: str) -> None: ...
 
     def encoded(self, method: str, requests: Sequence[Values]) -> Callable[[], int]:
@@ -57,7 +57,7 @@ def path_of(method: str) -> str:
     return f"/etcdserverpb.{method}"
 
 
-class OwnDoor:
+class NativeClient:
     """coord's protocol: CBOR over a WebSocket."""
 
     def __init__(self, endpoint: str) -> None:
@@ -126,7 +126,7 @@ def _frame(code: int, requests: Sequence[Values], first: int) -> bytes:
     return encode([int(ClientMessage.REQUESTS), numbered])
 
 
-class GrpcDoor:
+class GrpcClient:
     """etcd's gRPC, by Google's library."""
 
     def __init__(self, endpoint: str) -> None:
@@ -175,7 +175,7 @@ class GrpcDoor:
         self._channel.close()
 
 
-class JsonDoor:
+class JsonClient:
     """etcd's JSON over HTTP/1.1. Each request has a connection."""
 
     def __init__(self, endpoint: str) -> None:
@@ -232,4 +232,4 @@ def _json(name: str, values: Values) -> bytes:
     return json.dumps(plain(name, values), separators=(",", ":")).encode()
 
 
-DOORS: dict[str, Callable[[str], Door]] = {"coord": OwnDoor, "grpc": GrpcDoor, "json": JsonDoor}
+CLIENTS: dict[str, Callable[[str], BareClient]] = {"coord": NativeClient, "grpc": GrpcClient, "json": JsonClient}

@@ -11,7 +11,7 @@ from coord.testing.deterministic import process
 from coord.testing.sim.node import SimHost
 
 
-def copy_machine(cluster: Cluster, name: str) -> SimHost:
+def clone_machine(cluster: Cluster, name: str) -> SimHost:
     """Return a machine with a copy of a member's disk and flags, like a cloned virtual machine."""
     copy = cluster.members[name].host.image()
     place = f"{name}-copy"
@@ -20,7 +20,7 @@ def copy_machine(cluster: Cluster, name: str) -> SimHost:
     return copy
 
 
-async def run_copy(cluster: Cluster, copy: SimHost, seconds: float) -> str:
+async def run_clone(cluster: Cluster, copy: SimHost, seconds: float) -> str:
     """Run a copy for a while. Return the text of its refusal, or an empty string if it still ran."""
     place = copy.settings.location
     cluster.trace("start copy", place=place)

@@ -12,12 +12,12 @@ from coord.protocol.ops import Op
 from coord.testing.checks.history import History, Kind, WatchEnd
 from coord.testing.checks.ledger import Replay
 from coord.testing.cluster import Cluster
-from simulators.nodes.imports import End
-from simulators.nodes.old_machine import JUDGED, old_source
+from simulators.nodes.imports import ImportOutcome
+from simulators.nodes.old_release import COMPARED, old_source
 from simulators.nodes.plan import EVERYTHING
 from simulators.nodes.releases import release_faults
-from simulators.nodes.restores import Way
-from simulators.nodes.verdict import Life
+from simulators.nodes.restores import RestoreMethod
+from simulators.nodes.verify import Lifetime
 
 EVENTS: Final = {
     "raft.election.won": "elections",
@@ -59,7 +59,7 @@ OF_FEATURES: Final = (
     "logins",
     "wrong passwords refused",
     "logins that a change ended",
-    "calls without the right",
+    "calls without permission",
     "changes of users while they count",
     "watches that a change of users ended",
     "calls through etcd's API",
@@ -68,31 +68,33 @@ OF_FEATURES: Final = (
     "elections by etcd's API",
     "owners that had given up a call",
     "locks by coord's recipe",
-    *(end.value for end in End),
+    *(end.value for end in ImportOutcome),
     "backups",
-    *(way.value for way in Way),
+    *(method.value for method in RestoreMethod),
     "versions raised",
     "versions lowered",
     "entries that an older release applied",
 )
 """The clients count most of these themselves."""
-STRUCK: Final = tuple(f"fault {kind}" for kind in (*EVERYTHING, "several go back", *release_faults(NEWEST)))
+FAULTS_INJECTED: Final = tuple(
+    f"fault {kind}" for kind in (*EVERYTHING, "rollback of several disks", *release_faults(NEWEST))
+)
 
 
 def must_happen() -> list[str]:
     """Return what a set of runs must have seen."""
-    return [*EVENTS.values(), *SEEN, *OF_FEATURES, *STRUCK, *[JUDGED] * (old_source() is not None)]
+    return [*EVENTS.values(), *SEEN, *OF_FEATURES, *FAULTS_INJECTED, *[COMPARED] * (old_source() is not None)]
 
 
-def tally(cluster: Cluster, lives: Sequence[Life], faults: Counter[str]) -> Counter[str]:
+def count_events(cluster: Cluster, lifetimes: Sequence[Lifetime], faults: Counter[str]) -> Counter[str]:
     """Count the events of a run."""
     counts = Counter({name: cluster.happened[event] for event, name in EVENTS.items()})
     counts.update({f"fault {kind}": count for kind, count in faults.items()})
-    for life in lives:
-        _count_writes(counts, life.history, life.played)
-        _count_watches(counts, life.history)
-        _count_leases(counts, life)
-        _count_changes(counts, life)
+    for lifetime in lifetimes:
+        _count_writes(counts, lifetime.history, lifetime.played)
+        _count_watches(counts, lifetime.history)
+        _count_leases(counts, lifetime)
+        _count_changes(counts, lifetime)
     for member in cluster.members.values():
         counts["crashes within a compaction"] += member.host.medium.stopped["crash"]
         counts["snapshots within a compaction"] += member.host.medium.stopped["snapshot"]
@@ -105,7 +107,9 @@ def _count_writes(counts: Counter[str], history: History, played: Replay) -> Non
         if operation.kind is Kind.WRITE:
             counts["writes that were given up with their link"] += "the link to the leader broke" in text
             counts["writes whose place another entry took"] += "another entry took" in text
-    sent = Counter((judged.client, judged.number) for judged in played.writes if judged.client and judged.number)
+    sent = Counter(
+        (replayed.client, replayed.number) for replayed in played.writes if replayed.client and replayed.number
+    )
     counts["numbered writes that stand in the log twice"] += sum(count > 1 for count in sent.values())
 
 
@@ -121,25 +125,25 @@ def _count_watches(counts: Counter[str], history: History) -> None:
         )
 
 
-def _count_changes(counts: Counter[str], life: Life) -> None:
-    for before, after in pairwise(life.played.versions.values()):
+def _count_changes(counts: Counter[str], lifetime: Lifetime) -> None:
+    for before, after in pairwise(lifetime.played.versions.values()):
         counts["versions raised"] += after > before
         counts["versions lowered"] += after < before
-    counts["entries that an older release applied"] += sum(knows < NEWEST for knows in life.ledger.knows.values())
-    states = life.played.users.values()
+    counts["entries that an older release applied"] += sum(knows < NEWEST for knows in lifetime.ledger.knows.values())
+    states = lifetime.played.users.values()
     counts["changes of users while they count"] += sum(
         one.is_enabled and other.is_enabled for one, other in pairwise(states)
     )
 
 
-def _count_leases(counts: Counter[str], life: Life) -> None:
-    history, played, entries = life.history, life.played, life.ledger.entries
+def _count_leases(counts: Counter[str], lifetime: Lifetime) -> None:
+    history, played, entries = lifetime.history, lifetime.played, lifetime.ledger.entries
     granted = {
-        judged.answer.result[0]: entries[judged.index][0]
-        for judged in played.writes
-        if judged.op == Op.LEASE_GRANT and judged.answer.ok
+        replayed.answer.result[0]: entries[replayed.index][0]
+        for replayed in played.writes
+        if replayed.op == Op.LEASE_GRANT and replayed.answer.ok
     }
-    counts["leases that a leader change lengthened"] += life.lasting().lengthened
+    counts["leases that a leader change lengthened"] += lifetime.lease_durations().lengthened
     for end in played.lease_ends:
         if end.is_expiry:
             counts["leases expired"] += 1
@@ -147,7 +151,7 @@ def _count_leases(counts: Counter[str], life: Life) -> None:
                 end.lease, entries[end.index][0]
             )
     elections = sorted({term: index for index, (term, _) in sorted(entries.items(), reverse=True)}.values())
-    begun = [life.ledger.committed_at[index] for index in elections]
+    begun = [lifetime.ledger.committed_at[index] for index in elections]
     renewed: dict[int, set[int]] = {}
     for operation in history.operations:
         if operation.kind is Kind.RENEWAL and operation.is_done:

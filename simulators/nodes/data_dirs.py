@@ -26,7 +26,7 @@ _WAL: Final = Path("/data/wal")
 
 
 @contextmanager
-def workplace() -> Iterator[Path]:
+def temp_directory() -> Iterator[Path]:
     """Yield an empty real directory. Logs get segments as small as simulated ones meanwhile."""
     small = {"segment_bytes": SimSettings().segment_bytes}
     with TemporaryDirectory(prefix="coord-sim-") as name, patch.dict(recover.__kwdefaults__ or {}, small):
@@ -41,7 +41,7 @@ def copy_files(disk: SimDisk, source: Path, target: Path) -> None:
             (target / name).write_bytes(file.read(0, file.size()))
 
 
-def take_out(host: SimHost, path: Path) -> None:
+def export_data_dir(host: SimHost, path: Path) -> None:
     """Write the data directory of a machine without a process to `path`."""
     copy_files(host.disk, _IDENTITY, path)
     copy_files(host.disk, _WAL, path / LOG_NAME)
@@ -51,7 +51,7 @@ def take_out(host: SimHost, path: Path) -> None:
         _copy_store(store.engine, engine)
 
 
-def put_in(path: Path, host: SimHost) -> None:
+def import_data_dir(path: Path, host: SimHost) -> None:
     """Give a machine without a process a new disk with the data directory at `path`."""
     host.wipe()
     for source, target in ((path, _IDENTITY), (path / LOG_NAME, _WAL)):

@@ -1,4 +1,4 @@
-"""Scenes for renewals of leases (S22) and for readiness (S41). Each one asserts that its rule holds."""
+"""Scenarios for renewals of leases (S22) and for readiness (S41). Each one asserts that its rule holds."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ async def a_revoke_is_committed_but_not_applied(cluster: Cluster) -> None:
     assert [await _renewed_for_s(cluster, leader, lease) for lease in (_LIVING, _ENDING)] == [4, 0]
 
 
-async def a_member_is_called_but_cannot_call(cluster: Cluster) -> None:
+async def a_member_receives_but_cannot_send(cluster: Cluster) -> None:
     """S41: it hears heartbeats and so knows a leader. Still it is not ready, and ends its watches."""
     leader = await cluster.leader()
     name = next(name for name in cluster.names if name != leader)
@@ -81,7 +81,7 @@ async def a_member_is_called_but_cannot_call(cluster: Cluster) -> None:
     for _ in range(50):
         await cluster.advance(0.1)
         assert node.health()["linearizable_read"] is None, "an idle member is not ready"
-    assert not any(isinstance(told, WatchEnd) for told in watch.received)
+    assert not any(isinstance(item, WatchEnd) for item in watch.received)
     handlers = node.consensus.handlers
     send, handlers.send = handlers.send, lambda messages: None
     await cluster.advance(2.1)
@@ -94,7 +94,7 @@ async def a_member_is_called_but_cannot_call(cluster: Cluster) -> None:
     assert node.health()["linearizable_read"] is None, "a member that can call out again is not ready"
 
 
-READ_SCENES: Final[dict[str, Callable[[Cluster], Awaitable[None]]]] = {
-    scene.__name__: scene
-    for scene in (all_members_are_starved, a_revoke_is_committed_but_not_applied, a_member_is_called_but_cannot_call)
+READ_SCENARIOS: Final[dict[str, Callable[[Cluster], Awaitable[None]]]] = {
+    scenario.__name__: scenario
+    for scenario in (all_members_are_starved, a_revoke_is_committed_but_not_applied, a_member_receives_but_cannot_send)
 }

@@ -11,17 +11,17 @@ from coord.protocol.ops import Op
 from coord.testing.checks.history import History, Kind, Outcome
 from coord.testing.checks.ledger import Ledger, Replay
 from coord.testing.model.store import State
+from simulators.checks.auth import check_users
 from simulators.checks.histories import check_history, check_real_time, check_sessions
-from simulators.checks.leases import Lasting, check_lasting, check_leases
+from simulators.checks.leases import LeaseDurations, check_durations, check_leases
 from simulators.checks.linearizability import check_linearizable
 from simulators.checks.locks import check_fences, check_locks
-from simulators.checks.users import check_users
 from simulators.checks.watches import check_watches
 from simulators.nodes.clients import World
 
 
 @frozen
-class Life:
+class Lifetime:
     """One cluster, from its start or restore to its end, with what clients saw of it. `initial` are its first keys."""
 
     ledger: Ledger
@@ -31,12 +31,12 @@ class Life:
     begins_at: float = 0.0
     ends_at: float = inf
 
-    def lasting(self) -> Lasting:
+    def lease_durations(self) -> LeaseDurations:
         """Check how long leases lasted. Those of real clients are left out, because no history has their renewals."""
         writes = [one.request for one in self.history.operations if one.kind is Kind.WRITE]
         known = {arguments[1] for _, op, _, arguments in writes if op == Op.LEASE_GRANT}
         grants = [one for one in self.played.writes if one.op == Op.LEASE_GRANT and one.arguments[-1] in known]
-        return check_lasting(self.history, evolve(self.played, writes=grants), self.ledger)
+        return check_durations(self.history, evolve(self.played, writes=grants), self.ledger)
 
 
 def split(history: History, at: float) -> tuple[History, History]:
@@ -53,21 +53,23 @@ def split(history: History, at: float) -> tuple[History, History]:
     return before, after
 
 
-def check_life(life: Life, world: World) -> Iterator[str]:
+def check_lifetime(lifetime: Lifetime, world: World) -> Iterator[str]:
     """Yield all that is wrong with what one cluster told its clients."""
-    history, played, ledger = life.history, life.played, life.ledger
+    history, played, ledger = lifetime.history, lifetime.played, lifetime.ledger
     yield from check_history(history, played)
     yield from check_leases(history, played)
-    yield from life.lasting().found
+    yield from lifetime.lease_durations().found
     yield from check_watches(history, played.model)
-    yield from check_linearizable(history, {key: pair[5] for key, pair in life.initial.items()})
-    holdings = [one for one in world.holdings if life.begins_at <= one.answered_at < life.ends_at]
+    yield from check_linearizable(history, {key: pair[5] for key, pair in lifetime.initial.items()})
+    holdings = [one for one in world.holdings if lifetime.begins_at <= one.answered_at < lifetime.ends_at]
     yield from check_locks(holdings, played, ledger)
-    accesses = [one for one in world.accesses if life.begins_at <= one.called_at and one.ended_at < life.ends_at]
+    accesses = [
+        one for one in world.accesses if lifetime.begins_at <= one.called_at and one.ended_at < lifetime.ends_at
+    ]
     yield from check_users(accesses, world.passwords, played, ledger)
     for end in played.lease_ends:
         # This holds for the leases of a backup too.
-        if end.is_expiry and end.at < life.begins_at + played.grants[end.lease]:
+        if end.is_expiry and end.at < lifetime.begins_at + played.grants[end.lease]:
             yield f"lease {end.lease:x} expired at {end.at:.3f}, within its TTL of the cluster's start"
     for index, version in played.versions.items():
         if ledger.knows[index] < version:
@@ -75,7 +77,7 @@ def check_life(life: Life, world: World) -> Iterator[str]:
             break
 
 
-def check_whole(world: World, *, has_restore: bool) -> Iterator[str]:
+def check_monotonic(world: World, *, has_restore: bool) -> Iterator[str]:
     """Yield what went back in time, even over a restore."""
     yield from check_fences(world.holdings)
     if has_restore:

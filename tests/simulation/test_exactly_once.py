@@ -6,14 +6,14 @@ from collections import Counter
 
 import pytest
 
-from simulators.nodes.scenes import play
+from simulators.nodes.scenarios import play
 from simulators.programs.exactly_once_scenarios import OPTIONS, SCENARIOS
-from simulators.programs.exactly_once_sim import LONG_TIMEOUT_S, MUST_HAPPEN, SEEDS_TELLING, Plan, Report, run
+from simulators.programs.exactly_once_sim import COVERAGE_SEEDS, LONG_TIMEOUT_S, MUST_HAPPEN, Plan, Report, run
 from tests.long_runs import long_run
 from tests.simulation.conftest import Reports
 
 SEEDS = range(6)
-MORE = long_run(range(1000, 1000 + SEEDS_TELLING))
+MORE = long_run(range(1000, 1000 + COVERAGE_SEEDS))
 RARE = {
     "answers that came after another sending",
     "calls of unknown outcome that happened",
@@ -66,4 +66,4 @@ def test_more_seeds(reports: Reports, seed: int) -> None:
 def test_all_has_happened_that_must(reports: Reports) -> None:
     happened = sum((report.happened for report in reports.of_all(run, MORE)), Counter())
     never = [name for name in MUST_HAPPEN if not happened[name]]
-    assert not never or len(MORE) < SEEDS_TELLING, happened
+    assert not never or len(MORE) < COVERAGE_SEEDS, happened

@@ -1,4 +1,4 @@
-"""Scenes for entries that are too large for one turn, or ask for more than fits into memory (S39)."""
+"""Scenarios for entries that are too large for one turn, or ask for more than fits into memory (S39)."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ async def _write(cluster: Cluster, name: str, op: Op, arguments: list[Any]) -> N
         await cluster.connection(name).write(0, 0, [0, int(op), None, arguments], 5.0)
 
 
-async def _must_be_alike(cluster: Cluster) -> None:
+async def _assert_same_state(cluster: Cluster) -> None:
     await cluster.advance(5.0)
     machines = [cluster.node(name).machine for name in cluster.names]
     states = {(machine.revision, machine.get(b"k00"), machine.get(b"z")) for machine in machines}
@@ -68,7 +68,7 @@ async def a_member_dies_within_an_entry(cluster: Cluster) -> None:
     await cluster.advance(2.0)
     await cluster.kill(name, power=False)
     await cluster.start(name)
-    await _must_be_alike(cluster)
+    await _assert_same_state(cluster)
 
 
 async def a_transaction_reads_too_much(cluster: Cluster) -> None:
@@ -86,9 +86,9 @@ async def a_transaction_reads_too_much(cluster: Cluster) -> None:
     with patch("coord.mvcc.txn.REPLY_BYTES_MAX", _KEYS * 100):
         await _write(cluster, leader, Op.TXN, [[], [[int(Op.PUT), [b"z", b"1"]], half, half], []])
         await _write(cluster, leader, Op.TXN, [[], [[int(Op.PUT), [b"z", b"2"]], half, whole], []])
-        await _must_be_alike(cluster)
+        await _assert_same_state(cluster)
 
 
-ENTRY_SCENES: Final[dict[str, Callable[[Cluster], Awaitable[None]]]] = {
-    scene.__name__: scene for scene in (a_member_dies_within_an_entry, a_transaction_reads_too_much)
+ENTRY_SCENARIOS: Final[dict[str, Callable[[Cluster], Awaitable[None]]]] = {
+    scenario.__name__: scenario for scenario in (a_member_dies_within_an_entry, a_transaction_reads_too_much)
 }

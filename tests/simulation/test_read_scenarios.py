@@ -1,4 +1,4 @@
-"""The scenes for renewals (S22) and readiness (S41) hold, and find the bugs that are planted for them."""
+"""The scenarios for renewals (S22) and readiness (S41) hold, and find the bugs that are planted for them."""
 
 from __future__ import annotations
 
@@ -6,27 +6,27 @@ import pytest
 
 from coord.protocol.ops import Op
 from coord.testing.cluster import Cluster
-from simulators.mutants.hunt import Mutant, run_apart
+from simulators.mutants.hunt import Mutant, run_in_subprocess
 from simulators.mutants.reads import MUTANTS
-from simulators.nodes.read_scenes import READ_SCENES
-from simulators.nodes.scenes import play
+from simulators.nodes.read_scenarios import READ_SCENARIOS
+from simulators.nodes.scenarios import play
 
 
 @pytest.mark.parametrize("seed", [0, 1, 2])
-@pytest.mark.parametrize("name", READ_SCENES)
-def test_a_scene_holds(name: str, seed: int) -> None:
-    play(READ_SCENES[name], seed)
+@pytest.mark.parametrize("name", READ_SCENARIOS)
+def test_a_scenario_holds(name: str, seed: int) -> None:
+    play(READ_SCENARIOS[name], seed)
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_planted_bug_is_found(mutant: Mutant) -> None:
-    assert "AssertionError" in run_apart("simulators.mutants.reads", mutant).failure
+    assert "AssertionError" in run_in_subprocess("simulators.mutants.reads", mutant).failure
 
 
 def test_stalls_that_follow_each_other_closely_do_not_count_as_one() -> None:
     """S22: the member runs for less than a heartbeat each time. The lease has its TTL twice, and one stall."""
 
-    async def scene(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         name = await cluster.leader()
         await cluster.connection(name).write(0, 0, [0, int(Op.LEASE_GRANT), None, [5, 7]], 5.0)
         node = cluster.node(name)
@@ -38,4 +38,4 @@ def test_stalls_that_follow_each_other_closely_do_not_count_as_one() -> None:
         assert node.machine.lease_ttl(7)
         assert node.leases.remaining_s(7) == 0
 
-    play(scene, size=1)
+    play(scenario, size=1)

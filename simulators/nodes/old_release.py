@@ -36,8 +36,8 @@ from coord.testing.sim.backend import SimState
 COMMIT: Final = "018c179"
 KNOWS: Final = 2
 """Its newest cluster version."""
-JUDGED: Final = "stores compared with the real release 0.2"
-_PROGRAM: Final = Path(__file__).with_name("old_machine_program.py")
+COMPARED: Final = "stores compared with the real release 0.2"
+_PROGRAM: Final = Path(__file__).with_name("old_release_program.py")
 
 
 @cache
@@ -59,7 +59,7 @@ def old_source() -> Path | None:
 
 
 @define
-class OldMachine:
+class OldRelease:
     """Collects what members store, and compares it at the end."""
 
     stored: dict[tuple[str, int], SimState] = field(factory=dict)
@@ -79,18 +79,20 @@ class OldMachine:
         if (source := old_source()) is None:
             return
         indexes = takewhile(lambda index: played.versions[index] <= KNOWS, sorted(ledger.entries))
-        asked = [(index, *ledger.entries[index]) for index in indexes], {index for _, index in self.stored}
+        request = [(index, *ledger.entries[index]) for index in indexes], {index for _, index in self.stored}
         environment = {**os.environ, "PYTHONPATH": f"{source / 'src'}{os.pathsep}{source}"}
         command = [sys.executable, "-P", str(_PROGRAM)]
-        told = subprocess.run(command, input=pickle.dumps(asked), stdout=subprocess.PIPE, env=environment, check=True)
-        origin, answers, rows, records = pickle.loads(told.stdout)
+        process = subprocess.run(
+            command, input=pickle.dumps(request), stdout=subprocess.PIPE, env=environment, check=True
+        )
+        origin, answers, rows, records = pickle.loads(process.stdout)
         assert Path(origin).is_relative_to(source), f"{origin} is not the old release"
-        for index, writes in groupby(played.writes, lambda judged: judged.index):
-            for judged, (revision, ok, payload) in zip(writes, answers.get(index, ()), strict=index in answers):
-                old = revision, ok, decode(payload) if ok else judged.answer.result
+        for index, writes in groupby(played.writes, lambda replayed: replayed.index):
+            for replayed, (revision, ok, payload) in zip(writes, answers.get(index, ()), strict=index in answers):
+                old = revision, ok, decode(payload) if ok else replayed.answer.result
                 # The model keeps answers of any size.
-                if old != judged.answer and (ok or AnswerGone.outcome.encode() not in payload):
-                    yield f"release 0.2 answers {revision, ok, payload!r:.200} to {judged!r:.400}"
+                if old != replayed.answer and (ok or AnswerGone.outcome.encode() not in payload):
+                    yield f"release 0.2 answers {revision, ok, payload!r:.200} to {replayed!r:.400}"
         for (name, index), state in self.stored.items():
             if index in rows:
                 self.compared += 1

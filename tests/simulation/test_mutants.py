@@ -1,0 +1,86 @@
+"""All planted bugs still fit the source, and those that are quick to find are found. `make mutants` tries all.
+
+`tests/raft/test_mutants.py` does the same for the Raft core.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from simulators.mutants import scripted
+from simulators.mutants.hunt import LISTS, ROOT, Mutant, check, find, read_lists, run_in_subprocess
+
+ALL = [mutant for name, mutant in read_lists(LISTS) if name != "simulators.mutants.raft"]
+QUICK = {
+    "simulators.mutants.nodes": (
+        "accept a changed incarnation",
+        "acknowledge entries before the sync",
+        "believe whoever says hello in a member's name",
+        "acknowledge a renewal without clearing its checkpoint",
+        "expire what an earlier leader meant to",
+        "ignore what the client has seen",
+        "let a leader count itself before its own sync",
+        "look only at checkpoints that are applied",
+        "remove records by their place in a revision",
+        "remove the newest records of a key first",
+        "skip what a snapshot brought",
+        "take a message of another sender",
+        "trim the overlay before the commit",
+    ),
+    "simulators.mutants.clients": (
+        "ask nobody else for a renewal",
+        "believe in a lease until somebody says that it has ended",
+        "count a lease from when its renewal was answered",
+        "count without what the machine has slept",
+        "forget that a sending was not answered",
+        "own by what a retried write did once",
+        "register no more once the session is lost",
+        "resume point runs ahead of delivered events",
+        "return before the contender's key is gone",
+        "run the other branch where a fence is lost",
+        "send a write without its fence",
+        "take a refusal of the second sending for final",
+        "wait for a contender by its name",
+    ),
+    "simulators.mutants.loops": (
+        "shield nothing on asyncio",
+        "shield nothing for threads",
+        "give up a timer by removing the first for threads",
+        "use the number of a cancelled write again",
+        "send a lone call of a forked child",
+        "let a forked child keep the locks of its parent",
+    ),
+    "simulators.mutants.features": (
+        "delete the owner's key for a call that was given up",
+        "let a watch outlive its right",
+    ),
+    "simulators.mutants.scripted": (
+        "drop the rest of a compare's line",
+        "drop a second transaction",
+        "keep the last permission of an interval",
+        "end a level with one child",
+        "trust a watch after a compaction",
+        "let a page jump to its full size",
+        "give up a page that is late",
+    ),
+}
+FOUND = [
+    *((list_name, find(list_name, name)) for list_name, names in QUICK.items() for name in names),
+    *read_lists(("simulators.mutants.rollback", "simulators.mutants.entries")),
+]
+
+
+@pytest.mark.parametrize("mutant", ALL, ids=lambda mutant: mutant.name)
+def test_a_planted_bug_fits_the_source(mutant: Mutant) -> None:
+    check(mutant)
+
+
+@pytest.mark.parametrize("mutant", scripted.MUTANTS, ids=lambda mutant: mutant.name)
+def test_a_scripted_bug_names_a_test_that_exists(mutant: Mutant) -> None:
+    path, _, name = mutant.setting.partition("::")
+    assert f"def {name}(" in (ROOT / path).read_text()
+
+
+@pytest.mark.parametrize(("list_name", "mutant"), FOUND, ids=[mutant.name for _, mutant in FOUND])
+def test_a_planted_bug_is_found(list_name: str, mutant: Mutant) -> None:
+    assert run_in_subprocess(list_name, mutant).failure
