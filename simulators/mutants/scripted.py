@@ -54,19 +54,19 @@ MUTANTS: Final = (
     _mutant(
         "tell etcd's clients a progress before the start of a watch",
         "S40",
-        _STREAMS + "test_progress_is_not_told_before_the_start_of_a_watch",
+        _STREAMS + "test_progress_never_points_before_the_start_of_a_watch",
         ("coord.etcd.services.watch", "            if not self._starts:\n", "            if True:\n"),
     ),
     _mutant(
         "tell an idle watch of etcd the revision before its start",
         "S40",
-        _STREAMS + "test_progress_is_not_told_before_the_start_of_a_watch",
+        _STREAMS + "test_progress_never_points_before_the_start_of_a_watch",
         ("coord.etcd.services.watch", " if self._starts.get(one, 0) <= revision]", "]"),
     ),
     _mutant(
         "count the waiting data of all streams against each",
         "S30",
-        _STREAMS + "test_an_unread_stream_holds_up_no_other_and_goes_on_when_it_is_read",
+        _STREAMS + "test_an_unread_stream_holds_up_no_other_and_resumes_when_it_is_read",
         ("coord.transport.http2.output", "stream.waiting_bytes > allowed_bytes", "self.waiting_bytes > allowed_bytes"),
     ),
     _mutant(

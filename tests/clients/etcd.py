@@ -55,6 +55,6 @@ class EtcdCluster(ProcessCluster):
     def status(self, name: str) -> Any:
         request = urllib.request.Request(f"http://{self[name].endpoint}/v3/maintenance/status", data=b"{}")
         with suppress(OSError), urllib.request.urlopen(request, timeout=CALL_TIMEOUT_S) as answer:
-            told = json.load(answer)
-            return SimpleNamespace(leader_id=told.get("leader"), header=SimpleNamespace(**told["header"]))
+            output = json.load(answer)
+            return SimpleNamespace(leader_id=output.get("leader"), header=SimpleNamespace(**output["header"]))
         return None

@@ -102,9 +102,9 @@ def leases(ctl: Transcript) -> None:
     ctl("lease list --write-out=json")
     ctl(f"lease keep-alive --once {lease}")
     ctl(f"lease keep-alive {lease}", lines=1)
-    told = ctl(f"lease timetolive {lease} --keys", is_kept=False)
-    if "granted with TTL(600s)" not in told or "attached keys([leased])" not in told:
-        raise Fault(f"etcdctl lease timetolive --keys: {told}")
+    output = ctl(f"lease timetolive {lease} --keys", is_kept=False)
+    if "granted with TTL(600s)" not in output or "attached keys([leased])" not in output:
+        raise Fault(f"etcdctl lease timetolive --keys: {output}")
     ctl(f"lease revoke {lease}")
     ctl("get leased")
     for command in ("revoke", "timetolive", "keep-alive --once"):
@@ -157,9 +157,9 @@ def members(ctl: Transcript) -> None:
 
 
 def leadership(ctl: Transcript) -> None:
-    told = [line.split(", ") for line in ctl("endpoint status", is_kept=False).splitlines()]
-    is_leader = next(column for column, text in enumerate(told[0]) if text in ("true", "false"))
-    leader, follower = (next(line[1] for line in told if line[is_leader] == text) for text in ("true", "false"))
+    output = [line.split(", ") for line in ctl("endpoint status", is_kept=False).splitlines()]
+    is_leader = next(column for column, text in enumerate(output[0]) if text in ("true", "false"))
+    leader, follower = (next(line[1] for line in output if line[is_leader] == text) for text in ("true", "false"))
     ctl(f"move-leader {follower}")
     ctl(f"move-leader {follower}")
     ctl("move-leader 1234567890abcdef")

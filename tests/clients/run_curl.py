@@ -50,14 +50,14 @@ def said(text: str) -> Any:
 def ask(endpoint: str) -> list[Any]:
     """Make each call, then check that a watch sees a put."""
     url = f"http://{endpoint}/v3"
-    told = [said(run("curl", "--silent", f"{url}/{path}", "--data", body)) for path, body in CALLS]
+    output = [said(run("curl", "--silent", f"{url}/{path}", "--data", body)) for path, body in CALLS]
     watch = ("curl", "--silent", "--no-buffer", f"{url}/watch", "--data", '{"create_request": {"key": "Zm9v"}}')
     with started(*watch, stdout=subprocess.PIPE) as watching:
         assert watching.stdout is not None
-        told.append(said(watching.stdout.readline()))
+        output.append(said(watching.stdout.readline()))
         run("curl", "--silent", f"{url}/kv/put", "--data", '{"key": "Zm9v", "value": "YmFy"}')
-        told.append(said(watching.stdout.readline()))
-    return told
+        output.append(said(watching.stdout.readline()))
+    return output
 
 
 def check(cluster: ProcessCluster) -> None:

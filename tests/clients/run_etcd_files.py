@@ -152,5 +152,5 @@ def compare(name: str, expected: dict[str, Any], found: dict[str, Any]) -> None:
     """Raise a `Fault` that names what is other than in the first etcd."""
     others = [what for what in expected if expected[what] != found[what]]
     if others:
-        told = "\n".join(f"{what}: {found[what]!r:.2000}, not {expected[what]!r:.2000}" for what in others)
-        raise Fault(f"{name} has other {', '.join(others)}\n{told}")
+        output = "\n".join(f"{what}: {found[what]!r:.2000}, not {expected[what]!r:.2000}" for what in others)
+        raise Fault(f"{name} has other {', '.join(others)}\n{output}")

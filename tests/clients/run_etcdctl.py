@@ -28,7 +28,7 @@ def parts(entry: Entry) -> list[str]:
     return sorted(part for part in found if re.search(r"\w", part))
 
 
-def told(entry: Entry) -> list[str]:
+def output(entry: Entry) -> list[str]:
     """Return all that a command reported: output, errors and exit status."""
     return [*parts(entry), *sorted(entry.complained.splitlines()), f"status {entry.status}"]
 
@@ -37,7 +37,7 @@ def differences(on_etcd: list[Entry], on_coord: list[Entry]) -> list[str]:
     """Return the unexpected differences."""
     found = []
     for pair in zip(on_etcd, on_coord, strict=True):
-        one, other = map(told, pair)
+        one, other = map(output, pair)
         if one == other:
             continue
         command, why = pair[0].command, pair[0].why_other

@@ -98,11 +98,11 @@ class Program:
             try:
                 line = self._lines.get(timeout=TIMEOUT_S)
             except queue.Empty:
-                raise Fault(f"not within {TIMEOUT_S} s: {wanted or 'its end'}\n{self._told}") from None
+                raise Fault(f"not within {TIMEOUT_S} s: {wanted or 'its end'}\n{self._output}") from None
             if line == wanted:
                 return
             if line is None:
-                raise Fault(f"ended with status {self._process.wait()} before {wanted!r}\n{self._told}")
+                raise Fault(f"ended with status {self._process.wait()} before {wanted!r}\n{self._output}")
             self._last.append(line)
 
     def finish(self) -> None:
@@ -111,10 +111,10 @@ class Program:
         self._process.stdin.close()
         self.wait_for(None)
         if status := self._process.wait(TIMEOUT_S):
-            raise Fault(f"status {status}\n{self._told}")
+            raise Fault(f"status {status}\n{self._output}")
 
     @property
-    def _told(self) -> str:
+    def _output(self) -> str:
         return "\n".join(self._last)
 
 

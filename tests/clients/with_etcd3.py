@@ -22,7 +22,7 @@ TIMEOUT_S = 60
 TRY_S = 5
 PAUSE_S = 0.05
 CREDENTIALS = sys.argv[2:]
-"""For a secured cluster: the authority, a certificate, its key, a user and a password."""
+"""For a secured cluster: the CA, a certificate, its key, a user and a password."""
 Answer = TypeVar("Answer")
 
 

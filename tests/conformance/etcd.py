@@ -93,12 +93,12 @@ def is_ready(port: int, path: str) -> bool:
         connection.close()
 
 
-def check_whole_revisions(last: dict[int, int], watch: int, told: list[Happened], *, is_part: bool) -> None:
+def check_whole_revisions(last: dict[int, int], watch: int, received: list[Happened], *, is_part: bool) -> None:
     """Check that a message's events are in order, and begin a new revision unless the message is a later fragment.
 
     `last` holds the last revision of each watch.
     """
-    revisions = [event.pair.modified for event in told]
+    revisions = [event.pair.modified for event in received]
     before = last.get(watch, 0)
     if sorted(revisions) != revisions or revisions[0] < before or (revisions[0] == before and not is_part):
         raise AssertionError(f"watch {watch}: revisions {revisions} after {before}")
@@ -213,11 +213,11 @@ class _WatchStream:
             )
             if message.get("canceled"):
                 raise AssertionError(f"watch {watch} ended after {events}: {message}")
-            told = [gateway.event(one) for one in message["events"]]
-            check_whole_revisions(self._last_revision, watch, told, is_part=is_part)
+            received = [gateway.event(one) for one in message["events"]]
+            check_whole_revisions(self._last_revision, watch, received, is_part=is_part)
             is_part = message.get("fragment", False)
             fragmented = fragmented or is_part
-            events += told
+            events += received
         return Events(tuple(events), fragmented)
 
     def _send(self, message: dict[str, Any]) -> None:

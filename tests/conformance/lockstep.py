@@ -41,9 +41,9 @@ class Lockstep:
         # etcd 3.4 does not keep the deletes at the compacted revision itself.
         first = max(scope.start + 1, self.machine.compact_revision + is_etcd)
         remembered = self.machine.history(first)
-        told = [event for event in self.machine.told if event.pair.modified >= first]
+        received = [event for event in self.machine.received if event.pair.modified >= first]
         # The previous value in an event may have been compacted since the event was first delivered.
-        assert _pairless(remembered) == _pairless(told)
+        assert _pairless(remembered) == _pairless(received)
         if not remembered:
             return
         key, end = scope.bind(Name("")), scope.bind(PrefixEnd(""))

@@ -24,7 +24,7 @@ MAX_TXN_OPS = 128
 class MachineDriver:
     """Applies each write as a log entry of its own. No time passes, so leases always have their full TTL left.
 
-    `told` holds the events of all entries, as open watches would have received them.
+    `received` holds the events of all entries, as open watches would have received them.
     """
 
     def __init__(self) -> None:
@@ -32,7 +32,7 @@ class MachineDriver:
         self._machine = StateMachine(self._backend)
         self._index = 0
         self._lease = 10**12
-        self.told: list[Happened] = []
+        self.received: list[Happened] = []
 
     def revision(self) -> int:
         """Return the store's current revision."""
@@ -83,7 +83,7 @@ class MachineDriver:
         self._index += 1
         applied = self._machine.apply(self._index, 1, entry)
         for _, events in applied.events:
-            self.told += map(self._happened, events)
+            self.received += map(self._happened, events)
         if applied.compacted:
             for dead in self._machine.compaction_steps():
                 self._backend.remove(dead)

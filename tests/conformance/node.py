@@ -225,10 +225,10 @@ class _WatchLink(_Link):
         while len(events) < count or is_part:
             found = self.next_notification(lambda one: one[0] != Notification.PROGRESS and one[1] == watch)
             assert found[0] == Notification.EVENTS, f"watch {watch} ended after {events}: {found}"
-            told = [wire.event(one) for one in found[3]]
-            assert {event.pair.modified for event in told} == {found[2]}, found
-            check_whole_revisions(self._last_revision, watch, told, is_part=is_part)
+            received = [wire.event(one) for one in found[3]]
+            assert {event.pair.modified for event in received} == {found[2]}, found
+            check_whole_revisions(self._last_revision, watch, received, is_part=is_part)
             is_part = len(found) > 4 and found[4]
             fragmented = fragmented or is_part
-            events += told
+            events += received
         return Events(tuple(events), fragmented)

@@ -76,7 +76,7 @@ ROWS = section(
     ),
     row(
         "alarm.order-of-refusals",
-        "What is wrong with a request whatever the state is told before NOSPACE.",
+        "What is wrong with a request whatever the state is reported before NOSPACE.",
         Alarm("ACTIVATE", "NOSPACE", GONE) >> RAISED,
         put("") >> EMPTY_KEY,
         put("a", "1", ignore_value=True) >> VALUE_PROVIDED,

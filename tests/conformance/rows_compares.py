@@ -16,7 +16,7 @@ _RELATIONS = {
 """For each relation: whether it holds for a value below, equal to, and above the operand."""
 
 
-def judged(*holds: bool) -> tuple[TxnDone, ...]:
+def outcomes(*holds: bool) -> tuple[TxnDone, ...]:
     return tuple(succeeded() if one else failed() for one in holds)
 
 
@@ -143,7 +143,7 @@ _INTERVALS = section(
     ),
     row(
         "compare.range-empty",
-        "Over an empty range integers are judged against one zero pair.",
+        "Over an empty range integers are checked against one zero pair.",
         put("z"),
         *(
             step

@@ -35,10 +35,10 @@ from .words import (
     get_prefix,
     kv,
     put,
+    receives,
     row,
     section,
     succeeded,
-    told,
     txn,
     when,
     wrote,
@@ -198,7 +198,7 @@ ROWS = section(
     ),
     row(
         "lease.txn-missing-elsewhere",
-        "A missing lease in the branch that is not taken is not judged.",
+        "A missing lease in the branch that is not taken is not checked.",
         txn(when("version", "a", "=", 0), then=(put("a"),), orelse=(put("b", lease=Lease(9)),))
         >> succeeded(wrote(1), rev=1),
     ),
@@ -211,7 +211,7 @@ ROWS = section(
     ),
     row(
         "lease.time-to-live-keys",
-        "All keys of the lease are told.",
+        "All keys of the lease are listed.",
         Grant(60, Lease(1)),
         put("b", lease=Lease(1)),
         put("a", lease=Lease(1)),
@@ -249,7 +249,7 @@ ROWS = section(
         put("a", lease=Lease(1)),
         put("c"),
         Watch("w", Name(""), PrefixEnd(""), id=1) >> Created(1),
-        told("w", delete_event("a", 4), delete_event("b", 4)),
+        receives("w", delete_event("a", 4), delete_event("b", 4)),
         TimeToLive(Lease(1)) >> Remaining(Lease(1), -1),
         KeepAlive(Lease(1)) >> Alive(Lease(1), 0),
         get_prefix() >> found(kv("c", "", 3, 3), rev=4),

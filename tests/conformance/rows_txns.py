@@ -163,7 +163,7 @@ _BRANCHES = section(
     ),
     row(
         "txn.read-future-elsewhere",
-        "A read of the future in the branch that is not taken is not judged.",
+        "A read of the future in the branch that is not taken is not checked.",
         put("a", "1"),
         txn(then=(put("b"),), orelse=(get("a", revision=At(9)),)) >> succeeded(wrote(2), rev=2),
     ),
@@ -217,7 +217,7 @@ _NESTED = section(
     ),
     row(
         "txn.nested-compares-first",
-        "All compares of the tree are judged before any operation runs.",
+        "All compares of the tree are checked before any operation runs.",
         txn(
             then=(
                 put("a", "1"),
@@ -264,7 +264,7 @@ _NESTED = section(
     ),
     row(
         "txn.order-of-state-refusals",
-        "In a transaction an absent key is told before a missing lease, all puts are judged before all reads.",
+        "In a transaction an absent key is reported before a missing lease, all puts are checked before all reads.",
         txn(then=(put("a", ignore_value=True, lease=Lease(9)),)) >> KEY_NOT_FOUND,
         txn(then=(get("a", revision=At(9)), put("a", lease=Lease(9)))) >> LEASE_NOT_FOUND,
         txn(then=(put("a", lease=Lease(9)), put("b", ignore_value=True))) >> LEASE_NOT_FOUND,
@@ -292,7 +292,7 @@ _NESTED = section(
     ),
     row(
         "txn.nested-not-taken",
-        "What a branch not taken would be refused for is not judged in a nested transaction either.",
+        "What a branch not taken would be refused for is not checked in a nested transaction either.",
         txn(
             then=(
                 put("a"),
@@ -343,7 +343,7 @@ _LIMITS = section(
     ),
     row(
         "txn.order-of-refusals",
-        "The number of operations is judged before their keys, the keys before duplicates.",
+        "The number of operations is checked before their keys, the keys before duplicates.",
         txn(then=(put(""), *puts(MANY))) >> TOO_MANY_OPS,
         txn(then=(put("a"), put("a"), put(""))) >> EMPTY_KEY,
     ),

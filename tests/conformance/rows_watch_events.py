@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from .vocabulary import At, Compact, Created, Grant, Lease, Name, PrefixEnd, Revoke, Watch
-from .words import delete, delete_event, delete_prefix, kv, put, put_event, row, section, told, txn
+from .words import delete, delete_event, delete_prefix, kv, put, put_event, receives, row, section, txn
 
 BIG = "x" * 700_000
 """Three of these values in one revision exceed the size of a message."""
@@ -16,7 +16,7 @@ _EVENTS = section(
         Watch("w", Name("a"), id=1) >> Created(1),
         put("a", "1"),
         delete("a"),
-        told("w", put_event(kv("a", "1", 1, 1)), delete_event("a", 2)),
+        receives("w", put_event(kv("a", "1", 1, 1)), delete_event("a", 2)),
     ),
     row(
         "watch.delete-nothing",
@@ -24,7 +24,7 @@ _EVENTS = section(
         Watch("w", Name("a"), id=1) >> Created(1),
         delete("a"),
         put("a", "1"),
-        told("w", put_event(kv("a", "1", 1, 1))),
+        receives("w", put_event(kv("a", "1", 1, 1))),
     ),
     row(
         "watch.same-value",
@@ -32,7 +32,7 @@ _EVENTS = section(
         Watch("w", Name("a"), id=1) >> Created(1),
         put("a", "1"),
         put("a", "1"),
-        told("w", put_event(kv("a", "1", 1, 1)), put_event(kv("a", "1", 1, 2, 2))),
+        receives("w", put_event(kv("a", "1", 1, 1)), put_event(kv("a", "1", 1, 2, 2))),
     ),
     row(
         "watch.lease-in-event",
@@ -40,7 +40,7 @@ _EVENTS = section(
         Grant(60, Lease(1)),
         Watch("w", Name("a"), id=1) >> Created(1),
         put("a", "1", lease=Lease(1)),
-        told("w", put_event(kv("a", "1", 1, 1, 1, Lease(1)))),
+        receives("w", put_event(kv("a", "1", 1, 1, 1, Lease(1)))),
     ),
     row(
         "watch.delete-range",
@@ -50,7 +50,7 @@ _EVENTS = section(
         put("a", "1"),
         Watch("w", Name(""), PrefixEnd(""), id=1) >> Created(1),
         delete_prefix(),
-        told("w", delete_event("a", 4), delete_event("b", 4), delete_event("c", 4)),
+        receives("w", delete_event("a", 4), delete_event("b", 4), delete_event("c", 4)),
     ),
     row(
         "watch.revoke",
@@ -61,7 +61,7 @@ _EVENTS = section(
         put("a", "1", lease=Lease(1)),
         Watch("w", Name(""), PrefixEnd(""), id=1) >> Created(1),
         Revoke(Lease(1)),
-        told("w", delete_event("a", 4), delete_event("b", 4), delete_event("c", 4)),
+        receives("w", delete_event("a", 4), delete_event("b", 4), delete_event("c", 4)),
     ),
     row(
         "watch.txn",
@@ -69,7 +69,7 @@ _EVENTS = section(
         put("d", "1"),
         Watch("w", Name(""), PrefixEnd(""), id=1) >> Created(1),
         txn(then=(put("c", "1"), delete("d"), put("a", "1"))),
-        told("w", put_event(kv("c", "1", 2, 2)), delete_event("d", 2), put_event(kv("a", "1", 2, 2))),
+        receives("w", put_event(kv("c", "1", 2, 2)), delete_event("d", 2), put_event(kv("a", "1", 2, 2))),
     ),
     row(
         "watch.txn-past",
@@ -77,40 +77,40 @@ _EVENTS = section(
         put("d", "1"),
         txn(then=(put("c", "1"), delete("d"), put("a", "1"))),
         Watch("w", Name(""), PrefixEnd(""), start=At(2), id=1) >> Created(1),
-        told("w", put_event(kv("c", "1", 2, 2)), delete_event("d", 2), put_event(kv("a", "1", 2, 2))),
+        receives("w", put_event(kv("c", "1", 2, 2)), delete_event("d", 2), put_event(kv("a", "1", 2, 2))),
     ),
     row(
         "watch.txn-part",
-        "A watch is told its part of a transaction.",
+        "A watch gets its part of a transaction.",
         Watch("w", Name("b"), id=1) >> Created(1),
         txn(then=(put("a", "1"), put("b", "1"), put("c", "1"))),
-        told("w", put_event(kv("b", "1", 1, 1))),
+        receives("w", put_event(kv("b", "1", 1, 1))),
     ),
     row(
         "watch.txn-nested",
         "The events of nested transactions come with those of the whole.",
         Watch("w", Name(""), PrefixEnd(""), id=1) >> Created(1),
         txn(then=(put("c", "1"), txn(then=(put("b", "1"),)), put("a", "1"))),
-        told("w", put_event(kv("c", "1", 1, 1)), put_event(kv("b", "1", 1, 1)), put_event(kv("a", "1", 1, 1))),
+        receives("w", put_event(kv("c", "1", 1, 1)), put_event(kv("b", "1", 1, 1)), put_event(kv("a", "1", 1, 1))),
     ),
     row(
         "watch.several",
-        "Each watch of a stream is told what it watches.",
+        "Each watch of a stream gets what it watches.",
         Watch("w", Name("a"), id=1) >> Created(1),
         Watch("w", Name(""), PrefixEnd(""), id=2) >> Created(2),
         put("b", "1"),
         put("a", "1"),
-        told("w", put_event(kv("a", "1", 2, 2)), watch=1),
-        told("w", put_event(kv("b", "1", 1, 1)), put_event(kv("a", "1", 2, 2)), watch=2),
+        receives("w", put_event(kv("a", "1", 2, 2)), watch=1),
+        receives("w", put_event(kv("b", "1", 1, 1)), put_event(kv("a", "1", 2, 2)), watch=2),
     ),
     row(
         "watch.same-key-twice",
-        "Two watches of one key are both told.",
+        "Two watches of one key both get its events.",
         Watch("w", Name("a"), id=1) >> Created(1),
         Watch("w", Name("a"), id=2) >> Created(2),
         put("a", "1"),
-        told("w", put_event(kv("a", "1", 1, 1)), watch=1),
-        told("w", put_event(kv("a", "1", 1, 1)), watch=2),
+        receives("w", put_event(kv("a", "1", 1, 1)), watch=1),
+        receives("w", put_event(kv("a", "1", 1, 1)), watch=2),
     ),
 )
 
@@ -123,7 +123,7 @@ _OPTIONS = section(
         put("a", "1"),
         put("a", "2"),
         delete("a"),
-        told("w", delete_event("a", 3)),
+        receives("w", delete_event("a", 3)),
     ),
     row(
         "watch.no-delete",
@@ -132,7 +132,7 @@ _OPTIONS = section(
         put("a", "1"),
         delete("a"),
         put("a", "2"),
-        told("w", put_event(kv("a", "1", 1, 1)), put_event(kv("a", "2", 3, 3))),
+        receives("w", put_event(kv("a", "1", 1, 1)), put_event(kv("a", "2", 3, 3))),
     ),
     row(
         "watch.no-put-past",
@@ -142,7 +142,7 @@ _OPTIONS = section(
         put("a", "2"),
         delete("a"),
         Watch("w", Name("a"), no_put=True, start=At(1), id=1) >> Created(1),
-        told("w", delete_event("a", 2), delete_event("a", 4)),
+        receives("w", delete_event("a", 2), delete_event("a", 4)),
     ),
     row(
         "watch.filter-in-txn",
@@ -150,7 +150,7 @@ _OPTIONS = section(
         put("a", "1"),
         Watch("w", Name(""), PrefixEnd(""), no_put=True, id=1) >> Created(1),
         txn(then=(put("b", "1"), delete("a"))),
-        told("w", delete_event("a", 2)),
+        receives("w", delete_event("a", 2)),
     ),
     row(
         "watch.no-prev-kv",
@@ -159,7 +159,7 @@ _OPTIONS = section(
         Watch("w", Name("a"), id=1) >> Created(1),
         put("a", "2"),
         delete("a"),
-        told("w", put_event(kv("a", "2", 1, 2, 2)), delete_event("a", 3)),
+        receives("w", put_event(kv("a", "2", 1, 2, 2)), delete_event("a", 3)),
         fresh=True,
     ),
     row(
@@ -170,7 +170,7 @@ _OPTIONS = section(
         put("a", "2"),
         delete("a"),
         put("a", "3"),
-        told(
+        receives(
             "w",
             put_event(kv("a", "1", 1, 1)),
             put_event(kv("a", "2", 1, 2, 2), kv("a", "1", 1, 1)),
@@ -185,7 +185,7 @@ _OPTIONS = section(
         put("a", "2"),
         delete("a"),
         Watch("w", Name("a"), prev_kv=True, start=At(1), id=1) >> Created(1),
-        told(
+        receives(
             "w",
             put_event(kv("a", "1", 1, 1)),
             put_event(kv("a", "2", 1, 2, 2), kv("a", "1", 1, 1)),
@@ -200,7 +200,7 @@ _OPTIONS = section(
         put("a", "3"),
         Compact(At(2), physical=True),
         Watch("w", Name("a"), prev_kv=True, start=At(2), id=1) >> Created(1),
-        told("w", put_event(kv("a", "2", 1, 2, 2)), put_event(kv("a", "3", 1, 3, 3), kv("a", "2", 1, 2, 2))),
+        receives("w", put_event(kv("a", "2", 1, 2, 2)), put_event(kv("a", "3", 1, 3, 3), kv("a", "2", 1, 2, 2))),
     ),
     row(
         "watch.prev-kv-older-than-compacted",
@@ -212,13 +212,13 @@ _OPTIONS = section(
         Watch("w", Name(""), PrefixEnd(""), prev_kv=True, id=1) >> Created(1),
         put("a", "2"),
         put("b", "3"),
-        told(
+        receives(
             "w",
             put_event(kv("a", "2", 1, 4, 2), kv("a", "1", 1, 1)),
             put_event(kv("b", "3", 2, 5, 3), kv("b", "2", 2, 3, 2)),
         ),
         Watch("v", Name(""), PrefixEnd(""), start=At(4), prev_kv=True, id=1) >> Created(1),
-        told(
+        receives(
             "v",
             put_event(kv("a", "2", 1, 4, 2), kv("a", "1", 1, 1)),
             put_event(kv("b", "3", 2, 5, 3), kv("b", "2", 2, 3, 2)),
@@ -231,7 +231,7 @@ _OPTIONS = section(
         put("a", "1"),
         Watch("w", Name(""), PrefixEnd(""), prev_kv=True, id=1) >> Created(1),
         delete_prefix(),
-        told("w", delete_event("a", 3, kv("a", "1", 2, 2)), delete_event("b", 3, kv("b", "2", 1, 1))),
+        receives("w", delete_event("a", 3, kv("a", "1", 2, 2)), delete_event("b", 3, kv("b", "2", 1, 1))),
     ),
     row(
         "watch.fragment",
@@ -241,10 +241,10 @@ _OPTIONS = section(
         put("b", BIG),
         put("c", BIG),
         put("d", BIG),
-        *(told("w", put_event(kv(key, BIG, n, n))) for n, key in enumerate("abcd", start=1)),
+        *(receives("w", put_event(kv(key, BIG, n, n))) for n, key in enumerate("abcd", start=1)),
         Watch("v", Name(""), PrefixEnd(""), prev_kv=True, fragment=True, id=1) >> Created(1),
         delete_prefix(),
-        told(
+        receives(
             "v",
             *(delete_event(key, 5, kv(key, BIG, n, n)) for n, key in enumerate("abcd", start=1)),
             fragmented=True,
@@ -259,7 +259,7 @@ _OPTIONS = section(
         put("d", BIG),
         Watch("v", Name(""), PrefixEnd(""), prev_kv=True, id=1) >> Created(1),
         delete_prefix(),
-        told("v", *(delete_event(key, 5, kv(key, BIG, n, n)) for n, key in enumerate("abcd", start=1))),
+        receives("v", *(delete_event(key, 5, kv(key, BIG, n, n)) for n, key in enumerate("abcd", start=1))),
     ),
 )
 

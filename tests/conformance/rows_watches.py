@@ -30,9 +30,9 @@ from .words import (
     kv,
     put,
     put_event,
+    receives,
     row,
     section,
-    told,
 )
 
 _CREATING = section(
@@ -45,7 +45,7 @@ _CREATING = section(
         put("ab", "1"),
         put("a", "2"),
         delete("a"),
-        told("w", put_event(kv("a", "1", 1, 1)), put_event(kv("a", "2", 1, 3, 2)), delete_event("a", 4)),
+        receives("w", put_event(kv("a", "1", 1, 1)), put_event(kv("a", "2", 1, 3, 2)), delete_event("a", 4)),
     ),
     row(
         "watch.from-now",
@@ -53,7 +53,7 @@ _CREATING = section(
         put("a", "1"),
         Watch("w", Name("a"), id=1) >> Created(1),
         put("a", "2"),
-        told("w", put_event(kv("a", "2", 1, 2, 2))),
+        receives("w", put_event(kv("a", "2", 1, 2, 2))),
     ),
     row(
         "watch.ids",
@@ -63,7 +63,7 @@ _CREATING = section(
         Watch("w", Name("c")) >> Created(2),
         Watch("v", Name("a")) >> Created(0),
         put("a", "1"),
-        told("w", put_event(kv("a", "1", 1, 1)), watch=0),
+        receives("w", put_event(kv("a", "1", 1, 1)), watch=0),
     ),
     row(
         "watch.ids-once",
@@ -79,7 +79,7 @@ _CREATING = section(
         "A client may choose the id; events carry it.",
         Watch("w", Name("a"), id=7) >> Created(7),
         put("a", "1"),
-        told("w", put_event(kv("a", "1", 1, 1)), watch=7),
+        receives("w", put_event(kv("a", "1", 1, 1)), watch=7),
     ),
     row(
         "watch.id-skips-taken",
@@ -95,7 +95,7 @@ _CREATING = section(
         Watch("w", Name("b"), id=7) >> DUPLICATE_WATCH,
         put("b", "1"),
         put("a", "1"),
-        told("w", put_event(kv("a", "1", 2, 2)), watch=7),
+        receives("w", put_event(kv("a", "1", 2, 2)), watch=7),
     ),
     row(
         "watch.id-again",
@@ -111,7 +111,7 @@ _CREATING = section(
         put("c", "1"),
         put("b", "1"),
         put("a", "1"),
-        told("w", put_event(kv("b", "1", 2, 2)), put_event(kv("a", "1", 3, 3))),
+        receives("w", put_event(kv("b", "1", 2, 2)), put_event(kv("a", "1", 3, 3))),
     ),
     row(
         "watch.prefix",
@@ -120,7 +120,7 @@ _CREATING = section(
         put("b", "1"),
         put("a/1", "1"),
         put("a", "1"),
-        told("w", put_event(kv("a/1", "1", 2, 2)), put_event(kv("a", "1", 3, 3))),
+        receives("w", put_event(kv("a/1", "1", 2, 2)), put_event(kv("a", "1", 3, 3))),
     ),
     row(
         "watch.from-key",
@@ -128,14 +128,14 @@ _CREATING = section(
         Watch("w", Name("b"), EVERYTHING, id=1) >> Created(1),
         put("a", "1"),
         put("c", "1"),
-        told("w", put_event(kv("c", "1", 2, 2))),
+        receives("w", put_event(kv("c", "1", 2, 2))),
     ),
     row(
         "watch.everything",
         'An empty key with the end "\\0" is every key.',
         Watch("w", b"", EVERYTHING, id=1) >> Created(1),
         put("a", "1"),
-        told("w", put_event(kv("a", "1", 1, 1))),
+        receives("w", put_event(kv("a", "1", 1, 1))),
     ),
     row(
         "watch.empty-range",
@@ -162,7 +162,7 @@ _STARTS = section(
         put("a", "3"),
         Watch("w", Name("a"), start=At(2), id=1) >> Created(1),
         put("a", "4"),
-        told(
+        receives(
             "w",
             put_event(kv("a", "2", 1, 2, 2)),
             delete_event("a", 3),
@@ -178,7 +178,7 @@ _STARTS = section(
         put("z", "1"),
         put("b", "2"),
         Watch("w", Name("a"), Name("c"), start=At(1), id=1) >> Created(1),
-        told(
+        receives(
             "w",
             put_event(kv("b", "1", 1, 1)),
             put_event(kv("a", "1", 2, 2)),
@@ -190,25 +190,25 @@ _STARTS = section(
         "A long history comes whole and in order.",
         *(put("a", str(number)) for number in range(1, 301)),
         Watch("w", Name("a"), start=At(1), id=1) >> Created(1),
-        told("w", *(put_event(kv("a", str(number), 1, number, number)) for number in range(1, 301))),
+        receives("w", *(put_event(kv("a", str(number), 1, number, number)) for number in range(1, 301))),
     ),
     row(
         "watch.now",
         "A watch may start at the current revision and tells it.",
         put("a", "1"),
         Watch("w", Name("a"), start=At(1), id=1) >> Created(1),
-        told("w", put_event(kv("a", "1", 1, 1))),
+        receives("w", put_event(kv("a", "1", 1, 1))),
     ),
     row(
         "watch.future",
-        "A watch may start in the future; nothing before it is told.",
+        "A watch may start in the future; nothing before it is sent.",
         put("a", "1"),
         Watch("w", Name("a"), start=At(4), id=1) >> Created(1),
         put("a", "2"),
         put("a", "3"),
         put("a", "4"),
         put("a", "5"),
-        told("w", put_event(kv("a", "4", 1, 4, 4)), put_event(kv("a", "5", 1, 5, 5))),
+        receives("w", put_event(kv("a", "4", 1, 4, 4)), put_event(kv("a", "5", 1, 5, 5))),
     ),
     row(
         "watch.compacted",
@@ -221,7 +221,7 @@ _STARTS = section(
         canceled_since_compacted("w", 3),
         Watch("w", Name("a"), id=2) >> Created(2),
         put("a", "4"),
-        told("w", put_event(kv("a", "4", 1, 4, 4)), watch=2),
+        receives("w", put_event(kv("a", "4", 1, 4, 4)), watch=2),
     ),
     row(
         "watch.compacted-takes-id",
@@ -241,7 +241,7 @@ _STARTS = section(
         put("a", "3"),
         Compact(At(2)),
         Watch("w", Name("a"), start=At(2), id=1) >> Created(1),
-        told("w", put_event(kv("a", "2", 1, 2, 2)), put_event(kv("a", "3", 1, 3, 3))),
+        receives("w", put_event(kv("a", "2", 1, 2, 2)), put_event(kv("a", "3", 1, 3, 3))),
     ),
     row(
         "watch.delete-at-compacted",
@@ -270,11 +270,11 @@ _STARTS = section(
         "Compaction does not end a watch that is up to date.",
         Watch("w", Name("a"), id=1) >> Created(1),
         put("a", "1"),
-        told("w", put_event(kv("a", "1", 1, 1))),
+        receives("w", put_event(kv("a", "1", 1, 1))),
         put("a", "2"),
         Compact(At(2)),
         put("a", "3"),
-        told("w", put_event(kv("a", "2", 1, 2, 2)), put_event(kv("a", "3", 1, 3, 3))),
+        receives("w", put_event(kv("a", "2", 1, 2, 2)), put_event(kv("a", "3", 1, 3, 3))),
     ),
 )
 
@@ -288,7 +288,7 @@ _CONTROL = section(
         CancelWatch("w", 1) >> Canceled(),
         put("a", "1"),
         put("b", "1"),
-        told("w", put_event(kv("b", "1", 2, 2)), watch=2),
+        receives("w", put_event(kv("b", "1", 2, 2)), watch=2),
     ),
     row(
         "watch.cancel-unknown",
@@ -307,16 +307,16 @@ _CONTROL = section(
     ),
     row(
         "watch.progress",
-        "A progress request is answered with the revision up to which everything is told.",
+        "A progress request is answered with the revision up to which everything is sent.",
         Watch("w", Name("a"), id=1) >> Created(1),
         put("a", "1"),
-        told("w", put_event(kv("a", "1", 1, 1))),
+        receives("w", put_event(kv("a", "1", 1, 1))),
         put("b", "1"),
         Progress("w") >> Progressed(At(2)),
     ),
     row(
         "watch.progress-idle",
-        "A progress request on a stream that has told nothing yet is answered.",
+        "A progress request on a stream that has sent nothing yet is answered.",
         put("a", "1"),
         Watch("w", Name("a"), id=1) >> Created(1),
         Progress("w") >> Progressed(At(1)),
@@ -333,10 +333,10 @@ _CONTROL = section(
         Watch("w", Name("a"), id=1) >> Created(1),
         put("a", "1"),
         put("a", "2"),
-        told("w", put_event(kv("a", "1", 1, 1)), put_event(kv("a", "2", 1, 2, 2))),
+        receives("w", put_event(kv("a", "1", 1, 1)), put_event(kv("a", "2", 1, 2, 2))),
         Progress("w") >> Progressed(At(2)),
         put("a", "3"),
-        told("w", put_event(kv("a", "3", 1, 3, 3))),
+        receives("w", put_event(kv("a", "3", 1, 3, 3))),
         Progress("w") >> Progressed(At(3)),
     ),
 )

@@ -146,14 +146,14 @@ _PUTS = section(
     ),
     row(
         "put.order-of-refusals",
-        "The key is judged before the value, the value before the lease, both before what the store holds.",
+        "The key is checked before the value, the value before the lease, both before what the store holds.",
         put("", "1", ignore_value=True) >> EMPTY_KEY,
         put("a", "1", ignore_value=True, ignore_lease=True, lease=Lease(9)) >> VALUE_PROVIDED,
         put("a", ignore_lease=True, lease=Lease(9)) >> LEASE_PROVIDED,
     ),
     row(
         "put.order-of-state-refusals",
-        "A missing lease is told before an absent key.",
+        "A missing lease is reported before an absent key.",
         put("a", ignore_value=True, lease=Lease(9)) >> LEASE_NOT_FOUND,
     ),
     row(

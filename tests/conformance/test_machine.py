@@ -9,9 +9,9 @@ from .runner import run
 from .table import ROWS
 from .vocabulary import Row
 
-JUDGED_HERE = [row for row in ROWS if not row.watches and not row.edge]
+CHECKED_HERE = [row for row in ROWS if not row.watches and not row.edge]
 
 
-@pytest.mark.parametrize("row", JUDGED_HERE, ids=lambda row: row.name)
+@pytest.mark.parametrize("row", CHECKED_HERE, ids=lambda row: row.name)
 def test_row(row: Row) -> None:
     run(row, MachineDriver(), is_etcd=False)

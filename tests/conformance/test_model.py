@@ -16,7 +16,7 @@ from .table import ROWS
 from .vocabulary import Alarm, Either, Refused, Request, Row
 
 
-def is_told_by_form(row: Row) -> bool:
+def is_about_request_shape(row: Row) -> bool:
     """Tell whether a row is about malformed requests. The model expects that these were rejected before."""
     expected = [step.expected.coord for step in row.steps if isinstance(step.expected, Either)]
     return any(isinstance(one, Refused) and one.code is Code.INVALID_ARGUMENT for one in expected)
@@ -26,10 +26,12 @@ def is_about_alarms(row: Row) -> bool:
     return any(isinstance(step.request, Alarm) for step in row.steps)
 
 
-JUDGED_HERE = [row for row in ROWS if not (row.watches or row.edge or is_told_by_form(row) or is_about_alarms(row))]
+CHECKED_HERE = [
+    row for row in ROWS if not (row.watches or row.edge or is_about_request_shape(row) or is_about_alarms(row))
+]
 
 
-@pytest.mark.parametrize("row", JUDGED_HERE, ids=lambda row: row.name)
+@pytest.mark.parametrize("row", CHECKED_HERE, ids=lambda row: row.name)
 def test_row(row: Row) -> None:
     run(row, ModelDriver(), is_etcd=False)
 

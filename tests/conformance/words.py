@@ -74,8 +74,8 @@ def row(
     edge: bool = False,
 ) -> Row:
     """Return a row. A request without an expected reply is a step that must not fail."""
-    told = tuple(step if isinstance(step, Step) else Step(step) for step in steps)
-    return Row(name, "", rule, told, differs=differs, newer=newer, fresh=fresh, edge=edge)
+    all_steps = tuple(step if isinstance(step, Step) else Step(step) for step in steps)
+    return Row(name, "", rule, all_steps, differs=differs, newer=newer, fresh=fresh, edge=edge)
 
 
 def section(title: str, *rows: Row) -> tuple[Row, ...]:
@@ -167,7 +167,7 @@ def delete_event(key: str, modified: int, previous: KeyValue | None = None) -> H
     return Happened("DELETE", KeyValue(key_of(key), b"", 0, At(modified), 0), previous)
 
 
-def told(stream: str, *events: Happened, watch: int = 1, fragmented: bool = False) -> Step:
+def receives(stream: str, *events: Happened, watch: int = 1, fragmented: bool = False) -> Step:
     """Return a step that expects exactly these events next on a watch."""
     return NextEvents(stream, watch, len(events)) >> Events(events, fragmented)
 

@@ -1,4 +1,4 @@
-"""A connection of an etcd client without a socket, in front of a node that checks requests and notes them."""
+"""A connection of an etcd client without a socket, in front of a node that checks requests and records them."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ RESULTS: dict[int, Any] = {Method.ALARM_LIST: [[1, 1], [1, 2], [2, 1]], Method.P
 """Other requests get no answer."""
 
 
-class NotingNode(FakeNode):
+class RecordingNode(FakeNode):
     def __init__(self) -> None:
         super().__init__()
         self.logins = SimpleNamespace(has_password=lambda name: True)
@@ -56,7 +56,7 @@ class NotingNode(FakeNode):
 
 class Rig:
     def __init__(self) -> None:
-        self.node = NotingNode()
+        self.node = RecordingNode()
         self.sent: list[bytes] = []
         link: Any = SimpleNamespace(
             buffered_bytes=0, closed=None, send_many=self.sent.extend, budget=None, count_waiting=int

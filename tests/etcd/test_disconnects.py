@@ -37,7 +37,7 @@ async def begin_backup(client: SimClient) -> int:
     return int(backup)
 
 
-def test_backups_of_a_connection_give_up_their_places_at_once() -> None:
+def test_backups_of_a_connection_free_their_slots_at_once() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         gone, other = SimClient(node), SimClient(node)
         for _ in range(BACKUPS_MAX):

@@ -72,17 +72,17 @@ def test_the_examples_of_etcd_s_guide(web: Http) -> None:
     assert web.ask("/v3/kv/deleterange", {"key": "Zm9v", "prev_kv": True})[1]["deleted"] == "1"
 
 
-def test_what_has_its_default_is_left_out_and_unknown_fields_are_passed_over(web: Http) -> None:
+def test_defaults_are_left_out_and_unknown_fields_are_ignored(web: Http) -> None:
     status, answer = web.ask("/v3/kv/range", {"key": b64("absent"), "later": {"a": 1}, "limit": None})
     assert (status, list(answer)) == (200, ["header"])
 
 
 @pytest.mark.parametrize("prefix", ["/v3", "/v3beta", "/v3alpha"])
-def test_older_clients_say_another_version(web: Http, prefix: str) -> None:
+def test_the_path_prefixes_of_older_clients_work(web: Http, prefix: str) -> None:
     assert web.ask(f"{prefix}/maintenance/status")[0] == 200
 
 
-def test_it_is_a_cluster_that_patroni_takes(web: Http) -> None:
+def test_patroni_accepts_the_cluster(web: Http) -> None:
     web.request("GET", "/version")
     versions = json.loads(web.getresponse().read())
     for name in ("etcdserver", "etcdcluster"):
@@ -111,7 +111,7 @@ def test_several_renewals_in_one_body_are_answered_in_order(web: Http) -> None:
     assert [json.loads(line)["result"]["TTL"] for line in lines] == ["20", "40"]
 
 
-def test_a_watch_goes_on_line_by_line_after_its_request(web: Http, node: NodeProcess) -> None:
+def test_a_watch_streams_line_by_line_after_its_request(web: Http, node: NodeProcess) -> None:
     create = {"create_request": {"key": b64("seen/"), "range_end": b64("seen0"), "filters": []}}
     web.request("POST", "/v3/watch", json.dumps(create))
     response = web.getresponse()
@@ -132,8 +132,8 @@ def test_names_are_locked_and_leaders_elected_and_observed(web: Http) -> None:
     assert web.ask("/v3/lock/unlock", {"key": lock["key"]})[0] == 200
     _, elected = web.ask("/v3/election/campaign", {"name": b64("json/vote"), "value": b64("me")})
     web.request("POST", "/v3/election/observe", json.dumps({"name": b64("json/vote")}))
-    told = json.loads(web.getresponse().readline())["result"]["kv"]
-    assert (told["key"], told["value"]) == (elected["leader"]["key"], b64("me"))
+    received = json.loads(web.getresponse().readline())["result"]["kv"]
+    assert (received["key"], received["value"]) == (elected["leader"]["key"], b64("me"))
 
 
 @pytest.mark.parametrize(
@@ -152,11 +152,11 @@ def test_names_are_locked_and_leaders_elected_and_observed(web: Http) -> None:
         ("/v3/kv/rang", {}, 404, 5, "Not Found"),
     ],
 )
-def test_a_mistake_is_told_and_the_connection_goes_on(
+def test_a_bad_request_gets_an_error_and_the_connection_stays_open(
     web: Http, path: str, body: object, status: int, code: int, text: str
 ) -> None:
-    told, answer = web.ask(path, body)
-    assert (told, answer["code"]) == (status, code)
+    received, answer = web.ask(path, body)
+    assert (received, answer["code"]) == (status, code)
     assert text in answer["message"]
     sock = web.sock
     assert web.ask("/v3/lease/leases")[0] == 200
@@ -187,7 +187,7 @@ def request(path: str, body: bytes, *headers: str) -> bytes:
     return "\r\n".join(lines).encode() + body
 
 
-def test_requests_that_do_not_wait_for_answers_are_answered_in_order(web: Http) -> None:
+def test_pipelined_requests_are_answered_in_order(web: Http) -> None:
     leases = request("/v3/lease/leases", b"{}")
     answered = exchange(
         web, leases + request("/v3/kv/nothing", b"") + leases + request("/v3/watch", b"{", "Connection: close")
@@ -195,7 +195,7 @@ def test_requests_that_do_not_wait_for_answers_are_answered_in_order(web: Http) 
     assert re.findall(rb"HTTP/1.1 (\d+)", answered) == [b"200", b"404", b"200", b"400"]
 
 
-def test_a_body_is_asked_for(web: Http) -> None:
+def test_expect_100_continue_is_answered(web: Http) -> None:
     with socket.create_connection((web.host, web.port), timeout=30) as sock:
         sock.sendall(request("/v3/lease/leases", b"{}", "Expect: 100-continue").removesuffix(b"{}"))
         assert sock.recv(100) == b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -209,7 +209,7 @@ def test_a_health_check_may_follow_on_the_same_connection(web: Http) -> None:
     assert answered.lower().count(b"connection: close") == 1
 
 
-def test_each_request_has_to_name_this_server(web: Http) -> None:
+def test_each_request_needs_a_valid_host_header(web: Http) -> None:
     foreign = request("/v3/lease/leases", b"").replace(b"localhost", b"evil.example")
     answered = exchange(web, request("/v3/lease/leases", b"") + foreign)
     assert b"HTTP/1.1 403" in answered

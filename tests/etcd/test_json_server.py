@@ -1,4 +1,4 @@
-"""The JSON gateway's HTTP/1.1 parser without a socket, for any input in any pieces."""
+"""The JSON gateway's HTTP/1.1 parser without a socket, for any input in any chunks."""
 
 from __future__ import annotations
 
@@ -34,20 +34,20 @@ def joined(cuts: list[int], data: bytes) -> tuple[list[Event], JsonServer]:
 
 
 @given(st.lists(st.integers(0, 200)))
-def test_it_does_not_matter_how_a_request_is_cut(cuts: list[int]) -> None:
+def test_it_does_not_matter_how_a_request_is_split(cuts: list[int]) -> None:
     events, _ = joined(cuts, KEEP_ALIVE)
     assert [type(event) for event in events] == [Called, Message, Message, HalfClosed]
     assert [event.data for event in events if type(event) is Message] == [b'{"ID":"1"}', b' {"ID":"}"}']
 
 
 @given(st.lists(TEXTS, min_size=1), st.integers(1, 9))
-def test_objects_in_a_row_are_told_apart_whatever_their_texts_hold(texts: list[str], size: int) -> None:
+def test_consecutive_objects_are_split_whatever_their_strings_hold(texts: list[str], size: int) -> None:
     objects = [{"a": text, "b": {"c": [{}]}} for text in texts]
     data = "\n".join(map(json.dumps, objects)).encode()
-    pieces = ObjectSplitter()
-    found = [piece for at in range(0, len(data), size) for piece in pieces.feed(data[at : at + size])]
+    chunks = ObjectSplitter()
+    found = [chunk for at in range(0, len(data), size) for chunk in chunks.feed(data[at : at + size])]
     assert list(map(json.loads, found)) == objects
-    assert not pieces.rest()
+    assert not chunks.rest()
 
 
 @given(
@@ -62,7 +62,7 @@ def test_any_bytes_are_requests_or_are_answered(data: bytes) -> None:
         if type(event) is Called:
             server.finish(event.stream, 3, "no")
     server.receive(b"")
-    assert all(isinstance(piece, bytes) for piece in server.data_to_send())
+    assert all(isinstance(chunk, bytes) for chunk in server.data_to_send())
 
 
 ANYTHING = st.recursive(
@@ -75,7 +75,7 @@ ANYTHING = st.recursive(
 
 
 @given(st.sampled_from(sorted(MESSAGES)), ANYTHING)
-def test_any_json_is_a_message_or_is_told_why_not(name: str, value: object) -> None:
+def test_any_json_decodes_or_raises_a_decode_error(name: str, value: object) -> None:
     with suppress(DecodeError):
         assert len(JsonEncoding(FakeNode()).read(name, json.dumps(value).encode())) == len(MESSAGES[name])
 

@@ -50,12 +50,12 @@ def test_one_request_too_many_is_refused_and_the_others_are_not() -> None:
     node = FakeNode()
     node.is_lazy = True
     requester = Requester(node, Metrics(), Nowhere())
-    told: list[Any] = []
+    received: list[Any] = []
 
     def answered(revision: int, result: Any, error: ApiError | None) -> None:
-        told.append(str(error))
+        received.append(str(error))
 
     for _ in range(REQUESTS_OPEN_PER_CONNECTION + 1):
         requester.request(Method.RANGE, [b"a"], answered)
     assert len(node.waiting) == REQUESTS_OPEN_PER_CONNECTION
-    assert told == ["etcdserver: too many requests"]
+    assert received == ["etcdserver: too many requests"]

@@ -160,7 +160,7 @@ async def stall(client: GrpcClient, writer: SimClient, count: int) -> list[int]:
     return streams
 
 
-def test_an_unread_stream_holds_up_no_other_and_goes_on_when_it_is_read() -> None:
+def test_an_unread_stream_holds_up_no_other_and_resumes_when_it_is_read() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         writer, client = SimClient(node), GrpcClient(node)
         holder, waiter = [(await writer.write(Op.LEASE_GRANT, [600]))[0] for _ in range(2)]
@@ -188,7 +188,7 @@ def test_an_unread_stream_holds_up_no_other_and_goes_on_when_it_is_read() -> Non
     play(scenario)
 
 
-def test_unread_streams_that_take_all_room_are_ended() -> None:
+def test_unread_streams_that_fill_the_buffer_are_ended() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         writer, client = SimClient(node), GrpcClient(node)
         watch = client.watch(b"small")
@@ -206,7 +206,7 @@ def test_unread_streams_that_take_all_room_are_ended() -> None:
     play(scenario)
 
 
-def test_progress_is_not_told_before_the_start_of_a_watch() -> None:
+def test_progress_never_points_before_the_start_of_a_watch() -> None:
     """S40: Go's client would resume from there, and get events again."""
 
     async def scenario(host: SimHost, node: Node) -> None:
@@ -224,8 +224,10 @@ def test_progress_is_not_told_before_the_start_of_a_watch() -> None:
             await by_json.post("/v3/watch", {"progress_request": {}})
             await client.run(7)
         await by_json.run()
-        told = [{(one[1], one[0][2]) for one in client.messages(stream) if not one[2]} for stream in (alone, beside)]
-        assert told == [{(0, 4), (-1, 4)}, {(0, 2), (0, 3), (0, 4), (1, 4), (-1, 4)}]
+        received = [
+            {(one[1], one[0][2]) for one in client.messages(stream) if not one[2]} for stream in (alone, beside)
+        ]
+        assert received == [{(0, 4), (-1, 4)}, {(0, 2), (0, 3), (0, 4), (1, 4), (-1, 4)}]
         assert {(one.get("watch_id"), one["header"]["revision"]) for one in by_json.messages()[1:]} == {
             (None, "4"),
             ("-1", "4"),

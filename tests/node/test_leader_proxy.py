@@ -137,7 +137,7 @@ def test_a_call_waits_for_a_leader_and_for_a_link_and_names_the_reason_at_its_en
 
 
 @pytest.mark.parametrize("how", ["the link breaks", "another leads"])
-def test_what_may_be_asked_twice_is_asked_again(how: str) -> None:
+def test_idempotent_calls_are_retried(how: str) -> None:
     rig = Rig()
     client = rig.ask(KEEP_ALIVE)
     first = rig.sent.pop()
@@ -178,7 +178,7 @@ def test_a_change_that_was_sent_is_not_sent_again_and_its_outcome_is_unknown() -
     assert read.error.text == server_stopped().text
 
 
-def test_what_was_not_handled_is_asked_again_but_not_in_a_loop() -> None:
+def test_an_unhandled_call_is_retried_but_not_in_a_loop() -> None:
     rig = Rig()
     client = rig.ask(REMOVE)
     for _ in range(3):
@@ -196,7 +196,7 @@ def test_what_was_not_handled_is_asked_again_but_not_in_a_loop() -> None:
     assert client.replies == [[7, 9, [[]]]]
 
 
-def test_a_member_that_comes_to_lead_serves_its_own_calls() -> None:
+def test_a_member_that_becomes_leader_serves_its_own_calls() -> None:
     rig = Rig(leader=0)
     client = rig.ask(KEEP_ALIVE)
     rig.leader = 1
@@ -231,7 +231,7 @@ def test_a_member_that_does_not_lead_says_that_it_did_nothing() -> None:
     assert rig.sent == [CallReply(1, 2, 31, None, no_leader().to_wire(), is_unhandled=True)]
 
 
-def test_calls_of_those_who_left_and_canceled_are_dropped() -> None:
+def test_calls_of_disconnected_clients_and_canceled_calls_are_dropped() -> None:
     rig = Rig()
     gone, canceled, change = rig.ask(KEEP_ALIVE), rig.ask(KEEP_ALIVE), rig.ask(REMOVE)
     rig.leader_proxy.forget(gone)

@@ -15,13 +15,14 @@ import orjson
 
 from coord.etcd.encoding.json import ObjectSplitter
 from coord.etcd.json_paths import method_of
+from coord.etcd.services.streaming import HANDLERS
 from coord.etcd.status import NOT_FOUND, RESOURCE_EXHAUSTED, UNIMPLEMENTED
 from coord.limits import HTTP_HEAD_BYTES_MAX, SEND_BUFFER_HIGH_BYTES
 from coord.transport.http import HttpRequest, HttpResponse, RefusedError, request_of
 from coord.transport.http2.events import Called, Ended, Event, HalfClosed, Message
 
 _METADATA: Final = "grpc-metadata-"
-_CLIENT_STREAMING: Final = frozenset(("/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"))
+_CLIENT_STREAMING: Final = frozenset(path for path, handler in HANDLERS.items() if handler.is_client_streaming)
 """Calls whose body can have several messages, and which are answered before the body ends."""
 _HTTP_STATUS: Final[Mapping[int, int]] = {
     **dict.fromkeys((3, 9, 11), 400),

@@ -6,7 +6,7 @@ from coord.etcd.encoding.protobuf import ProtobufEncoding
 from tests.server.fake_node import FakeNode
 
 
-def test_a_header_tells_of_the_node_as_it_stands_though_the_client_is_silent() -> None:
+def test_a_header_has_the_current_state_of_the_node_though_the_client_is_idle() -> None:
     """A client that only watches must also see a new term, because clients leave a member whose term is outdated."""
     node = FakeNode()
     encoding = ProtobufEncoding(node)

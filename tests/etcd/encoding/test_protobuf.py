@@ -99,6 +99,6 @@ def test_google_reads_what_is_written_and_the_other_way_round(data: st.DataObjec
 
 @pytest.mark.parametrize("name", ["TxnRequest", "RangeRequest", "WatchRequest"])
 @given(data=st.binary(max_size=60))
-def test_any_bytes_are_a_message_or_are_told_to_be_none(name: str, data: bytes) -> None:
+def test_any_bytes_decode_or_raise_a_decode_error(name: str, data: bytes) -> None:
     with suppress(DecodeError):
         assert len(read(name, data)) == len(FIELDS[name])

@@ -26,7 +26,7 @@ PROTOBUF, JSON = ProtobufEncoding(NO_NODE), JsonEncoding(NO_NODE)
 
 
 @pytest.mark.parametrize("path", ["kv/txn", "watch", "lease/keepalive", "lock/lock", "auth/authenticate"])
-def test_a_stranger_s_long_request_is_refused_unread(path: str) -> None:
+def test_a_long_unauthenticated_request_is_refused_undecoded(path: str) -> None:
     rig = Rig()
     rig.node.is_auth_on, rig.node.logins.admit = True, refuse
     assert user_empty().text in rig.post(path, b"{" + b"?" * SHORT_MESSAGE_BYTES + b"}").answer
@@ -82,7 +82,7 @@ def test_a_wrong_value_of_any_depth_or_length_gets_a_short_error() -> None:
         PROTOBUF.read("WatchRequest", write("WatchRequest", [[b"a", b"", 0, False, [0] * 2_000]]))
 
 
-def test_requests_that_are_sent_without_waiting_are_all_answered(node: NodeProcess) -> None:
+def test_pipelined_requests_are_all_answered(node: NodeProcess) -> None:
     requests = [posted("kv/put", {"key": "YQ==", "value": "YWJj" * size}) for size in (1, 50_000, 10) * 10]
     with socket.create_connection(("127.0.0.1", node.client_port), 30) as link:
         link.sendall(b"".join(requests))
@@ -93,7 +93,7 @@ def test_requests_that_are_sent_without_waiting_are_all_answered(node: NodeProce
             answers += data
 
 
-def test_requests_behind_a_call_that_goes_on_are_not_piled_up() -> None:
+def test_pipelined_requests_behind_an_open_stream_are_bounded() -> None:
     rig = Rig().post("watch", {})
     server: Any = rig.connection._server
     assert not server.is_full

@@ -52,7 +52,7 @@ def test_a_user_without_a_password_gains_none(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("bucket", "row", "told"),
+    ("bucket", "row", "message"),
     [
         ("authUsers", write("User", [b"\0", b"", [], None]), "cannot have the user or role '\\x00'"),
         ("authRoles", write("Role", [b"\xff", []]), "cannot have the user or role"),
@@ -61,8 +61,8 @@ def test_a_user_without_a_password_gains_none(tmp_path: Path) -> None:
         ("lease", b"\x08", "damaged in its leases"),
     ],
 )
-def test_rows_that_coord_cannot_have_are_named(tmp_path: Path, bucket: str, row: bytes, told: str) -> None:
-    assert told in refused(etcd_file(tmp_path / "file", **{bucket: [(b"k", row)]}))
+def test_rows_that_coord_cannot_have_are_named(tmp_path: Path, bucket: str, row: bytes, message: str) -> None:
+    assert message in refused(etcd_file(tmp_path / "file", **{bucket: [(b"k", row)]}))
 
 
 def test_etcd_gets_the_role_backup_and_intervals_that_it_reads_alike() -> None:
@@ -92,7 +92,7 @@ def brought(permissions: dict[tuple[bytes, bytes], int]) -> list[tuple[Any, ...]
     return writes
 
 
-def test_an_import_takes_no_right_away_and_leaves_none_out() -> None:
+def test_an_import_removes_no_permission_and_leaves_none_out() -> None:
     assert brought({(b"a", b""): READ}) == [(Op.ROLE_GRANT, "app", READWRITE, b"a", b"")]
     assert brought({(b"a", b""): WRITE}) == []
     with pytest.raises(CommandError, match=f"there would be {PERMISSIONS_MAX + 1} permissions in the role 'app'"):
@@ -121,7 +121,7 @@ def fill(side: Side, grants: list[list[tuple[int, bytes, bytes]]]) -> None:
             side.call("auth/role/grant", name=name, perm={"permType": kind, "key": text(key), "range_end": text(end)})
 
 
-def rights(side: Side, users: int) -> set[tuple[int, str, bytes, bytes]]:
+def permissions(side: Side, users: int) -> set[tuple[int, str, bytes, bytes]]:
     """Return the calls that each user may make."""
     found = set()
     for number in range(users):
@@ -151,17 +151,17 @@ def test_users_of_a_real_etcd_may_do_the_same_here_and_back_in_etcd(tmp_path: Pa
         coord("import", f"http://{old.endpoint}", f"--endpoints={ours.endpoint}", "--finish", "--command-timeout=30s")
         for side in (old, ours):
             side.call("auth/enable")
-        expected = rights(old, len(GRANTS))
-        assert rights(ours, len(GRANTS)) == expected
+        expected = permissions(old, len(GRANTS))
+        assert permissions(ours, len(GRANTS)) == expected
         # Only coord has this role.
         root = Side(ours.cluster, ours.call("auth/authenticate", name="root", password="pw")["token"])
         root.call("auth/user/grant", user="u2", role="backup")
-        expected = rights(ours, len(GRANTS))
+        expected = permissions(ours, len(GRANTS))
         coord("export", f"--etcd={tmp_path}/file", f"--endpoints={ours.endpoint}", "--user=root:pw")
         new = EtcdNode(place(str(tmp_path), "new"), wrapper=("etcd",))
         restore = ["etcdctl", "snapshot", "restore", f"{tmp_path}/file", *founded(new)]
         subprocess.run(restore, check=True, capture_output=True, timeout=60)
         try:
-            assert rights(Side(cast(Any, {"n1": started(new, nodes)})), len(GRANTS)) == expected
+            assert permissions(Side(cast(Any, {"n1": started(new, nodes)})), len(GRANTS)) == expected
         finally:
             new.cleanup()

@@ -40,11 +40,11 @@ def test_files_of_real_releases_are_read(release: str) -> None:
 @pytest.mark.parametrize("seed", range(5))
 def test_what_is_written_is_read_again(tmp_path: Path, seed: int) -> None:
     """Long keys make trees of several levels."""
-    chance = random.Random(seed)
+    randomness = random.Random(seed)
     buckets = {
         name: [
-            (key, chance.randbytes(chance.choice((0, 1, 100, 4000, 9000))))
-            for key in sorted({chance.randbytes(chance.choice((1, 17, 900, 2000))) for _ in range(count)})
+            (key, randomness.randbytes(randomness.choice((0, 1, 100, 4000, 9000))))
+            for key in sorted({randomness.randbytes(randomness.choice((1, 17, 900, 2000))) for _ in range(count)})
         ]
         for name, count in {b"empty": 0, b"one": 1, b"some": 40, b"many": 700}.items()
     }
@@ -64,13 +64,13 @@ def test_the_newer_meta_page_counts_and_one_may_be_damaged(tmp_path: Path) -> No
     assert contents(of(bytes(data))) == {b"key": [(b"a", b"1")]}
 
 
-def test_each_damage_is_found_and_its_place_named() -> None:
+def test_each_damage_is_found_and_its_offset_named() -> None:
     whole = real("3.4")
-    chance = random.Random(1)
+    randomness = random.Random(1)
     for _ in range(50):
         data = bytearray(whole)
-        place = chance.randrange(2 * PAGE_BYTES, len(data))
-        data[place] ^= 1 << chance.randrange(8)
+        place = randomness.randrange(2 * PAGE_BYTES, len(data))
+        data[place] ^= 1 << randomness.randrange(8)
         with pytest.raises(DamageError, match=r"file is damaged.* at byte \d+"):
             of(bytes(data)).check()
 
@@ -83,7 +83,7 @@ def test_each_damage_is_found_and_its_place_named() -> None:
         (106_500, "has no SHA-256 after its last page"),
     ],
 )
-def test_a_file_that_is_cut_off_says_where(size: int, why: str) -> None:
+def test_a_truncated_file_says_where_it_ends(size: int, why: str) -> None:
     with pytest.raises(DamageError, match=why):
         of(real("3.4")[:size]).check()
 
@@ -112,7 +112,7 @@ def test_only_pages_that_are_not_full_are_in_memory(tmp_path: Path) -> None:
     assert (tmp_path / "file").stat().st_size > 20 * MIB > 4 * peak_bytes
 
 
-def test_a_tree_in_circles_ends(tmp_path: Path) -> None:
+def test_a_tree_with_a_cycle_is_refused(tmp_path: Path) -> None:
     """Only a file without a SHA-256 can have one, because etcd makes none."""
     data = bytearray(
         made(tmp_path / "file", {b"key": [(b"%04d" % number, b"x") for number in range(900)]}).read_bytes()
@@ -124,7 +124,7 @@ def test_a_tree_in_circles_ends(tmp_path: Path) -> None:
         contents(of(bytes(data)))
 
 
-def test_no_other_file_is_taken_for_one(tmp_path: Path) -> None:
+def test_no_other_file_is_taken_for_bbolt(tmp_path: Path) -> None:
     with pytest.raises(AssertionError):
         opened(written(tmp_path / "file", b"coord-snapshot\r\n" + bytes(9000)))
 

@@ -65,7 +65,7 @@ def test_a_new_cluster_has_all_that_etcd_had(file: Path, tmp_path: Path) -> None
     close()
 
 
-def test_the_way_back_gives_the_same_rows(file: Path, tmp_path: Path) -> None:
+def test_a_round_trip_gives_the_same_rows(file: Path, tmp_path: Path) -> None:
     source = snapshot(file)
     found, counts = write_etcd(source, "etcd", RealDisk().create(tmp_path / "back"))
     assert (found.keys, counts) == (503, source.view.counts)
@@ -76,7 +76,7 @@ def test_the_way_back_gives_the_same_rows(file: Path, tmp_path: Path) -> None:
     assert dict(after[b"meta"])[b"finishedCompactRev"] == b"\0\0\0\0\0\0\0\x0f_" + bytes(8)
 
 
-def test_only_the_last_values_of_living_keys_are_imported(file: Path) -> None:
+def test_only_the_last_values_of_live_keys_are_imported(file: Path) -> None:
     found = {key: (value, lease) for key, value, lease in live_keys(opened(file))}
     assert len(found) == 503
     assert found[b"app/color"] == (b"green", 0)
@@ -134,7 +134,7 @@ def test_a_user_without_a_password_stays_one(tmp_path: Path) -> None:
     assert read("User", user) == [b"ci", b"", [], [True]]
 
 
-def test_counts_tell_two_files_apart(tmp_path: Path) -> None:
+def test_counts_differ_for_different_files(tmp_path: Path) -> None:
     with etcd_file(tmp_path / "file").open("rb") as file:
         bolt = open_bolt(file, "file")
         assert bolt is not None

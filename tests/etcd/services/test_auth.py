@@ -1,4 +1,4 @@
-"""S42: a password lets in only if somebody has set just that one. `make conformance` asks etcd the same."""
+"""S42: a password authenticates only if somebody has set just that one. `make conformance` asks etcd the same."""
 
 from __future__ import annotations
 
@@ -60,13 +60,13 @@ def post(port: int, path: str, **fields: Any) -> bool:
 
 
 def outcomes(port: int, enable: Any) -> dict[str, list[str]]:
-    """Play all cases, let users count, and try the passwords that each case has named."""
-    told = {}
+    """Play all cases, enable authentication, and try the passwords that each case has named."""
+    accepted = {}
     for name, (added, changes, *_) in CASES.items():
         is_done = post(port, "user/add", name=name, **added)
         for change in changes:
             is_done = post(port, "user/changepw", name=name, **change)
-        told[name] = [] if is_done else ["refused"]
+        accepted[name] = [] if is_done else ["refused"]
     assert post(port, "user/add", name="root", password="top")
     assert post(port, "user/grant", user="root", role="root")
     enable()
@@ -74,19 +74,19 @@ def outcomes(port: int, enable: Any) -> dict[str, list[str]]:
         tried = {"", *(one.get("password", "") for one in (added, *changes))}
         if any("hashedPassword" in one for one in (added, *changes)):
             tried.add("hashed")
-        told[name] += [one for one in sorted(tried) if post(port, "authenticate", name=name, password=one)]
-    return told
+        accepted[name] += [one for one in sorted(tried) if post(port, "authenticate", name=name, password=one)]
+    return accepted
 
 
 @pytest.fixture(scope="module")
-def told(node: NodeProcess) -> Iterator[dict[str, list[str]]]:
+def accepted(node: NodeProcess) -> Iterator[dict[str, list[str]]]:
     with coord.connect_sync(node.endpoint) as client:
         yield outcomes(node.client_port, lambda: client.auth_enable(insecure=True))
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_only_the_password_that_was_set_lets_in(told: dict[str, list[str]], name: str) -> None:
-    assert told[name] == CASES[name][2]
+def test_only_the_password_that_was_set_authenticates(accepted: dict[str, list[str]], name: str) -> None:
+    assert accepted[name] == CASES[name][2]
 
 
 @pytest.mark.conformance
@@ -97,17 +97,17 @@ def test_etcd_does_what_the_cases_say(tmp_path: Any) -> None:
     ):
         link.request("GET", "/version")
         is_old = json.load(link.getresponse())["etcdserver"].startswith("3.4")
-        told = outcomes(server.port, lambda: post(server.port, "enable"))
+        accepted = outcomes(server.port, lambda: post(server.port, "enable"))
     expected = {name: ours if theirs is None else theirs for name, (_, _, ours, theirs) in CASES.items()}
     if is_old:
         # 3.4 knows no hashedPassword, and takes an empty new password as it is.
         expected = {name: one for name, one in expected.items() if "hash" not in name and "base64" not in name}
         expected["locked"] = [""]
-    assert {name: told[name] for name in expected} == expected
+    assert {name: accepted[name] for name in expected} == expected
 
 
 @pytest.mark.usefixtures("told")
-def test_no_door_takes_an_empty_password(node: NodeProcess, channel: grpc.Channel) -> None:
+def test_no_api_accepts_an_empty_password(node: NodeProcess, channel: grpc.Channel) -> None:
     def call(method: str, *fields: Any, token: str = "") -> list[Any]:
         kind = HANDLERS[path := f"/etcdserverpb.Auth/{method}"]
         return read(
@@ -126,5 +126,5 @@ def test_no_door_takes_an_empty_password(node: NodeProcess, channel: grpc.Channe
             call("Authenticate", name, password)
 
 
-def test_a_stored_hash_of_the_empty_text_lets_nobody_in() -> None:
+def test_a_stored_hash_of_the_empty_password_authenticates_nobody() -> None:
     assert not is_password("", bcrypt.hashpw(b"", bcrypt.gensalt(4)).decode())

@@ -80,7 +80,7 @@ def refusal(call: Call) -> tuple[grpc.StatusCode, str]:
     return caught.value.code(), caught.value.details()
 
 
-def test_a_lock_goes_to_who_waits_longest(begin: Begin, grant: Grant, ask: Ask) -> None:
+def test_a_lock_goes_to_the_oldest_waiter(begin: Begin, grant: Grant, ask: Ask) -> None:
     leases = [grant() for _ in range(3)]
     names = [b"lock/%x" % lease for lease in leases]
     header, key = begin(LOCK + "Lock", b"lock", leases[0]).result()
@@ -110,7 +110,7 @@ def test_a_caller_without_a_lease_gets_one_of_a_minute(begin: Begin, ask: Ask) -
 
 
 @pytest.mark.parametrize("call", [LOCK + "Lock", ELECTION + "Campaign"])
-def test_who_goes_away_while_it_waits_leaves_no_key(
+def test_a_waiter_that_cancels_leaves_no_key(
     begin: Begin, grant: Grant, ask: Ask, node: NodeProcess, call: str
 ) -> None:
     owner, lease, other = (grant() for _ in range(3))
@@ -127,7 +127,7 @@ def test_who_goes_away_while_it_waits_leaves_no_key(
     ask("KV/DeleteRange", b"left/", b"left0")
 
 
-def test_a_caller_that_asked_again_elsewhere_keeps_its_place(begin: Begin, grant: Grant, ask: Ask) -> None:
+def test_a_caller_that_retried_elsewhere_keeps_its_place(begin: Begin, grant: Grant, ask: Ask) -> None:
     owner, lease, last = (grant() for _ in range(3))
     _, key = begin(LOCK + "Lock", b"again", owner).result()
     first = begin(LOCK + "Lock", b"again", lease)
@@ -167,8 +167,8 @@ def test_a_leader_is_elected_observed_and_followed(begin: Begin, grant: Grant, a
     following = begin(ELECTION + "Campaign", b"vote", leases[1], b"b")
     wait_until(lambda: len(keys(ask, b"vote/")) == 2)
     header, *_ = begin(ELECTION + "Proclaim", leader, b"a2").result()
-    told, pair = observing.next()
-    assert (told[2], pair) == (header[2], [leader[1], leader[2], header[2], 2, b"a2", leases[0]])
+    received, pair = observing.next()
+    assert (received[2], pair) == (header[2], [leader[1], leader[2], header[2], 2, b"a2", leases[0]])
     assert begin(ELECTION + "Leader", b"vote").result()[1] == pair
     begin(ELECTION + "Resign", leader).result()
     _, next_leader = following.result()

@@ -1,4 +1,4 @@
-"""S37: a caller gives up a `Lock` or a `Campaign` and repeats it elsewhere, in every order of all steps."""
+"""S37: a caller cancels a `Lock` or a `Campaign` and repeats it elsewhere, in every order of all steps."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from coord.etcd.services.concurrency import Campaign, Lock
 from coord.protocol.ops import Method, Op
 from coord.testing.model.store import Model
 
-from .test_multi_step import KEY, LEASE, OTHER, PatientNode, begin
+from .test_multi_step import KEY, LEASE, OTHER, ManualNode, begin
 
 Step = Callable[[], None]
 
@@ -22,7 +22,7 @@ class Call:
     """A call at a member of its own, which hands each request to the model when the test says so."""
 
     def __init__(self, model: Model, kind: type, *, gives_up: bool) -> None:
-        self.model, self.node = model, PatientNode()
+        self.model, self.node = model, ManualNode()
         self.call = begin(self.node, kind, b"lock", LEASE)
         self.gives_up = gives_up
         self.has_written = self.was_late = False
@@ -33,7 +33,7 @@ class Call:
             yield self._serve
         elif self.awaited and self.awaited not in self.model.now:
             yield self._wake
-        if self.gives_up and not self.call.told:
+        if self.gives_up and not self.call.received:
             yield self._give_up
 
     def _serve(self) -> None:
@@ -78,11 +78,11 @@ def endings(kind: type, *, unlocks: bool, both_give_up: bool) -> Iterator[tuple[
 
 
 def has_won(call: Call) -> bool:
-    return any(type(told) is bytes for told in call.call.told)
+    return any(type(received) is bytes for received in call.call.received)
 
 
 @pytest.mark.parametrize("kind", [Lock, Campaign])
-def test_who_was_told_that_it_owns_keeps_its_key(kind: type) -> None:
+def test_a_caller_that_was_granted_the_lock_keeps_its_key(kind: type) -> None:
     wins = 0
     for model, first, second in endings(kind, unlocks=True, both_give_up=False):
         wins += has_won(second)
@@ -92,7 +92,7 @@ def test_who_was_told_that_it_owns_keeps_its_key(kind: type) -> None:
 
 
 @pytest.mark.parametrize("kind", [Lock, Campaign])
-def test_two_calls_that_waited_and_gave_up_leave_no_key(kind: type) -> None:
+def test_two_calls_that_waited_and_were_cancelled_leave_no_key(kind: type) -> None:
     left = [
         KEY in model.now
         for model, first, second in endings(kind, unlocks=False, both_give_up=True)

@@ -11,14 +11,14 @@ HEALTH = "/grpc.health.v1.Health/"
 
 
 @pytest.mark.parametrize(("service", "status"), [("", 1), ("etcdserverpb.KV", 3)])
-def test_a_watch_tells_the_status_and_goes_on(channel: grpc.Channel, service: str, status: int) -> None:
+def test_a_watch_sends_the_status_and_stays_open(channel: grpc.Channel, service: str, status: int) -> None:
     watch = channel.unary_stream(HEALTH + "Watch")(write("HealthCheckRequest", [service]), timeout=30)
     assert read("HealthCheckResponse", next(watch)) == [status]
     assert watch.is_active()
     watch.cancel()
 
 
-def test_only_the_whole_is_known(channel: grpc.Channel) -> None:
+def test_only_the_empty_service_name_is_known(channel: grpc.Channel) -> None:
     check = channel.unary_unary(HEALTH + "Check")
     assert read("HealthCheckResponse", check(b"", timeout=30)) == [1]
     with pytest.raises(grpc.RpcError) as caught:

@@ -1,4 +1,4 @@
-"""Large answers reach etcd's clients whole, at one revision, however slowly they read (S7)."""
+"""Large responses reach etcd's clients whole, at one revision, however slowly they read (S7)."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ RANGE = [b"big/", b"big0", 0, 0, 0, 0, False, False, False, 0, 0, 0, 0]
         ("Lease/LeaseLeases", list(range(1, 1200))),
     ],
 )
-def test_the_pieces_of_an_answer_are_its_plain_encoding(encoding: Encoding, method: str, result: Any) -> None:
+def test_the_chunks_of_a_response_are_its_plain_encoding(encoding: Encoding, method: str, result: Any) -> None:
     call = UNARY_CALLS[f"/etcdserverpb.{method}"]
     assert call.answer is not None
     revision, values = values_of_reply(call.response_type, encode([1, 9, result]))

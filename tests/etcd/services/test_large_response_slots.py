@@ -1,4 +1,4 @@
-"""Clients that do not read their large answers hold up others only for a while, and leave nothing behind."""
+"""Clients that do not read their large responses hold up others only for a while, and leave nothing behind."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class Connection:
         return True
 
 
-def test_an_unread_answer_is_given_up_only_for_another(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unread_response_is_aborted_only_if_another_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.etcd.services.large_response.LARGE_ANSWERS_MAX", 1)
     rig = Rig()
     rig.put(b"k", b"v")

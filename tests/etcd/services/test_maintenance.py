@@ -21,7 +21,7 @@ from tests.etcd.conftest import Ask
 from tests.etcd.files.files import contents, opened, written
 from tests.integration.cluster import NodeProcess
 
-from .test_multi_step import Connection, PatientNode
+from .test_multi_step import Connection, ManualNode
 
 BLOB_BYTES = 32 * KIB
 PATH = "/etcdserverpb.Maintenance/Snapshot"
@@ -57,7 +57,7 @@ def test_the_json_gateway_sends_the_same(node: NodeProcess, ask: Ask, tmp_path: 
     assert contents(bolt)[b"key"]
 
 
-def test_one_who_gives_up_leaves_room_for_the_next(channel: grpc.Channel) -> None:
+def test_a_cancelled_snapshot_frees_its_slot(channel: grpc.Channel) -> None:
     for _ in range(2 * BACKUPS_MAX):
         answers = save(channel)
         next(answers)
@@ -74,26 +74,26 @@ class SlowReader(Connection):
         return self.is_full
 
     def send(self, stream: int, *messages: bytes) -> None:
-        self.told += messages
+        self.received += messages
 
 
-def test_without_a_leader_it_is_what_this_member_has() -> None:
+def test_without_a_leader_a_snapshot_has_the_local_state() -> None:
     """As in etcd: whoever has lost the majority needs a backup the most."""
-    node = PatientNode()
+    node = ManualNode()
     connection = Connection(node)
     connection.call = Snapshot(connection, 1, {})  # type: ignore[arg-type]
     connection.call.on_message(b"")
     assert node.answer(Method.SNAPSHOT, no_leader()) == [0, 0, False, True]
     assert node.answer(Method.SNAPSHOT, PermissionDenied("permission denied")) == [0, 0, True, True]
-    assert connection.told == [(7, "permission denied")]
+    assert connection.received == [(7, "permission denied")]
 
 
-def test_a_slow_reader_gets_one_piece_at_a_time() -> None:
+def test_a_slow_reader_gets_one_chunk_at_a_time() -> None:
     trio.run(read_slowly, clock=trio.testing.MockClock(autojump_threshold=0))
 
 
 async def read_slowly() -> None:
-    node = PatientNode()
+    node = ManualNode()
     connection = SlowReader(node)
     connection.call = Snapshot(connection, 1, {})  # type: ignore[arg-type]
     connection.call.on_message(b"")
@@ -110,11 +110,11 @@ async def read_slowly() -> None:
             assert node.answer(Method.SNAPSHOT, [7, size, b"again"]) == [7], "the node must not forget it"
             kept += 1
     assert kept >= BACKUP_IDLE_S
-    assert len(connection.told) == BACKUP_FRAGMENT_BYTES // BLOB_BYTES
+    assert len(connection.received) == BACKUP_FRAGMENT_BYTES // BLOB_BYTES
     connection.is_full = False
     await trio.sleep(2)
     if len(node.asked[0][3]) == 1:
         node.answer(Method.SNAPSHOT, [7, size, b"again"])
     assert node.answer(Method.SNAPSHOT, [7, size, bytes(32)]) == [7, BACKUP_FRAGMENT_BYTES]
-    assert connection.told[-1] == (0, "")
+    assert connection.received[-1] == (0, "")
     assert node.answer(Method.SNAPSHOT, [7, size, b""]) == [7, size], "the node can forget it"

@@ -28,7 +28,7 @@ def pair(key: bytes, revision: int) -> list[Any]:
     return [key, revision, revision, 1, LEASE, b""]
 
 
-class PatientNode(FakeNode):
+class ManualNode(FakeNode):
     """Records requests, and answers them later."""
 
     def __init__(self) -> None:
@@ -60,7 +60,7 @@ class Connection:
 
     def __init__(self, node: FakeNode) -> None:
         self.node, self.metrics, self.encoding = node, Metrics(), ProtobufEncoding(node)
-        self.told: list[Any] = []
+        self.received: list[Any] = []
         self.call: Any = None
         self.login = ANONYMOUS
 
@@ -68,15 +68,15 @@ class Connection:
         return self
 
     def answer(self, stream: int, message: bytes) -> None:
-        self.told.append(read("LockResponse", message)[1])
+        self.received.append(read("LockResponse", message)[1])
         self.call.end()
 
     def finish(self, stream: int, status: int, text: str) -> None:
-        self.told.append((status, text))
+        self.received.append((status, text))
         self.call.end()
 
     def send(self, stream: int, *messages: bytes) -> None:
-        self.told += [read("LeaderResponse", message)[1][0] for message in messages]
+        self.received += [read("LeaderResponse", message)[1][0] for message in messages]
 
     def flush(self) -> None:
         return
@@ -86,15 +86,15 @@ class Connection:
 
 
 @pytest.fixture
-def node() -> PatientNode:
-    return PatientNode()
+def node() -> ManualNode:
+    return ManualNode()
 
 
-def begin(node: PatientNode, kind: type, *request: Any) -> SimpleNamespace:
+def begin(node: ManualNode, kind: type, *request: Any) -> SimpleNamespace:
     connection = Connection(node)
     call = connection.call = kind(connection, 1, {})
     call.on_message(write(kind.request_type, request))
-    return SimpleNamespace(told=connection.told, end=call.end)
+    return SimpleNamespace(received=connection.received, end=call.end)
 
 
 def entered(first: bytes) -> list[Any]:
@@ -106,16 +106,16 @@ def ahead(*keys: bytes) -> list[Any]:
     return [True, [[20, 5, [[pair(key, 3) for key in keys], False, 1]], [20, 5, [[pair(KEY, 5)], False, 1]]]]
 
 
-def waiting(node: PatientNode) -> SimpleNamespace:
+def waiting(node: ManualNode) -> SimpleNamespace:
     call = begin(node, Lock, b"lock", LEASE)
     node.answer(Op.TXN, entered(OTHER))
     node.answer(Method.TXN, ahead(OTHER))
     assert node.answer(Method.WATCH_CREATE, [0, 6])[:3] == [OTHER, b"", 6]
-    assert not call.told
+    assert not call.received
     return call
 
 
-def assert_leaves(node: PatientNode) -> None:
+def assert_leaves(node: ManualNode) -> None:
     compares, success, _ = node.answer(Op.TXN, [True, []])
     assert compares == [[2, 0, KEY, 5]], "only what this call wrote"
     is_first = [1, 1, b"lock/", 4, b"lock0"]
@@ -123,21 +123,21 @@ def assert_leaves(node: PatientNode) -> None:
     assert not node.asked
 
 
-def test_a_caller_who_goes_before_its_key_is_written_leaves_none(node: PatientNode) -> None:
+def test_a_call_that_is_cancelled_before_its_key_is_written_leaves_none(node: ManualNode) -> None:
     call = begin(node, Lock, b"lock", LEASE)
     call.end()
     node.answer(Op.TXN, entered(OTHER))
     node.answer(Method.TXN, ahead(OTHER))
     assert_leaves(node)
-    assert not call.told
+    assert not call.received
 
 
-def test_a_lost_leader_ends_the_wait_at_once_as_unavailable(node: PatientNode) -> None:
+def test_a_lost_leader_ends_the_wait_at_once_as_unavailable(node: ManualNode) -> None:
     call = waiting(node)
     watcher = node.last
     watcher.notify(encode([2, [0], 0, "etcdserver: no leader"]))
     watcher.flush()
-    assert call.told == [(14, "etcdserver: no leader")]
+    assert call.received == [(14, "etcdserver: no leader")]
     assert node.forgotten == [watcher]
     assert_leaves(node)
 
@@ -145,26 +145,26 @@ def test_a_lost_leader_ends_the_wait_at_once_as_unavailable(node: PatientNode) -
 @pytest.mark.parametrize(
     "change", [[0, [0], 6, [[1, pair(OTHER, 6), None]]], [2, [0], 9, ""]], ids=["deleted", "compacted"]
 )
-def test_after_a_change_it_looks_again(node: PatientNode, change: list[Any]) -> None:
+def test_after_a_change_a_waiter_reads_again(node: ManualNode, change: list[Any]) -> None:
     call = waiting(node)
     watcher = node.last
     watcher.notify(encode([1, [], 6]))
     watcher.flush()
-    assert not node.asked, "a word on how far the watch has come is no change"
+    assert not node.asked, "a progress notification is no change"
     watcher.notify(encode(change))
     watcher.flush()
     node.answer(Method.TXN, ahead())
-    assert call.told == [KEY]
+    assert call.received == [KEY]
     assert not node.asked
 
 
-def test_an_error_of_the_node_is_the_answer(node: PatientNode) -> None:
+def test_an_error_of_the_node_is_the_answer(node: ManualNode) -> None:
     call = begin(node, Lock, b"lock", LEASE)
     node.answer(Op.TXN, NotFound("etcdserver: requested lease not found"))
-    assert call.told == [(2, "etcdserver: requested lease not found")]
+    assert call.received == [(2, "etcdserver: requested lease not found")]
 
 
-def test_an_observer_misses_no_value_and_ends_with_its_caller(node: PatientNode) -> None:
+def test_an_observer_misses_no_value_and_ends_with_its_caller(node: ManualNode) -> None:
     call = begin(node, Observe, b"lock")
     node.answer(Method.RANGE, [[pair(KEY, 3)], False, 1])
     for revision in (6, 7):
@@ -172,7 +172,7 @@ def test_an_observer_misses_no_value_and_ends_with_its_caller(node: PatientNode)
         watcher = node.last
         watcher.notify(encode([0, [0], revision, [[0, pair(KEY, revision), None]]]))
         watcher.flush()
-    assert call.told == [KEY] * 3
+    assert call.received == [KEY] * 3
     node.answer(Method.WATCH_CREATE, [0, 8])
     call.end()
     assert not node.asked

@@ -49,7 +49,7 @@ def files_with(reflect: Ask, symbol: str) -> Iterator[descriptor_pb2.FileDescrip
     return map(descriptor_pb2.FileDescriptorProto.FromString, files)
 
 
-def test_each_service_is_listed_and_its_files_are_a_whole(reflect: Ask) -> None:
+def test_each_service_is_listed_and_its_files_are_complete(reflect: Ask) -> None:
     _, _, (services,), _ = reflect(list_services="")  # type: ignore[misc]
     assert sorted(name for (name,) in services) == sorted(SERVICES)
     for service in SERVICES:
@@ -83,7 +83,7 @@ def test_types_are_those_of_etcd_s_proto_files(reflect: Ask) -> None:
     assert listed.output_type.full_name == "etcdserverpb.MemberListResponse"
 
 
-def test_a_file_is_found_by_its_name_and_what_is_unknown_is_told(reflect: Ask) -> None:
+def test_a_file_is_found_by_its_name_and_an_unknown_one_is_an_error(reflect: Ask) -> None:
     ((file,),), *_ = reflect(file_by_filename="grpc/health/v1/health.proto")  # type: ignore[misc]
     assert descriptor_pb2.FileDescriptorProto.FromString(file).package == "grpc.health.v1"
     for question in ({"file_by_filename": "x.proto"}, {"file_containing_symbol": "x.Y"}, {"extended": "x.Y"}):

@@ -42,7 +42,7 @@ def test_transactions_with_every_kind_of_operation(ask: Ask) -> None:
     assert results[1][2][1] == 1
 
 
-def test_leases_and_what_hangs_on_them(ask: Ask) -> None:
+def test_leases_and_their_attached_keys(ask: Ask) -> None:
     _, lease, ttl_s, error = ask("Lease/LeaseGrant", 60)
     assert (ttl_s, error) == (60, "")
     ask("KV/Put", b"leased", b"", lease)
@@ -55,7 +55,7 @@ def test_leases_and_what_hangs_on_them(ask: Ask) -> None:
     assert ask("Lease/LeaseTimeToLive", lease)[1:] == [lease, -1, 0, []]
 
 
-def test_the_cluster_tells_of_itself(ask: Ask) -> None:
+def test_member_list_and_status_describe_the_cluster(ask: Ask) -> None:
     header, (member,) = ask("Cluster/MemberList", True)
     assert (member[0], member[1]) == (header[1], "n1")
     assert header[2] == 0, "members have no revision"
@@ -73,7 +73,7 @@ def test_there_are_no_users(channel: grpc.Channel) -> None:
     assert read("AuthStatusResponse", answer)[1:] == [False, 1]
 
 
-def test_an_alarm_is_raised_listed_and_ended(ask: Ask) -> None:
+def test_an_alarm_is_activated_listed_and_deactivated(ask: Ask) -> None:
     member = ask("Maintenance/Status")[3]
     no_space = [[member, 1]]
     assert ask("Maintenance/Alarm", 1, member, 1)[1] == no_space
@@ -113,7 +113,7 @@ def test_unknown_calls(channel: grpc.Channel, path: str, text: str) -> None:
     assert (caught.value.code(), caught.value.details()) == (grpc.StatusCode.UNIMPLEMENTED, text)
 
 
-def test_bytes_that_are_no_message_cost_their_call_alone(channel: grpc.Channel, ask: Ask) -> None:
+def test_a_malformed_message_fails_only_its_call(channel: grpc.Channel, ask: Ask) -> None:
     with pytest.raises(grpc.RpcError) as caught:
         channel.unary_unary("/etcdserverpb.KV/Put")(write("PutRequest", [b"a", b"1"])[:-1], timeout=30)
     assert caught.value.code() is grpc.StatusCode.INTERNAL
@@ -142,7 +142,7 @@ def test_what_etcd_answers_without_a_header_has_none(channel: grpc.Channel, ask:
     assert channel.unary_unary("/etcdserverpb.Maintenance/Defragment")(b"", timeout=30) == b""
 
 
-def test_a_range_of_any_size_is_as_its_pages_are(channel: grpc.Channel, ask: Ask) -> None:
+def test_a_range_of_any_size_equals_its_pages(channel: grpc.Channel, ask: Ask) -> None:
     """Large ranges are read in pages, so that the node can do other work in between."""
     for at in range(0, 3000, 100):
         puts = [
@@ -159,7 +159,7 @@ def test_a_range_of_any_size_is_as_its_pages_are(channel: grpc.Channel, ask: Ask
     assert ask("KV/Range", b"many/", b"many0", 2000)[1:] == [pages[:2000], True, 3000]
 
 
-def test_a_caller_that_gives_up_on_a_large_range_disturbs_nobody(ask: Ask, channel: grpc.Channel) -> None:
+def test_a_cancelled_large_range_disturbs_nobody(ask: Ask, channel: grpc.Channel) -> None:
     for part in range(30):
         puts = [[None, [b"given_up/%d/%d" % (part, n), bytes(100), 0, *[False] * 3], None, None] for n in range(100)]
         ask("KV/Txn", [], puts, [])

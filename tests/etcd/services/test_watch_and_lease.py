@@ -45,7 +45,7 @@ def create(key: bytes, range_end: bytes = b"", start: int = 0, *more: Any) -> li
     return [key, range_end, start, *more]
 
 
-def test_watches_of_one_stream_number_themselves_and_see_their_events(watch: Stream, ask: Ask) -> None:
+def test_watches_of_one_stream_get_their_own_ids_and_events(watch: Stream, ask: Ask) -> None:
     watch.send(create(b"w/", b"w0"))
     header, watch_id, created, *_ = watch.next()
     assert (watch_id, created) == (0, True)
@@ -66,7 +66,7 @@ def test_watches_of_one_stream_number_themselves_and_see_their_events(watch: Str
     assert watch.next()[1] == -1
 
 
-def test_a_watch_from_the_past_goes_on_from_there_or_says_that_it_is_compacted(watch: Stream, ask: Ask) -> None:
+def test_a_watch_from_the_past_replays_history_or_is_cancelled_as_compacted(watch: Stream, ask: Ask) -> None:
     first = ask("KV/Put", b"p", b"1")[0][2]
     ask("KV/Put", b"p", b"2")
     watch.send(create(b"p", b"", first))
@@ -92,7 +92,7 @@ def test_leases_are_renewed_in_order_and_a_missing_one_has_no_time_left(channel:
     assert list(stream.answers) == []
 
 
-def test_revisions_that_are_told_at_once_share_a_message(watch: Stream, ask: Ask) -> None:
+def test_revisions_that_are_sent_together_share_a_message(watch: Stream, ask: Ask) -> None:
     """etcd's clients expect this when they watch from a past revision."""
     first = ask("KV/Put", b"joined", b"0")[0][2]
     ask("KV/Put", b"joined", b"1")
@@ -103,7 +103,7 @@ def test_revisions_that_are_told_at_once_share_a_message(watch: Stream, ask: Ask
     assert header[2] == first + 1
 
 
-def test_a_long_past_comes_in_messages_that_clients_take(watch: Stream, ask: Ask) -> None:
+def test_a_long_history_comes_in_messages_that_clients_accept(watch: Stream, ask: Ask) -> None:
     """The clients for Python, Java and Node.js reject messages above 4 MiB."""
     value = bytes(700_000)
     first = ask("KV/Put", b"long", value)[0][2]

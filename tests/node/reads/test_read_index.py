@@ -1,4 +1,4 @@
-"""Read rounds on leaders and followers: shared, lost, late, and without a leader (S8, S29)."""
+"""ReadIndex rounds on leaders and followers: shared, lost, late, and without a leader (S8, S29)."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def test_a_read_that_arrives_during_a_round_waits_for_the_next() -> None:
     assert set(rig.answers) == {1, 2}
 
 
-def test_a_lost_round_gives_its_reads_back_in_their_order_and_paces_the_next() -> None:
+def test_a_lost_round_requeues_its_reads_in_order_and_delays_the_next() -> None:
     rig = Rig()
     rig.ask(1, 2)
     first = rig.reader.start_read_index()
@@ -98,7 +98,7 @@ def test_a_lost_round_gives_its_reads_back_in_their_order_and_paces_the_next() -
     assert set(rig.answers) == {1, 2, 3}
 
 
-def test_a_round_that_nobody_answers_is_started_anew() -> None:
+def test_an_unanswered_round_is_retried() -> None:
     """The message that asked for it, or its answer, may have been lost."""
     rig = Rig()
     rig.ask(1)
@@ -112,7 +112,7 @@ def test_a_round_that_nobody_answers_is_started_anew() -> None:
     assert rig.answers == {1: "served"}
 
 
-def test_a_confirmed_round_that_waits_for_apply_is_not_started_anew() -> None:
+def test_a_confirmed_round_that_waits_for_apply_is_not_retried() -> None:
     rig = Rig()
     rig.ask(1)
     rig.confirm(rig.reader.start_read_index(), index=7)
@@ -162,7 +162,7 @@ def test_a_member_without_a_leader_refuses_what_has_waited_for_an_election_timeo
     assert 3 not in rig.answers
 
 
-def test_a_reader_on_hold_looks_at_nothing_and_serves_what_was_begun_anew() -> None:
+def test_a_paused_reader_reads_nothing_and_restarts_what_was_begun() -> None:
     rig = Rig()
     runs: list[str] = []
 

@@ -30,7 +30,7 @@ def in_steps(node: Node, step_s: float) -> None:
 
 
 def hold_rounds(node: Node) -> Callable[[], None]:
-    """Hold back all read rounds until the returned function is called."""
+    """Hold back all ReadIndex rounds until the returned function is called."""
     held: list[tuple[int, int]] = []
     confirm = node.reader.confirmed
     node.consensus.handlers.to_reader = held.extend
@@ -74,7 +74,7 @@ def test_many_small_reads_do_not_hold_up_a_turn() -> None:
     play(scenario)
 
 
-def test_transactions_over_a_crowd_do_not_hold_up_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_transactions_over_many_keys_do_not_hold_up_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each runs without a pause. With a thousand waiters on a lock it takes 1 ms, so sixty in a turn are a stall."""
 
     async def scenario(host: SimHost, node: Node) -> None:
@@ -112,7 +112,7 @@ def test_a_serializable_read_is_served_in_the_nodes_turn() -> None:
     play(scenario)
 
 
-def test_a_watch_that_names_its_start_asks_nobody_where_there_is_a_leader() -> None:
+def test_a_watch_with_a_start_revision_needs_no_read_index_while_there_is_a_leader() -> None:
     """It gets what this member will apply. But a watch from now on must start after every acknowledged write."""
 
     async def scenario(host: SimHost, node: Node) -> None:
@@ -237,7 +237,7 @@ def test_a_serializable_txn_does_not_go_back_either() -> None:
     play(scenario)
 
 
-def test_rounds_of_the_nodes_own_find_room_when_clients_fill_the_queue(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_internal_reads_are_admitted_when_clients_fill_the_queue(monkeypatch: pytest.MonkeyPatch) -> None:
     """S11: leases expire under any load of reads."""
     monkeypatch.setattr("coord.node.reads.reader.READS_PENDING_MAX", 3)
 

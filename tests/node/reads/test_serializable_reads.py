@@ -1,4 +1,4 @@
-"""Serializable reads on a follower cost the leader nothing: no frame, no read round, no turn of its loop."""
+"""Serializable reads on a follower cost the leader nothing: no frame, no ReadIndex, no turn of its loop."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ async def cost_of(ask: Ask, each: int, client: SimClient, leader: Node, heard: C
     return Cost(Counter(heard), sent() - before, leader.loop.passes - passes, leader.reader.ranges_served - ranges)
 
 
-def test_a_leader_does_not_notice_reads_of_what_a_follower_has(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_leader_does_not_notice_serializable_reads_on_a_follower(monkeypatch: pytest.MonkeyPatch) -> None:
     heard: Counter[type] = Counter()
     leaders: list[Node] = []
     received = NodePeerHandler.received

@@ -75,7 +75,7 @@ async def read_for(client: Reading, seconds: float) -> None:
         client.buffered_bytes = 0
 
 
-@pytest.mark.parametrize("is_past", [False, True], ids=["current", "from history"])
+@pytest.mark.parametrize("is_past", [False, True], ids=["synced", "from history"])
 @pytest.mark.parametrize(("count", "size"), [(300, 1000), (15, 20_000)], ids=["many keys", "large values"])
 def test_a_large_delete_comes_as_fast_as_the_client_reads(is_past: bool, count: int, size: int) -> None:
     async def scenario(host: SimHost, node: Node) -> None:
@@ -193,7 +193,7 @@ def test_a_compaction_waits_for_a_client_that_reads() -> None:
 
 
 @pytest.mark.parametrize("reads_every_s", [WATCH_HOLD_IDLE_S * 2, WATCH_HOLD_IDLE_S * 0.8], ids=["stuck", "crawling"])
-def test_a_compaction_does_not_wait_for_ever_and_the_watch_is_told(reads_every_s: float) -> None:
+def test_a_compaction_does_not_wait_for_ever_and_cancels_the_watch(reads_every_s: float) -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         writer, reader = SimClient(node), Reading(node)
         reader.room_bytes = 1
@@ -231,12 +231,14 @@ def test_the_applier_waits_for_watches_that_do_not_keep_up() -> None:
 @pytest.mark.parametrize("seed", range(8))
 def test_random_watches_get_exactly_what_happened(seed: int) -> None:
     """Watches begin and end, and snapshots replace the state, at any step of a large revision."""
-    chance = random.Random(seed)
+    randomness = random.Random(seed)
 
     async def change(writer: SimClient) -> None:
         for _ in range(25):
-            await fill(writer, chance.sample(KEYS[:80], chance.choice([1, 5, 60])), chance.choice([8, 8, 2000]))
-            await writer.write(Op.DELETE_RANGE, sorted(chance.sample(KEYS[:80], 2)))
+            await fill(
+                writer, randomness.sample(KEYS[:80], randomness.choice([1, 5, 60])), randomness.choice([8, 8, 2000])
+            )
+            await writer.write(Op.DELETE_RANGE, sorted(randomness.sample(KEYS[:80], 2)))
 
     async def scenario(host: SimHost, node: Node) -> None:
         clients = [SimClient(node) for _ in range(4)]
@@ -244,8 +246,8 @@ def test_random_watches_get_exactly_what_happened(seed: int) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(change, SimClient(node))
             while nursery.child_tasks:
-                client = chance.choice(clients)
-                client.slow = chance.random() < 0.2
+                client = randomness.choice(clients)
+                client.slow = randomness.random() < 0.2
                 await act(node, client, watches)
         for client in clients:
             client.slow = False
@@ -261,20 +263,27 @@ def test_random_watches_get_exactly_what_happened(seed: int) -> None:
         assert node.watches.unsynced_count == 0
 
     async def act(node: Node, client: SimClient, watches: list[Any]) -> None:
-        draw = chance.random()
+        draw = randomness.random()
         if draw < 0.1 and len(watches) < 20:
-            key, end = chance.choice(
-                [(b"k", b"l"), (b"k", b"l"), (KEYS[20], KEYS[50]), (chance.choice(KEYS[:80]), b"")]
+            key, end = randomness.choice(
+                [(b"k", b"l"), (b"k", b"l"), (KEYS[20], KEYS[50]), (randomness.choice(KEYS[:80]), b"")]
             )
-            arguments = [key, end, chance.choice([0, max(node.revision - chance.randrange(70), 1)]), 0, False, False]
+            arguments = [
+                key,
+                end,
+                randomness.choice([0, max(node.revision - randomness.randrange(70), 1)]),
+                0,
+                False,
+                False,
+            ]
             watch_id, start = await client.request(Method.WATCH_CREATE, [*arguments, draw < 0.05, False, True])
             watches.append((client, watch_id, key, end, start))
         elif draw < 0.11 and watches:
-            client, watch_id, *_ = watches.pop(chance.randrange(len(watches)))
+            client, watch_id, *_ = watches.pop(randomness.randrange(len(watches)))
             await client.request(Method.WATCH_CANCEL, [watch_id])
         elif draw < 0.12:
             node.watches.pause()
             node.watches.after_install(node.revision)
-        await trio.sleep(chance.choice([0, 0, 0, 0, 0.0005]))
+        await trio.sleep(randomness.choice([0, 0, 0, 0, 0.0005]))
 
     play(scenario)

@@ -16,24 +16,24 @@ async def write(client: SimClient, count: int) -> int:
     return client.acknowledged[-1]
 
 
-def test_all_are_told_before_a_compaction_is_answered() -> None:
+def test_all_clients_get_progress_before_a_compaction_is_answered() -> None:
     """A client that has the answer may end the node at once."""
 
     async def scenario(host: SimHost, node: Node) -> None:
         client, others, idle = SimClient(node), SimClient(node), SimClient(node)
         await client.request(Method.WATCH_CREATE, [b"cfg"])
         last = await write(others, 10)
-        told: list[list[int]] = []
-        others.answered = lambda reply: told.append(list(client.progress))
+        received: list[list[int]] = []
+        others.answered = lambda reply: received.append(list(client.progress))
         await others.write(Op.COMPACT, [last])
-        assert told == [[last]]
+        assert received == [[last]]
         assert client.notifications == []
         assert idle.progress == []
 
     play(scenario)
 
 
-def test_no_more_is_told_than_the_latest_watch_was_given() -> None:
+def test_progress_does_not_pass_an_unsynced_watcher() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client, others = SimClient(node), SimClient(node)
         await client.request(Method.WATCH_CREATE, [b"cfg"])
@@ -50,7 +50,7 @@ def test_no_more_is_told_than_the_latest_watch_was_given() -> None:
     play(scenario)
 
 
-def test_they_are_told_now_and_then_and_when_the_node_stops() -> None:
+def test_progress_is_sent_periodically_and_when_the_node_stops() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client, others = SimClient(node), SimClient(node)
         await client.request(Method.WATCH_CREATE, [b"cfg"])

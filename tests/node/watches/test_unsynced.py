@@ -1,4 +1,4 @@
-"""Late watches catch up without delaying anyone else, however many they are and however much they missed."""
+"""Unsynced watchers catch up without delaying anyone else, however many they are and however much they missed."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def revisions(client: SimClient, watch_id: int) -> list[int]:
     return [note[2] for note in client.notifications if note[0] == 0 and watch_id in note[1]]
 
 
-def test_catching_up_stops_when_the_client_has_enough() -> None:
+def test_catching_up_pauses_while_the_client_is_slow() -> None:
     """A thousand large revisions at once would exceed the hard limit of the link, again after each reconnect."""
 
     async def scenario(host: SimHost, node: Node) -> None:
@@ -59,7 +59,7 @@ def test_catching_up_stops_when_the_client_has_enough() -> None:
     play(scenario)
 
 
-def test_more_late_watches_than_one_scan_takes_all_get_everything(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_more_unsynced_watchers_than_one_scan_takes_all_get_everything(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.node.watches.unsynced.WATCH_CATCH_UP_WATCHES", 7)
     monkeypatch.setattr("coord.node.watches.unsynced.WATCH_CATCH_UP_REVISIONS", 10)
 
@@ -121,7 +121,7 @@ def test_a_connection_with_many_watches_leaves_in_slices() -> None:
     play(scenario)
 
 
-def test_asking_for_progress_behind_a_watch_that_lags_times_out() -> None:
+def test_a_progress_request_behind_an_unsynced_watcher_times_out() -> None:
     """S30: there must always be an answer. Without one, the request would stay open for ever."""
 
     async def scenario(host: SimHost, node: Node) -> None:
@@ -137,7 +137,7 @@ def test_asking_for_progress_behind_a_watch_that_lags_times_out() -> None:
     play(scenario)
 
 
-def test_asking_for_progress_is_answered_when_the_node_stops() -> None:
+def test_a_progress_request_is_answered_when_the_node_stops() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         answers: list[Any] = []
@@ -152,7 +152,7 @@ def test_asking_for_progress_is_answered_when_the_node_stops() -> None:
     play(scenario)
 
 
-def test_a_late_watch_that_compaction_overtakes_is_told_beside_others() -> None:
+def test_compaction_cancels_only_the_unsynced_watcher_that_it_overtakes() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         for _ in range(10):

@@ -85,7 +85,7 @@ def test_one_notification_serves_all_watches_with_the_same_events() -> None:
     play(scenario)
 
 
-def test_watches_that_ask_for_the_same_are_one_for_what_gives_out_events() -> None:
+def test_equal_watches_form_one_watcher_group() -> None:
     """The cost of an event must depend on the connections. With 100 000 watches on one prefix, the loop would block."""
 
     async def scenario(host: SimHost, node: Node) -> None:
@@ -119,7 +119,7 @@ def test_watches_that_ask_for_the_same_are_one_for_what_gives_out_events() -> No
     play(scenario)
 
 
-def test_a_watch_from_the_future_is_given_nothing_of_its_neighbours() -> None:
+def test_a_watch_from_a_future_revision_gets_no_events_of_its_group() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         starts = [4, 0, 5, 0, 6]
@@ -147,7 +147,7 @@ def test_a_revision_comes_whole() -> None:
     play(scenario)
 
 
-def test_history_then_live_without_gap_or_double() -> None:
+def test_history_then_live_without_gap_or_duplicate() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         for number in range(1, 1501):
@@ -191,7 +191,7 @@ def test_filters_and_prev_kv() -> None:
     play(scenario)
 
 
-def test_the_pair_before_is_told_as_long_as_the_revision_before_can_be_read() -> None:
+def test_prev_kv_is_sent_as_long_as_the_previous_revision_can_be_read() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         previous, _ = await watch(client, b"k", b"", 0, 0, False, False, True)
@@ -208,7 +208,7 @@ def test_the_pair_before_is_told_as_long_as_the_revision_before_can_be_read() ->
     play(scenario)
 
 
-def test_a_watch_from_a_compacted_start_is_made_and_then_ended_with_the_revision() -> None:
+def test_a_watch_from_a_compacted_start_is_created_and_then_cancelled_with_the_revision() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         for _ in range(10):
@@ -245,7 +245,7 @@ def test_a_slow_client_falls_back_to_history_and_misses_nothing() -> None:
     play(scenario)
 
 
-def test_a_slow_watch_overtaken_by_compaction_is_told() -> None:
+def test_a_slow_watch_overtaken_by_compaction_is_cancelled() -> None:
     """etcd #17529: it lost events silently."""
 
     async def scenario(host: SimHost, node: Node) -> None:
@@ -304,7 +304,7 @@ def test_progress_says_no_less_than_the_events_before_it() -> None:
     play(scenario)
 
 
-def test_idle_watches_that_ask_are_told_the_revision() -> None:
+def test_idle_watches_with_progress_notify_get_the_revision() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         asked, _ = await watch(client, b"k", b"", 0, 0, False, False, False, True)
@@ -399,7 +399,7 @@ def test_large_revisions_come_in_fragments_if_asked(monkeypatch: pytest.MonkeyPa
 @pytest.mark.parametrize("seed", range(5))
 def test_random_watches_match_what_happened(seed: int) -> None:
     """Every watch gets exactly the matching events from its start revision on, however slowly the client reads."""
-    chance = random.Random(seed)
+    randomness = random.Random(seed)
 
     async def scenario(host: SimHost, node: Node) -> None:
         writer, clients = SimClient(node), [SimClient(node) for _ in range(3)]
@@ -407,18 +407,18 @@ def test_random_watches_match_what_happened(seed: int) -> None:
         watches = []
 
         for step in range(300):
-            client = chance.choice(clients)
+            client = randomness.choice(clients)
             if step % 10 == 0:
-                key = b"%d" % chance.randrange(5)
-                end = chance.choice([b"", b"\0", b"%d" % 4])
+                key = b"%d" % randomness.randrange(5)
+                end = randomness.choice([b"", b"\0", b"%d" % 4])
                 if end and end != b"\0" and end <= key:
                     end = b""
-                start = chance.choice([0, max(node.revision - chance.randrange(40), 1), node.revision + 3])
+                start = randomness.choice([0, max(node.revision - randomness.randrange(40), 1), node.revision + 3])
                 watch_id, first = await watch(client, key, end, start)
                 watches.append((client, watch_id, key, end, first))
-            client.slow = chance.random() < 0.3
-            key = b"%d" % chance.randrange(5)
-            if chance.random() < 0.8:
+            client.slow = randomness.random() < 0.3
+            key = b"%d" % randomness.randrange(5)
+            if randomness.random() < 0.8:
                 await writer.put(key, b"%d" % step)
                 happened.append((node.revision, 0, key, b"%d" % step))
             elif (await writer.write(Op.DELETE_RANGE, [key]))[0]:
@@ -449,7 +449,8 @@ def test_a_client_that_leaves_when_its_watch_is_refused_costs_no_other_its_event
         await watch(leaving, b"a")
         await watch(leaving, b"b")
         watch_id, _ = await watch(staying, b"a")
-        node.watches.cancel_denied(lambda watch: "no right" if watch.sink is leaving else "")
+        node.watches.cancel_denied(lambda watch: "denied" if watch.sink is leaving else "")
+        await trio.sleep(0.01)
         assert node.watches.watch_count == 1
         await staying.put(b"a", b"x")
         assert events(staying, watch_id) == [(2, 0, b"a", b"x")]

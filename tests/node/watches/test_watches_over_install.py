@@ -37,7 +37,7 @@ async def jump(node: Node, writer: SimClient, puts: int, compact: int = 0) -> No
     await trio.sleep(0.1)
 
 
-def test_each_watch_goes_on_from_its_own_last_revision() -> None:
+def test_each_watch_resumes_from_its_own_last_revision() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         await client.put(b"k0", b"v")
@@ -59,7 +59,7 @@ def test_each_watch_goes_on_from_its_own_last_revision() -> None:
     play(scenario)
 
 
-def test_what_was_applied_and_not_yet_given_out_is_not_lost() -> None:
+def test_what_was_applied_and_not_yet_sent_is_not_lost() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         one = await watch(client, b"k", b"l")
@@ -74,7 +74,7 @@ def test_what_was_applied_and_not_yet_given_out_is_not_lost() -> None:
     play(scenario)
 
 
-def test_a_watch_whose_next_revision_is_gone_ends_with_the_compacted_one() -> None:
+def test_a_watch_whose_next_revision_is_compacted_is_cancelled() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         one = await watch(client, b"k", b"l")
