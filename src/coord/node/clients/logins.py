@@ -27,7 +27,7 @@ from coord.node.clients.login_throttle import LoginThrottle
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_ok, reply_value
 from coord.node.ports import Log, Sink, Worker
-from coord.node.reads.read import Read, Serve
+from coord.node.reads.read import Read, Serve, size_of
 from coord.node.reads.reader import Reader
 from coord.node.watches.watcher import Watch
 from coord.protocol.id_run import Ids
@@ -312,9 +312,9 @@ class Logins:
                     clients.append([login.name, login.address, group.program, *times, user is not None, is_old])
             return encode([asked is not None and asked.old_generation > 0, clients])
 
-        self.reader.serializable(
-            Read(sink, request_id, deadline, serve, method=Method.CLIENT_LIST, arguments=arguments)
-        )
+        read = Read(sink, request_id, deadline, serve, method=Method.CLIENT_LIST, arguments=arguments)
+        read.size_bytes = size_of(arguments)
+        self.reader.serializable(read)
 
     # ---- tokens
 
