@@ -54,7 +54,7 @@ Each rule is a row in one of the files `tests/conformance/rows_*.py`: a sentence
 Random sequences of requests are compared too, and the output of the command line (`tests/cli/`).
 
 ```sh
-make test         # on a coord node, and on its state machine alone
+make test-all     # on a coord node, and on its state machine alone
 sudo apt-get install etcd-server etcd-client
 make conformance  # on etcd, which it starts on free local ports
 ```

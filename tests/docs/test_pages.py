@@ -14,6 +14,9 @@ from docs.make import PAGES as MADE
 
 ROOT = Path(__file__).parents[2]
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("bench/*.md"), *ROOT.glob("docs/**/*.md")])
+SOURCES = [
+    str(path) for top in ("src", "tests", "simulators", "bench", "docs", "scripts") for path in (ROOT / top).rglob("*")
+]
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s#]*)(?:#([^)]*))?\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 CODE = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)
@@ -29,6 +32,12 @@ def test_links_between_pages_lead_somewhere(page: Path) -> None:
     targets = [link for link in LINK.findall(page.read_text(encoding="utf-8")) if "://" not in link[0]]
     broken = [link for link in targets if not is_there(page.parent / link[0] if link[0] else page, link[1])]
     assert not broken
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_source_files_that_a_page_names_exist(page: Path) -> None:
+    named = re.findall(r"`((?:\w+/)+\w+\.(?:py|cddl))`", page.read_text(encoding="utf-8"))
+    assert not [name for name in named if not any(path.endswith(f"/{name}") for path in SOURCES)]
 
 
 def is_there(path: Path, anchor: str) -> bool:
