@@ -1,7 +1,7 @@
 """Measures what `--archive-dir` costs, and how fast a restore replays the archive.
 
     python bench/archive.py
-    python bench/archive.py --pairs 1 --seconds 2       a try
+    python bench/archive.py --pairs 1 --seconds 2       a quick trial
 
 Two clusters of three run all the time, one of them with an archive. The load alternates between them: A B A B. The
 median of the pairs' ratios counts. Then a backup from before the load is restored to the end of the archive.
@@ -27,7 +27,7 @@ LOAD = Path(__file__).with_name("coordload.py")
 
 
 def load(cluster: Cluster, options: argparse.Namespace) -> dict[str, Any]:
-    """Put for some seconds. Return the report, with the processor time of the nodes."""
+    """Put for some seconds. Return the report, with the CPU time of the nodes."""
     before = cluster.metrics()["process_cpu_seconds_total"]
     flags = [f"--conns={options.conns}", f"--clients={options.clients}", f"--seconds={options.seconds}"]
     command = [sys.executable, str(LOAD), f"--endpoints={cluster.endpoints}", "--mode=put", *flags]
@@ -60,7 +60,7 @@ def main() -> None:
                 print(f"{without['ops_per_s']:9.0f} puts/s without, {with_archive['ops_per_s']:9.0f} with an archive")
             time.sleep(3 * ARCHIVE_INTERVAL_S)
         size = sum(file.stat().st_size for file in archive.iterdir()) / 3
-        print(f"rate × {median(ratios):.2f}, processor time of the nodes × {median(costs):.2f}")
+        print(f"rate × {median(ratios):.2f}, CPU time of the nodes × {median(costs):.2f}")
         print(f"{size / writes:.0f} bytes a put in each member's files")
         began = time.perf_counter()
         coord("snapshot", "restore", str(backup), f"--data-dir={data}", f"--archive={archive}")

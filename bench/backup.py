@@ -1,11 +1,11 @@
 """Compares the waits of writes with and without a backup at the same time.
 
     python bench/backup.py --size-gb 4 --check     the exit status is 1 if the p99 rises by a quarter or more
-    python bench/backup.py --size-gb 0.1           a try, some minutes
+    python bench/backup.py --size-gb 0.1           a quick trial, some minutes
 
 Three nodes hold the data, and get writes at a steady rate. `coord snapshot save` fetches a backup from the leader or
-from a follower, and reads it back, on the processors of the nodes. A backup takes minutes, and the speed of a shared
-machine drifts in that time. So the command is stopped and continued each second. The node makes a piece only when it
+from a follower, and reads it back, on the CPUs of the nodes. A backup takes minutes, and the speed of a shared
+machine drifts in that time. So the command is stopped and continued each second. The node makes a chunk only when it
 is asked, so the backup rests meanwhile. The result compares the writes beside the backup with those in its rests. The
 writes before and after the backup are shown too.
 """

@@ -106,7 +106,7 @@ class Node:
         self.process.wait()
 
     def stop(self) -> None:
-        """Stop it in order."""
+        """Shut it down gracefully."""
         if self.process is not None and self.process.poll() is None:
             self.process.send_signal(signal.SIGTERM)
             self.process.wait(STOP_TIMEOUT_S)

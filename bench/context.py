@@ -5,7 +5,7 @@ caller. If callers share connections, each connection sends one request for each
 ones when all are answered.
 
 ZooKeeper is three servers with default settings. Each syncs to its disk. `bench/zkload.py` loads them. Its own
-processor time is reported too, because it is a large part.
+CPU time is reported too, because it is a large part.
 """
 
 from __future__ import annotations

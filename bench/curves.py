@@ -2,7 +2,7 @@
 
     python bench/curves.py --json curves.json --draw build/curves           every curve; about seven minutes
     python bench/curves.py keys --json curves.json --draw build/curves      one of them; the others stay as they are
-    python bench/curves.py --quick                                           a try; about a minute
+    python bench/curves.py --quick                                           a quick trial; about a minute
     python bench/curves.py --plot curves.json --draw build/curves           only draw earlier results
 
 - `clients`: puts and gets by 1 to 4 096 callers, on up to 10 connections to three nodes.
@@ -13,7 +13,7 @@
   first linearizable read, for different numbers of puts in its log. The node reads its whole log and store. It is
   measured with all revisions, and after compaction.
 
-Each curve has its own cluster. Each point of the first four is a closed-loop run of `bench/coordload.py`. The processor
+Each curve has its own cluster. Each point of the first four is a closed-loop run of `bench/coordload.py`. The CPU
 time is that of all nodes and the load, and shows what limits a point. If a curve fails, the error goes to standard
 error, and the others continue. The exit status is then 1.
 """

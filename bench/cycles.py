@@ -17,7 +17,7 @@ class Cycles:
     took_s: list[float] = field(factory=list)
     began: float = field(factory=time.perf_counter)
     spent_s: float = field(factory=time.process_time)
-    """The processor time until now, for starting and connecting. It is not counted."""
+    """The CPU time until now, for starting and connecting. It is not counted."""
     elapsed_s: float = 0.0
     errors: int = 0
     gap_s: float = 0.0

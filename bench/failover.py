@@ -2,7 +2,7 @@
 
     python bench/failover.py --kills 30       kill -9 of the leader
     python bench/failover.py --pauses 30      SIGSTOP of the leader; SIGCONT once another has led for a while
-    python bench/failover.py --rolling 3      all nodes stopped in order and started again, one by one, so many times
+    python bench/failover.py --rolling 3      graceful restarts of all nodes, one by one, so many times
 
 100 clients use 10 connections to all three nodes. Each sends its next put after the answer to the last. A write that
 ends as `OutcomeUnknown` is not repeated. Each time, the program prints the longest time between two acknowledged
@@ -173,7 +173,7 @@ async def pause(cluster: Cluster, node: Node, load: Load) -> tuple[float, float]
 
 
 async def restart(cluster: Cluster, node: Node, load: Load) -> tuple[float, float]:
-    """Stop a node in order and start it again. The effects of its return count too."""
+    """Shut a node down gracefully and start it again. The effects of its return count too."""
     await trio.to_thread.run_sync(node.stop)
     back_s = await start(cluster, node)
     return await gap_without(load), back_s
@@ -276,7 +276,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--clients", type=int, default=100)
     parser.add_argument("--value-bytes", type=int, default=256)
     parser.add_argument("--settle-s", type=float, default=1.0, help="how long writes go on before and after each loss")
-    parser.add_argument("--limit-ms", type=float, default=300.0, help="of the gap after a kill or a stop in order")
+    parser.add_argument("--limit-ms", type=float, default=300.0, help="of the gap after a kill or a graceful shutdown")
     parser.add_argument("--json", type=Path, help="write what each loss cost here")
     options = parser.parse_args()
     if not options.kills + options.pauses + options.rolling:

@@ -1,4 +1,4 @@
-"""Measures the processor time that etcd's protocol costs a node for each call, without the work itself.
+"""Measures the CPU time that etcd's protocol costs a node for each call, without the work itself.
 
     .venv/bin/python bench/grpc_overhead.py
 

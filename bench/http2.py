@@ -3,11 +3,11 @@
     .venv/bin/python bench/http2.py [RECORDING…]
 
 There is no socket, and no message is decoded. The input is frames and headers. The output is an event for each message,
-and an answer of 30 bytes. The result is processor time, the least of a second of rounds, with calls one at a time and
+and an answer of 30 bytes. The result is CPU time, the least of a second of rounds, with calls one at a time and
 fifty at a time.
 
 The recording `go` is one caller that pings after each answer, `go-callers` are a hundred callers, and `deadline` has
-another time-out in each call. For a new recording, run `python -m tests.transport.http2.echo_server PORT FILE` and a
+another timeout in each call. For a new recording, run `python -m tests.transport.http2.echo_server PORT FILE` and a
 client that calls it.
 """
 

@@ -1,4 +1,4 @@
-"""Measures links: processor time for each frame, and frames a second, over loopback TCP with both ends in one process.
+"""Measures links: CPU time for each frame, and frames a second, over loopback TCP with both ends in one process.
 
     python bench/link.py
 

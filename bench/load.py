@@ -1,4 +1,4 @@
-"""Closed-loop load on a coord cluster: operations a second, latencies, processor time.
+"""Closed-loop load on a coord cluster: operations a second, latencies, CPU time.
 
     python bench/load.py --mode put --conns 10 --clients 1000
 
@@ -61,7 +61,7 @@ def node(*flags: str, ready_at: str = "") -> Iterator[tuple[str, int]]:
 
 
 def cpu_s(pid: int) -> float:
-    """Return the user and system processor time of a process, in seconds."""
+    """Return the user and system CPU time of a process, in seconds."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / TICK
 

@@ -1,12 +1,12 @@
 """Compares the waits of writes with and without a crowd that logs in at the leader.
 
     python bench/logins.py --check                 the exit status is 1 if a p99 doubles, or the leader changes
-    python bench/logins.py --part 0.05 --pairs 1   a try
+    python bench/logins.py --part 0.05 --pairs 1   a quick trial
 
-Three nodes get writes at a steady rate. Again and again, a interval with a crowd is followed by one without logins.
+Three nodes get writes at a steady rate. Again and again, an interval with a crowd is followed by one without logins.
 Both are equally long, because a longer one meets more stalls of the machine. The result is the median of the pairs'
 ratios. Each login has a connection of its own. The crowd stands for other machines. So it sends prepared bytes, and its
-process runs only while a processor is free.
+process runs only while a CPU is free.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ CROWDS = (
     Crowd("wrong", 10_000, 100, USER, "guess {}"),
     Crowd("strangers", 30, 10, "user {}", "guess"),
 )
-"""The node has to hash the password of each stranger. More of them only take longer."""
+"""The node has to hash the password of each unknown user. More of them only take longer."""
 
 _staying: list[socket.socket] = []
 """Those who were let in stay connected, as clients do, until the interval is over."""
@@ -152,7 +152,7 @@ def main() -> int:
     parser.add_argument("--crowds", nargs="+", choices=names, default=names)
     parser.add_argument("--part", type=float, default=1.0, help="of each crowd that comes")
     parser.add_argument("--pairs", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=1.0, help="of a interval without logins, at least")
+    parser.add_argument("--seconds", type=float, default=1.0, help="of an interval without logins, at least")
     parser.add_argument("--rate", type=float, default=1_000.0, help="writes a second")
     parser.add_argument("--clients", type=int, default=50)
     parser.add_argument("--keys", type=int, default=10_000)

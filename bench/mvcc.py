@@ -37,7 +37,7 @@ def entry(body: bytes, client: int = 0, low: int = 0) -> bytes:
 
 
 def puts(name: str, key: Callable[[int], bytes], *, client: int) -> None:
-    """Apply 40 000 puts in entries of 200. Print the processor time of one, including decoding."""
+    """Apply 40 000 puts in entries of 200. Print the CPU time of one, including decoding."""
     machine = StateMachine(MemoryBackend())
     register = encode([[0, int(Op.REGISTER), None, []]])
     machine.apply(1, 1, entry(register))
@@ -53,7 +53,7 @@ def puts(name: str, key: Callable[[int], bytes], *, client: int) -> None:
 
 
 def transactions() -> None:
-    """Apply 400 transactions of 100 puts. Print the processor time of one put, including decoding."""
+    """Apply 400 transactions of 100 puts. Print the CPU time of one put, including decoding."""
     entries = []
     for number in range(400):
         operations = [[int(Op.PUT), [b"key%05d" % (number * 100 + place), VALUE]] for place in range(100)]
@@ -63,7 +63,7 @@ def transactions() -> None:
 
 
 def apply(machine: StateMachine, entries: list[bytes], first: int = 2) -> float:
-    """Apply entries, and return the processor time in seconds."""
+    """Apply entries, and return the CPU time in seconds."""
     started = time.process_time()
     for index, data in enumerate(entries, first):
         machine.apply(index, 1, data)
@@ -91,7 +91,7 @@ def index(count: int) -> None:
 
 
 def restart(count: int) -> None:
-    """Load a state machine from `count` records. Print the processor time for a million, and the longest slice."""
+    """Load a state machine from `count` records. Print the CPU time for a million, and the longest slice."""
     backend = MemoryBackend()
     machine = StateMachine(backend)
     for number in range(0, count, WRITES_PER_ENTRY):

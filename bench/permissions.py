@@ -1,15 +1,15 @@
-"""Measures what users and their rights cost: the same nodes and loads, with and without `coord auth enable`.
+"""Measures what authentication and permissions cost: the same nodes and loads, with and without `coord auth enable`.
 
     python bench/permissions.py                                 every row; a quarter of an hour
     python bench/permissions.py --rows put-1-1,lock             some rows
-    python bench/permissions.py --rows lock --pairs 1           a try
+    python bench/permissions.py --rows lock --pairs 1           a quick trial
 
 The rows are those of `side_by_side.py`. The load logs in as the same user either way, and that user may read and write
 all keys. A ratio is that of a pair: with users, as a part of without. The median of the pairs' ratios counts.
 
-The speed of a shared machine drifts by more than users cost. So the switch turns several times a second under one long
-load. etcd's clients send a token only if they began while users counted, and the watch row has a fixed length. These
-loads begin anew at each turn. A row that is near the limit gets more pairs.
+The speed of a shared machine drifts by more than users cost. So authentication is switched several times a second under
+one long load. etcd's clients send a token only if authentication was enabled when they began, and the watch row has a
+fixed length. These loads restart at each switch. A row that is near the limit gets more pairs.
 
 With `--check`, the exit status is 1 if users cost 5 % or more of a row's speed.
 """
@@ -49,7 +49,7 @@ Speed = Callable[[bool], float]
 
 
 def add_users(endpoint: str) -> None:
-    """Add root and the load's user. They do not count yet."""
+    """Add root and the load's user. Authentication stays disabled."""
     with coord.connect_sync(endpoint) as client:
         for name, role in (("root", "root"), (USER, "all")):
             client.user_add(name, PASSWORD)
@@ -79,7 +79,7 @@ def per_run(side: sides.ClusterSide, row: Row, options: argparse.Namespace) -> S
 
 @contextmanager
 def during_one_load(side: sides.ClusterSide, row: Row, options: argparse.Namespace) -> Iterator[Speed]:
-    """Yield a measure that looks at one long load for a moment each time. The nodes count its work."""
+    """Yield a measure that samples one long load for a moment each time. The nodes count its work."""
     name = "coord_mvcc_range_total" if row.mode == "get" else "coord_mvcc_current_revision"
     endpoints = [member.endpoint for member in side.members]
 
@@ -130,7 +130,7 @@ def error_of(ratios: list[float]) -> float:
 
 
 def is_clear(ratios: list[float]) -> bool:
-    """Tell whether the pairs so far show on which side of the limit a row lies."""
+    """Return whether the pairs so far show on which side of the limit a row lies."""
     return abs(statistics.median(ratios) - (1 - COST_MAX)) > error_of(ratios)
 
 

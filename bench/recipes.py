@@ -5,7 +5,7 @@
     python bench/recipes.py handoff            20 contenders pass one lock on
     python bench/recipes.py waiters            1 000 waiters on one lock; how many requests each hand-off causes
     python bench/recipes.py expiry             10 000 leases end at one moment; the effect on others
-    python bench/recipes.py sessions           10 000 sessions kept alive; the leader's share of a processor
+    python bench/recipes.py sessions           10 000 sessions kept alive; the leader's share of a CPU
 
 Open sessions are checked every 50 ms. A renewal counts as missed if a session has less time left than when its next
 renewal was due. With `--check`, the exit status is 1 if a limit is exceeded.

@@ -3,7 +3,7 @@
     python bench/side_by_side.py                                   every row, five pairs each; a quarter of an hour
     python bench/side_by_side.py --rows put-1-1,lock --pairs 9     some rows, longer
     python bench/side_by_side.py --rows failover --pairs 30        the leader killed 30 times on either side
-    python bench/side_by_side.py --seconds 1 --pairs 2 --keys 1000 a try
+    python bench/side_by_side.py --seconds 1 --pairs 2 --keys 1000 a quick trial
 
 Both run all the time on the same file system, with the same quota and otherwise default settings. Each has three nodes,
 syncs on a majority before it acknowledges a write, and serves linearizable reads. The load alternates between them, so
@@ -13,7 +13,7 @@ that other work on the machine affects both. The result is the median of the pai
 the same number of connections and callers, keys of 8 bytes and values of 256. In the rows `grpc-*`, etcd's client loads
 both. A single connection goes to the leader, and several go to all nodes in turn.
 
-Processor time is that of the three nodes, and of the load. Memory is the sum of the nodes' peaks of resident memory in
+CPU time is that of the three nodes, and of the load. Memory is the sum of the nodes' peaks of resident memory in
 that row. With `--check`, the exit status is 1 if a row misses its target.
 """
 
@@ -115,7 +115,7 @@ def idle(side: ClusterSide) -> str:
     time.sleep(SETTLE_S)
     usage = Usage(side.pids)
     time.sleep(IDLE_S)
-    return f"{100 * usage.cpu_s() / IDLE_S:.1f} % of a processor while it waits for its turn"
+    return f"{100 * usage.cpu_s() / IDLE_S:.1f} % of a CPU while it waits for its turn"
 
 
 def command_of(side: ClusterSide, row: Row, options: argparse.Namespace, seconds: float) -> list[str]:

@@ -211,7 +211,7 @@ def described() -> str:
 
 @define
 class Usage:
-    """What the processes of a side use: processor time and peak memory since this object was made."""
+    """What the processes of a side use: CPU time and peak memory since this object was made."""
 
     pids: list[int]
     _began_s: float = field(init=False)

@@ -153,7 +153,7 @@ def stalled_turns(endpoint: str) -> int:
 def probe(endpoint: str, pid: int, control: Connection) -> None:
     """Read a key every 5 ms until told to stop.
 
-    Return the time of each read, and the same without the loop's waits for a processor.
+    Return the time of each read, and the same without the loop's waits for a CPU.
 
     Both are in milliseconds.
     """
@@ -191,12 +191,12 @@ def probing(name: str, endpoint: str, pid: int, figures: list[Figure]) -> Iterat
         Figure(f"{name}: p99 read beside it", latencies[len(latencies) * 99 // 100], "ms"),
         Figure(f"{name}: reads above 50 ms", sum(latency > 50 for latency in latencies), ""),
         Figure(f"{name}: turns that stalled", stalled_turns(endpoint) - turns, "", 0),
-        Figure(f"{name}: the loop's wait for a processor, in all", waited_ms(pid) - waited, "ms"),
+        Figure(f"{name}: the loop's wait for a CPU, in all", waited_ms(pid) - waited, "ms"),
     ]
 
 
 def waited_ms(pid: int) -> float:
-    """Return how long a process's main thread has waited for a processor. This is noise of the machine."""
+    """Return how long a process's main thread has waited for a CPU. This is noise of the machine."""
     return int(Path(f"/proc/{pid}/task/{pid}/schedstat").read_text().split()[1]) / 1e6
 
 

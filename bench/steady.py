@@ -2,9 +2,9 @@
 
 Checks that coord stays stable, and measures the effect of a compaction and a snapshot.
 
-    python bench/steady.py --check            ten minutes; the exit status is 1 if a figure does not hold
+    python bench/steady.py --check            ten minutes; the exit status is 1 if a figure misses its limit
     python bench/steady.py --minutes 60       longer
-    python bench/steady.py --minutes 1        a try
+    python bench/steady.py --minutes 1        a quick trial
 
 The peak of puts is measured first, closed loop, and long enough to include compaction. Then writes are due at 80 % of
 it, whether the earlier ones are answered or not. Each write is timed twice. One time begins when a caller could send
@@ -14,9 +14,9 @@ Three nodes keep ten seconds of history. After a fifth of the time, all history 
 After a third, a follower is stopped until the others' logs no longer have what it needs. When it starts again, it needs
 a snapshot, and its log must show that.
 
-- A compaction and a snapshot are judged by the writes that were answered during it, and a second longer: how many there
-  were, and how long one waited after it was sent. The time since a write was due is not used, because it shows the same
-  loss again: 5 % less throughput for five seconds add 250 ms.
+- A compaction and a snapshot are measured by the writes that were answered during it, and a second longer: how many
+  there were, and how long one waited after it was sent. The time since a write was due is not used, because it shows
+  the same loss again: 5 % less throughput for five seconds add 250 ms.
 - Memory is the private memory of the nodes, without file pages. In the second half, after both events, the average of
   the last half is compared with the first. If the events take longer, so does the run.
 """
@@ -362,7 +362,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--clients", type=int, default=1_000)
     parser.add_argument("--keys", type=int, default=100_000)
     parser.add_argument("--value-bytes", type=int, default=256)
-    parser.add_argument("--check", action="store_true", help="end with status 1 if a figure does not hold")
+    parser.add_argument("--check", action="store_true", help="end with status 1 if a figure misses its limit")
     parser.add_argument("--json", type=Path, help="write the figures, and memory over time, here")
     return parser.parse_args()
 

@@ -2,7 +2,7 @@
 
     python bench/timed_node.py FILE serve …
 
-A pause is the processor time of the loop's thread between two looks at its sockets. Other programs on the machine do
+A pause is the CPU time of the loop's thread between two polls of its sockets. Other programs on the machine do
 not change it.
 """
 

@@ -2,7 +2,7 @@
 
     python bench/tls.py                            every row, seven rounds each; a quarter of an hour
     python bench/tls.py --rows put-1-1,lock        some rows
-    python bench/tls.py --seconds 1 --rounds 2     a try
+    python bench/tls.py --seconds 1 --rounds 2     a quick trial
 
 Four clusters of three nodes run all the time: coord and etcd, each with and without TLS. With TLS, clients check the
 nodes' certificates, and members check each other's. The rows and loads are those of `side_by_side.py`. A round loads

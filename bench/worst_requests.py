@@ -7,12 +7,12 @@
 
 Each line has:
 
-    pause     the longest time for which the event loop did not look at its sockets
+    pause     the longest time for which the event loop did not poll its sockets
     memory    the peak of the node's resident memory, with the mapped part of its store
     work      the time of the loop for the whole row
     livez, readyz, renewal    the longest wait of another process, which asks for these all the time
 
-All times are processor time of the loop's thread, so other programs on the machine do not count. It needs Linux.
+All times are CPU time of the loop's thread, so other programs on the machine do not count. It needs Linux.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ START_TIMEOUT_S = 300.0
 
 
 def loop_s(pid: int) -> float:
-    """Return the processor time of a process's first thread."""
+    """Return the CPU time of a process's first thread."""
     return int(Path(f"/proc/{pid}/task/{pid}/schedstat").read_text().split()[0]) / 1e9
 
 
@@ -204,7 +204,7 @@ class Bench:
         """Send, and watch the node until it has answered and rests."""
         numbers = numbers_of(self.directory / "pauses")
         numbers[LONGEST] = 0.0
-        Path(f"/proc/{node.pid}/clear_refs").write_text("5")  # the peak of memory begins anew
+        Path(f"/proc/{node.pid}/clear_refs").write_text("5")  # resets the peak of memory
         began_s = now_s = loop_s(node.pid)
         answer, memory_mib, is_finished = _in_thread(lambda: _outcome(send)), 0.0, False
         while not is_finished and now_s - began_s < self.patience_s:

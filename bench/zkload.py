@@ -11,7 +11,7 @@ Modes:
 - `lock` and `handoff` use kazoo's lock recipe and one connection, with a thread for each contender.
 
 kazoo has threads for each connection, and Python runs one thread of a process at a time. So many connections are
-divided among processes, one for each processor. The processor time is the sum of theirs.
+divided among processes, one for each CPU. The CPU time is the sum of theirs.
 """
 
 from __future__ import annotations
@@ -132,7 +132,7 @@ class Caller:
 def share(options: argparse.Namespace, number: int, together: threading.Barrier) -> tuple[Cycles, float]:
     """Do the work of one process: every n-th connection, and its callers.
 
-    Return also the processor time in seconds.
+    Return also the CPU time in seconds.
     """
     request, paths = SHARED[options.mode]
     numbers = range(number, options.conns, together.parties)

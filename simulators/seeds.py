@@ -37,7 +37,7 @@ def play(
     """Play the seeds in `arguments`, and return how many failed.
 
     With at least `coverage_seeds` seeds, each required event that never happened counts as a failure too. `others` are
-    further ways to play a seed. Each has an option with its name.
+    further modes of playing a seed. Each has an option with its name.
     """
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seed", type=int, help="play one seed")

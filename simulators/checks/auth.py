@@ -1,6 +1,6 @@
-"""Checks that only the right password lets a user in, and that reads and watches show only what it may read.
+"""Checks that only a valid password authenticates a user, and that reads and watches show only what it may read.
 
-Writes need no check here, because the model judges them when it replays the ledger.
+Writes need no check here, because the model checks them when it replays the ledger.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from coord.testing.model.auth import Users
 class Access:
     """A member served a user. `what` is None for a login that gave a token, and `password` without one.
 
-    `applied` is the index that the member had applied at the call. It cannot have judged by an older state.
+    `applied` is the index that the member had applied at the call. It cannot have used an older state.
     """
 
     user: str
@@ -54,7 +54,7 @@ def _check(access: Access, passwords: Mapping[str, str], played: Replay, ledger:
     if isinstance(what, Operation):
         first = access.applied
         if what.kind is Kind.READ:
-            # A linearizable read sees every change of rights that was committed before it.
+            # A linearizable read sees every change of permissions that was committed before it.
             first = max((index for index, at in ledger.committed_at.items() if at < access.called_at), default=first)
         if not may_read(first, what.request[:2]):
             yield f"{who} read without permission: {what}"

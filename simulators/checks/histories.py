@@ -1,8 +1,8 @@
 """Checks a history by its revisions: every answer against the model, and the order of answers against time.
 
 This trusts the revisions in the replies, and the ledger. `linearizability` trusts neither. A write is found in the
-ledger by its session and number. Without a number, it is found by its value, so values must be unique. Other writes
-without a number can be equal. Then each must have one of their answers.
+ledger by its session and sequence number. Without one, it is found by its value, so values must be unique. Other such
+writes can be equal. Then each must have one of their answers.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def check_real_time(history: History) -> list[str]:
         seen = floor[id(operation)]
         is_local = operation.kind is Kind.LOCAL_READ
         if seen is not None and operation.revision < seen.revision and not is_local:
-            found.append(f"went back in time: {operation}\n  after {seen}")
+            found.append(f"stale revision: {operation}\n  after {seen}")
         if newest is None or operation.revision > newest.revision:
             newest = operation
     return found
@@ -104,7 +104,7 @@ def _check_write(operation: Operation, sent: list[ReplayedWrite], calls: int) ->
     if op == Op.REGISTER:
         return
     if not operation.session and len(sent) > calls:
-        yield f"stands {len(sent)} times in the log: {operation}"
+        yield f"is {len(sent)} times in the log: {operation}"
     effective = [replayed for replayed in sent if replayed.answer.ok]
     if operation.outcome is Outcome.DONE:
         answer = Answer(operation.revision, True, operation.result)
@@ -143,4 +143,4 @@ def _check_positions(effects: list[tuple[Operation, ReplayedWrite]]) -> Iterable
                 latest = candidate
             place += 1
         if latest is not None and replayed.index < latest[1].index:
-            yield f"took effect before it was sent: {operation}\n  stands before {latest[0]}"
+            yield f"took effect before it was sent: {operation}\n  is in the log before {latest[0]}"

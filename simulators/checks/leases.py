@@ -19,7 +19,7 @@ from coord.testing.checks.ledger import LeaseEnd, Ledger, Replay
 QUIET_S: Final = 0.1
 """If a busy cluster commits nothing for this long, it may have no leader that counts the time."""
 LATE_S: Final = 0.5
-"""The longest delay until what is due is committed: a tick, a round and an entry."""
+"""The longest delay until what is due is committed: a tick, a ReadIndex round and an entry."""
 
 
 def check_leases(history: History, played: Replay, drift: float = 0.0) -> list[str]:
@@ -57,7 +57,7 @@ def _check_renewal(
             yield f"renewed lease {lease:x}, gone since {end.at:.3f}: {operation}"
         yield from _check_early(operation, lease, ttl_s, end, drift)
     elif lease in played.grants and (end is None or end.at > operation.returned_at):
-        yield f"was told that lease {lease:x} is gone, before it was: {operation}"
+        yield f"lease {lease:x} was reported as gone, before it was: {operation}"
 
 
 def _check_early(operation: Operation, lease: int, ttl_s: int, end: LeaseEnd | None, drift: float) -> Iterator[str]:

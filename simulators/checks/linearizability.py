@@ -1,7 +1,7 @@
 """Searches for an order of the calls in which a register for each key gives these answers (Wing and Gong, Lowe).
 
 This uses no revisions, only what was asked, what was answered, and when. Each key is a separate register. Other checks
-cover calls on several keys, and keys with leases. The search tries calls in the order of time, and goes back when it
+cover calls on several keys, and keys with leases. The search tries calls in the order of time, and backtracks when it
 fails. It remembers which sets of calls, in which state, have failed.
 """
 
@@ -112,7 +112,7 @@ def search(calls: Sequence[Call], steps_max: int = STEPS_MAX, initial: Value = N
             else:
                 event = event.after
             continue
-        # A return whose call does not fit, or the end of the list: take back the last call.
+        # A return whose call does not fit, or the end of the list: undo the last call.
         if not stack:
             return Verdict.ILLEGAL
         event, value = stack.pop()

@@ -17,7 +17,7 @@ from coord.testing.model.store import State
 
 @define
 class Holding:
-    """A client was told that it owns a name. `fence` is 0 if the answer had none."""
+    """A client has acquired a name. `fence` is 0 if the answer had none."""
 
     client: str
     key: bytes

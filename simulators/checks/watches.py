@@ -48,10 +48,10 @@ def _check(record: WatchRecord, model: Model) -> Iterator[str]:
         yield from _receive(record, received, item)
     if not record.start:
         if record.received:
-            yield "was told something before it was created"
+            yield "received something before it was created"
         return
     if received.complete_through > model.revision:
-        yield f"was told of revision {received.complete_through}, which never was"
+        yield f"received revision {received.complete_through}, which never was"
     yield from _compare(record, received, model)
     if received.end is not None and received.end.compact_revision > 0:
         yield from _check_compacted(record, received, received.end.compact_revision, model)
@@ -59,7 +59,7 @@ def _check(record: WatchRecord, model: Model) -> Iterator[str]:
 
 def _receive(record: WatchRecord, received: Received, item: WatchEvents | WatchProgress | WatchEnd) -> Iterator[str]:
     if received.end is not None:
-        yield f"was told {item!r:.80} after its end"
+        yield f"received {item!r:.80} after its end"
     if isinstance(item, WatchEnd):
         received.end = item
         return
@@ -68,7 +68,7 @@ def _receive(record: WatchRecord, received: Received, item: WatchEvents | WatchP
     if isinstance(item, WatchProgress):
         received.open_revision = 0
         if item.revision < record.start - 1:
-            yield f"was told of progress to {item.revision}, before its start (S40)"
+            yield f"received progress to {item.revision}, before its start (S40)"
         # A progress may be repeated, but must not go back.
         if item.revision < received.complete_through:
             yield f"progress went back from {received.complete_through} to {item.revision}"

@@ -1,4 +1,4 @@
-"""Draws files for etcd and from it, and judges them without an etcd. Each function raises `AssertionError`."""
+"""Generates etcd's database files, and checks them without an etcd. A failed check raises `AssertionError`."""
 
 from __future__ import annotations
 
@@ -86,4 +86,6 @@ def try_permissions(randomness: random.Random) -> None:
     role = EtcdView(Bolt(lambda offset, length: data[offset : offset + length], len(data), "file"), 1).auth().roles
     for other in (PermissionType.READ, PermissionType.WRITE):
         there = {(key, range_end) for kind, key, range_end in listed if kind != other}
-        assert {keys for keys, kind in role["app"].items() if kind != other} == there, f"other rights than {listed}"
+        assert {keys for keys, kind in role["app"].items() if kind != other} == there, (
+            f"other permissions than {listed}"
+        )

@@ -1,4 +1,4 @@
-"""Runs a mirror between two clusters in memory. The source behaves like etcd 3.4. Each try raises `AssertionError`."""
+"""Runs a mirror between clusters in memory. The source behaves like etcd 3.4. Failed checks raise `AssertionError`."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ class Stopped(Exception):
 
 @define(eq=False)
 class InMemory(Cluster):
-    """Answers the calls of a mirror. `before` runs before each. An answer above `late_bytes` takes too long."""
+    """Answers the calls of a mirror. `before` runs before each. An answer above `slow_bytes` takes too long."""
 
     before: Callable[[], None] = lambda: None
-    late_bytes: int = 1 << 62
+    slow_bytes: int = 1 << 62
     largest_bytes: int = 0
     history: list[dict[bytes, bytes | None]] = field(factory=lambda: [{}, {}])
     """The changes of each revision."""
@@ -76,7 +76,7 @@ class InMemory(Cluster):
         page = found[: int(body.get("limit", 1))]
         size_bytes = sum(len(value) for _, (value, _) in page)
         self.largest_bytes = max(self.largest_bytes, size_bytes)
-        if size_bytes > self.late_bytes:
+        if size_bytes > self.slow_bytes:
             raise MirrorError("no answer in time", is_transient=True)
         kvs = [{"key": text(key), "value": text(value), "mod_revision": number} for key, (value, number) in page]
         return {"kvs": kvs, "more": len(page) < len(found)}
@@ -115,7 +115,7 @@ def try_compactions(randomness: random.Random) -> None:
         keys = randomness.sample([b"%d" % number for number in range(8)], randomness.choice((1, 1, 4)))
         source.history.append({key: None if key in present else b"%d" % source.newest for key in keys})
 
-    def go_on(writes: float) -> None:
+    def before_call(writes: float) -> None:
         nonlocal calls_left
         if (calls_left := calls_left - 1) < 0:
             raise Stopped
@@ -127,7 +127,7 @@ def try_compactions(randomness: random.Random) -> None:
     tick_s, engine.TICK_S = engine.TICK_S, 0.0  # type: ignore[misc]
     try:
         for calls, writes in (*((randomness.randrange(30), 0.3) for _ in range(3)), (100, 0.0)):
-            calls_left, source.before = calls, lambda writes=writes: go_on(writes)  # type: ignore[misc]
+            calls_left, source.before = calls, lambda writes=writes: before_call(writes)  # type: ignore[misc]
             mirror = engine.Mirror(
                 source, target, KeyMapping(b"", b""), TxnLimits(3, MIB), lambda _: None, "m", lambda _: None
             )
@@ -145,7 +145,7 @@ def try_pages(randomness: random.Random) -> None:
     source, small = InMemory.new("source"), randomness.randrange(100)
     large = bytes(MIB // 4)
     source.history.append({b"%03d" % number: b"" if number < small else large for number in range(small + 40)})
-    source.late_bytes = randomness.choice((len(large), 1 << 62))
+    source.slow_bytes = randomness.choice((len(large), 1 << 62))
     try:
         keys = [key for key, _, _ in source.pairs(b"")]
     except MirrorError:

@@ -1,4 +1,4 @@
-"""Draws input for `coord txn` with one thing too many. The try raises `AssertionError`."""
+"""Generates input for `coord txn` with surplus text. A failed check raises `AssertionError`."""
 
 from __future__ import annotations
 

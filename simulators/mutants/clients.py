@@ -1,4 +1,4 @@
-"""Bugs planted in clients, and in the check of their numbers. The simulators of programs must find them."""
+"""Bugs planted in clients, and in the check of their sequence numbers. The simulators of programs must find them."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ MUTANTS: Final = (
         seeds_max=5,
     ),
     _mutant(
-        "recognize retries by the highest number",
+        "recognize retries by the highest sequence number",
         "S18",
         (
             "coord.mvcc.exactly_once",
@@ -58,7 +58,7 @@ MUTANTS: Final = (
         ),
     ),
     _mutant(
-        "number a write anew at each sending",
+        "give each retry a new sequence number",
         "S18",
         (
             "coord.client.core.client_core",
@@ -70,18 +70,18 @@ MUTANTS: Final = (
         ),
     ),
     _mutant(
-        "close the numbers below one that is answered",
+        "close the sequence numbers below an answered one",
         "S18",
         ("coord.client.core.sequence", "        if number != self.low:\n", "        if number < self.low:\n"),
         setting="long waits",
     ),
     _mutant(
-        "apply a number again when its answer is asked for",
+        "apply a retried write again",
         "S18",
         ("coord.mvcc.apply", "known = record.lookup(write)", "known = None"),
     ),
     _mutant(
-        "take a refusal of the second sending for final",
+        "take the refusal of a retry for final",
         "S19",
         (
             "coord.client.core.retry",
@@ -92,7 +92,7 @@ MUTANTS: Final = (
         seeds_max=5,
     ),
     _mutant(
-        "forget that a sending was not answered",
+        "forget that an attempt was not answered",
         "S19",
         ("coord.client.core.client_core", "        if call.is_write:\n            call.doubt = why\n", ""),
         setting="a_forgotten_client_is_in_doubt",
@@ -116,9 +116,9 @@ MUTANTS: Final = (
         setting="a_retried_write_is_answered_from_the_record",
         seeds_max=5,
     ),
-    # A paused program is not told of the loss, and neither is one that is cut off.
+    # A paused program is not notified of the loss, and neither is one that is cut off.
     _mutant(
-        "believe in a lease until somebody says that it has ended",
+        "trust a lease until a node reports its end",
         "S24",
         (
             "coord.client.recipes.lease.deadline",
@@ -129,7 +129,7 @@ MUTANTS: Final = (
         seeds_max=5,
     ),
     _mutant(
-        "count without what the machine has slept",
+        "leave suspended time out of a lease deadline",
         "S24",
         ("coord.client.clock", "    return time.clock_gettime(BOOT_TIME)\n", "    return time.monotonic()\n"),
         setting="the_holders_machine_sleeps",
@@ -202,7 +202,7 @@ MUTANTS: Final = (
     ),
     # The node of a program is paused, and its renewals wait for it.
     _mutant(
-        "ask nobody else for a renewal",
+        "never send a renewal to another node",
         "S30",
         (
             "coord.client.driver",
@@ -227,7 +227,7 @@ MUTANTS: Final = (
         seeds_max=5,
     ),
     _mutant(
-        "go on from the last event, however long ago",
+        "resume from the last event, however old",
         "S30",
         ("coord.client.core.watch_state", "if revision >= self.next_revision and not self._fragments:", "if False:"),
         setting="an_idle_watch_outlives_compactions",

@@ -103,7 +103,7 @@ MUTANTS: Final = (
         setting="users etcd",
     ),
     Mutant(
-        "let a watch outlive its right",
+        "let a watch outlive its permission",
         "S30",
         (Patch("coord.node.watches.broadcaster", "if watch.is_open and (reason :=", "if False and (reason :="),),
         SEEDS_MAX,

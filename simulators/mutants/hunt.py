@@ -163,7 +163,7 @@ def run_in_process(list_name: str, mutant: Mutant) -> Finding:
 
 
 def run_in_subprocess(list_name: str, mutant: Mutant, timeout_s: float = 600.0) -> Finding:
-    """Hunt the bug in a separate process."""
+    """Plant the bug in a separate process, and run seeds until it is found."""
     command = [sys.executable, "-m", "simulators.mutants.hunt", "--one", f"{list_name}:{mutant.name}"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False, cwd=ROOT)
     if done.returncode != 0:
@@ -173,7 +173,7 @@ def run_in_subprocess(list_name: str, mutant: Mutant, timeout_s: float = 600.0) 
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Hunt all mutants, or the named ones. Return 1 if one survives."""
+    """Try all mutants, or the named ones. Return 1 if one survives."""
     parser = argparse.ArgumentParser(prog="python -m simulators.mutants.hunt", description=__doc__)
     parser.add_argument("names", nargs="*", help="mutants; all if none is given")
     parser.add_argument("--list", action="append", dest="lists", help="a module with MUTANTS and hunt")

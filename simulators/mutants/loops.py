@@ -1,4 +1,4 @@
-"""Bugs planted in what carries a client on each event loop, and in the core that they share.
+"""Bugs planted in what drives a client on each event loop, and in the core that they share.
 
 Each must be found on the event loop that its setting names.
 """
@@ -17,7 +17,7 @@ def _mutant(on: str, name: str, *patches: tuple[str, str, str], rule: str = "", 
 _CORE: Final = (
     _mutant(
         "threads",
-        "use the number of a cancelled write again",
+        "reuse the sequence number of a cancelled write",
         (
             "coord.client.core.client_core",
             "            call.close()\n            self._withdraw(call)\n",
@@ -31,7 +31,7 @@ _CORE: Final = (
     ),
     _mutant(
         "asyncio",
-        "take back no calls from a lost connection",
+        "retry no calls of a lost connection",
         (
             "coord.client.core.client_core",
             "        pending, connection.pending = connection.pending, {}\n",

@@ -28,7 +28,7 @@ MUTANTS: Final = (
         seeds_max=5,
     ),
     _mutant(
-        "believe whoever says hello in a member's name",
+        "accept any hello in a member's name",
         "S1",
         (
             "coord.node.identity.hello_check",
@@ -136,7 +136,7 @@ MUTANTS: Final = (
         seeds_max=20,
     ),
     _mutant(
-        "answer a read without a round",
+        "answer a read without ReadIndex",
         "S8",
         ("coord.raft.read_index", "if configuration.has_quorum(answering):", "if True:"),
         setting="stale leaders",
@@ -164,7 +164,7 @@ MUTANTS: Final = (
         setting="installs",
     ),
     _mutant(
-        "let a read join the round that is under way",
+        "let a read join a running ReadIndex round",
         "S8",
         (
             "coord.node.reads.reader",
@@ -175,7 +175,7 @@ MUTANTS: Final = (
     ),
     # A leader that was cut off has entries that others replace.
     _mutant(
-        "find who waits by the index alone",
+        "match a waiting write by its index alone",
         "S13",
         (
             "coord.node.writes.waiters",
@@ -207,7 +207,7 @@ MUTANTS: Final = (
         setting="broken links",
     ),
     _mutant(
-        "settle a lease's time at apply",
+        "resolve a lease's TTL at apply",
         "S15",
         (
             "coord.mvcc.apply",
@@ -238,7 +238,7 @@ MUTANTS: Final = (
         setting="dead leaders",
     ),
     _mutant(
-        "compare states across a compaction",
+        "compare hashes across a compaction",
         "S15",
         (
             "coord.node.storage.hash_check",
@@ -248,12 +248,12 @@ MUTANTS: Final = (
         setting="compactions",
     ),
     _mutant(
-        "forget the answers of numbers",
+        "forget the answers to exactly-once writes",
         "S18",
         ("coord.mvcc.apply", "known = record.lookup(write)", "known = None"),
     ),
     _mutant(
-        "renew a lease without a round",
+        "renew a lease without ReadIndex",
         "S22",
         (
             "coord.node.dispatch",
@@ -264,7 +264,7 @@ MUTANTS: Final = (
         seeds_max=400,
     ),
     _mutant(
-        "expire what an earlier leader meant to",
+        "apply an expiry of an earlier term",
         "S22",
         (
             "coord.mvcc.machine",
@@ -333,7 +333,7 @@ MUTANTS: Final = (
     ),
     # The checkpoint under way has less time than the renewal that was acknowledged meanwhile.
     _mutant(
-        "look only at checkpoints that are applied",
+        "consider only applied checkpoints",
         "S23",
         (
             "coord.node.leases.lessor",
@@ -389,7 +389,7 @@ MUTANTS: Final = (
         setting="installs",
     ),
     _mutant(
-        "go on inside a revision",
+        "resume a watch inside a revision",
         "S30",
         (
             "coord.node.watches.delivery",
@@ -405,7 +405,7 @@ MUTANTS: Final = (
     ),
     # etcd #15220.
     _mutant(
-        "let a progress notice overtake events",
+        "let a progress notification overtake events",
         "S30",
         (
             "coord.node.watches.progress",
@@ -414,7 +414,7 @@ MUTANTS: Final = (
         ),
     ),
     _mutant(
-        "tell how far the quick watches are for the slow ones",
+        "report the progress of synced watchers to unsynced ones",
         "S30",
         ("coord.node.watches.progress", "self.unsynced.lowest(sink, sent_revision + 1) - 1)\n", "sent_revision)\n"),
     ),

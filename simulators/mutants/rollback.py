@@ -1,4 +1,4 @@
-"""Bugs planted in the protection against disks that went back in time. Their scenarios must find them."""
+"""Bugs planted in the protection against disk rollbacks. Their scenarios must find them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ SEEDS_MAX: Final = 20
 
 MUTANTS: Final = (
     Mutant(
-        "forget at a restart that the disk went back",
+        "forget a rollback at a restart",
         "S1",
         (
             Patch(
@@ -27,7 +27,7 @@ MUTANTS: Final = (
         setting="a_follower_is_rolled_back_and_its_leader_dies",
     ),
     Mutant(
-        "vote with a disk that went back",
+        "vote with a rolled-back disk",
         "S1",
         (
             Patch(
@@ -72,7 +72,7 @@ MUTANTS: Final = (
         setting="a_leader_is_rolled_back_to_before_its_term",
     ),
     Mutant(
-        "take an earlier return for another directory's",
+        "take an earlier rejoin for another directory's",
         "S1",
         (
             Patch(
@@ -83,7 +83,7 @@ MUTANTS: Final = (
         setting="a_member_is_rolled_back_to_before_its_rejoin",
     ),
     Mutant(
-        "know a member that came back twice by its first return",
+        "know a member that rejoined twice by its first rejoin",
         "S1",
         (Patch("coord.node.identity.hello_check", " and not _was_published_since(knowledge, local):\n", ":\n"),),
         SEEDS_MAX,
@@ -101,7 +101,7 @@ MUTANTS: Final = (
         setting="a_rollback_restores_uncommitted_entries",
     ),
     Mutant(
-        "convict on a late hello",
+        "infer a rollback from a late hello",
         "S32",
         (
             Patch(
@@ -140,21 +140,21 @@ MUTANTS: Final = (
         setting="the_intact_member_starts_a_moment_later",
     ),
     Mutant(
-        "lead at once as the only voter",
+        "lead at once as a single voter",
         "S34",
         (Patch("coord.node.identity.rejoin", "await_peers(round(LISTEN_S / options.tick_s))", "await_peers()"),),
         SEEDS_MAX,
         setting="a_member_is_rolled_back_to_a_single_voter",
     ),
     Mutant(
-        "never count a convicted member",
+        "never count a rolled-back member",
         "S35",
         (Patch("coord.node.identity.rejoin", "            self._count_all(True)\n", "            pass\n"),),
         SEEDS_MAX,
         setting="two_rollbacks_are_detected_by_different_members",
     ),
     Mutant(
-        "never publish the leader anew",
+        "never publish the leader's new incarnation",
         "S35",
         (
             Patch(

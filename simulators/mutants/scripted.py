@@ -1,6 +1,6 @@
-"""Planted bugs that no drawn fault reaches: they lie in files, in commands, or within one pass of an event loop.
+"""Planted bugs that no random fault reaches: they lie in files, in commands, or within one pass of an event loop.
 
-A test plays the scenario for each. The setting of a mutant names that test.
+A test finds each one. The setting of a mutant names that test.
 """
 
 from __future__ import annotations
@@ -52,13 +52,13 @@ MUTANTS: Final = (
         ("coord.client.reconnect", "            core.on_restored()\n", ""),
     ),
     _mutant(
-        "tell etcd's clients a progress before the start of a watch",
+        "send etcd's clients a progress before the start of a watch",
         "S40",
         _STREAMS + "test_progress_never_points_before_the_start_of_a_watch",
         ("coord.etcd.services.watch", "            if not self._starts:\n", "            if True:\n"),
     ),
     _mutant(
-        "tell an idle watch of etcd the revision before its start",
+        "send an idle watch of etcd the revision before its start",
         "S40",
         _STREAMS + "test_progress_never_points_before_the_start_of_a_watch",
         ("coord.etcd.services.watch", " if self._starts.get(one, 0) <= revision]", "]"),
@@ -112,7 +112,7 @@ MUTANTS: Final = (
         ("coord.tools.mirror.cluster", "self.keys + max(self.keys // 8, 1), ", ""),
     ),
     _mutant(
-        "give up a page that is late",
+        "give up after a page times out",
         "etcd",
         _MIRROR + "test_pages_stay_small_and_shrink_after_a_timeout",
         ("coord.tools.mirror.cluster", "            except MirrorError:\n", "            except ():\n"),

@@ -1,6 +1,6 @@
-"""An administrator who brings users into a simulated cluster, changes their rights and passwords, and removes them.
+"""An administrator who adds users to a simulated cluster, changes their permissions and passwords, and removes them.
 
-It looks at the leader's state to choose its next step. So it goes on after lost answers and after a restore.
+It reads the leader's state to choose its next step. So it continues after lost answers and after a restore.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from simulators.nodes.operator import Operator
 TRUSTED: Final = "ann"
 """It may nearly always read and write all keys."""
 LIMITED: Final = "bob"
-"""Its rights change often."""
+"""Its permissions change often."""
 GUESSED: Final = "cat"
 """Somebody tries wrong passwords for it. The pauses that this causes hold up no other client."""
 ROOT_PASSWORD: Final = "secret"
@@ -48,14 +48,14 @@ async def manage_users(caller: Caller, etcd: Caller, cluster: Cluster, version: 
             continue
         machine = cluster.node(leader).machine
         if trio.current_time() < removes_at:
-            step = next(_missing(machine.auth, world, randomness), None)
+            step = next(_setup_steps(machine.auth, world, randomness), None)
             if version and not USERS.is_on(machine.version):
                 await operator.request(Method.CLUSTER_VERSION, version)
                 continue
             if step is None:
                 step = _change(machine.auth, world, randomness)
                 await trio.sleep(randomness.uniform(0.0, 0.4))
-        elif (step := next(_left(machine.auth), None)) is None:
+        elif (step := next(_teardown_steps(machine.auth), None)) is None:
             if version:
                 await operator.request(Method.CLUSTER_VERSION, OLDEST)
             await trio.sleep(randomness.uniform(0.2, 3))
@@ -67,7 +67,7 @@ async def manage_users(caller: Caller, etcd: Caller, cluster: Cluster, version: 
         await (etcd if is_for_etcd else caller).write(op, arguments, exactly_once=randomness.random() < 0.5)
 
 
-def _missing(auth: AuthStore, world: World, randomness: random.Random) -> Iterator[Step]:
+def _setup_steps(auth: AuthStore, world: World, randomness: random.Random) -> Iterator[Step]:
     for role in ("all", "some"):
         if role not in auth.roles:
             yield Op.ROLE_ADD, [role]
@@ -103,7 +103,7 @@ def _change(auth: AuthStore, world: World, randomness: random.Random) -> Step:
             return Op.ROLE_GRANT, ["some", randomness.randrange(3), *randomness.choice(_RANGES)]
 
 
-def _left(auth: AuthStore) -> Iterator[Step]:
+def _teardown_steps(auth: AuthStore) -> Iterator[Step]:
     if auth.is_enabled:
         yield Op.AUTH_DISABLE, []
     yield from ((Op.USER_DELETE, [name]) for name in sorted(auth.users))
@@ -128,7 +128,7 @@ async def guess_passwords(caller: Caller) -> None:
     had = [""]
     while not world.is_over:
         await trio.sleep(randomness.uniform(0.05, 0.4))
-        connection = caller.connect(anew=True)
+        connection = caller.connect(fresh=True)
         node = caller.member.node
         # A name that the member does not know costs a full hash.
         if node is None or (user := node.machine.auth.users.get(caller.user)) is None:

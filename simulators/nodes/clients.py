@@ -1,7 +1,7 @@
 """Clients of a simulated cluster. Every call goes into the history.
 
 Each client makes one call at a time, to any member. It records only what it knows, so a call without an answer stays
-open. Some writes have the client's number, and are sent again. The others are sent once.
+open. Some writes have a sequence number, and are retried. The others are sent once.
 
 A client speaks coord's protocol or etcd's. It may have a user, and then logs in on each connection.
 """
@@ -67,7 +67,7 @@ class World:
 
 @define(eq=False)
 class Caller:
-    """One client: its connection, what it has seen, and its numbered writes."""
+    """One client: its connection, what it has seen, and its sequence numbers."""
 
     name: str
     world: World
@@ -79,16 +79,16 @@ class Caller:
     number: int = 0
     seen: int = 0
     member: Member = field(init=False)
-    """That of its connection."""
+    """The member that it is connected to."""
     _connection: AnyConnection | None = None
     _is_logged_in: bool = False
     _password: str | None = None
     """The one that the member has accepted."""
     _tags: int = 0
 
-    def connect(self, *, anew: bool = False) -> AnyConnection:
+    def connect(self, *, fresh: bool = False) -> AnyConnection:
         """Return a connection to some member."""
-        if self._connection is None or self._connection.is_lost or anew:
+        if self._connection is None or self._connection.is_lost or fresh:
             if self._connection is not None:
                 self._connection.close()
             self.member = self.randomness.choice(self.world.processes)
@@ -128,7 +128,7 @@ class Caller:
         return True
 
     def access(self, what: Operation | WatchRecord) -> Access:
-        """Return what to note if the member serves a read or a watch that is sent now."""
+        """Return the record to keep if the member serves a read or a watch that is sent now."""
         return self._access(self._password, what)
 
     def _access(self, password: str | None, what: Operation | WatchRecord | None) -> Access:
@@ -142,7 +142,7 @@ class Caller:
         return f"{self.name}.{self._tags}".encode()
 
     async def write(self, op: Op, arguments: list[Any], *, exactly_once: bool) -> Operation:
-        """Do one write. A numbered one is repeated until it is answered or out of time."""
+        """Do one write. With `exactly_once`, it is retried until it is answered or times out."""
         assert self.dial_etcd is None or op in WRITES
         exactly_once = exactly_once and self.dial_etcd is None
         if exactly_once and not self.session and not await self._register():
@@ -164,7 +164,7 @@ class Caller:
         is_local = is_local and self.dial_etcd is None
         if is_local:
             request += [b"", 0, 0, 0, 0, True, False, False, 0, 0, 0, 0, self.seen][len(request) - 1 :]
-            self.connect(anew=self.randomness.random() < 0.5)
+            self.connect(fresh=self.randomness.random() < 0.5)
         operation = self._call(Kind.LOCAL_READ if is_local else Kind.READ, request)
         await self._send(operation, lambda to: to.request(Method.RANGE, request, _TIMEOUT_S))
         return operation
@@ -182,7 +182,7 @@ class Caller:
                 made = await connection.write(0, 0, [0, int(Op.REGISTER), None, []], _TIMEOUT_S)
                 self.session, self.number = made[1], 0
         except (ApiError, ConnectionLost):
-            self.connect(anew=True)
+            self.connect(fresh=True)
         return self.session > 0
 
     def _call(self, kind: Kind, request: list[Any], session: int = 0) -> Operation:
@@ -197,7 +197,7 @@ class Caller:
         may_repeat = operation.session > 0
         while sends == 0 or (may_repeat and trio.current_time() < ends):
             sends += 1
-            connection = self.connect(anew=sends > 1)
+            connection = self.connect(fresh=sends > 1)
             error: ApiError | None = OutcomeUnknown("coord: the client waits no longer")
             try:
                 with trio.move_on_after(_TIMEOUT_S + 0.5):
@@ -214,7 +214,7 @@ class Caller:
             except ApiError as refusal:
                 error = refusal
             assert error is not None
-            # S19: a refusal that is not a recorded answer says nothing of earlier sendings.
+            # S19: a refusal that is not a recorded answer says nothing of earlier attempts.
             is_final = isinstance(error, ClientExpired | AnswerGone)
             if isinstance(error, ClientExpired):
                 self.session = 0
@@ -238,11 +238,11 @@ class Caller:
         self.world.happened["calls without permission"] += error.code is Code.PERMISSION_DENIED
         self.world.happened["logins that a change ended"] += error.code is Code.UNAUTHENTICATED
         if is_auth_error(error) or (isinstance(error, Unavailable) and not isinstance(error, Behind)):
-            self.connect(anew=True)
+            self.connect(fresh=True)
 
 
 async def work(caller: Caller) -> None:
-    """Make random calls until the world ends."""
+    """Make random calls until the run ends."""
     randomness, world = caller.randomness, caller.world
     while not world.is_over:
         await trio.sleep(randomness.expovariate(CALLS_PER_S))
@@ -361,12 +361,12 @@ async def watch(caller: Caller) -> None:
 async def _watch(caller: Caller, key: bytes, range_end: bytes) -> None:
     """Watch one range for the whole run, through different members. Each watch resumes where the last one ended."""
     randomness, world = caller.randomness, caller.world
-    prev_kv, asked = randomness.random() < 0.5, 0
+    prev_kv, start = randomness.random() < 0.5, 0
     while not world.is_over:
-        connection = caller.connect(anew=True)
+        connection = caller.connect(fresh=True)
         filtered = randomness.random() < 0.2
         record = WatchRecord(
-            caller.name, key, range_end, asked, world.history.tick(), no_delete=filtered, prev_kv=prev_kv
+            caller.name, key, range_end, start, world.history.tick(), no_delete=filtered, prev_kv=prev_kv
         )
         try:
             with trio.move_on_after(3):
@@ -383,7 +383,7 @@ async def _watch(caller: Caller, key: bytes, range_end: bytes) -> None:
             access.ended_at = trio.current_time()
             world.accesses += [access] * bool(caller.user)
             world.happened["watches through etcd's API"] += caller.dial_etcd is not None
-            asked = max(record.next_revision + _step(randomness, record), 1)
+            start = max(record.next_revision + _step(randomness, record), 1)
 
 
 def _step(randomness: random.Random, record: WatchRecord) -> int:

@@ -1,4 +1,4 @@
-"""Copies of simulated machines. A member's disk is copied while it runs, and started at another address (S1)."""
+"""Clones of simulated machines. A member's disk is copied while it runs, and started at another address (S1)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def clone_machine(cluster: Cluster, name: str) -> SimHost:
 
 
 async def run_clone(cluster: Cluster, copy: SimHost, seconds: float) -> str:
-    """Run a copy for a while. Return the text of its refusal, or an empty string if it still ran."""
+    """Run a clone for a while. Return the text of its refusal, or an empty string if it still ran."""
     place = copy.settings.location
     cluster.trace("start copy", place=place)
     process.set(place)

@@ -32,9 +32,9 @@ async def contend_by_etcd(caller: Caller) -> None:
         called_at = trio.current_time()
         if not (await caller.write(Op.LEASE_GRANT, [_TTL_S, lease], exactly_once=False)).is_done:
             continue
-        take, release = _ELECTION if is_election else _LOCK
+        acquire, release = _ELECTION if is_election else _LOCK
         for attempt in range(randomness.randint(2, 5)):
-            if (answer := await _call(caller, take, name, lease, caller.tag())) is not None:
+            if (answer := await _call(caller, acquire, name, lease, caller.tag())) is not None:
                 world.happened["elections by etcd's API" if is_election else "locks by etcd's API"] += 1
                 world.happened["owners that had given up a call"] += attempt > 0
                 key, fence = answer[1][1:3] if is_election else (answer[1], 0)
@@ -47,7 +47,7 @@ async def contend_by_etcd(caller: Caller) -> None:
 
 
 async def _call(caller: Caller, method: str, *fields: Any) -> list[Any] | None:
-    """Make a call without much patience. It may be so slow on its way that it arrives after the next one."""
+    """Make a call with a short timeout. It may be delayed so long that it arrives after the next one."""
     randomness, connection = caller.randomness, caller.connect()
     assert isinstance(connection, EtcdConnection)
     try:
@@ -57,7 +57,7 @@ async def _call(caller: Caller, method: str, *fields: Any) -> list[Any] | None:
             return await connection.call(method, method.rpartition("/")[2], *fields)
     except (ApiError, ConnectionLost) as error:
         caller.world.trace("failed", client=caller.name, at=caller.member.name, call=method, text=str(error))
-    caller.connect(anew=True)
+    caller.connect(fresh=True)
     return None
 
 

@@ -26,7 +26,7 @@ _KEYS_MAX = 100_000
 async def converge(cluster: Cluster, world: World) -> list[str]:
     """Repair everything, and write once through every member.
 
-    Wait until all have applied the same, and return what has not.
+    Wait until all members have applied the same entries, and return the errors.
     """
     cluster.heal()
     for name in cluster.names:
@@ -44,19 +44,19 @@ async def converge(cluster: Cluster, world: World) -> list[str]:
             await trio.sleep(0.05)
         return []
     states = ", ".join(f"{name} {_applied(cluster, name)}" for name in cluster.names)
-    late = f"did not come back within {RECOVERY_TIMEOUT_S:g} s: leader {cluster.leader_now()}, applied {states}"
+    late = f"did not recover within {RECOVERY_TIMEOUT_S:g} s: leader {cluster.leader_now()}, applied {states}"
     return [*_hash_mismatches(cluster), late]
 
 
 def _hash_mismatches(cluster: Cluster) -> list[str]:
-    """Return the reports of leaders that members differ, which stops all writes."""
+    """Return the failed hash checks that leaders have logged. Such a failure stops all writes."""
     found = [
-        f"{member.name} told that members differ: {told}"
+        f"{member.name} reported that members differ: {event}"
         for member in cluster.processes
-        for told in member.host.log.of("state.check.failed")
+        for event in member.host.log.of("state.check.failed")
     ]
     if cluster.happened["state.check.failed"] and not found:
-        found.append("a member that is gone told that members differ")
+        found.append("a member that is gone reported that members differ")
     return found
 
 

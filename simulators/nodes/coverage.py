@@ -21,28 +21,28 @@ from simulators.nodes.verify import Lifetime
 
 EVENTS: Final = {
     "raft.election.won": "elections",
-    "raft.quorum.lost": "leaders that stepped down for want of a quorum",
-    "raft.transfer.finished": "leads handed over",
-    "raft.log.truncated": "logs cut",
+    "raft.quorum.lost": "leaders that stepped down without a quorum",
+    "raft.transfer.finished": "leadership transfers",
+    "raft.log.truncated": "logs truncated",
     "snapshot.state.installed": "snapshots installed",
-    "node.arrival.joined": "members that joined a cluster that was there",
+    "node.arrival.joined": "members that joined an existing cluster",
     "node.membership.ended": "members that learned of their removal",
     "cluster.member.added": "members added",
     "cluster.member.promoted": "learners promoted",
     "cluster.member.removed": "members removed",
     "peer.hello.refused": "hellos refused",
     "watch.client.lagging": "slow watchers",
-    "watch.stream.ended": "watches ended for want of a leader",
+    "watch.stream.ended": "watches ended without a leader",
     "store.compaction.finished": "compactions",
-    "state.check.passed": "comparisons of states",
+    "state.check.passed": "hash checks",
     "lease.checkpoint.proposed": "checkpoints of leases",
     "lease.checkpoint.cleared": "checkpoints cleared",
 }
 """Log events of nodes, counted once for each node."""
 SEEN: Final = (
     "writes that were given up with their link",
-    "writes whose place another entry took",
-    "numbered writes that stand in the log twice",
+    "writes whose index another entry took",
+    "exactly-once writes that are in the log twice",
     "watches resumed",
     "watches ended by compaction",
     "leases expired",
@@ -60,7 +60,7 @@ OF_FEATURES: Final = (
     "wrong passwords refused",
     "logins that a change ended",
     "calls without permission",
-    "changes of users while they count",
+    "changes of users while authentication is enabled",
     "watches that a change of users ended",
     "calls through etcd's API",
     "watches through etcd's API",
@@ -106,11 +106,11 @@ def _count_writes(counts: Counter[str], history: History, played: Replay) -> Non
         _, text = operation.error
         if operation.kind is Kind.WRITE:
             counts["writes that were given up with their link"] += "the link to the leader broke" in text
-            counts["writes whose place another entry took"] += "another entry took" in text
+            counts["writes whose index another entry took"] += "another entry took" in text
     sent = Counter(
         (replayed.client, replayed.number) for replayed in played.writes if replayed.client and replayed.number
     )
-    counts["numbered writes that stand in the log twice"] += sum(count > 1 for count in sent.values())
+    counts["exactly-once writes that are in the log twice"] += sum(count > 1 for count in sent.values())
 
 
 def _count_watches(counts: Counter[str], history: History) -> None:
@@ -131,7 +131,7 @@ def _count_changes(counts: Counter[str], lifetime: Lifetime) -> None:
         counts["versions lowered"] += after < before
     counts["entries that an older release applied"] += sum(knows < NEWEST for knows in lifetime.ledger.knows.values())
     states = lifetime.played.users.values()
-    counts["changes of users while they count"] += sum(
+    counts["changes of users while authentication is enabled"] += sum(
         one.is_enabled and other.is_enabled for one, other in pairwise(states)
     )
 

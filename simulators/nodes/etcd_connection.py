@@ -1,7 +1,7 @@
 """A connection of an etcd client, with the methods of a native `Connection`.
 
 It takes coord's requests, sends them as etcd's, and translates the answers back. So the same clients use both, and the
-same checkers judge them. The translation shares no code with that of the gateway.
+same checkers verify them. The translation shares no code with that of the gateway.
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ class EtcdConnection:
             stream.cancel()
 
     async def write(self, client: int, low: int, write: list[Any], timeout_s: float) -> tuple[int, Any]:
-        """See `Connection.write`. etcd has no numbers, no fences and no timeout that coord would see."""
+        """See `Connection.write`. etcd has no sequence numbers, no fences and no timeout that coord would see."""
         _, op, _, arguments = write
         method, name = CALLS[op]
         answer = await self.call(f"etcdserverpb.{method}", name, *request_of(op, arguments))
@@ -147,7 +147,7 @@ class EtcdConnection:
             raise ApiError(refusals[0])
 
     async def progress(self) -> None:
-        """Ask how far the watch has come, and wait for its next message."""
+        """Request a progress notification, and wait for its next message."""
         assert self._watching is not None
         if self._watching.status is None and not self.is_lost:
             self._watching.send(protobuf.write("WatchRequest", [None, None, []]))
@@ -195,7 +195,7 @@ def _pair(key_value: Message | None) -> Message | None:
 
 
 def watch_items_of(response: Message) -> list[WatchEvents | WatchProgress | WatchEnd]:
-    """Return what a `WatchResponse` tells a watch that is created."""
+    """Return the items that a `WatchResponse` has for an established watch."""
     header, _, _, is_cancelled, compact_revision, reason, _, events = response
     if is_cancelled:
         return [WatchEnd(compact_revision, reason)]

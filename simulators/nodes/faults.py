@@ -18,13 +18,13 @@ from simulators.nodes.clones import clone_machine, run_clone
 Fault = Callable[["Nemesis"], Awaitable[None]]
 
 _ROLLBACK_SIZE_MIN = 3
-"""With two members, neither can do without what the other knows."""
+"""With two members, each quorum needs the rolled-back one."""
 _CATCH_UP_TIMEOUT_S = 30.0
 
 
 @define(eq=False)
 class Nemesis:
-    """Draws faults. `counts` says how often each happened."""
+    """Injects random faults, like Jepsen's nemesis. `counts` says how often each happened."""
 
     cluster: Cluster
     randomness: random.Random
@@ -34,7 +34,7 @@ class Nemesis:
     size: int = field(init=False)
     """The initial number of members."""
     is_changing: bool = False
-    """The members are being changed."""
+    """A membership change is in progress."""
     busy: set[str] = field(factory=set)
     """Members with a fault."""
     _active: int = 0
@@ -102,13 +102,13 @@ class Nemesis:
         return self.randomness.choice(free)
 
     def begin_change(self) -> bool:
-        """Begin a change of the members, unless one is under way. Its end resets `is_changing`."""
+        """Begin a membership change, unless one is in progress. Its end resets `is_changing`."""
         is_free = not self.is_changing
         self.is_changing = True
         return is_free
 
     async def while_busy(self, name: str, body: Callable[[], Awaitable[None]]) -> None:
-        """Do something to a member, without another fault there."""
+        """Run `body`, and keep other faults away from the member meanwhile."""
         self.busy.add(name)
         try:
             await body()
@@ -209,9 +209,10 @@ async def _fail_disk(nemesis: Nemesis) -> None:
 
 
 async def _roll_back(nemesis: Nemesis) -> None:
-    """Replace the disks of up to all members but one by older copies, each from another moment.
+    """Roll back the disks of up to all members but one, each to another moment.
 
-    The guarantee needs a member that has every write and answers. So no other fault strikes until all have caught up.
+    The guarantee needs a member that has every write and answers. So no other fault is injected until all have caught
+    up.
     """
     cluster, randomness = nemesis.cluster, nemesis.randomness
     if len(cluster.names) < _ROLLBACK_SIZE_MIN:
@@ -240,7 +241,7 @@ async def _roll_back(nemesis: Nemesis) -> None:
 
 
 def _has_everything(cluster: Cluster, name: str) -> bool:
-    """Tell whether a member is a voter whose log holds all that was committed."""
+    """Return whether a member is a voter whose log holds all that was committed."""
     raft, index = cluster.node(name).raft, max(cluster.ledger.entries, default=0)
     is_held = index <= raft.log.committed or raft.log.holds(index, cluster.ledger.entries[index][0])
     return is_held and raft.member_id in raft.configuration.voters - raft.configuration.blank
@@ -261,7 +262,7 @@ async def _wait_caught_up(cluster: Cluster, name: str) -> None:
 
 
 async def _clone(nemesis: Nemesis) -> None:
-    """Copy a member's machine while it runs, and start the copy elsewhere. Sometimes the member is away then."""
+    """Clone a member's machine while it runs, and start the clone elsewhere. Sometimes the member is down then."""
     name = nemesis.victim()
     if name is None:
         return
@@ -339,7 +340,7 @@ async def _cut_one_way(nemesis: Nemesis, *, is_heard: bool) -> None:
 
 
 async def _starve(nemesis: Nemesis) -> None:
-    """Let a member run only for moments, as on a host whose processors are all taken."""
+    """Let a member run only for moments, as on a host whose CPUs are all busy."""
     name = nemesis.victim()
     if name is None:
         return

@@ -1,4 +1,4 @@
-"""The least of a gRPC client, on the simulated network. It speaks HTTP/2 to a member's real gateway."""
+"""A minimal gRPC client on the simulated network. It speaks HTTP/2 to a member's real gateway."""
 
 from __future__ import annotations
 
@@ -56,12 +56,12 @@ class Stream:
         return self._messages.popleft()
 
     def cancel(self) -> None:
-        """Give up the call, unless it has ended."""
+        """Cancel the call, unless it has ended."""
         if self.channel.streams.pop(self.id, None) is not None:
             self.channel.send(frames.frame(frames.RST_STREAM, 0, self.id, _WORD.pack(_CANCEL)))
 
     def feed(self, data: bytes) -> None:
-        """Take the payload of a frame, and wake the reader."""
+        """Append the payload of a frame, and wake the reader."""
         self._unread += data
         while len(self._unread) >= _PREFIX.size:
             end = _PREFIX.size + _PREFIX.unpack_from(self._unread)[1]
@@ -81,7 +81,7 @@ class Stream:
 
 @define(eq=False)
 class Channel:
-    """A connection; `run` is its task. A small `window_bytes` makes the member send each message in pieces."""
+    """A connection; `run` is its task. A small `window_bytes` makes the member send each message in chunks."""
 
     endpoint: Endpoint
     url: str
@@ -91,7 +91,7 @@ class Channel:
     _link: Link | None = None
     _unsent: list[bytes] = field(factory=list)
     _owed: list[bytes] | None = None
-    """While the client reads slowly, the updates of windows that it has kept back."""
+    """While the client reads slowly, the window updates that it has withheld."""
     _table: HeaderTable = field(factory=HeaderTable)
     _last_id: int = -1
 
@@ -123,7 +123,7 @@ class Channel:
             self._link.delay_s -= delay_s
 
     def read_slowly(self, is_slow: bool) -> None:
-        """Stop or go on to give the streams room for more."""
+        """Withhold the window updates of the streams, or send them again."""
         if not is_slow:
             owed, self._owed = self._owed or [], None
             for update in owed:

@@ -27,7 +27,7 @@ class ImportOutcome(StrEnum):
     COMMITTED = "imports committed"
 
 
-_ENDS: Final = {
+_OUTCOMES: Final = {
     Outcome.DONE: ImportOutcome.COMMITTED,
     Outcome.REFUSED: ImportOutcome.REFUSED,
     Outcome.UNKNOWN: ImportOutcome.UNKNOWN,
@@ -40,7 +40,7 @@ class ImportAttempt:
 
     keys: list[bytes]
     begun_at: float
-    end: ImportOutcome = ImportOutcome.GIVEN_UP
+    outcome: ImportOutcome = ImportOutcome.GIVEN_UP
 
 
 async def import_often(caller: Caller, attempts: list[ImportAttempt]) -> None:
@@ -50,7 +50,7 @@ async def import_often(caller: Caller, attempts: list[ImportAttempt]) -> None:
         keys = [b"%s/%d" % (name, number) for number in range(caller.randomness.randint(2, _PARTS_MAX))]
         attempts.append(attempt := ImportAttempt(keys, trio.current_time()))
         await _import(caller, attempt)
-        caller.world.happened[attempt.end.value] += 1
+        caller.world.happened[attempt.outcome.value] += 1
         await trio.sleep(caller.randomness.uniform(0.1, 1.0))
 
 
@@ -70,7 +70,7 @@ async def _import(caller: Caller, attempt: ImportAttempt) -> None:
         # Then the commit races with the end of the lease.
         await trio.sleep(randomness.uniform(0.8, 1.2) * _TTL_S)
     commit = await caller.write(Op.IMPORT_COMMIT, [lease, count], exactly_once=randomness.random() < 0.5)
-    attempt.end = _ENDS[commit.outcome]
+    attempt.outcome = _OUTCOMES[commit.outcome]
     if randomness.random() < 0.3:
         # A command that takes over does so, while the parts are applied.
         await caller.write(Op.LEASE_REVOKE, [lease], exactly_once=True)
@@ -79,14 +79,14 @@ async def _import(caller: Caller, attempt: ImportAttempt) -> None:
 def check_imports(
     attempts: Sequence[ImportAttempt], state: State, restored_at: float, *, is_point_in_time: bool
 ) -> Iterator[str]:
-    """Check the last state. A restore may have taken an earlier import back, and one to a moment a part of it."""
+    """Check the last state. A restore may have undone an earlier import; a point-in-time one, a part of it."""
     for attempt in attempts:
         count = len(attempt.keys)
         versions = [state[key][3] for key in attempt.keys if key in state]
-        allowed = {ImportOutcome.COMMITTED: [count], ImportOutcome.UNKNOWN: [0, count]}.get(attempt.end, [0])
+        allowed = {ImportOutcome.COMMITTED: [count], ImportOutcome.UNKNOWN: [0, count]}.get(attempt.outcome, [0])
         if attempt.begun_at < restored_at:
             allowed = list(range(count + 1)) if is_point_in_time else [0, count]
         if len(versions) not in allowed:
-            yield f"the import of {attempt.keys[0]!r} has left {len(versions)} of {count} keys ({attempt.end})"
+            yield f"the import of {attempt.keys[0]!r} has left {len(versions)} of {count} keys ({attempt.outcome})"
         if any(version > 1 for version in versions):
             yield f"a part of the import of {attempt.keys[0]!r} was applied twice"

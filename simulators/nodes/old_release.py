@@ -1,4 +1,4 @@
-"""Lets the real state machine of release 0.2 judge a run (S15, S39).
+"""Checks a run against the real state machine of release 0.2 (S15, S39).
 
 A simulated member of an older release is today's code with a limit on what it knows, so it cannot show that apply has
 changed. Here a process with the old source replays the ledger, as long as the cluster version allows such a member.
@@ -47,7 +47,7 @@ def old_source() -> Path | None:
     try:
         archive = subprocess.run(command, capture_output=True, check=True).stdout
     except (OSError, subprocess.CalledProcessError):
-        print(f"release 0.2 judges nothing, because the history here lacks commit {COMMIT}", file=sys.stderr)
+        print(f"nothing is compared with release 0.2, because the history here lacks commit {COMMIT}", file=sys.stderr)
         return None
     directory = Path(mkdtemp(prefix="coord-0.2-"))
     atexit.register(shutil.rmtree, directory, ignore_errors=True)

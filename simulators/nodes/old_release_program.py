@@ -1,4 +1,4 @@
-"""Applies entries to the state machine of the release that is on the path. `old_machine` runs this file.
+"""Applies entries to the state machine of the release that is on the path. `old_release` runs this file.
 
 It reads the entries, and the indexes of which the state is wanted. It writes the answers of all entries, the rows at
 those indexes, and all records.

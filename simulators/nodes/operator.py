@@ -36,7 +36,7 @@ class Operator:
     gives_up: Callable[[], bool]
 
     async def request(self, method: Method, *arguments: Any) -> Any | None:
-        """Ask some member. Return None unless it confirmed the change."""
+        """Send a request to some member. Return None unless it confirmed the change."""
         up = self.cluster.in_state(State.UP)
         if not up:
             return None
@@ -111,7 +111,7 @@ class Operator:
                 await self.cluster.start(name)
                 return
             except DataDirError as error:
-                self.cluster.trace("operator", turned_away=name, error=str(error))
+                self.cluster.trace("operator", refused_start=name, error=str(error))
                 self.cluster.members[name].host.release = OWN
                 await trio.sleep(1.0)
 

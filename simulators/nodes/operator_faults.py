@@ -1,6 +1,6 @@
-"""An operator's work on a simulated cluster: members are added, removed, replaced, restarted, and hand over.
+"""An operator's work as faults: membership changes, restarts and leadership transfers.
 
-These changes are drawn like faults, and happen during them. There is one change of the members at a time, by
+These changes are drawn like faults, and happen during them. There is one membership change at a time, made by
 `simulators.nodes.operator`. A disk is lost only when every other member has joined (S1).
 """
 
@@ -86,7 +86,7 @@ async def _start_empty(nemesis: Nemesis, name: str) -> None:
         try:
             await nemesis.cluster.start(name)
         except DataDirError as error:
-            nemesis.cluster.trace("turned away", member=name, error=str(error))
+            nemesis.cluster.trace("refused start", member=name, error=str(error))
 
 
 async def _move(nemesis: Nemesis) -> None:

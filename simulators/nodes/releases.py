@@ -1,7 +1,7 @@
 """Members of several releases in one simulated cluster.
 
 They are replaced one by one, up and down, while an operator raises and lowers the cluster version. An older release is
-this one, limited to what that release sends, writes and reads. `old_machine` checks what this cannot show.
+this one, limited to what that release sends, writes and reads. `old_release` checks what this cannot show.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ async def _other_release(nemesis: Nemesis) -> None:
         try:
             await cluster.start(name)
         except DataDirError as error:
-            cluster.trace("turned away", member=name, error=str(error))
+            cluster.trace("refused start", member=name, error=str(error))
             host.release = OWN
             await cluster.start(name)
 

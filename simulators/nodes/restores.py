@@ -40,7 +40,7 @@ ARCHIVE: Final = Path("/archive")
 
 
 class RestoreMethod(StrEnum):
-    """How the operator gets a cluster again."""
+    """How the operator restores the cluster."""
 
     BACKUP = "restores of a backup"
     ARCHIVE = "restores to the end of the archive"
@@ -61,13 +61,13 @@ async def back_up(caller: Caller, cluster: Cluster, backups: list[Backup]) -> No
     """Fetch backups from any member."""
     while not caller.world.is_over:
         await trio.sleep(caller.randomness.uniform(0.2, 1.5))
-        connection, committed = caller.connect(anew=True), max(cluster.ledger.entries, default=0)
+        connection, committed = caller.connect(fresh=True), max(cluster.ledger.entries, default=0)
         try:
             with trio.move_on_after(3):
                 _, (backup_id, size, data) = await connection.request(Method.SNAPSHOT, [], 2.0)
                 while not size or len(data) < size:
-                    _, (_, size, piece) = await connection.request(Method.SNAPSHOT, [backup_id, len(data)], 2.0)
-                    data += piece
+                    _, (_, size, chunk) = await connection.request(Method.SNAPSHOT, [backup_id, len(data)], 2.0)
+                    data += chunk
                 backups.append(Backup(data, committed))
                 caller.world.happened["backups"] += 1
                 await connection.request(Method.SNAPSHOT, [backup_id, size], 2.0)
@@ -82,12 +82,12 @@ class Disaster:
     cluster: Cluster
     randomness: random.Random
     restore_method: RestoreMethod
-    """It becomes `BACKUP` if what is left allows nothing else."""
+    """It falls back to `BACKUP` if what is left allows nothing else."""
     backups: list[Backup] = field(factory=list)
     found: list[str] = field(factory=list)
     lost: Ledger = field(init=False)
     played: Replay = field(init=False)
-    """That of the lost ledger."""
+    """The replay of the lost ledger."""
     model: ReplayModel = field(factory=ReplayModel)
     at: float = 0.0
 

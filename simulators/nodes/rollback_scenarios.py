@@ -1,8 +1,8 @@
 """Short scenarios with disk rollbacks (S1, S31 to S35). Each one asserts that nothing is lost.
 
-In most of them, one of three members is down while the others acknowledge writes. Then one of these forgets them. It
-must not form a quorum with the member that was down. This is tested before the third member dies, while it restarts,
-and after its death.
+In most of them, one of three members is down while the others acknowledge writes. Then one of these, the victim, loses
+them in a rollback. It must not form a quorum with the member that was down. This is tested before the third member
+dies, while it restarts, and after its death.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ WRITES: Final = 5
 
 
 async def a_follower_is_rolled_back_and_its_leader_dies(cluster: Cluster) -> None:
-    """Only the leader knew. Its information must survive its end, and a restart of the member."""
+    """Only the leader knew of the writes. That knowledge must survive its death, and a restart of the victim."""
     leader, victim, absent = await _others(cluster)
     await _lose_writes(cluster, victim, leader, absent)
     await cluster.start(victim)
@@ -39,7 +39,7 @@ async def a_follower_is_rolled_back_and_its_leader_dies(cluster: Cluster) -> Non
 
 
 async def a_second_rollback_comes_while_the_leader_is_down(cluster: Cluster) -> None:
-    """The member has passed on what it was told. The one that was down during the writes tells it again."""
+    """The victim has passed on what it learned. The member that was down during the writes reports it back."""
     leader, victim, absent = await _others(cluster)
     copy = await _lose_writes(cluster, victim, leader, absent)
     await cluster.start(victim)
@@ -56,7 +56,7 @@ async def a_second_rollback_comes_while_the_leader_is_down(cluster: Cluster) -> 
 
 
 async def a_follower_is_rolled_back_while_its_leader_restarts(cluster: Cluster) -> None:
-    """The leader sees the member's end, and restarts. What it knew must be on its disk, or be told again."""
+    """The leader sees the victim die, and restarts. What it knew must be on its disk, or be reported again."""
     leader, victim, absent = await _others(cluster)
     await _lose_writes(cluster, victim, leader, absent)
     await cluster.advance(1.0)
@@ -73,11 +73,11 @@ async def a_leader_is_rolled_back(cluster: Cluster) -> None:
         cluster.slow(follower, name, 0.3)
     await _start_all(cluster, absent, leader)
     await _assert_nothing_lost(cluster)
-    assert cluster.node(follower).rejoin.why == "", "the member that kept everything was taken for another"
+    assert cluster.node(follower).rejoin.why == "", "the member that kept everything was taken for rolled back"
 
 
 async def a_leader_is_rolled_back_and_its_follower_dies(cluster: Cluster) -> None:
-    """The follower said what is committed, but had no further effect: its disk is slow, and then it ends."""
+    """The follower reported the commit index, but had no further effect: its disk is slow, and then it ends."""
     leader, follower, absent = await _others(cluster)
     await _lose_writes(cluster, leader, leader, absent)
     cluster.slow_disk(follower, 60.0, log_only=True)
@@ -133,7 +133,7 @@ async def a_member_is_rolled_back_to_before_its_rejoin(cluster: Cluster) -> None
 
 
 async def a_member_is_rolled_back_under_a_leader_that_rejoined(cluster: Cluster) -> None:
-    """The member knows the leader's old incarnation, and nobody else can tell it the new one."""
+    """The member knows the leader's old incarnation, and nobody else can report the new one."""
     await cluster.leader()
     copies = {name: member.host.image() for name, member in cluster.members.items()}
     _, one, other = await _others(cluster)
@@ -147,7 +147,7 @@ async def a_member_is_rolled_back_under_a_leader_that_rejoined(cluster: Cluster)
     cluster.put_back(other, copies[other])
     await cluster.start(other)
     await _wait_rejoined(cluster, other)
-    assert cluster.leader_now() == one, "the lead has changed, which hides what this story is about"
+    assert cluster.leader_now() == one, "the leader has changed, which defeats this scenario"
 
 
 async def a_leader_rejoined_twice_while_a_member_was_down(cluster: Cluster) -> None:
@@ -172,7 +172,7 @@ async def a_leader_rejoined_twice_while_a_member_was_down(cluster: Cluster) -> N
     await _transfer_leadership(cluster, twice)
     await cluster.start(away)
     await _wait_rejoined(cluster, away)
-    assert cluster.leader_now() == twice, "the lead has changed, which hides what this story is about"
+    assert cluster.leader_now() == twice, "the leader has changed, which defeats this scenario"
 
 
 async def a_rollback_restores_uncommitted_entries(cluster: Cluster) -> None:
@@ -207,12 +207,12 @@ async def a_hello_is_overtaken_and_its_sender_does_not_answer(cluster: Cluster) 
     await cluster.advance(1.2)
     cluster.heal()
     await cluster.advance(5.0)
-    assert not cluster.happened["node.past.lost"], "a member with an intact disk was convicted"
+    assert not cluster.happened["node.past.lost"], "an intact disk was taken for rolled back"
     await cluster.leader()
 
 
 async def a_deposed_leader_reaches_a_member_that_lost_the_new_term(cluster: Cluster) -> None:
-    """S33: the member that knows better is heard a moment later."""
+    """S33: the member that knows the new term is heard a moment later."""
     replaced, victim, knowing = await _others(cluster)
     copy = cluster.members[victim].host.image()
     cluster.pause(replaced)
@@ -237,7 +237,7 @@ async def a_deposed_leader_reaches_a_member_that_lost_the_new_term(cluster: Clus
 
 
 async def the_intact_member_starts_a_moment_later(cluster: Cluster) -> None:
-    """S33: its port refuses the first question."""
+    """S33: its port refuses the first connection."""
     leader, victim, absent = await _others(cluster)
     await _lose_writes(cluster, victim, leader, absent)
     await cluster.kill(leader)
@@ -264,7 +264,7 @@ async def a_member_is_rolled_back_to_a_single_voter(cluster: Cluster) -> None:
 
 
 async def two_rollbacks_are_detected_by_different_members(cluster: Cluster) -> None:
-    """S35: each judge can do without one member, but the cluster cannot do without both."""
+    """S35: each member that detects one can do without that member, but the cluster cannot do without both."""
     intact, one, other = await _others(cluster)
     copies = {}
     for name in (other, one):
@@ -318,9 +318,9 @@ async def _others(cluster: Cluster) -> tuple[str, str, str]:
 
 
 async def _lose_writes(cluster: Cluster, victim: str, leader: str, absent: str) -> SimHost:
-    """Have writes acknowledged without one member, and then forgotten by another.
+    """Have writes acknowledged while `absent` is down, and then roll back the disk of `victim`.
 
-    Return the copy of that one's disk.
+    Return the older copy of that disk.
     """
     await cluster.kill(absent)
     copy = cluster.members[victim].host.image()
@@ -371,7 +371,7 @@ async def _assert_nothing_lost(cluster: Cluster) -> None:
             assert found == b"yes", f"what was acknowledged is {found!r} for {name} now"
     for name in cluster.names:
         node = cluster.node(name)
-        assert not node.rejoin.is_rejoining, f"{name} did not come back"
+        assert not node.rejoin.is_rejoining, f"{name} did not rejoin"
         assert not node.removed.is_set(), f"{name} takes itself for removed"
 
 

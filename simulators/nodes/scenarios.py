@@ -1,6 +1,6 @@
 """Short scenarios for safety rules that random faults seldom test. Each one asserts that its rule holds.
 
-The tests run them on coord as it is, and the hunt for planted bugs runs them on broken code.
+The tests run them on coord as it is, and `simulators.mutants` runs them on broken code.
 """
 
 from __future__ import annotations
@@ -83,11 +83,11 @@ async def a_wiped_member_votes(cluster: Cluster) -> None:
 
 
 async def a_clone_of_a_member_starts_elsewhere(cluster: Cluster) -> None:
-    """S1: the copy has a newer boot. It starts while the member runs, and while it is paused. The member goes on."""
+    """S1: the clone has a newer boot. It starts while the member runs, and while it is paused. The member goes on."""
     leader, *_ = await others(cluster)
     await cluster.connection(leader).put(b"k", b"v")
     assert "lives at" in await run_clone(cluster, clone_machine(cluster, leader), 5.0)
-    assert cluster.leader_now() == leader, "a copy took the lead away"
+    assert cluster.leader_now() == leader, "a clone deposed the leader"
     copy = clone_machine(cluster, leader)
     cluster.pause(leader)
     async with trio.open_nursery() as nursery:
@@ -95,7 +95,7 @@ async def a_clone_of_a_member_starts_elsewhere(cluster: Cluster) -> None:
         await cluster.advance(8.0)
         cluster.resume(leader)
         await cluster.advance(5.0)
-    assert leader in cluster.in_state(State.UP), "a member was ended by its copy"
+    assert leader in cluster.in_state(State.UP), "a member was ended by its clone"
     await cluster.connection(await cluster.leader()).put(b"k", b"after all", timeout_s=20.0)
 
 
@@ -141,7 +141,7 @@ async def an_expiry_of_another_term_comes(cluster: Cluster) -> None:
     stale = encode([term, node.machine.applied_index, [_LEASE]])
     assert node.consensus.propose_internal(encode_entry(EntryKind.EXPIRY, None, stale))
     await cluster.advance(2.0)
-    assert node.machine.lease_ttl(_LEASE), "a lease ended by the word of an earlier leader"
+    assert node.machine.lease_ttl(_LEASE), "a lease ended by the expiry of an earlier leader"
 
 
 async def a_checkpoint_of_another_term_comes(cluster: Cluster) -> None:
@@ -172,7 +172,7 @@ async def a_renewal_comes_late(cluster: Cluster) -> None:
 
 
 async def a_renewal_overtakes_a_proposed_checkpoint(cluster: Cluster) -> None:
-    """S23: with slow disks and fast rounds, a renewal overtakes a checkpoint that was proposed earlier."""
+    """S23: with slow disks and fast ReadIndex rounds, a renewal overtakes a checkpoint that was proposed earlier."""
     leader = await cluster.leader()
     await _grant(cluster, leader)
     began = trio.current_time()
@@ -267,7 +267,7 @@ async def _grant(cluster: Cluster, name: str) -> None:
 
 
 async def _renew(cluster: Cluster) -> None:
-    """Renew the lease. Return the time of the acknowledgement."""
+    """Renew the lease, and retry until a leader acknowledges it."""
     while True:
         try:
             answer = await cluster.connection(await cluster.leader()).request(Method.LEASE_KEEP_ALIVE, [[_LEASE]], 5.0)

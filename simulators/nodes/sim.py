@@ -3,7 +3,7 @@
     python -m simulators.nodes.sim --seed 7 --trace
     python -m simulators.nodes.sim --seeds 0:100
     python -m simulators.nodes.sim --seeds 0:100 --mixed      releases and the cluster version change often
-    python -m simulators.nodes.sim --seeds 0:100 --rollbacks  several disks go back in time at once
+    python -m simulators.nodes.sim --seeds 0:100 --rollbacks  several disks are rolled back at once
 
 A run fails if a check finds an error, if the members differ at the end, or if the cluster does not recover. It also
 fails if too little happened to check.
@@ -41,7 +41,7 @@ from simulators.nodes.verify import Lifetime, check_lifetime, check_monotonic, s
 from simulators.nodes.workload import Workload
 from simulators.seeds import play
 
-VACUOUS = "too little happened to judge it by"
+VACUOUS = "too little happened to check the run"
 DURATION_S_MAX = 120.0
 """In virtual time. A longer run hangs."""
 COVERAGE_SEEDS = 100
@@ -65,7 +65,7 @@ class Report:
     refused: int = 0
     events: int = 0
     searched: int = 0
-    """How many calls the search for an order has checked."""
+    """How many calls the linearizability search has checked."""
     entries: int = 0
     faults: Counter[str] = field(factory=Counter)
     happened: Counter[str] = field(factory=Counter)
@@ -100,7 +100,7 @@ def run_mixed(seed: int, show: Callable[[str], None] | None = None) -> Report:
 
 
 def run_rollbacks(seed: int, show: Callable[[str], None] | None = None) -> Report:
-    """Run a seed with three or five members, several of whose disks are replaced by older copies at once."""
+    """Run a seed with three or five members, several of whose disks are rolled back at once."""
     plan = Plan.plain(seed)
     # There are few other faults and few clients, so that this happens often.
     others = [name for name in plan.faults if name != "rollback"]
@@ -140,7 +140,7 @@ def _options(plan: Plan) -> dict[str, Any]:
 
 
 async def _inject_faults(report: Report, workload: Workload, randomness: random.Random) -> Disaster | None:
-    """Run the faults until the end of the world. A restore comes between two series of them."""
+    """Run the faults until the end of the run. A restore comes between two series of them."""
     plan, cluster, world = report.plan, workload.cluster, workload.world
     faults = {kind: EVERYTHING[kind] for kind in plan.faults}
     if "releases" in plan.features:
@@ -199,13 +199,13 @@ def _check_run(report: Report, workload: Workload, disaster: Disaster | None, ol
     if report.done < DONE_MIN or writes < DONE_MIN // 4 or not report.events or not report.searched:
         report.found.append(f"{VACUOUS}: {report}")
     if report.plan.faults and not report.faults:
-        report.found.append(f"{VACUOUS}: no fault struck")
+        report.found.append(f"{VACUOUS}: no fault was injected")
 
 
 def main(arguments: list[str] | None = None) -> int:
     """See the module's docstring. Return the number of failed seeds."""
     given = sys.argv[1:] if arguments is None else arguments
-    # The narrower ways to play leave out most of it.
+    # The narrower modes cannot cover most events.
     expected = () if {"--mixed", "--rollbacks"} & set(given) else must_happen()
     return play(arguments, run, expected, COVERAGE_SEEDS, {"mixed": run_mixed, "rollbacks": run_rollbacks})
 

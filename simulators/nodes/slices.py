@@ -19,7 +19,7 @@ _OTHERS = ("WATCH_REVISION_RECORDS_MAX", "WATCH_CATCH_UP_REVISIONS")
 
 @contextmanager
 def small_slices(randomness: random.Random) -> Iterator[None]:
-    """Draw each size of a slice in coord anew. It is found by its name: an integer constant with `SLICE` in it."""
+    """Draw a new size for each slice in coord. It is found by its name: an integer constant with `SLICE` in it."""
     _import_all()
     seed = randomness.getrandbits(64)
     with ExitStack() as patches:

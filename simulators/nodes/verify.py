@@ -54,7 +54,7 @@ def split(history: History, at: float) -> tuple[History, History]:
 
 
 def check_lifetime(lifetime: Lifetime, world: World) -> Iterator[str]:
-    """Yield all that is wrong with what one cluster told its clients."""
+    """Yield all that is wrong with the replies of one cluster."""
     history, played, ledger = lifetime.history, lifetime.played, lifetime.ledger
     yield from check_history(history, played)
     yield from check_leases(history, played)
@@ -78,7 +78,7 @@ def check_lifetime(lifetime: Lifetime, world: World) -> Iterator[str]:
 
 
 def check_monotonic(world: World, *, has_restore: bool) -> Iterator[str]:
-    """Yield what went back in time, even over a restore."""
+    """Yield each fencing token or revision that has decreased, even across a restore."""
     yield from check_fences(world.holdings)
     if has_restore:
         yield from check_real_time(world.history)

@@ -39,7 +39,7 @@ class Workload:
     _numbers: count[int] = field(factory=count)
 
     def start(self, nursery: trio.Nursery) -> None:
-        """Start all clients. They end with the world."""
+        """Start all clients. They stop when the run ends."""
         plan, cluster = self.plan, self.cluster
 
         def start(body: Callable[..., Awaitable[None]], user: str, *arguments: object, is_etcd: bool = False) -> None:
@@ -50,7 +50,7 @@ class Workload:
         bodies += [clients.compact] * plan.compacts + [clients.leave_leases] * plan.leavers
         bodies += [clients.work_widely] * 2 * ("slices" in plan.features)
         for place, body in enumerate(bodies):
-            # The first of each kind gets much done, so that there is something to judge.
+            # The first of each kind gets much done, so that there is something to check.
             is_limited = body in bodies[:place] and self._draws("users")
             user = ROOT if body is clients.compact else LIMITED if is_limited else TRUSTED
             start(body, user, is_etcd=self._draws("etcd"))

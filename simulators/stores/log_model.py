@@ -61,7 +61,7 @@ class LogState:
 
 @define
 class LogModel:
-    """The states that a recovery may find: the acknowledged one, and those of the write under way."""
+    """The states that a recovery may find: the acknowledged one, and those of the write in progress."""
 
     acknowledged: LogState = field(factory=LogState)
     under_way: list[LogState] = field(factory=list)
@@ -81,7 +81,7 @@ class LogModel:
             self.under_way.append(self.acknowledged.after(entries[:count], hard_state, snapshot))
 
     def acknowledge(self) -> None:
-        """The write under way was acknowledged."""
+        """The write in progress was acknowledged."""
         self.acknowledged = self.under_way[-1]
         self.under_way = []
 
@@ -96,7 +96,7 @@ class LogModel:
         assert not all(verdicts), f"recovered {recovery}, which is none of {states}: {verdicts}"
 
     def resume_from(self, recovery: Recovery) -> None:
-        """Go on from the recovered state. What was cut off must never come back."""
+        """Continue from the recovered state. What was cut off must never come back."""
         self.check(recovery)
         states = [self.acknowledged, *self.under_way]
         self.acknowledged = next(s for s in states if not s.differences(recovery, self.released))

@@ -1,4 +1,4 @@
-"""Each Python client makes each load, and the comparison judges their ratios."""
+"""Each Python client makes each load, and the comparison checks their ratios."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ def test_coord_must_be_as_fast_as_on_trio_alone_and_faster_than_others_in_a_crow
 def test_a_whole_comparison_prints_tables_for_the_docs(
     clients: ModuleType, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The servers are real. Their data may be in memory here, because no speed is judged."""
+    """The servers are real. Their data may be in memory here, because no speed is checked."""
     monkeypatch.setattr(clients.sides, "no_disk", lambda _: "")
     monkeypatch.setattr(clients, "missed", lambda *_: ["too slow"])
     sizes = ["--rounds=1", "--seconds=0.1", "--keys=50", "--threads=5", "--check"]

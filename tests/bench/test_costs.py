@@ -19,7 +19,7 @@ def test_the_table_of_tls_has_both_ratios_and_what_each_system_keeps(module: Cal
     assert figures == ["put-100-100", "2.00", "1.25", "1.3", "0.50", "0.80", "BELOW"]
 
 
-def test_only_what_starts_inside_the_block_speaks_tls(module: Callable[[str], ModuleType], tmp_path: Path) -> None:
+def test_only_what_starts_inside_the_block_uses_tls(module: Callable[[str], ModuleType], tmp_path: Path) -> None:
     secured = module("secured")
     with secured.with_tls(tmp_path):
         assert secured.scheme() == "https"
@@ -39,6 +39,6 @@ def test_every_login_of_a_crowd_is_answered() -> None:
     assert "\n0 writes failed\n" in printed
 
 
-def test_users_are_switched_on_and_off_under_a_load() -> None:
+def test_authentication_is_enabled_and_disabled_under_a_load() -> None:
     printed = run("permissions.py", "--rows=lock,get-1-1", "--pairs=1", "--patience=1", "--keys=100").stdout
     assert re.findall(r"^(\S+) +\S+ ±\s*\S+ +5$", printed, re.MULTILINE) == ["lock", "get-1-1"]

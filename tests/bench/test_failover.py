@@ -38,7 +38,7 @@ def loss(module: ModuleType, gap_ms: float, **figures: int) -> Any:
     return module.Loss("n1", gap_ms, 100.0, **{"missing": 0, "unknown": 0, "refused": 0, **figures})
 
 
-def test_a_gap_is_judged_by_its_percentile_and_failures_where_none_may_be(failover: ModuleType) -> None:
+def test_a_gap_is_checked_by_its_percentile_and_failures_where_none_may_be(failover: ModuleType) -> None:
     fault = failover.Fault("kills", failover.kill, 300.0)
     losses = [loss(failover, 100.0) for _ in range(20)]
     assert fault.verdict(losses) == ""

@@ -38,7 +38,7 @@ def test_every_load_runs_and_ends(endpoint: str, mode: str) -> None:
     assert (report["gap_ms"] > 0) is (mode == "failover" and report["operations"] > READY_AFTER)
 
 
-def test_a_crowd_of_waiters_is_no_herd() -> None:
+def test_many_waiters_are_no_thundering_herd() -> None:
     """A released lock wakes one waiter, which sends one request. No session misses a renewal."""
     output = run("recipes.py", "waiters", "--waiters=40", "--json", "--check").stdout
     figures = {figure["what"].partition(": ")[2]: figure["value"] for figure in json.loads(output)}
@@ -47,7 +47,7 @@ def test_a_crowd_of_waiters_is_no_herd() -> None:
     assert figures["hand-offs a second"] > 0
 
 
-def test_a_crowd_of_watchers_is_given_every_event() -> None:
+def test_many_watchers_receive_every_event() -> None:
     sizes = ["--counts=30,60", "--conns=4", "--events=100", "--json"]
     figures = {figure["what"]: figure["value"] for figure in json.loads(run("watchers.py", *sizes).stdout)}
     for count in (30, 60):

@@ -23,7 +23,7 @@ def steady(module: Callable[[str], ModuleType]) -> ModuleType:
     return module("steady")
 
 
-def test_a_short_run_tells_everything(tmp_path: Path) -> None:
+def test_a_short_run_reports_everything(tmp_path: Path) -> None:
     """The waits have no limit here, because the machine may be busy. The log stays short, so no snapshot is sent."""
     kept = tmp_path / "steady.json"
     sizes = ["--minutes=0.2", "--peak-seconds=0.5", "--rate=60", "--conns=3", "--clients=20", "--keys=200"]
@@ -64,7 +64,7 @@ def test_waits_are_counted_from_when_a_write_was_sent_and_from_when_it_was_due(s
     assert [interval.since_due.percentile_ms(part) for part in (0.3, 0.6, 1.0)] == [500.0, 900.0, 1300.0]
 
 
-def test_a_sync_belongs_to_the_stretch_in_which_it_ended(steady: ModuleType, tmp_path: Path) -> None:
+def test_a_sync_belongs_to_the_interval_in_which_it_ended(steady: ModuleType, tmp_path: Path) -> None:
     def a_log(name: str, *syncs: tuple[float, float]) -> Any:
         lines = [
             json.dumps({"ts": f"{datetime.fromtimestamp(at, UTC):%FT%T.%f}Z", "event": "other", "ms": 9e9})

@@ -1,4 +1,4 @@
-"""The bench of the worst requests reaches a node by every door, and sees a pause of the loop."""
+"""The bench of the worst requests reaches a node on every API, and sees a pause of the loop."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import trio
 from tests.bench.programs import run
 
 
-def test_a_row_is_answered_by_every_door() -> None:
+def test_a_row_is_answered_on_every_api() -> None:
     _, *lines, last = run("worst_requests.py", "history-200MB", "--scale=0.01").stdout.splitlines()
     assert [line.split()[1] for line in lines] == ["coord", "grpc", "json"]
     assert [line.rpartition("  ")[2] for line in lines] == ["8 MB", "8 MB", "11 MB"], "four watchers get 2 MB each"
@@ -20,7 +20,7 @@ def test_a_row_is_answered_by_every_door() -> None:
     assert last.endswith("of 3 miss a limit")
 
 
-def test_a_pause_is_the_work_between_two_looks_at_the_sockets(
+def test_a_pause_is_the_work_between_two_polls_of_the_sockets(
     module: Callable[[str], ModuleType], tmp_path: Path
 ) -> None:
     timed = module("timed_node")

@@ -24,7 +24,7 @@ class Reports:
 
     def of(self, play: Callable[[int], Report], seed: int) -> Report:
         """Return the report of a seed. If another worker is playing the seed, wait for it."""
-        return self._look(play, seed, fcntl.LOCK_EX)
+        return self._load_or_play(play, seed, fcntl.LOCK_EX)
 
     def of_long_run(self, run: Callable[..., Any], seed: int) -> Any:
         """Return a simulator's report of a seed. The run of the seed in SEED prints everything that happens."""
@@ -35,13 +35,13 @@ class Reports:
         busy = []
         for seed in reversed(seeds):
             try:
-                yield self._look(play, seed, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                yield self._load_or_play(play, seed, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 busy.append(seed)
         for seed in busy:
             yield self.of(play, seed)
 
-    def _look(self, play: Callable[[int], Report], seed: int, how: int) -> Report:
+    def _load_or_play(self, play: Callable[[int], Report], seed: int, how: int) -> Report:
         kept = self.directory / f"{play.__module__}-{play.__name__}-{seed}.report"
         with kept.with_suffix(".lock").open("w") as lock:
             fcntl.flock(lock, how)

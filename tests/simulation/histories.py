@@ -107,7 +107,7 @@ class Perfect:
 
 
 def random_request(randomness: random.Random, tag: bytes) -> tuple[Kind, list[Any], bool]:
-    """Return a call, and whether it must be numbered because no other detail distinguishes it from another call."""
+    """Return a call, and whether it needs a sequence number because nothing else distinguishes it from others."""
     key = randomness.choice(KEYS)
     match randomness.randrange(7):
         case 0 | 1:

@@ -18,7 +18,7 @@ from tests.simulation.faults import TTL_S, disturb
 NAME = "step"
 
 
-def test_who_died_waiting_is_replaced_and_who_died_inside_holds_up_nobody() -> None:
+def test_a_dead_waiter_is_replaced_and_a_dead_participant_blocks_nobody() -> None:
     async def scenario(cluster: Cluster) -> None:
         told: list[str] = []
 
@@ -114,7 +114,7 @@ class Rounds:
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-def test_they_meet_again_whatever_happens(seed: int) -> None:
+def test_a_double_barrier_works_again_after_any_fault(seed: int) -> None:
     async def scenario(cluster: Cluster) -> None:
         rounds = Rounds(cluster, random.Random(f"rounds {seed}"))
         programs = [f"p{number}" for number in range(4)]

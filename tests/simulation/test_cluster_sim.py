@@ -20,13 +20,13 @@ MIXED = range(200, 203)
 MORE = long_run(range(1000, 1000 + COVERAGE_SEEDS))
 ROLLBACKS = long_run(range(2000, 2030))
 RARE = {
-    "leaders that stepped down for want of a quorum",
-    "logs cut",
+    "leaders that stepped down without a quorum",
+    "logs truncated",
     "members that learned of their removal",
     "snapshots within a compaction",
     "writes that were given up with their link",
-    "writes whose place another entry took",
-    "numbered writes that stand in the log twice",
+    "writes whose index another entry took",
+    "exactly-once writes that are in the log twice",
     "watches ended by compaction",
     "versions lowered",
     *(ImportOutcome.REFUSED, ImportOutcome.UNKNOWN, ImportOutcome.GIVEN_UP),
@@ -49,11 +49,11 @@ def played(seed: int) -> Report:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_nothing_is_lost_or_told_wrongly(reports: Reports, seed: int) -> None:
+def test_nothing_is_lost_and_every_reply_is_right(reports: Reports, seed: int) -> None:
     assert reports.of(played, seed).found == []
 
 
-def test_much_has_happened(reports: Reports) -> None:
+def test_the_seeds_cover_the_common_events(reports: Reports) -> None:
     """A simulator in which nothing happens finds no bugs. Events that must happen are counted over more seeds."""
     happened = sum((report.happened for report in reports.of_all(played, SEEDS)), Counter())
     never = [name for name in must_happen() if not happened[name] and name not in RARE]
@@ -79,7 +79,7 @@ def test_another_seed_plays_another_run() -> None:
     assert run(1, plan=plan(1, 1.0)).digest != run(2, plan=plan(2, 1.0)).digest
 
 
-def test_a_seed_is_played_and_told_from_the_shell(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_command_plays_a_seed_and_prints_its_trace(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seed", "3", "--trace"]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert lines[-1].startswith("seed 3: ok")
@@ -89,7 +89,7 @@ def test_a_seed_is_played_and_told_from_the_shell(capsys: pytest.CaptureFixture[
 
 
 @pytest.mark.parametrize("seed", [3, *(pytest.param(seed, marks=pytest.mark.sim) for seed in ROLLBACKS)])
-def test_disks_go_back_in_time(reports: Reports, seed: int) -> None:
+def test_disk_rollbacks_lose_nothing(reports: Reports, seed: int) -> None:
     report = reports.of_long_run(run_rollbacks, seed)
     assert report.found == []
     assert report.faults["rollback"] or seed % 3, "every third seed has no other fault"
@@ -102,7 +102,7 @@ def test_more_seeds(reports: Reports, seed: int) -> None:
 
 
 @pytest.mark.sim
-def test_all_has_happened_that_must(reports: Reports) -> None:
+def test_the_long_run_covers_all_events(reports: Reports) -> None:
     happened = sum((report.happened for report in reports.of_all(run, MORE)), Counter())
     never = [name for name in must_happen() if not happened[name]]
     assert not never or len(MORE) < COVERAGE_SEEDS, happened

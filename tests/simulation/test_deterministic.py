@@ -36,7 +36,7 @@ def test_a_seed_gives_one_trace_and_another_seed_another() -> None:
     assert len(set(digests.values())) == 5
 
 
-def test_what_was_set_is_set_back() -> None:
+def test_a_run_restores_the_global_state() -> None:
     run: Any = trio._core._run
     before = (run._ALLOW_DETERMINISTIC_SCHEDULING, run._r.getstate(), gc.isenabled())
     with seeded_scheduler(7):
@@ -45,7 +45,7 @@ def test_what_was_set_is_set_back() -> None:
     assert (run._ALLOW_DETERMINISTIC_SCHEDULING, run._r.getstate(), gc.isenabled()) == before
 
 
-def test_a_frozen_process_stands_still_and_goes_on_where_it_stood() -> None:
+def test_a_frozen_process_is_paused_and_resumes_where_it_was() -> None:
     async def main() -> list[tuple[str, float]]:
         freezer = Freezer()
         ticks: list[tuple[str, float]] = []

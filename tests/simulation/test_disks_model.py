@@ -35,6 +35,6 @@ def test_the_protocol_passes_where_a_fault_fails(fault: Fault) -> None:
     assert result.states > 500
 
 
-def test_the_command_fails_with_the_way_to_a_failure(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_command_fails_with_the_path_to_a_failure(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["late-hello", "--fault", "stale-evidence"]) == 1
     assert "n1 speaks to n2 on a slow link" in capsys.readouterr().out

@@ -22,7 +22,7 @@ from tests.simulation.faults import TTL_S, disturb
 
 
 @define(eq=False)
-class Story:
+class Election:
     """Programs that want to lead, and one that observes."""
 
     cluster: Cluster
@@ -58,7 +58,7 @@ class Story:
                 await leadership.resign()
             await trio.sleep(self.randomness.choice([0.0, 2.0]))
 
-    async def look(self) -> None:
+    async def observe(self) -> None:
         """Observe from beginning to end in a single block."""
         async with self.cluster.client("looker") as client, client.observe("a") as owners:
             async for owner in owners:
@@ -78,27 +78,27 @@ class Story:
 
 def elect(seed: int, faults: int) -> None:
     async def scenario(cluster: Cluster) -> None:
-        story = Story(cluster, random.Random(f"elections {seed}"), Observer(cluster.trace))
-        cluster.launch("looker", story.look)
+        scenario = Election(cluster, random.Random(f"elections {seed}"), Observer(cluster.trace))
+        cluster.launch("looker", scenario.observe)
         programs = [f"p{number}" for number in range(3)]
         runs = count()
 
         def launch(name: str) -> None:
-            run = story.observer.running[name] = f"{name} {next(runs)}"
-            cluster.launch(name, story.work, run)
+            run = scenario.observer.running[name] = f"{name} {next(runs)}"
+            cluster.launch(name, scenario.work, run)
 
         for name in programs:
             launch(name)
         for _ in range(faults):
-            await disturb(cluster, story.randomness, programs, launch)
-        led = story.led
+            await disturb(cluster, scenario.randomness, programs, launch)
+        led = scenario.led
         await cluster.advance(4.0 * TTL_S)
-        assert story.led > led + 3, "they get on when all is well again"
-        story.is_over = True
+        assert scenario.led > led + 3, "they get on when all is well again"
+        scenario.is_over = True
         await cluster.advance(6.0 * TTL_S)
-        assert story.seen[-1] is None, "in the end everybody has left, and it is seen"
-        story.check_seen()
-        assert story.observer.violations == []
+        assert scenario.seen[-1] is None, "in the end everybody has left, and it is seen"
+        scenario.check_seen()
+        assert scenario.observer.violations == []
         async with cluster.client() as client:
             assert [pair async for pair in client.range("a/", prefix=True)] == []
             assert await client.leases() == []
@@ -118,7 +118,7 @@ def test_more_seeds(seed: int) -> None:
     elect(seed, faults=12)
 
 
-def test_a_leader_that_stands_still_is_replaced_and_stops_when_it_wakes() -> None:
+def test_a_paused_leader_is_replaced_and_stops_when_it_wakes() -> None:
     async def scenario(cluster: Cluster) -> None:
         told: list[str] = []
 

@@ -1,4 +1,4 @@
-"""Exactly-once writes of real clients on simulated clusters: single stories, and random seeds."""
+"""Exactly-once writes of real clients on simulated clusters: single scenarios, and random seeds."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_nothing_is_lost_or_done_twice(reports: Reports, seed: int) -> None:
     assert reports.of(played, seed).found == []
 
 
-def test_much_has_happened(reports: Reports) -> None:
+def test_the_seeds_cover_the_common_events(reports: Reports) -> None:
     happened = sum((report.happened for report in reports.of_all(played, SEEDS)), Counter())
     never = [name for name in MUST_HAPPEN if not happened[name] and name not in RARE]
     assert not never, happened
@@ -63,7 +63,7 @@ def test_more_seeds(reports: Reports, seed: int) -> None:
 
 
 @pytest.mark.sim
-def test_all_has_happened_that_must(reports: Reports) -> None:
+def test_the_long_run_covers_all_events(reports: Reports) -> None:
     happened = sum((report.happened for report in reports.of_all(run, MORE)), Counter())
     never = [name for name in MUST_HAPPEN if not happened[name]]
     assert not never or len(MORE) < COVERAGE_SEEDS, happened

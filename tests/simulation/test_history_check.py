@@ -75,7 +75,7 @@ def test_a_write_applied_twice_is_found() -> None:
     assert any("stands 2 times in the log" in what for what in server.check())
 
 
-def test_a_numbered_write_may_stand_in_the_log_twice() -> None:
+def test_an_exactly_once_write_may_be_in_the_log_twice() -> None:
     server = Perfect(perfect(0).randomness)
     session = server.write(0, 0, [0, int(Op.REGISTER), None, []]).result
     operation = server.do("c", Kind.WRITE, [1, int(Op.PUT), None, [b"a", b"once"]], session)
@@ -120,7 +120,7 @@ def test_a_revision_that_is_not_its_own_is_found() -> None:
     assert any("was answered wrongly" in what for what in server.check())
 
 
-def test_a_log_that_stands_against_time_is_found() -> None:
+def test_a_log_against_the_real_time_order_is_found() -> None:
     server = Perfect(perfect(0).randomness)
     first, second = (
         server.call("c", Kind.WRITE, [0, int(Op.TXN), None, [[], [[int(Op.PUT), [key, key]]], []]])
@@ -148,7 +148,7 @@ def test_a_local_read_may_be_old_but_not_older_than_its_client_has_seen() -> Non
     assert any("one client saw less than before" in what for what in server.check())
 
 
-def test_members_that_commit_other_entries_have_split() -> None:
+def test_members_that_commit_different_entries_have_diverged() -> None:
     ledger = Ledger()
     ledger.commit("n1", 1, 1, b"x", 0.0)
     ledger.commit("n2", 1, 1, b"x", 1.0)

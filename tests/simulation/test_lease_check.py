@@ -61,7 +61,7 @@ def test_a_lease_that_was_never_renewed_counts_from_its_grant() -> None:
     assert any("s early" in what for what in problems(server))
 
 
-def test_drift_is_allowed_where_it_is_said() -> None:
+def test_a_given_clock_drift_is_allowed() -> None:
     server = scenario()
     server.now = 14.1
     server.expire(LEASE)
@@ -77,7 +77,7 @@ def test_a_lease_that_is_gone_is_not_renewed() -> None:
     assert any("gone since" in what for what in problems(server))
 
 
-def test_a_lease_that_is_there_is_not_told_gone() -> None:
+def test_a_lease_that_exists_is_not_reported_as_gone() -> None:
     server = scenario()
     renew(server).result = [[LEASE, 0]]
     assert any("before it was" in what for what in problems(server))
@@ -159,7 +159,7 @@ def test_nobody_counts_while_nothing_is_committed() -> None:
     assert len(durations(busy(18.0, quiet=(2.0, 4.8))).found) == 1
 
 
-def test_a_lease_whose_holder_may_have_been_heard_later_is_not_judged() -> None:
+def test_a_lease_whose_holder_may_have_been_heard_later_is_not_checked() -> None:
     server = busy(17.0)
     server.call("holder", Kind.RENEWAL, [LEASE])
     assert check_durations(server.history, replay(server.ledger), server.ledger) == LeaseDurations()

@@ -101,7 +101,7 @@ def crowd(seed: int, calls: int = 200, clients: int = 8) -> list[Call]:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_two_hundred_calls_of_eight_clients_are_judged(seed: int) -> None:
+def test_two_hundred_calls_of_eight_clients_are_checked(seed: int) -> None:
     calls = crowd(seed)
     assert search(calls) is Verdict.LEGAL
     calls.append(get(b"0", 10_000, 10_001))

@@ -38,10 +38,10 @@ def test_the_cluster_loses_its_leader_and_the_holder_its_node_but_not_the_lock()
 
 
 @pytest.mark.parametrize("left", [0, 1])
-def test_who_waits_while_the_quorum_is_lost_learns_that_the_session_is(left: int) -> None:
+def test_a_waiter_learns_that_its_session_is_lost_with_the_quorum(left: int) -> None:
     """This holds if no member is left, and if one is left that reports that it has no leader."""
 
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         leader = await cluster.leader()
 
         async def cut_off() -> None:
@@ -64,4 +64,4 @@ def test_who_waits_while_the_quorum_is_lost_learns_that_the_session_is(left: int
                     raise AssertionError("two have it")
             assert session.is_lost
 
-    play(story)
+    play(scenario)

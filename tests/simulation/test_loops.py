@@ -64,7 +64,7 @@ def test_more_seeds(reports: Reports, seed: int, play: object) -> None:
 
 @pytest.mark.sim
 @pytest.mark.parametrize("play", ON)
-def test_all_has_happened_that_must(reports: Reports, play: object) -> None:
+def test_the_long_run_covers_all_events(reports: Reports, play: object) -> None:
     happened = sum((report.happened for report in reports.of_all(play, MORE)), Counter())
     never = [name for name in MUST_HAPPEN if not happened[name]]
     assert not never or len(MORE) < COVERAGE_SEEDS, happened

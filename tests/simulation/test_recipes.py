@@ -1,4 +1,4 @@
-"""The recipes with real clients on simulated clusters: stories, random seeds, and a cancellation at every await."""
+"""The recipes with real clients on simulated clusters: scenarios, random seeds, and a cancellation at every await."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def played(seed: int) -> Report:
 
 
 @pytest.mark.parametrize("seed", SEEDS, ids=lambda seed: "-".join(KINDS[seed]))
-def test_no_two_own_what_one_may_and_nothing_is_left(reports: Reports, seed: int) -> None:
+def test_ownership_is_exclusive_and_nothing_is_left(reports: Reports, seed: int) -> None:
     assert reports.of(played, seed).found == []
 
 
@@ -57,7 +57,7 @@ def test_one_fault_at_a_time_costs_no_session() -> None:
     assert run(1, plan=plan).found == []
 
 
-def test_much_has_happened(reports: Reports) -> None:
+def test_the_seeds_cover_the_common_events(reports: Reports) -> None:
     happened = sum((report.happened for report in reports.of_all(played, SEEDS)), Counter())
     never = [name for name in MUST_HAPPEN if not happened[name] and name not in RARE]
     assert not never, happened
@@ -70,7 +70,7 @@ def test_more_seeds(reports: Reports, seed: int) -> None:
 
 
 @pytest.mark.sim
-def test_all_has_happened_that_must(reports: Reports) -> None:
+def test_the_long_run_covers_all_events(reports: Reports) -> None:
     happened = sum((report.happened for report in reports.of_all(run, MORE)), Counter())
     never = [name for name in MUST_HAPPEN if not happened[name]]
     assert not never or len(MORE) < COVERAGE_SEEDS, happened

@@ -22,7 +22,7 @@ async def shown(api: Discovery, addresses: list[str], within_s: float) -> None:
             await api.changed()
 
 
-def test_who_leaves_is_gone_at_once_and_who_crashes_when_its_lease_ends() -> None:
+def test_a_service_is_gone_at_its_exit_or_after_a_crash_when_its_lease_ends() -> None:
     async def scenario(cluster: Cluster) -> None:
         left = trio.Event()
 
@@ -52,7 +52,7 @@ def test_who_leaves_is_gone_at_once_and_who_crashes_when_its_lease_ends() -> Non
     play(scenario)
 
 
-def test_an_outage_is_nobodys_but_the_clusters() -> None:
+def test_an_outage_of_the_cluster_does_not_affect_services() -> None:
     # S28: all members are down for longer than any TTL. Services keep serving, and clients still know their addresses.
     async def scenario(cluster: Cluster) -> None:
         addresses = ["a:1", "b:1", "c:1"]
@@ -82,7 +82,7 @@ def test_an_outage_is_nobodys_but_the_clusters() -> None:
     play(scenario)
 
 
-def test_a_view_in_the_minority_says_that_it_is_stale_and_goes_on_elsewhere() -> None:
+def test_a_view_in_the_minority_says_that_it_is_stale_and_fails_over() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader = await cluster.leader()
         alone = next(name for name in cluster.names if name != leader)
@@ -109,7 +109,7 @@ def test_a_view_in_the_minority_says_that_it_is_stale_and_goes_on_elsewhere() ->
     play(scenario)
 
 
-def test_a_service_that_stood_still_is_registered_again() -> None:
+def test_a_paused_service_is_registered_again() -> None:
     async def scenario(cluster: Cluster) -> None:
         ended: list[str] = []
 

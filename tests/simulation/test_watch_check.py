@@ -96,14 +96,14 @@ SPOILERS: dict[Callable[[WatchRecord], None], str] = {
 }
 
 
-def test_what_was_told_in_full_is_accepted() -> None:
+def test_a_complete_watch_is_accepted() -> None:
     for asked, prev_kv in ((1, True), (3, True), (1, False)):
         server, _ = scenario(asked=asked, prev_kv=prev_kv)
         assert check_watches(server.history, server.model) == []
 
 
 @pytest.mark.parametrize("spoil", SPOILERS, ids=lambda spoil: spoil.__name__)
-def test_what_was_told_wrongly_is_found(spoil: Callable[[WatchRecord], None]) -> None:
+def test_each_violation_is_found(spoil: Callable[[WatchRecord], None]) -> None:
     server, record = scenario()
     spoil(record)
     found = check_watches(server.history, server.model)

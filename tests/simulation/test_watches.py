@@ -10,5 +10,5 @@ from simulators.programs.watch_scenarios import SCENARIOS
 
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("name", SCENARIOS)
-def test_a_watch_is_given_everything(name: str, seed: int) -> None:
+def test_a_watch_receives_every_event(name: str, seed: int) -> None:
     play(SCENARIOS[name], seed)
