@@ -36,18 +36,18 @@ CALL_TIMEOUT_S = 30
 WARM_S = 0.2
 """Connections, threads and caches are made before the load is measured."""
 
-Verbs = dict[str, Callable[[bytes], Any]]
+Operations = dict[str, Callable[[bytes], Any]]
 """What a client does with a key in each mode."""
 Report = dict[str, Any]
-Tasks = Callable[[argparse.Namespace], AbstractAsyncContextManager[Verbs]]
-Threads = Callable[[argparse.Namespace], AbstractContextManager[Verbs]]
+Tasks = Callable[[argparse.Namespace], AbstractAsyncContextManager[Operations]]
+Threads = Callable[[argparse.Namespace], AbstractContextManager[Operations]]
 
 
 # -- clients with tasks
 
 
 @asynccontextmanager
-async def of_coord(options: argparse.Namespace) -> AsyncIterator[Verbs]:
+async def of_coord(options: argparse.Namespace) -> AsyncIterator[Operations]:
     import coord
 
     value = bytes(options.value_bytes)
@@ -63,7 +63,7 @@ async def of_coord(options: argparse.Namespace) -> AsyncIterator[Verbs]:
 
 
 @asynccontextmanager
-async def of_aetcd(options: argparse.Namespace) -> AsyncIterator[Verbs]:
+async def of_aetcd(options: argparse.Namespace) -> AsyncIterator[Operations]:
     import aetcd
 
     host, port = first(options.endpoints)
@@ -77,7 +77,7 @@ async def of_aetcd(options: argparse.Namespace) -> AsyncIterator[Verbs]:
 
 
 @asynccontextmanager
-async def of_redis(options: argparse.Namespace) -> AsyncIterator[Verbs]:
+async def of_redis(options: argparse.Namespace) -> AsyncIterator[Operations]:
     from redis.asyncio import BlockingConnectionPool, Redis
 
     host, port = first(options.endpoints)
@@ -100,7 +100,7 @@ async def hold(lock: AbstractAsyncContextManager[object]) -> None:
 
 
 @contextmanager
-def of_coord_threads(options: argparse.Namespace) -> Iterator[Verbs]:
+def of_coord_threads(options: argparse.Namespace) -> Iterator[Operations]:
     import coord
 
     value = bytes(options.value_bytes)
@@ -113,7 +113,7 @@ def of_coord_threads(options: argparse.Namespace) -> Iterator[Verbs]:
 
 
 @contextmanager
-def of_etcd3(options: argparse.Namespace) -> Iterator[Verbs]:
+def of_etcd3(options: argparse.Namespace) -> Iterator[Operations]:
     # etcd3 0.12 is older than today's protobuf, whose error message recommends this. The protobuf of its time is no
     # faster: from Python 3.11 on, it is pure Python too.
     os.environ["PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION"] = "python"
@@ -130,7 +130,7 @@ def of_etcd3(options: argparse.Namespace) -> Iterator[Verbs]:
 
 
 @contextmanager
-def of_kazoo(options: argparse.Namespace) -> Iterator[Verbs]:
+def of_kazoo(options: argparse.Namespace) -> Iterator[Operations]:
     from kazoo.client import KazooClient
 
     value = bytes(options.value_bytes)
@@ -174,8 +174,8 @@ def drawing(options: argparse.Namespace) -> Callable[[], bytes]:
 
 async def with_tasks(opened: Tasks, run_callers: Callable[..., Awaitable[None]], options: argparse.Namespace) -> Report:
     clock, draw = time.perf_counter, drawing(options)
-    async with opened(options) as verbs:
-        call = verbs[options.mode]
+    async with opened(options) as operations:
+        call = operations[options.mode]
 
         async def measure(seconds: float) -> Cycles:
             cycles = Cycles()
@@ -229,8 +229,8 @@ def on_uvloop(opened: Tasks, options: argparse.Namespace) -> Report:
 
 def with_threads(opened: Threads, options: argparse.Namespace) -> Report:
     clock, draw = time.perf_counter, drawing(options)
-    with opened(options) as verbs, ThreadPoolExecutor(options.clients) as threads:
-        call = verbs[options.mode]
+    with opened(options) as operations, ThreadPoolExecutor(options.clients) as threads:
+        call = operations[options.mode]
 
         def measure(seconds: float) -> Cycles:
             cycles = Cycles()

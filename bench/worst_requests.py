@@ -130,7 +130,7 @@ class Bench:
 
     directory: Path
     scale: float
-    patience_s: float
+    timeout_s: float
     node: Node | None = None
     store: str = ""
     """What the running node stores."""
@@ -207,7 +207,7 @@ class Bench:
         Path(f"/proc/{node.pid}/clear_refs").write_text("5")  # resets the peak of memory
         began_s = now_s = loop_s(node.pid)
         answer, memory_mib, is_finished = _in_thread(lambda: _outcome(send)), 0.0, False
-        while not is_finished and now_s - began_s < self.patience_s:
+        while not is_finished and now_s - began_s < self.timeout_s:
             was_answered, before_s = answer.done(), now_s
             time.sleep(0.5) if was_answered else wait([answer], 0.2)
             now_s = loop_s(node.pid)
@@ -218,7 +218,7 @@ class Bench:
             memory_mib = int(peak.split()[0]) / 1024
             is_finished = was_answered and now_s - before_s < 0.05
         pause_s = max(numbers[LONGEST], now_s - (numbers[BEGAN] or now_s))
-        outcome = answer.result() if answer.done() else f"none in {self.patience_s:g} s"
+        outcome = answer.result() if answer.done() else f"none in {self.timeout_s:g} s"
         return Result(row, api, pause_s * 1000, memory_mib, now_s - began_s, [], outcome, is_finished)
 
 

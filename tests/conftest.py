@@ -26,7 +26,7 @@ COLLECTING_LIMIT_S = 600.0
 ENDING_LIMIT_S = 60.0
 
 
-def settle_environment() -> None:
+def reset_environment() -> None:
     """Give tests, and the programs that they start, the same environment everywhere."""
     for name in tuple(os.environ):
         if name.startswith(("COORD_", "_COORD_", "ETCD", "NOTIFY_SOCKET", "WATCHDOG_")):
@@ -40,7 +40,7 @@ def settle_environment() -> None:
         signal.signal(signal.SIGHUP, lambda *_: None)
 
 
-settle_environment()
+reset_environment()
 
 
 # No test looks at the clock. In a new checkout, Hypothesis takes seconds for its first text.
@@ -48,12 +48,12 @@ settings.register_profile("coord", deadline=None, suppress_health_check=[HealthC
 settings.load_profile("coord")
 
 
-class Watched:
-    """Tells the watcher what this process is doing, and how long that may take."""
+class Watchdog:
+    """Tells the watchdog what this process is doing, and how long that may take."""
 
     def __init__(self) -> None:
-        program = [sys.executable, "-I", "-S", str(Path(__file__).with_name("watcher.py")), str(os.getpid())]
-        # In its own session, the watcher survives a signal to this process's group.
+        program = [sys.executable, "-I", "-S", str(Path(__file__).with_name("watchdog.py")), str(os.getpid())]
+        # In its own session, the watchdog survives a signal to this process's group.
         self._process = subprocess.Popen(program, stdin=subprocess.PIPE, start_new_session=True)
         os.environ["STARTED_BY_TESTS_OF"] = str(os.getpid())
 
@@ -71,7 +71,7 @@ class Watched:
             self.begin("", 0)
 
 
-WATCHED = pytest.StashKey[Watched]()
+WATCHDOG = pytest.StashKey[Watchdog]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -85,30 +85,30 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.stash[WATCHED] = Watched()
+    config.stash[WATCHDOG] = Watchdog()
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_collection(session: pytest.Session) -> Generator[None, object, object]:
-    with session.config.stash[WATCHED].limited("the collection of tests", COLLECTING_LIMIT_S):
+    with session.config.stash[WATCHDOG].limited("the collection of tests", COLLECTING_LIMIT_S):
         return (yield)
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:
     # A worker waits here for the other workers, so only the main process has a limit.
     if not hasattr(config, "workerinput"):
-        config.stash[WATCHED].begin("the end of pytest", ENDING_LIMIT_S)
+        config.stash[WATCHDOG].begin("the end of pytest", ENDING_LIMIT_S)
 
 
 def pytest_enter_pdb(config: pytest.Config) -> None:
-    config.stash[WATCHED].begin("", 0)
+    config.stash[WATCHDOG].begin("", 0)
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
     marker = item.get_closest_marker("limit")
     usual_s = LONG_LIMIT_S if any(map(item.get_closest_marker, LONG_RUNS)) else LIMIT_S
-    with item.config.stash[WATCHED].limited(item.nodeid, usual_s if marker is None else marker.args[0]):
+    with item.config.stash[WATCHDOG].limited(item.nodeid, usual_s if marker is None else marker.args[0]):
         return (yield)
 
 

@@ -66,7 +66,7 @@ def test_no_other_private_names_are_used() -> None:
     assert found == PRIVATE
 
 
-def test_websockets_tells_what_waits_to_be_sent_and_how_a_link_ended() -> None:
+def test_websockets_exposes_what_waits_to_be_sent_and_how_a_link_ended() -> None:
     server, client = Protocol(Side.SERVER, max_size=10), Protocol(Side.CLIENT)
     assert (server.writes, server.parser_exc, server.close_sent, server.close_rcvd) == ([], None, None, None)
     client.send_binary(b"x" * 11)
@@ -84,7 +84,7 @@ def test_websockets_masks() -> None:
     assert apply_mask(b"\x01\x02\x03\x04\x05", b"\x01\x02\x03\x04") == b"\0\0\0\0\x04"
 
 
-def test_trio_schedules_by_a_source_of_chance_and_a_queue_that_can_be_replaced() -> None:
+def test_trio_schedules_by_a_random_generator_and_a_queue_that_can_be_replaced() -> None:
     run = trio._core._run
     assert type(run._ALLOW_DETERMINISTIC_SCHEDULING) is bool
     assert isinstance(run._r, random.Random)

@@ -71,7 +71,7 @@ _CORE: Final = (
     ),
     _mutant(
         "threads",
-        "send a lone call of a forked child",
+        "send a single call of a forked child",
         (
             "coord.client.driver",
             "channel.link.buffered_bytes or self._forks != forks.count():",

@@ -116,19 +116,21 @@ def chunks_of(data: bytes) -> Iterator[list[Any]]:
         at += 8 + length
 
 
-def changed(data: bytes, chance: random.Random, start: int = 0) -> bytes:
-    at = chance.randrange(start, len(data))
-    new = chance.choice((b"\xff", b"\xff" * 4, b"\0", b"\x80" * 12, chance.randbytes(1)))
+def changed(data: bytes, randomness: random.Random, start: int = 0) -> bytes:
+    at = randomness.randrange(start, len(data))
+    new = randomness.choice((b"\xff", b"\xff" * 4, b"\0", b"\x80" * 12, randomness.randbytes(1)))
     return data[:at] + new + data[at + len(new) :]
 
 
-def damaged_within_chunks(data: bytes, chance: random.Random) -> bytes:
+def damaged_within_chunks(data: bytes, randomness: random.Random) -> bytes:
     """Return a snapshot with one wrong item, in a chunk whose checksum is right."""
     chunks = list(chunks_of(data))
-    chunk = chance.choice(chunks)
-    at = chance.randrange(len(chunk))
-    is_bytes = isinstance(chunk[at], bytes) and chunk[at] and chance.random() < 0.8
-    chunk[at] = changed(chunk[at], chance) if is_bytes else chance.choice((None, -1, b"abc", "x", [], {}, 2**64 - 1))
+    chunk = randomness.choice(chunks)
+    at = randomness.randrange(len(chunk))
+    is_bytes = isinstance(chunk[at], bytes) and chunk[at] and randomness.random() < 0.8
+    chunk[at] = (
+        changed(chunk[at], randomness) if is_bytes else randomness.choice((None, -1, b"abc", "x", [], {}, 2**64 - 1))
+    )
     return MAGIC + b"".join(struct.pack(">II", len(one), crc32c(one)) + one for one in map(encode, chunks))
 
 
@@ -142,12 +144,12 @@ def test_no_damage_of_a_snapshot_gives_a_traceback(tmp_path: Path, is_of_etcd: b
         whole = (tmp_path / "etcd").read_bytes()[:-32]
     used = [at for at in range(len(whole) - 8) if whole[at]]
     for seed in range(SEEDS):
-        chance = random.Random(seed)
+        randomness = random.Random(seed)
         if is_of_etcd:
-            at = chance.choice(used)
-            data = whole[:at] + changed(whole[at : at + 8], chance)[:8] + whole[at + 8 :]
+            at = randomness.choice(used)
+            data = whole[:at] + changed(whole[at : at + 8], randomness)[:8] + whole[at + 8 :]
             data += hashlib.sha256(data).digest()
         else:
-            data = damaged_within_chunks(whole, chance)
+            data = damaged_within_chunks(whole, randomness)
         status, _, stderr = run_here(["snapshot", "diff", "-", str(file)], {}, data)
         assert status < 2 or stderr.startswith(b"Error: standard input"), seed

@@ -298,7 +298,9 @@ def test_a_cancellation_of_the_task_is_not_swallowed_by_the_next_timeout(then) -
 
 
 @pytest.mark.parametrize("is_dropped", [True, False])
-def test_a_generator_that_ends_in_another_task_releases_its_lock_and_spares_the_first_task(is_dropped: bool) -> None:
+def test_a_generator_that_ends_in_another_task_releases_its_lock_and_does_not_cancel_the_first_task(
+    is_dropped: bool,
+) -> None:
     async def story(client: Client, node: MachineNode) -> None:
         async def rows(session: coord.Session) -> AsyncGenerator[int]:
             async with coord.connect(ONE, dial=client._dial, clock=client.clock), session.lock("export"):

@@ -231,7 +231,7 @@ def test_nothing_more_is_sent_to_a_node_that_does_not_read(monkeypatch: pytest.M
         network = a_network(nursery, ONE)
         async with a_client(network) as client:
             await client.put("k", b"")
-            # Make two calls at once. After a lone call, the next one would be sent without the pump.
+            # Make two calls at once. After a single call, the next one would be sent without the pump.
             async with trio.open_nursery() as calling:
                 for _ in range(2):
                     calling.start_soon(client.get, "k")

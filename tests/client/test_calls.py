@@ -145,7 +145,7 @@ class Steps(trio.abc.Instrument):
 
 
 @pytest.mark.parametrize("exactly_once", [True, False])
-def test_a_lone_call_is_sent_without_a_step_of_the_pump(exactly_once: bool) -> None:
+def test_a_single_call_is_sent_without_a_step_of_the_pump(exactly_once: bool) -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network, exactly_once=exactly_once) as client:
@@ -169,7 +169,7 @@ def test_a_lone_call_is_sent_without_a_step_of_the_pump(exactly_once: bool) -> N
     run(test)
 
 
-def test_a_lone_call_of_a_cancelled_task_is_not_sent() -> None:
+def test_a_single_call_of_a_cancelled_task_is_not_sent() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network) as client:
@@ -186,7 +186,7 @@ def test_a_lone_call_of_a_cancelled_task_is_not_sent() -> None:
     run(test)
 
 
-def test_a_lone_call_that_cannot_be_sent_fails_and_the_next_is_served() -> None:
+def test_a_single_call_that_cannot_be_sent_fails_and_the_next_is_served() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network) as client:
@@ -201,7 +201,7 @@ def test_a_lone_call_that_cannot_be_sent_fails_and_the_next_is_served() -> None:
     run(test)
 
 
-def test_a_lone_call_is_refused_as_soon_as_the_client_is_closed() -> None:
+def test_a_single_call_is_refused_as_soon_as_the_client_is_closed() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network) as client:
@@ -213,7 +213,7 @@ def test_a_lone_call_is_refused_as_soon_as_the_client_is_closed() -> None:
     run(test)
 
 
-def test_a_lone_call_is_not_sent_to_a_node_that_shuts_down() -> None:
+def test_a_single_call_is_not_sent_to_a_node_that_shuts_down() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         node = network.nodes[ONE]
@@ -230,7 +230,7 @@ def test_a_lone_call_is_not_sent_to_a_node_that_shuts_down() -> None:
     run(test)
 
 
-def test_lone_calls_do_not_pile_up_on_a_full_link() -> None:
+def test_single_calls_do_not_pile_up_on_a_full_link() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network) as client:

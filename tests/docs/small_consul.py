@@ -23,7 +23,7 @@ class SmallConsul(HTTPServer):
     """Its services, keys and sessions. It has one session at a time."""
 
     def __init__(self, address: tuple[str, int]) -> None:
-        super().__init__(address, Conversation)
+        super().__init__(address, Handler)
         self.services: dict[str, dict[str, Any]] = {}
         self.passing: set[str] = set()
         self.pairs: dict[str, Pair] = {}
@@ -53,7 +53,7 @@ class SmallConsul(HTTPServer):
         return True
 
 
-class Conversation(BaseHTTPRequestHandler):
+class Handler(BaseHTTPRequestHandler):
     server: SmallConsul
 
     def do_PUT(self) -> None:

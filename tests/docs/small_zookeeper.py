@@ -52,7 +52,7 @@ class SmallZooKeeper(TCPServer):
     allow_reuse_address = True
 
     def __init__(self, address: tuple[str, int]) -> None:
-        super().__init__(address, Conversation)
+        super().__init__(address, Handler)
         self.nodes = {b"/": Node(b"", 0, 0)}
         self.changes = 0
         self.watched: set[bytes] = set()
@@ -123,7 +123,7 @@ METHODS = {
 }
 
 
-class Conversation(StreamRequestHandler):
+class Handler(StreamRequestHandler):
     server: SmallZooKeeper
 
     def handle(self) -> None:

@@ -43,7 +43,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
         node.cleanup()
 
 
-def test_the_page_runs_as_it_stands(node: NodeProcess, tmp_path: Path) -> None:
+def test_the_page_runs_unchanged(node: NodeProcess, tmp_path: Path) -> None:
     blocks = BLOCK.findall(PAGE.read_text(encoding="utf-8"))
     assert len(blocks) == len(PRINTED)
     shell = Shell(tmp_path)
@@ -51,11 +51,11 @@ def test_the_page_runs_as_it_stands(node: NodeProcess, tmp_path: Path) -> None:
         shell.run(f"export COORD_ENDPOINTS={node.endpoint}")
         for block, printed in zip(blocks, PRINTED, strict=True):
             # Wait for events instead of fixed times, because the machine may be slow.
-            patient = re.sub(r"^sleep 1\.5$", lambda _: BEGUN, block, flags=re.MULTILINE)
-            if "sleep 3 &" in patient:
-                patient = patient.replace("sleep 3 &", "sh -c 'until [ -e looked ]; do sleep 0.1; done' &")
-                patient = patient.replace("\nwait", "\ntouch looked; wait")
-            said = shell.run(patient.replace("timeout 3", "timeout 6"))
+            waiting = re.sub(r"^sleep 1\.5$", lambda _: BEGUN, block, flags=re.MULTILINE)
+            if "sleep 3 &" in waiting:
+                waiting = waiting.replace("sleep 3 &", "sh -c 'until [ -e looked ]; do sleep 0.1; done' &")
+                waiting = waiting.replace("\nwait", "\ntouch looked; wait")
+            said = shell.run(waiting.replace("timeout 3", "timeout 6"))
             assert re.fullmatch(printed, said), f"{block}\nprinted:\n{said}"
         assert shell.run("coord get --prefix '' --keys-only; coord lease list") == "jobs/last\n\nfound 0 leases\n"
     finally:

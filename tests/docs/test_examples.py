@@ -90,7 +90,7 @@ def test_the_pages_have_examples() -> None:
 
 
 @pytest.mark.parametrize("code", [code for _, code in PROGRAMS], ids=[where for where, _ in PROGRAMS])
-def test_a_program_runs_as_it_stands(code: str, endpoint: str) -> None:
+def test_a_program_runs_unchanged(code: str, endpoint: str) -> None:
     ended = run([sys.executable, "-c", code.replace(DEFAULT_ENDPOINT, endpoint)], endpoint)
     assert (ended.returncode, ended.stderr) == (0, "")
 
@@ -108,7 +108,7 @@ def test_the_first_program_of_the_client_differs_only_by_what_its_page_says() ->
 
 
 @pytest.mark.parametrize("command", README_COMMANDS)
-def test_a_command_line_runs_as_it_stands(command: str, endpoint: str) -> None:
+def test_a_command_line_runs_unchanged(command: str, endpoint: str) -> None:
     words = [sys.executable, "-m", "coord", *shlex.split(command)[1:]]
     if "watch" in words:
         # A watch never ends by itself, so it runs until it has printed the puts.

@@ -80,7 +80,7 @@ def uncommented(text: str) -> str:
     return re.sub(r"^# (?=[a-z-]+ = )", "", text, flags=re.MULTILINE)
 
 
-def test_the_sample_configuration_is_right_as_it_stands() -> None:
+def test_the_sample_configuration_is_valid_unchanged() -> None:
     config = load({"config-file": "configs/coord.toml"}, {}, lambda path: (ROOT / path).read_text(encoding="utf-8"))
     assert config.data_dir == "/var/lib/coord"
     assert (config.auto_compaction_mode, config.auto_compaction_retention) == ("periodic", 3_600_000)
@@ -170,7 +170,7 @@ BY_NAME = re.compile(r"(?<![\w./+-])coord(?:\[[\w,]+\])?(?:[=<>~!]=[\w.]+)?(?=[\
         ('pip install "coord @ git+https://YOUR-GIT-HOST/coord.git"', False),
     ],
 )
-def test_it_is_told_what_comes_from_an_index(line: str, is_from_index: bool) -> None:
+def test_an_install_from_an_index_is_recognized(line: str, is_from_index: bool) -> None:
     assert is_from_index == any(BY_NAME.search(found) for found in INSTALLS.findall(line))
 
 

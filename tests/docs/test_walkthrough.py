@@ -192,7 +192,7 @@ def test_the_page_has_these_sections() -> None:
     assert list(sections()) == list(CHECKS)
 
 
-def test_the_walkthrough_runs_as_it_stands(shell: Shell) -> None:
+def test_the_walkthrough_runs_unchanged(shell: Shell) -> None:
     for title, blocks in sections().items():
         said = [shell.run(block) for block in blocks]
         try:

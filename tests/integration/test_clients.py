@@ -54,9 +54,9 @@ def test_a_stopped_node_in_the_list_holds_up_nobody(shared: ProcessCluster) -> N
     shared.resume(stopped)
 
 
-def call_s(cluster: ProcessCluster, chance: Random) -> float:
+def call_s(cluster: ProcessCluster, randomness: Random) -> float:
     """Return how long a client's first call takes if it tries the endpoints in this order."""
-    with coord.connect_sync(cluster.endpoints, random=chance) as client:
+    with coord.connect_sync(cluster.endpoints, random=randomness) as client:
         started = time.monotonic()
         client.put("k", b"v")
         return time.monotonic() - started

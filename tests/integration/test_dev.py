@@ -109,7 +109,7 @@ def terminal(tmp_path: Path) -> Iterator[Terminal]:
         terminal.close()
 
 
-def test_a_newcomer_sees_an_election(terminal: Terminal) -> None:
+def test_a_new_user_sees_an_election(terminal: Terminal) -> None:
     terminal.wait_for("3 nodes serve")
     leader = terminal.wait_for(r"leader (n[123]) term")[1]
     with coord.connect_sync(terminal.endpoints, timeout=10) as client:

@@ -250,12 +250,12 @@ def test_requests_that_are_doubled_and_reordered_are_applied_once(cluster: Proce
 
 def check_order(cluster: ProcessCluster, links: list[ClientConnection]) -> None:
     """Send writes three times each, in random order, over several links."""
-    chance = random.Random(7)
+    randomness = random.Random(7)
     client = register(links[0])
     key = b"reordered/%d" % time.monotonic_ns()
     writes = [(number, int(Op.PUT), None, [key, b"%d" % number]) for number in range(1, 101)]
     sent = [(place, write) for write in writes for place in range(3)]
-    chance.shuffle(sent)
+    randomness.shuffle(sent)
     answers: dict[int, set[tuple[Any, ...]]] = {}
     for start in range(0, len(sent), 10):
         for place in range(3):

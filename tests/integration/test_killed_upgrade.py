@@ -22,7 +22,7 @@ WITHIN_S = 0.9
 def test_a_first_start_that_is_killed_leaves_the_data_whole_for_both_releases(
     node: NodeProcess, earlier: Release
 ) -> None:
-    chance = random.Random(17)
+    randomness = random.Random(17)
     earlier.put_on(node)
     node.start()
     with coord.connect_sync(node.endpoint, timeout=60.0) as client:
@@ -35,7 +35,7 @@ def test_a_first_start_that_is_killed_leaves_the_data_whole_for_both_releases(
         for start in range(STARTS):
             (TODAY if start % 2 == 0 else earlier).put_on(node)
             node.spawn()
-            time.sleep(chance.uniform(0, WITHIN_S))
+            time.sleep(randomness.uniform(0, WITHIN_S))
             node.kill()
         for release in (earlier, TODAY):
             release.put_on(node)

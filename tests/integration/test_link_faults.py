@@ -66,15 +66,15 @@ def test_a_link_that_fails_one_way_leaves_a_cluster_that_serves(cluster: Process
 
 
 def test_slow_links_and_resets_in_the_middle_of_frames(cluster: ProcessCluster) -> None:
-    chance = random.Random(11)
+    randomness = random.Random(11)
     links = [(source, target) for source in cluster.nodes for target in cluster.nodes if source != target]
     with loaded(cluster) as load:
         for link in links:
             cluster.proxies.spoil(*link, LinkFault(delay_s=0.02))
         load.wait_for_writes(20)
         for _ in range(8):
-            link = chance.choice(links)
-            cluster.proxies.spoil(*link, LinkFault(bytes_left=chance.randrange(20_000)))
+            link = randomness.choice(links)
+            cluster.proxies.spoil(*link, LinkFault(bytes_left=randomness.randrange(20_000)))
             time.sleep(0.1)
             cluster.proxies.spoil(*link, HEALTHY)
         cluster.proxies.heal()

@@ -89,7 +89,7 @@ def test_a_delete_is_not_missed_when_history_is_compacted_to_it(two: Two) -> Non
 
 def test_killed_at_any_moment_it_loses_and_doubles_nothing(two: Two) -> None:
     source, target = two
-    chance = random.Random(7)
+    randomness = random.Random(7)
     with mirror(source, target):
         source.put("ready")
         wait_equal(source, target)
@@ -98,12 +98,12 @@ def test_killed_at_any_moment_it_loses_and_doubles_nothing(two: Two) -> None:
             if turn % 2:
                 assert running.stdout is not None
                 running.stdout.readline()  # else it is mostly killed while it begins
-            end = time.monotonic() + chance.uniform(0.1, 1.2)
+            end = time.monotonic() + randomness.uniform(0.1, 1.2)
             while time.monotonic() < end:
-                keys = chance.sample(range(20), chance.choice([1, 2, 9]))
-                source.txn(*(f"key/{key}" for key in keys), value=str(chance.random()))
-                if not chance.randrange(10):
-                    source.delete(f"key/{chance.randrange(10)}")
+                keys = randomness.sample(range(20), randomness.choice([1, 2, 9]))
+                source.txn(*(f"key/{key}" for key in keys), value=str(randomness.random()))
+                if not randomness.randrange(10):
+                    source.delete(f"key/{randomness.randrange(10)}")
     with mirror(source, target):
         wait_equal(source, target)
     versions = [{key: pair["version"] for key, pair in side.pairs("key/").items()} for side in two]

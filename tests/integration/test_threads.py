@@ -71,8 +71,8 @@ def test_a_lock_is_kept_over_fail_over_and_silence(shared: ProcessCluster) -> No
             shared.start()
             paused = shared.leader()
             shared.pause(paused)
-            stands_still_until = time.monotonic() + TTL_S + 1
-            while time.monotonic() < stands_still_until:
+            stalled_until = time.monotonic() + TTL_S + 1
+            while time.monotonic() < stalled_until:
                 held(client, lock, round_number)
                 time.sleep(0.25)
             shared.resume(paused)

@@ -24,7 +24,7 @@ def text(name: str) -> str:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_each_is_right_as_it_stands(name: str) -> None:
+def test_each_is_valid_unchanged(name: str) -> None:
     config = load({"config-file": name}, {}, text)
     assert config.name == name
     assert not config.unrecognized

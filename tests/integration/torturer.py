@@ -17,7 +17,7 @@ from .faults import CUT, HEALTHY, SILENT
 from .processes import ProcessCluster
 
 Harm = Callable[[], str]
-OLD_DISK = "old"
+DISK_COPY = "old"
 """The copy of a node's data directory, beside it."""
 UNNOTICED = " (without effect)"
 
@@ -25,9 +25,9 @@ UNNOTICED = " (without effect)"
 class Torturer:
     """Causes one fault after the other in a cluster. Each is over before the next begins."""
 
-    def __init__(self, cluster: ProcessCluster, chance: random.Random) -> None:
+    def __init__(self, cluster: ProcessCluster, randomness: random.Random) -> None:
         self.cluster = cluster
-        self.chance = chance
+        self.randomness = randomness
         self.harms = (
             self.kill,
             self.kill_all,
@@ -37,14 +37,14 @@ class Torturer:
             self.one_way,
             self.slow,
             self.reset,
-            self.old_disk,
+            self.disk_rollback,
         )
         self.fired: Counter[str] = Counter()
         """How often each fault had an effect."""
 
     def harm(self, harm: Harm | None = None) -> str:
         """Cause a fault, or any, and undo it; return its description."""
-        harm = harm or self.chance.choice(self.harms)
+        harm = harm or self.randomness.choice(self.harms)
         ended = [node.log_path for node in self.cluster.nodes.values() if node not in self.cluster.running]
         assert not ended, f"a node has ended by itself: {ended}"
         spoiled = self.cluster.proxies.spoiled
@@ -55,13 +55,13 @@ class Torturer:
         return told
 
     def victim(self) -> NodeProcess:
-        if self.chance.random() < 0.5:
+        if self.randomness.random() < 0.5:
             return self.cluster[self.cluster.leader()]
-        return self.chance.choice(list(self.cluster.nodes.values()))
+        return self.randomness.choice(list(self.cluster.nodes.values()))
 
     def last(self) -> None:
         """Wait while a fault lasts, for less or more than two election timeouts."""
-        time.sleep(self.chance.choice((0.05, 0.5, 1.5, 3.0)))
+        time.sleep(self.randomness.choice((0.05, 0.5, 1.5, 3.0)))
 
     def kill(self) -> str:
         victim = self.victim()
@@ -94,20 +94,20 @@ class Torturer:
 
     def isolate(self) -> str:
         victim = self.victim().name
-        self.cluster.proxies.isolate(victim, self.chance.choice((CUT, SILENT)))
+        self.cluster.proxies.isolate(victim, self.randomness.choice((CUT, SILENT)))
         self.last()
         self.cluster.proxies.heal()
         return f"isolate {victim}"
 
     def one_way(self) -> str:
-        source, target = self.chance.sample(sorted(self.cluster.nodes), 2)
-        self.cluster.proxies.spoil(source, target, self.chance.choice((CUT, SILENT)))
+        source, target = self.randomness.sample(sorted(self.cluster.nodes), 2)
+        self.cluster.proxies.spoil(source, target, self.randomness.choice((CUT, SILENT)))
         self.last()
         self.cluster.proxies.heal()
         return f"spoil {source} to {target}"
 
     def slow(self) -> str:
-        delay_s = self.chance.choice((0.01, 0.1, 0.3))
+        delay_s = self.randomness.choice((0.01, 0.1, 0.3))
         for link in self._links():
             self.cluster.proxies.spoil(*link, LinkFault(delay_s=delay_s))
         self.last()
@@ -116,17 +116,17 @@ class Torturer:
 
     def reset(self) -> str:
         for _ in range(10):
-            link = self.chance.choice(self._links())
-            self.cluster.proxies.spoil(*link, LinkFault(bytes_left=self.chance.randrange(50_000)))
+            link = self.randomness.choice(self._links())
+            self.cluster.proxies.spoil(*link, LinkFault(bytes_left=self.randomness.randrange(50_000)))
             time.sleep(0.1)
             self.cluster.proxies.spoil(*link, HEALTHY)
         return "reset in mid-frame"
 
-    def old_disk(self) -> str:
+    def disk_rollback(self) -> str:
         """Roll a node's data directory back to a copy: a new one, or the one from the last time."""
         victim = self.victim()
-        copy = victim.directory / OLD_DISK
-        if not copy.exists() or self.chance.random() < 0.5:
+        copy = victim.directory / DISK_COPY
+        if not copy.exists() or self.randomness.random() < 0.5:
             victim.kill()
             _copy(victim.data, copy)
             victim.start()

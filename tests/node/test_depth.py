@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 import coord
-from coord.client.requests import txn as txn_verb
+from coord.client.requests import txn as txn_request
 from coord.client.responses import Header, TxnResponse
 from coord.codec import decode, encode
 from coord.errors import ApiError, Code
@@ -96,11 +96,11 @@ def test_the_deepest_write_passes_the_client_and_the_edge() -> None:
         operation = coord.op.put("k", b"v")
         for _ in range(TXN_DEPTH_MAX - 1):
             operation = coord.op.txn(then=[operation], orelse=[coord.op.get("k")])
-        verb = txn_verb([], [operation], [])
-        message = decode_message(writes_frame([(1, 0)], [(0, Op.TXN, None, verb.arguments)]))
+        txn = txn_request([], [operation], [])
+        message = decode_message(writes_frame([(1, 0)], [(0, Op.TXN, None, txn.arguments)]))
         assert isinstance(message, Writes)
         (answer,) = Rig().entry(*message.decoded, max_txn_ops=MANY_OPS)
-        response: Any = verb.parse(Header(1, 1, Revision(2), 1), answer.result)
+        response: Any = txn.parse(Header(1, 1, Revision(2), 1), answer.result)
         for _ in range(TXN_DEPTH_MAX - 1):
             assert isinstance(response, TxnResponse)
             (response,) = response.responses

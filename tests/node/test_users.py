@@ -291,7 +291,7 @@ def test_guesses_count_also_if_there_is_no_capacity_to_hash_them(checked: list[s
     play(scenario, host())
 
 
-def test_thousands_of_strangers_cost_few_hashes_and_leave_no_queue_behind(checked: list[str]) -> None:
+def test_thousands_of_unknown_users_cost_few_hashes_and_leave_no_queue_behind(checked: list[str]) -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         await secure(SimClient(node))
         checked.clear()
@@ -328,7 +328,7 @@ def test_a_crowd_with_one_password_costs_one_hash(checked: list[str], password: 
     play(scenario, host())
 
 
-def test_a_stranger_leaves_no_long_name_in_the_memory() -> None:
+def test_an_unknown_user_leaves_no_long_name_in_the_memory() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         for login in (["x" * 257, "secret"], ["ann", "x" * 1_025]):
             told = await refused(SimClient(node), Method.AUTHENTICATE, *login)

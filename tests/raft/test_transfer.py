@@ -59,7 +59,7 @@ def test_a_transfer_without_a_transferee_fails() -> None:
 
 
 @pytest.mark.parametrize("to", [1, 4, 5, 9])
-def test_learners_blank_members_and_strangers_cannot_take_over(to: int) -> None:
+def test_learners_blank_members_and_non_members_cannot_take_over(to: int) -> None:
     rig = Rig.make(voters(1, 2, 3, 4, learners=[5], blank=[4])).lead(2, 3)
 
     assert rig.raft.transfer(to) == 0

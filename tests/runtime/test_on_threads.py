@@ -164,12 +164,12 @@ def test_a_reader_runs_until_it_is_stopped_or_fails() -> None:
 
 
 def test_timers_run_in_order_though_most_are_cancelled() -> None:
-    scheduler, chance, ran = VirtualScheduler(), Random(1), list[tuple[float, int]]()
+    scheduler, randomness, ran = VirtualScheduler(), Random(1), list[tuple[float, int]]()
     kept, timers = list[tuple[float, int]](), []
     for number in range(20 * STALE_TIMERS):
-        when = float(chance.randrange(100))
+        when = float(randomness.randrange(100))
         timer = scheduler.at(when, lambda when=when, number=number: ran.append((when, number)))  # type: ignore[misc]
-        if chance.random() < 0.1:
+        if randomness.random() < 0.1:
             kept.append((when, number))
             timers.append(timer)
         else:

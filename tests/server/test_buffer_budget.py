@@ -191,7 +191,7 @@ def test_bytes_that_trickle_into_a_request_are_no_progress() -> None:
     play(scenario)
 
 
-def test_a_stalled_client_stays_while_there_is_room_or_it_holds_little() -> None:
+def test_a_stalled_client_stays_while_the_budget_lasts_or_it_holds_little() -> None:
     async def scenario(rig: Rig) -> None:
         stalled = await rig.ask("coord", 2)
         await rig.pass_time(STALLED_S)

@@ -141,7 +141,7 @@ def refuse(login: Login) -> None:
 
 
 @on_a_bench
-async def test_a_stranger_s_long_writes_are_refused_unread(bench: Bench) -> None:
+async def test_long_writes_without_a_login_are_refused_unread(bench: Bench) -> None:
     bench.node.is_auth_on = True
     bench.node.logins = SimpleNamespace(admit=refuse)  # type: ignore[attr-defined]
     [[request_id, _, _, error]] = await bench.replies(encode([2, 0, 0, [[7, 0]], b"\xff" * (SHORT_MESSAGE_BYTES + 1)]))
@@ -189,7 +189,7 @@ def test_calls_at_a_follower_never_make_a_frame_that_the_leader_refuses() -> Non
             check_call(wrong)
 
 
-def test_a_stranger_at_the_peer_port_cannot_have_a_long_message_buffered() -> None:
+def test_an_unknown_caller_at_the_peer_port_cannot_have_a_long_message_buffered() -> None:
     async def main() -> None:
         async with members(1) as (one,):
             async with await open_link(one.url.host, one.url.port, subprotocol=PEER_SUBPROTOCOL) as link:

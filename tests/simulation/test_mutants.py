@@ -47,7 +47,7 @@ QUICK = {
         "shield nothing for threads",
         "give up a timer by removing the first for threads",
         "reuse the sequence number of a cancelled write",
-        "send a lone call of a forked child",
+        "send a single call of a forked child",
         "let a forked child keep the locks of its parent",
     ),
     "simulators.mutants.features": (

@@ -48,7 +48,7 @@ def test_a_member_remembers_its_rollback_after_any_crash() -> None:
         incarnation = opened.identity.incarnation
         disk.write_budget_bytes = rng.choice((None, None, 0, 60, 150))
         try:
-            opened.begin_anew(777)
+            opened.set_new_incarnation(777)
         except DiskFullError:
             was_told = bool(opened.history.former)
         else:

@@ -205,7 +205,7 @@ def test_the_reserve_is_held_released_and_restored(
     assert store.space().limit_bytes == 24 * MIB
 
 
-def test_room_that_deletes_made_counts_though_the_file_never_shrinks(
+def test_space_that_deletes_freed_counts_though_the_file_never_shrinks(
     open_lmdb: Open, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise, if the store itself filled the disk, its alarm could never be cleared."""
@@ -221,7 +221,7 @@ def test_room_that_deletes_made_counts_though_the_file_never_shrinks(
     assert store.space().free_disk_bytes > 9_000_000
 
 
-def test_a_disk_without_room_for_the_reserve_starts_without_it(
+def test_a_disk_without_space_for_the_reserve_starts_without_it(
     open_lmdb: Open, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(RealDisk, "free_bytes", lambda self, path: 10 * MIB)

@@ -163,7 +163,7 @@ async def test_it(service):
     assert "ExceptionGroup" not in result.stdout.str()
 
 
-def test_a_fixture_ends_in_order_after_a_failed_test(pytester: pytest.Pytester) -> None:
+def test_a_fixture_is_torn_down_after_a_failed_test(pytester: pytest.Pytester) -> None:
     result = run(
         pytester,
         """

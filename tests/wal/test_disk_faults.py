@@ -161,7 +161,7 @@ def test_a_large_write_that_meets_a_full_disk_goes_on_where_it_stopped(rig: Rig)
     assert rig.recover().last_index == 11
 
 
-def test_a_segment_prepared_ahead_needs_no_room(rig: Rig) -> None:
+def test_a_segment_prepared_ahead_needs_no_space(rig: Rig) -> None:
     """S16: if other programs fill the disk, the log can still use the file that it has prepared."""
     rig.prepare()
     rig.disk.capacity_bytes = 2 * 4096
@@ -179,7 +179,7 @@ def test_a_segment_prepared_ahead_needs_no_room(rig: Rig) -> None:
     assert rig.recover().last_index == 5
 
 
-def test_released_segments_make_room_on_a_full_disk(rig: Rig) -> None:
+def test_released_segments_free_space_on_a_full_disk(rig: Rig) -> None:
     rig.disk.capacity_bytes = 3 * 4096
     for _ in range(6):
         rig.append(1400)

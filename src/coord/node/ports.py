@@ -277,7 +277,7 @@ class Directory(Protocol):
     def remember_history(self, history: PeerHistory) -> None:
         """Make `history` durable."""
 
-    def begin_anew(self, incarnation: int) -> None:
+    def set_new_incarnation(self, incarnation: int) -> None:
         """Make durable that this directory continues under a new incarnation."""
 
     def need(self, cluster_version: int) -> None:
@@ -328,7 +328,7 @@ class SnapshotLinks(Protocol):
         """Return a separate link for a snapshot to `member`. Raises `LinkFailed`."""
 
 
-class SnapshotTaker(Protocol):
+class SnapshotLinkHandler(Protocol):
     """Serves links that bring a snapshot."""
 
     async def receive(self, link: Link, sender: int) -> None:

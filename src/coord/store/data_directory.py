@@ -132,7 +132,7 @@ class DataDirectory:
             _write(self._disk, self.path / _HISTORY, [HISTORY_FORMAT, *history.to_items()])
             self.history = history
 
-    def begin_anew(self, incarnation: int) -> None:
+    def set_new_incarnation(self, incarnation: int) -> None:
         """Save that this disk was rolled back. The member joins again, with a new incarnation and its old data (S1).
 
         Raises `DiskFullError`.

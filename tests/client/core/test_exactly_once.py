@@ -216,7 +216,7 @@ def test_a_cancelled_write_closes_its_sequence_number_with_the_next_write() -> N
     run(test)
 
 
-def test_each_attempt_of_a_lone_write_is_counted() -> None:
+def test_each_attempt_of_a_single_write_is_counted() -> None:
     async def test(nursery: trio.Nursery) -> None:
         _, network = a_cluster(nursery, "n1:1", "n2:2")
         async with a_client(network) as client:

@@ -18,7 +18,7 @@ from tests.client.recipes.blocking_rig import ended, in_thread, wait_until
 from tests.client.threaded_fakes import listening
 
 
-def carrier_of(client: BlockingClient) -> Portal:
+def portal_of(client: BlockingClient) -> Portal:
     portal = client._driver._portal
     assert portal is not None
     return portal
@@ -34,7 +34,7 @@ def test_a_portal_that_fails_ends_all_waiting_callers_with_the_reason(monkeypatc
 
     with listening(FakeNode()) as (listener,), coord.connect_sync(listener.endpoint, timeout=60) as client:
         client.put("k", b"v")
-        portal, node = carrier_of(client), listener.node
+        portal, node = portal_of(client), listener.node
         node.is_silent = True
         frames = len(node.frames)
         waits: list[Callable[[], object]] = [
@@ -55,7 +55,7 @@ def test_a_portal_that_fails_ends_all_waiting_callers_with_the_reason(monkeypatc
         node.is_silent = False
         pair = client.get("k")
         assert pair is not None, "the next call starts another thread"
-        assert carrier_of(client) is not portal
+        assert portal_of(client) is not portal
 
 
 def test_a_destructor_in_the_clients_own_thread_may_call_the_client() -> None:
@@ -69,7 +69,7 @@ def test_a_destructor_in_the_clients_own_thread_may_call_the_client() -> None:
     with listening(FakeNode()) as (listener,), coord.connect_sync(listener.endpoint) as client:
         client.put("k", b"v")
         garbage = [Late()]
-        carrier_of(client).post(garbage.clear)
+        portal_of(client).post(garbage.clear)
         wait_until(lambda: len(answers) == 2)
         assert answers == ["coord client", 3]
         assert client.get("late") is not None

@@ -39,7 +39,7 @@ class Connection:
     def finish(self, stream: int, status: int, text: str) -> None:
         self.statuses[stream] = status
 
-    async def wait_for_room(self, stream: int) -> bool:
+    async def wait_for_capacity(self, stream: int) -> bool:
         await trio.sleep(0 if stream == 3 else float("inf"))
         return True
 

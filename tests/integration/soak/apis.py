@@ -43,8 +43,8 @@ class NativeApi:
 
     name = "coord"
 
-    def __init__(self, cluster: ProcessCluster, user: str, chance: random.Random) -> None:
-        endpoints = [node.endpoint for node in chance.sample(list(cluster.nodes.values()), len(cluster.nodes))]
+    def __init__(self, cluster: ProcessCluster, user: str, randomness: random.Random) -> None:
+        endpoints = [node.endpoint for node in randomness.sample(list(cluster.nodes.values()), len(cluster.nodes))]
         access = cluster.access if user == "root" else cluster.access | {"user": user, "password": PASSWORD}
         self.client = coord.connect_sync(",".join(endpoints), timeout=2 * TIMEOUT_S, **access)
 
@@ -81,16 +81,16 @@ class EtcdApi:
 
     name: str
 
-    def __init__(self, cluster: ProcessCluster, user: str, chance: random.Random) -> None:
+    def __init__(self, cluster: ProcessCluster, user: str, randomness: random.Random) -> None:
         self._endpoints = [node.endpoint for node in cluster.nodes.values()]
         self._files = cluster.credentials[:3]
-        self._user, self._chance = user, chance
+        self._user, self._randomness = user, randomness
         self._token = ""
         self._links: dict[str, Any] = {}
         self.move()
 
     def move(self) -> None:
-        self._endpoint = self._chance.choice(self._endpoints)
+        self._endpoint = self._randomness.choice(self._endpoints)
 
     def ask(self, code: int, arguments: Message) -> tuple[int, Any]:
         """See `NativeApi.ask`."""

@@ -43,7 +43,7 @@ class Round:
     cluster: ProcessCluster
     number: int
     revision: int
-    chance: random.Random
+    randomness: random.Random
     has_old_members: bool
     history: History = field(factory=History)
     holdings: list[Holding] = field(factory=list)
@@ -95,13 +95,13 @@ class Round:
                 thread.join(30)
 
     def _start(self, work: Callable[[Client], None], api: type[Api], user: str) -> threading.Thread:
-        chance = random.Random(self.chance.random())
-        name = f"{api.name}-{work.__name__}-{chance.getrandbits(32):08x}"
+        randomness = random.Random(self.randomness.random())
+        name = f"{api.name}-{work.__name__}-{randomness.getrandbits(32):08x}"
 
         def run() -> None:
             try:
-                with closing(api(self.cluster, user, chance)) as opened:
-                    work(Client(name, self, opened, chance))
+                with closing(api(self.cluster, user, randomness)) as opened:
+                    work(Client(name, self, opened, randomness))
             except BaseException as failure:
                 self.failures.append(failure)
 
@@ -117,13 +117,13 @@ class Client:
     name: str
     round: Round
     api: Api
-    chance: random.Random
+    randomness: random.Random
     seen: int = 0
     _tags: Iterator[int] = field(factory=itertools.count)
 
     def goes_on(self, pause_s: float = PAUSE_S) -> bool:
         """Sleep a while. Return False if the round ends."""
-        return not self.round.stopping.wait(self.chance.uniform(0, 2 * pause_s))
+        return not self.round.stopping.wait(self.randomness.uniform(0, 2 * pause_s))
 
     def tag(self) -> bytes:
         return f"{self.name}.{next(self._tags)}".encode()
@@ -148,7 +148,7 @@ class Client:
 
     def grant(self) -> int:
         """Return a new lease, or 0."""
-        lease = self.chance.randrange(1, 2**63)
+        lease = self.randomness.randrange(1, 2**63)
         return lease if self.write(Op.LEASE_GRANT, TTL_S, lease).is_done else 0
 
     def _call(self, kind: Kind, request: list[Any], code: int, arguments: list[Any], counted: str) -> Operation:
@@ -172,10 +172,10 @@ class Client:
 
 def use_keys(client: Client) -> None:
     """Put, delete, swap and read a few keys that the other clients use too."""
-    chance, prefix = client.chance, client.round.prefix
+    randomness, prefix = client.randomness, client.round.prefix
     while client.goes_on():
-        key = prefix + b"%d/%c" % (next(client.round.calls) // EPOCH_CALLS, chance.choice(b"abc"))
-        match chance.randrange(10):
+        key = prefix + b"%d/%c" % (next(client.round.calls) // EPOCH_CALLS, randomness.choice(b"abc"))
+        match randomness.randrange(10):
             case 0 | 1 | 2:
                 client.write(PUT, key, client.tag())
             case 3:
@@ -185,10 +185,10 @@ def use_keys(client: Client) -> None:
                 compare = [3, 0, key, pairs[0][5]] if pairs else [1, 0, key, 0]
                 client.write(TXN, [compare], [[PUT, [key, client.tag()]]], [[RANGE, [key]]])
             case 6:
-                both = [[PUT, [prefix + b"both/%c" % one, client.tag()]] for one in chance.sample(b"abc", 2)]
+                both = [[PUT, [prefix + b"both/%c" % one, client.tag()]] for one in randomness.sample(b"abc", 2)]
                 client.write(TXN, [], both, [])
             case 7:
-                is_local = isinstance(client.api, NativeApi) and chance.random() < 0.5
+                is_local = isinstance(client.api, NativeApi) and randomness.random() < 0.5
                 client.read(prefix + b"both/", prefix + b"m", is_local=is_local)
             case _:
                 client.read(key)
@@ -199,10 +199,10 @@ def hold_leases(client: Client) -> None:
     while client.goes_on(2.0):
         if lease := client.grant():
             client.write(PUT, client.round.prefix + b"leased/%x" % lease, client.tag(), lease)
-            for _ in range(client.chance.randrange(1, 5)):
+            for _ in range(client.randomness.randrange(1, 5)):
                 if not (client.goes_on(TTL_S / 4) and client.renew(lease)):
                     break
-            if client.chance.random() < 0.5 or client.round.stopping.is_set():
+            if client.randomness.random() < 0.5 or client.round.stopping.is_set():
                 client.write(Op.LEASE_REVOKE, lease)
 
 
@@ -249,7 +249,7 @@ def _contend_by_service(client: Client, api: EtcdApi, name: bytes, is_election: 
     called_at = time.time()
     # A member of 0.2 lets two in after such a retry.
     for _ in range(1 if client.round.has_old_members else 8):
-        timeout_s = client.chance.choice((0.02, 0.2, 1.0))
+        timeout_s = client.randomness.choice((0.02, 0.2, 1.0))
         try:
             if is_election:
                 _, leader = api.call("v3electionpb.Election/Campaign", "Campaign", name, lease, timeout_s=timeout_s)
@@ -286,9 +286,11 @@ def _hold(client: Client, holding: Holding, is_election: bool, check: Callable[[
 
 def change_permissions(root: Client) -> None:
     """Grant a guest a key and revoke it again, by every API in turn. Import some keys in between."""
-    apis = [api(root.round.cluster, "guest", root.chance) for api in APIS]
+    apis = [api(root.round.cluster, "guest", root.randomness) for api in APIS]
     try:
-        for guest in itertools.cycle([Client(f"{root.name}-{one.name}", root.round, one, root.chance) for one in apis]):
+        for guest in itertools.cycle(
+            [Client(f"{root.name}-{one.name}", root.round, one, root.randomness) for one in apis]
+        ):
             if not root.goes_on(2.0):
                 return
             key = root.round.prefix + b"secret/" + root.tag()

@@ -25,7 +25,7 @@ from coord.store.snapshot.contents import inspect
 from tests.integration.processes import until
 from tests.integration.releases import SECOND, TODAY, unpack
 from tests.integration.secured import SecuredCluster
-from tests.integration.torturer import OLD_DISK, Torturer, shut_down_gracefully
+from tests.integration.torturer import DISK_COPY, Torturer, shut_down_gracefully
 
 from .apis import APIS, PASSWORD
 from .check import RoundChecker
@@ -41,7 +41,7 @@ LEAST_PER_MINUTE = {
     "grants": 0.1, "denials": 0.1,
 }  # fmt: skip
 """What must succeed by each API, and at least once. An idle machine does ten times as much."""
-LEAST_OF_ONE_DOOR = {("coord", "imports"): 0.1, ("grpc", "retries"): 0.2, ("json", "retries"): 0.2}
+LEAST_BY_API = {("coord", "imports"): 0.1, ("grpc", "retries"): 0.2, ("json", "retries"): 0.2}
 
 
 @define(eq=False)
@@ -71,9 +71,9 @@ class SoakCluster(SecuredCluster):
         """Run the `coord` command as root."""
         flags = map("--{}={}".format, ("cacert", "cert", "key", "user", "password"), self.credentials)
         command = [sys.executable, "-m", "coord", *words, f"--endpoints={self.endpoints}", *flags]
-        patience = ["--command-timeout=60s", "--dial-timeout=60s"]
+        timeouts = ["--command-timeout=60s", "--dial-timeout=60s"]
         return subprocess.run(
-            [*command, *patience], capture_output=True, text=True, check=False, timeout=WAIT_TIMEOUT_S
+            [*command, *timeouts], capture_output=True, text=True, check=False, timeout=WAIT_TIMEOUT_S
         )
 
 
@@ -104,11 +104,11 @@ class Soak:
 
     def run(self, minutes: float) -> None:
         self.upgrade()
-        harms, chance, is_restored = self.torturer.harms, self.torturer.chance, False
+        harms, randomness, is_restored = self.torturer.harms, self.torturer.randomness, False
         waiting: list[Callable[[], str]] = []
         while self.minutes < minutes or waiting or not is_restored:
             if not waiting:
-                waiting = [partial(self.torturer.harm, harm) for harm in chance.sample(harms, len(harms))]
+                waiting = [partial(self.torturer.harm, harm) for harm in randomness.sample(harms, len(harms))]
             steps, waiting = waiting[:FAULTS_PER_ROUND], waiting[FAULTS_PER_ROUND:]
             self.play(steps)
             if not is_restored and self.minutes >= minutes / 2:
@@ -118,15 +118,17 @@ class Soak:
 
     def upgrade(self) -> None:
         """Replace one node after the other, with a fault after each. Only faults that the last release survives."""
-        torturer, chance = self.torturer, self.torturer.chance
-        harms = chance.sample((torturer.kill, torturer.pause, torturer.isolate, torturer.one_way), 2)
-        first, second, third = (partial(self.replace, name) for name in chance.sample(sorted(self.cluster.nodes), 3))
+        torturer, randomness = self.torturer, self.torturer.randomness
+        harms = randomness.sample((torturer.kill, torturer.pause, torturer.isolate, torturer.one_way), 2)
+        first, second, third = (
+            partial(self.replace, name) for name in randomness.sample(sorted(self.cluster.nodes), 3)
+        )
         steps = [first, partial(torturer.harm, harms[0]), second, partial(torturer.harm, harms[1]), third, self.finish]
         self.play(steps, has_old_members=True)
 
     def replace(self, name: str) -> str:
         node = self.cluster[name]
-        if self.torturer.chance.random() < 0.5:
+        if self.torturer.randomness.random() < 0.5:
             node.kill()
         else:
             shut_down_gracefully(node)
@@ -149,15 +151,15 @@ class Soak:
     def play(self, steps: Sequence[Callable[[], str]], *, has_old_members: bool = False) -> None:
         """Run a round with these faults, and check it."""
         self.rounds += 1
-        chance = random.Random(f"{self.seed} {self.rounds}")
+        randomness = random.Random(f"{self.seed} {self.rounds}")
         with self.cluster.root() as root:
             root.delete("soak/", prefix=True)
             revision = root.put("round", b"%d" % self.rounds)
             root.compact(revision)
-        round_ = Round(self.cluster, self.rounds, revision, chance, has_old_members)
+        round_ = Round(self.cluster, self.rounds, revision, randomness, has_old_members)
         with round_.running():
             round_.wait_for_writes(1)
-            backup_at = chance.randrange(len(steps))
+            backup_at = randomness.randrange(len(steps))
             for number, step in enumerate(steps):
                 with self.backing_up(round_, is_due=number == backup_at):
                     self.say(step())
@@ -223,7 +225,7 @@ class Soak:
         for node in (first, *others):
             node.kill()
             shutil.rmtree(node.data)
-            shutil.rmtree(node.directory / OLD_DISK, ignore_errors=True)
+            shutil.rmtree(node.directory / DISK_COPY, ignore_errors=True)
         self.checker.restore()
         flags = (f"--name={first.name}", f"--data-dir={first.data}", f"--initial-advertise-peer-urls={first.peer_url}")
         restored = self.cluster.command("snapshot", "restore", str(self.backup_file), *flags, first.flags[0])
@@ -249,7 +251,7 @@ class Soak:
         few = [kind for kind in kinds if fired[kind] < max(1, minutes // MINUTES_PER_FAULT)]
         assert not few, f"too few faults had an effect: {few}"
         wanted = {(api.name, kind): least for api in APIS for kind, least in LEAST_PER_MINUTE.items()}
-        rare = [key for key, least in (wanted | LEAST_OF_ONE_DOOR).items() if self.done[key] < max(1, least * minutes)]
+        rare = [key for key, least in (wanted | LEAST_BY_API).items() if self.done[key] < max(1, least * minutes)]
         assert not rare, f"too few operations have succeeded: {rare}"
 
 

@@ -166,7 +166,7 @@ def test_canceled_reads_are_answered_and_those_of_a_lost_connection_are_not() ->
     play(scenario)
 
 
-def test_a_cancel_that_comes_too_late_spares_the_next_request_of_that_id() -> None:
+def test_a_cancel_that_comes_too_late_does_not_affect_the_next_request_of_that_id() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         assert await client.get(b"a") is None

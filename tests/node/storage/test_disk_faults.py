@@ -233,7 +233,7 @@ def test_a_delete_in_a_frame_with_a_refused_put_goes_on() -> None:
     play(scenario, SimHost(1, SimSettings(options={"quota_bytes": 200_000})))
 
 
-def test_what_the_alarm_refuses_takes_no_room_in_the_log() -> None:
+def test_what_the_alarm_refuses_takes_no_space_in_the_log() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         await client.write(Op.ALARM, [1, node.member_id, 1])
@@ -341,7 +341,7 @@ def test_a_write_that_times_out_on_a_full_disk_says_that_it_may_still_be_applied
     play(scenario, SimHost(6))
 
 
-def test_a_full_store_raises_the_alarm_and_deletes_make_room_on_its_reserve() -> None:
+def test_a_full_store_raises_the_alarm_and_deletes_free_space_on_its_reserve() -> None:
     host = SimHost(7)
     # The reserve holds the deletes and what is not flushed yet, up to 0.4 s of puts. Real stores have 64 MiB for this.
     host.medium.capacity_bytes, host.medium.reserve_bytes = 850_000, 550_000

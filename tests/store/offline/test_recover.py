@@ -18,7 +18,7 @@ from coord.node.members.bootstrap import forget_old_cluster
 from coord.protocol.cluster_ids import is_successor
 from coord.store.offline.reader import open_survivor
 from coord.store.offline.recover import force_new_cluster
-from tests.killing import kill_at_every_step
+from tests.kill_points import kill_at_every_step
 from tests.mvcc.rig import Rig
 
 from .directories import OTHERS, OWN, install_unswitched, keys_of, make_directory, random64, started

@@ -23,7 +23,7 @@ from coord.store.offline.restore import NewCluster, restore
 from coord.store.snapshot.contents import Contents, inspect
 from coord.store.store import open_store
 from coord.wal.recovery import recover
-from tests.killing import kill_at_every_step
+from tests.kill_points import kill_at_every_step
 from tests.mvcc.rig import DELETE, GRANT, Rig, run
 
 OWN = Member(1, "n1", ("http://127.0.0.1:1",), ("http://127.0.0.1:2",))

@@ -11,7 +11,7 @@ from coord.errors import DamageError
 from coord.store.snapshot.backup_files import BackupJob, Series, find_last
 from coord.store.snapshot.contents import inspect
 from coord.store.store import open_store
-from tests.killing import kill_at_every_step
+from tests.kill_points import kill_at_every_step
 from tests.store.offline.test_restore import make_snapshot
 
 NOW = 1_800_000_000

@@ -70,9 +70,9 @@ def test_a_cut_holds_one_direction_until_it_heals() -> None:
 def test_a_cut_blocks_dialing_and_a_closed_port_refuses() -> None:
     async def body(network: SimNetwork, near: Link, far: Link) -> None:
         network.cut("b", "a")
-        with trio.move_on_after(3) as patience:
+        with trio.move_on_after(3) as timeout:
             await network.endpoint("a", "x").dial("http://b:1")
-        assert patience.cancelled_caught
+        assert timeout.cancelled_caught
         network.heal("b", "a")
         await network.endpoint("a", "x").dial("http://b:1")
         network.kill("b")

@@ -19,7 +19,7 @@ N1, N2 = "http://127.0.0.1:17380", "http://127.0.0.1:1738"
 NAMES = {N1: "n1", N2: "n2"}
 HEAD = b"GET / HTTP/1.1\r\nHost: n3\r\nUpgrade: websocket\r\n\r\n"
 STEP_TIMEOUT_S = 20.0
-DIALLED: list[trio.SocketStream] = []
+DIALED: list[trio.SocketStream] = []
 """Connections that are closed at the end of each scenario."""
 
 
@@ -111,7 +111,7 @@ async def dial(relay: Relay, url: str) -> trio.SocketStream:
             except OSError:
                 await trio.sleep(0.01)
                 continue
-            DIALLED.append(stream)
+            DIALED.append(stream)
             await stream.send_all(HEAD + frame(hello(url)))
             return stream
 
@@ -132,8 +132,8 @@ def played(scenario: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], No
         try:
             await scenario()
         finally:
-            while DIALLED:
-                DIALLED.pop().socket.close()
+            while DIALED:
+                DIALED.pop().socket.close()
 
     @wraps(scenario)
     def test() -> None:

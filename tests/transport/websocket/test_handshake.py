@@ -204,7 +204,7 @@ def test_a_member_without_threads_does_not_wait_for_the_name_server(monkeypatch:
     run(main)
 
 
-def test_refused_connection_is_told_apart() -> None:
+def test_refused_connection_is_recognized() -> None:
     async def main() -> None:
         [sock] = listen("127.0.0.1", 0)
         port = sock.getsockname()[1]

@@ -103,13 +103,13 @@ def verdict(report: Report, rate: int) -> tuple[str, bool]:
     lines.append(
         f"PASS: Throughput is {throughput} writes/s" if is_fast else f"FAIL: Throughput too low: {throughput} writes/s"
     )
-    is_prompt = report.slowest_s <= _SLOWEST_S
+    is_in_time = report.slowest_s <= _SLOWEST_S
     slowest = f"{report.slowest_s:f}s"
-    lines.append(f"PASS: Slowest request took {slowest}" if is_prompt else f"Slowest request took too long: {slowest}")
+    lines.append(f"PASS: Slowest request took {slowest}" if is_in_time else f"Slowest request took too long: {slowest}")
     is_steady = report.deviation_s <= _DEVIATION_S
     deviation = f"{report.deviation_s:f}s"
     lines.append(f"PASS: Stddev is {deviation}" if is_steady else f"Stddev too high: {deviation}")
-    is_good = is_fast and is_prompt and is_steady and not report.errors
+    is_good = is_fast and is_in_time and is_steady and not report.errors
     lines.append("PASS" if is_good else "FAIL")
     return "\n".join(lines) + "\n", is_good
 

@@ -104,7 +104,7 @@ class ClientCore:
         """True if there is something to send."""
         if self.outbox or (self.sequencer.waiting and self.sequencer.has_work):
             return True
-        for connection in self.connections:  # noqa: SIM110  # a generator costs a lone call a microsecond
+        for connection in self.connections:  # noqa: SIM110  # a generator costs a single call a microsecond
             if connection.control_requests:
                 return True
         return False
@@ -161,7 +161,7 @@ class ClientCore:
         if call.is_write and self.exactly_once and not self.sequencer.try_number(call):
             return None
         try:
-            frame = _lone_frame(call)
+            frame = _single_call_frame(call)
         except Exception:
             call.close()
             raise
@@ -472,7 +472,7 @@ def _shorten(call: Call, now: float) -> None:
     call.timeout_ms = min(call.timeout_ms, protocol.milliseconds(call.deadline - now))
 
 
-def _lone_frame(call: Call) -> bytes:
+def _single_call_frame(call: Call) -> bytes:
     """Do the same as the two functions below, without lists of one item."""
     if not call.is_write:
         return protocol.requests_frame(((call.id, call.code, call.timeout_ms, call.arguments),))

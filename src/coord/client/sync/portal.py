@@ -142,7 +142,7 @@ class Portal:
         """Make a call as `Driver.call` does. Errors are wrapped in `Failed`.
 
         `check` is called right before it is sent, and raises if the call must not be sent. This does the same as `run`
-        with `Driver.call`, but needs no task. A lone call takes a tenth less time.
+        with `Driver.call`, but needs no task. A single call takes a tenth less time.
         """
         waiting = _Waiter()
         attempt_s = min(attempt_s, attempt_timeout_s(timeout))

@@ -41,7 +41,7 @@ class Connection(Protocol):
         """Begin a message that follows in parts. With `is_answer`, it is the response to a unary call."""
 
     def send_part(self, stream: int, part: bytes) -> None:
-        """Send the next bytes of a message. Call `wait_for_room` between parts."""
+        """Send the next bytes of a message. Call `wait_for_capacity` between parts."""
 
     def end_message(self, stream: int, *, is_answer: bool = True) -> None:
         """End a message, and with `is_answer` its call."""
@@ -58,7 +58,7 @@ class Connection(Protocol):
     def when_ready(self, stream: int, resume: Callable[[], None]) -> None:
         """Call `resume` once, in a later `flush`, when a stream is no longer slow or has ended."""
 
-    async def wait_for_room(self, stream: int) -> bool:
+    async def wait_for_capacity(self, stream: int) -> bool:
         """Let others run, and wait while a stream is slow. Return False if it has ended."""
 
 

@@ -65,9 +65,9 @@ class Snapshot(MultiStepCall):
                 offset += len(blob)
                 messages.append(write(self.response_type, [None, max(0, end - offset), blob, ETCD_RELEASE]))
             self.connection.send(self.stream, *messages)
-            yield from self._wait_for_room(backup)
+            yield from self._wait_for_capacity(backup)
 
-    def _wait_for_room(self, backup: int) -> Steps[None]:
+    def _wait_for_capacity(self, backup: int) -> Steps[None]:
         pause_s = _BACKOFF_S
         while self.is_slow():
             yield Pause(pause_s)

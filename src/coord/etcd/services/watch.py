@@ -212,7 +212,7 @@ class WatchStream(StreamHandler):
     def _write_fragments(self, watch_id: int, revision: int, fragments: Callable[[], Iterator[Fragment]]) -> Steps:
         for fragment, is_last in with_last(fragments()):
             if fragment is not None:
-                yield from self._wait_for_room()
+                yield from self._wait_for_capacity()
                 head, tail = self._around_events(revision, watch_id, is_fragment=not is_last)
                 self.connection.send(self.stream, b"".join((head, self._translated(fragment), tail)))
             yield True
@@ -229,7 +229,7 @@ class WatchStream(StreamHandler):
                 yield True
         for fragment in fragments():
             if fragment.count:
-                yield from self._wait_for_room()
+                yield from self._wait_for_capacity()
                 if not self._is_in_message:
                     connection.begin_message(self.stream, size, is_answer=False)
                 before = connection.encoding.separator if self._is_in_message else head
@@ -255,7 +255,7 @@ class WatchStream(StreamHandler):
         )
         return head.removesuffix(end) + encoding.separator + before, after + end
 
-    def _wait_for_room(self) -> Iterator[bool]:
+    def _wait_for_capacity(self) -> Iterator[bool]:
         while self.connection.is_slow(self.stream):
             yield False
 

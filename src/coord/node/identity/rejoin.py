@@ -148,7 +148,7 @@ class Rejoin:
         former, self.why = self.incarnation, why
         try:
             incarnation = self.new_id()
-            self.directory.begin_anew(incarnation)
+            self.directory.set_new_incarnation(incarnation)
         except DiskFullError:
             # Until the disk has space, this member counts in no quorum. It is refused again at its next hello.
             self._is_unwritten = True

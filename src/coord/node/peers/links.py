@@ -32,7 +32,7 @@ from coord.node.identity.hello_check import (
 )
 from coord.node.peers.certificates import check_certificate_names
 from coord.node.peers.dialer import Dialer, HelloRefused
-from coord.node.ports import Log, Network, PeerHandler, SnapshotTaker
+from coord.node.ports import Log, Network, PeerHandler, SnapshotLinkHandler
 from coord.protocol.entries import HashRequest
 from coord.protocol.peer.frames import decode_frame
 from coord.protocol.peer.hello import (
@@ -80,7 +80,7 @@ class Peers:
     log: Log
     clock: Callable[[], float]
     randomness: random.Random
-    snapshots: SnapshotTaker | None = None
+    snapshots: SnapshotLinkHandler | None = None
     _dialers: dict[int, Dialer] = field(factory=dict)
     _inbound: dict[int, _Inbound] = field(factory=dict)
     _touched: dict[Dialer, None] = field(factory=dict)

@@ -121,7 +121,7 @@ class Snapshotter:
         return (file.index or file.min_index) if file is not None and file.users else None
 
     async def receive(self, link: Link, sender: int) -> None:
-        """See `SnapshotTaker`."""
+        """See `SnapshotLinkHandler`."""
         await self._receiver.receive(link, sender)
 
     async def run(self) -> None:

@@ -23,7 +23,7 @@ class SimWorker:
     """Runs jobs on a virtual clock; `run` is its task."""
 
     def __init__(self, randomness: random.Random, delay_s_max: float = DELAY_S_MAX) -> None:
-        self._chance = randomness
+        self._randomness = randomness
         self.delay_s_max = delay_s_max
         self._is_busy = False
         self._jobs: deque[tuple[Job, Done]] = deque()
@@ -35,7 +35,7 @@ class SimWorker:
         return self.delay_s_max <= DELAY_S_MAX and not self._jobs and not self._is_busy
 
     def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
-        if is_short and self.is_quick and self._chance.random() < AT_ONCE_SHARE:
+        if is_short and self.is_quick and self._randomness.random() < AT_ONCE_SHARE:
             done(self._do(job))
             return
         self._jobs.append((job, done))
@@ -53,9 +53,9 @@ class SimWorker:
                 await self._arrived.wait()
             job, done = self._jobs.popleft()
             self._is_busy = True
-            await trio.sleep(self._chance.uniform(0, self.delay_s_max))
+            await trio.sleep(self._randomness.uniform(0, self.delay_s_max))
             error = self._do(job)
-            await trio.sleep(self._chance.uniform(0, self.delay_s_max))
+            await trio.sleep(self._randomness.uniform(0, self.delay_s_max))
             self._is_busy = False
             done(error)
 

@@ -17,7 +17,7 @@ from coord.cli.global_flags import Settings
 from coord.client.responses import Header, SnapshotResponse
 from coord.errors import DamageError
 from coord.tools.errors import CommandError
-from tests.killing import kill_at_every_step
+from tests.kill_points import kill_at_every_step
 from tests.store.offline.test_restore import make_snapshot
 
 

@@ -14,7 +14,7 @@ from coord.mvcc.restore import JUMP
 from coord.store.offline.reader import open_survivor
 from tests.cli.runners import clean_environ, run_here
 from tests.etcd.files.files import real
-from tests.killing import kill_at_every_step
+from tests.kill_points import kill_at_every_step
 from tests.store.offline.directories import make_directory
 from tests.store.offline.test_restore import make_snapshot
 

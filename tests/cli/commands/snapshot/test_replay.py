@@ -16,7 +16,7 @@ from coord.mvcc.restore import JUMP
 from coord.store.offline.replay import RestorePoint
 from coord.tools.errors import CommandError
 from coord.wal.recovery import recover
-from tests.killing import kill_at_every_step
+from tests.kill_points import kill_at_every_step
 from tests.store.offline.test_replay import END, History, archive, backup, fill
 from tests.store.offline.test_restore import opened, restored
 

@@ -298,10 +298,10 @@ def test_a_round_that_is_written_late_does_not_end_another() -> None:
 
 @pytest.mark.parametrize("seed", range(60))
 def test_in_every_order_nobody_enters_alone_and_nobody_is_forgotten(seed: int) -> None:
-    chance = Random(seed)
+    randomness = Random(seed)
     node = MachineNode()
-    size = chance.choice([1, 2, 3])
-    crowd = size * chance.choice([1, 2, 3])
+    size = randomness.choice([1, 2, 3])
+    crowd = size * randomness.choice([1, 2, 3])
     parties: list[Party] = []
     walkers: dict[int, Walker] = {}
     stages: dict[int, str] = {}
@@ -315,7 +315,7 @@ def test_in_every_order_nobody_enters_alone_and_nobody_is_forgotten(seed: int) -
         able = [number for number, walker in walkers.items() if not walker.is_blocked and stages[number] != "out"]
         if not able:
             break
-        number = chance.choice(able)
+        number = randomness.choice(able)
         walker = walkers[number]
         if not walker.is_done:
             walker.go()

@@ -364,7 +364,7 @@ def test_the_owner_is_the_first_contender_with_its_value() -> None:
 
 MIXES: dict[str, Callable[[random.Random, LeaseDeadline], Contender]] = {
     "locks": lambda _, lease_deadline: lock_of(lease_deadline, "a"),
-    "read and write locks": lambda chance, lease_deadline: chance.choice([read_lock_of, write_lock_of])(
+    "read and write locks": lambda randomness, lease_deadline: randomness.choice([read_lock_of, write_lock_of])(
         lease_deadline, "a"
     ),
     "semaphores": lambda _, lease_deadline: semaphore_of(lease_deadline, "a", 3),
@@ -390,7 +390,7 @@ def ahead_of(contender: Contender, held: dict[bytes, list[Any]]) -> list[bytes]:
 @pytest.mark.parametrize("seed", range(40))
 def test_mutual_exclusion_and_progress_hold_in_any_order(mix: str, seed: int) -> None:
     """Steps, leaves and expired leases in random order: there are never too many owners, and never a deadlock."""
-    chance = random.Random(f"{mix} {seed}")
+    randomness = random.Random(f"{mix} {seed}")
     node = MachineNode()
     walkers: dict[Walker, Contender] = {}
     begun = 0
@@ -409,25 +409,25 @@ def test_mutual_exclusion_and_progress_hold_in_any_order(mix: str, seed: int) ->
         if not free:
             for walker, contender in walkers.items():
                 assert walker.is_done or len(ahead_of(contender, held)) >= contender.permits, "nobody tells it to go"
-        what = chance.random()
+        what = randomness.random()
         if begun < 40 and (what < 0.2 or not walkers):
             begun += 1
-            contender = MIXES[mix](chance, a_lease_deadline(node, begun + 1))
+            contender = MIXES[mix](randomness, a_lease_deadline(node, begun + 1))
             walkers[Walker(node, contender.enter())] = contender
         elif free and what < 0.8:
-            walker = chance.choice(free)
-            walker.go(was_sent_once=chance.random() < 0.8)
+            walker = randomness.choice(free)
+            walker.go(was_sent_once=randomness.random() < 0.8)
             acquired += walker.outcome is True
         elif what < 0.9 and walkers and begun < 40:
             # The contender gives up, or its lease ends.
-            walker = chance.choice(list(walkers))
+            walker = randomness.choice(list(walkers))
             contender = walkers[walker]
-            if chance.random() < 0.5 and contender.lease_deadline.lease in node.leases_left:
+            if randomness.random() < 0.5 and contender.lease_deadline.lease in node.leases_left:
                 node.expire(contender.lease_deadline.lease)
             else:
                 left(node, walkers.pop(walker))
         elif done:
-            walker = chance.choice(done)
+            walker = randomness.choice(done)
             assert walker.error is None or isinstance(walker.error, LockLost | SessionLost)
             left(node, walkers.pop(walker))
     assert acquired >= 10

@@ -28,7 +28,7 @@ def without_a_cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "path", [path for path, command in commands() if isinstance(command, Command) and path != "coord lock"]
 )
-def test_surplus_arguments_are_refused(path: str) -> None:
+def test_extra_arguments_are_refused(path: str) -> None:
     status, stdout, stderr = coord(f"{path.removeprefix('coord ')} 1x! 2x! 3x! 4x! 5x!")
     assert status
     assert stderr.startswith("Error: ") or "5x!" in stdout

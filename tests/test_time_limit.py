@@ -34,8 +34,8 @@ def test_that_comes_after():
 """
 
 
-def take_the_files_that_watch(pytester: pytest.Pytester) -> None:
-    for name in ("conftest.py", "watcher.py"):
+def copy_watchdog_files(pytester: pytest.Pytester) -> None:
+    for name in ("conftest.py", "watchdog.py"):
         pytester.path.joinpath(name).write_bytes(Path(__file__).with_name(name).read_bytes())
 
 
@@ -60,10 +60,10 @@ def wait_for_their_end(pytester: pytest.Pytester) -> list[str]:
 @pytest.mark.parametrize(
     ("workers", "ended"), [("1", ["waits", "holds_the_interpreter"]), ("0", ["waits"])], ids=["workers", "alone"]
 )
-def test_a_test_that_hangs_is_ended_with_its_children_and_tells_where(
+def test_a_test_that_hangs_is_killed_with_its_children_and_its_stack_is_printed(
     pytester: pytest.Pytester, workers: str, ended: list[str]
 ) -> None:
-    take_the_files_that_watch(pytester)
+    copy_watchdog_files(pytester)
     pytester.makeini("[pytest]\nmarkers = limit(seconds)")
     pytester.makepyfile(HANGING)
 
@@ -81,7 +81,7 @@ def test_a_test_that_hangs_is_ended_with_its_children_and_tells_where(
 
 
 def test_a_run_that_is_cut_off_leaves_nothing_running(pytester: pytest.Pytester) -> None:
-    take_the_files_that_watch(pytester)
+    copy_watchdog_files(pytester)
     pytester.makepyfile("""
 import os, signal, subprocess
 

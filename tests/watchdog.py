@@ -1,6 +1,6 @@
 """Kills a pytest process whose test runs for too long, and all processes that it leaves behind.
 
-pytest writes a line for each thing that it starts: the limit in seconds (0 for none), and a name. The watcher is a
+pytest writes a line for each thing that it starts: the limit in seconds (0 for none), and a name. The watchdog is a
 separate program: a thread would block while a test holds the interpreter, and the alarm signal is left to the tests.
 """
 
@@ -81,7 +81,7 @@ def kill(processes: Iterable[int]) -> None:
 def watch(process: int) -> None:
     """Read what `process` writes to standard input, until `process` ends."""
     # Read without a buffer, because `select` does not see buffered data.
-    told, limit_s, name = b"", 0.0, ""
+    pending, limit_s, name = b"", 0.0, ""
     give_up: float | None = None
     while True:
         left_s = None if give_up is None else max(give_up - time.monotonic(), 0.0)
@@ -93,7 +93,7 @@ def watch(process: int) -> None:
         if not data:
             kill(orphans_of(process))
             return
-        *lines, told = (told + data).split(b"\n")
+        *lines, pending = (pending + data).split(b"\n")
         if lines:
             seconds, _, text = lines[-1].decode().partition(" ")
             limit_s, name = float(seconds), text
