@@ -15,11 +15,14 @@ from typing import Final
 
 from attrs import define, field
 
+from coord.limits import ENTRY_COPIED_BYTES_MAX, FLUSH_BYTES, MIB, OVERLAY_BYTES_MAX
 from coord.mvcc.backend import Position, Table
 
 RECORD_OVERHEAD_BYTES: Final = 120
 """The memory of a record besides its data: the bytes object, the key, and the slot in the dict."""
 REMOVAL_BYTES: Final = 48
+SPILL_BYTES: Final = OVERLAY_BYTES_MAX + ENTRY_COPIED_BYTES_MAX + 16 * MIB
+"""Above this, even the records of a half-applied entry go to disk. No puts that this release proposes reach it."""
 ROW_KEY_BYTES_MAX: Final = 511
 """LMDB's limit."""
 
@@ -35,11 +38,27 @@ class Segment:
     size_bytes: int = 0
     index: int = 0
     term: int = 0
+    is_spill: bool = False
+    """It has only records of entries after `index`. They are no part of the stored state until a sealed one follows."""
 
     @property
     def items(self) -> int:
         """The number of records, rows and removals."""
         return len(self.records) + len(self.removals) + sum(map(len, self.rows.values()))
+
+    def parts(self) -> Iterator[Segment]:
+        """Yield the parts that may be committed one by one. LMDB keeps all pages of a transaction in memory."""
+        if not self.is_spill:
+            yield self
+            return
+        part = Segment(index=self.index, term=self.term, is_spill=True)
+        for key, record in self.records.items():
+            if part.size_bytes >= FLUSH_BYTES:
+                yield part
+                part = Segment(index=self.index, term=self.term, is_spill=True)
+            part.records[key] = record
+            part.size_bytes += len(record) + RECORD_OVERHEAD_BYTES
+        yield part
 
 
 @define
@@ -51,6 +70,8 @@ class Overlay:
     open: Segment = field(factory=Segment)
     closed: list[Segment] = field(factory=list)
     _closed_bytes: int = 0
+    _row_bytes: int = 0
+    """The size of the rows and removals in the open segment."""
     _last_key: int = 0
     _sealed_key: int = 0
 
@@ -58,6 +79,11 @@ class Overlay:
     def size_bytes(self) -> int:
         """The approximate memory of all segments."""
         return self._closed_bytes + self.open.size_bytes
+
+    @property
+    def must_spill(self) -> bool:
+        """True if the open segment has too many records, and until they have been spilled."""
+        return self.open.size_bytes - self._row_bytes >= SPILL_BYTES or bool(self.closed and self.closed[-1].is_spill)
 
     def append(self, revision: int, sub: int, record: bytes) -> None:
         """Add a record. Raises `ValueError` unless its position is above all earlier ones."""
@@ -87,13 +113,16 @@ class Overlay:
             raise ValueError(f"a row's key has 1 to {ROW_KEY_BYTES_MAX} bytes, not {len(key)}")
         segment = self.open
         segment.rows.setdefault(table, {})[key] = value
-        segment.size_bytes += len(key) + len(value or b"") + RECORD_OVERHEAD_BYTES
+        size_bytes = len(key) + len(value or b"") + RECORD_OVERHEAD_BYTES
+        segment.size_bytes += size_bytes
+        self._row_bytes += size_bytes
 
     def remove(self, positions: Sequence[Position]) -> None:
         """Remove records, in the overlay or on disk."""
         segment = self.open
         segment.removals.extend([revision << 32 | sub for revision, sub in positions])
         segment.size_bytes += REMOVAL_BYTES * len(positions)
+        self._row_bytes += REMOVAL_BYTES * len(positions)
 
     def seal(self, index: int, term: int) -> None:
         """Mark everything so far as the result of the entries up to `index`."""
@@ -113,8 +142,17 @@ class Overlay:
         segment.index, segment.term = self.index, self.term
         self.closed.append(segment)
         self._closed_bytes += segment.size_bytes
-        self.open = Segment()
+        self.open, self._row_bytes = Segment(), 0
         return True
+
+    def spill(self, stored: tuple[int, int]) -> None:
+        """Close the records of the open segment without its rows. `stored` is the index and term on disk."""
+        segment = self.open
+        index, term = (self.closed[-1].index, self.closed[-1].term) if self.closed else stored
+        size_bytes = segment.size_bytes - self._row_bytes
+        self.closed.append(Segment(segment.records, size_bytes=size_bytes, index=index, term=term, is_spill=True))
+        self._closed_bytes += size_bytes
+        segment.records, segment.size_bytes = {}, self._row_bytes
 
     def take(self, durable_index: int) -> tuple[Segment, ...]:
         """Return the closed segments that may be flushed. They stay in the queue.

@@ -101,6 +101,10 @@ class StorePort(Backend, Protocol):
         """The size of the changes that wait to be flushed. If it is too large, no more entries are applied."""
 
     @property
+    def must_spill(self) -> bool:
+        """True if a half-applied entry must wait for a `spill_job`, because its records take too much memory (S39)."""
+
+    @property
     def is_empty(self) -> bool:
         """True if no entry was ever applied to this store."""
 
@@ -112,6 +116,13 @@ class StorePort(Backend, Protocol):
 
         The state machine must have written its rows before (`flush_rows`). Rows and removals since the last seal count
         as part of it. Only one flush job exists at a time. If it raised `DiskFullError`, run the same job again.
+        """
+
+    def spill_job(self) -> FlushJobPort | None:
+        """If `must_spill`, return a flush job that also writes the records of the half-applied entry, without its rows.
+
+        The log must have made that entry durable (S3). The applied index stays before it. So until the next flush, the
+        store gives no snapshot, and a restart removes these records (S6).
         """
 
     def flushed(self, job: FlushJobPort) -> None:

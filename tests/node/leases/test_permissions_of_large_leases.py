@@ -44,6 +44,17 @@ def judged_by_pass(node: Node, monkeypatch: pytest.MonkeyPatch) -> Counter[int]:
     return judged
 
 
+def test_a_first_renewal_checks_the_keys_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(machine: SimHost, node: Node) -> None:
+        ann = await lease_with_keys(node, b"many/0")
+        judged = judged_by_pass(node, monkeypatch)
+        assert await ann.request(Method.LEASE_KEEP_ALIVE, [[5]]) == [[5, 600]]
+        assert judged.total() == KEYS
+        assert max(judged.values()) < KEYS / 3
+
+    play(scenario, host())
+
+
 @pytest.mark.parametrize("asked", [(Method.LEASE_TIME_TO_LIVE, [5, True]), (Method.LEASE_LEASES, [])], ids=str)
 def test_the_right_to_read_is_judged_in_slices(
     asked: tuple[Method, list[object]], monkeypatch: pytest.MonkeyPatch

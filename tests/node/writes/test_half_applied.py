@@ -14,6 +14,7 @@ from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.machine import StateMachine
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
+from coord.store.store import Store
 from coord.testing.sim.node import SimClient, SimHost
 from tests.node.cluster_rig import Trial, play_three, until
 from tests.node.conftest import play
@@ -29,6 +30,7 @@ class Pauses:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self._nodes: list[Node] = []
+        self._after = 0
         honest = StateMachine.begin
 
         def begin(machine: StateMachine, *arguments: Any) -> tuple[ApplyResult, Iterable[None]]:
@@ -38,14 +40,15 @@ class Pauses:
         def watched(machine: StateMachine, steps: Iterable[None]) -> Iterator[None]:
             for number, _ in enumerate(steps):
                 for node in self._nodes:
-                    if node.machine is machine and number == 5:
+                    if node.machine is machine and number == self._after:
                         node.applier.is_held = True
                 yield
 
         monkeypatch.setattr(slicing, "SLICE_WORK", 20)
         monkeypatch.setattr(StateMachine, "begin", begin)
 
-    def stop(self, *nodes: Node) -> None:
+    def stop(self, *nodes: Node, after: int = 5) -> None:
+        self._after = after
         self._nodes += nodes
 
     async def reached(self) -> None:
@@ -213,3 +216,38 @@ def test_the_audit_names_all_keys_in_slices_also_if_the_answer_is_gone(monkeypat
         assert len({passes for passes, _ in lines}) > 3
 
     play(scenario)
+
+
+def test_copies_from_a_member_of_0_2_are_spilled_and_applied_again_after_a_crash(
+    pauses: Pauses, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    value, spill_bytes = bytes(30_000), 70_000
+    monkeypatch.setattr("coord.store.overlay.SPILL_BYTES", spill_bytes)
+    monkeypatch.setattr("coord.node.storage.flusher.FLUSH_BYTES", spill_bytes)
+    # A member of 0.2 proposes all of a frame in one entry.
+    monkeypatch.setattr("coord.node.writes.copy_limiter.CopyLimiter.check", lambda *_: {})
+    sizes, honest = [], Store.append
+
+    def append(store: Store, *record: Any) -> None:
+        honest(store, *record)
+        sizes.append(store.overlay_bytes)
+
+    monkeypatch.setattr(Store, "append", append)
+
+    async def story(trial: Trial) -> None:
+        client, name = await filled(trial), trial.followers()[0]
+        await client.put(b"large", value)
+        await trial.agree()
+        node = trial.nodes[name]
+        revision = node.revision
+        pauses.stop(node, after=20)
+        await client.write_many([[0, int(Op.PUT), None, [b"large", b"", 0, False, True]]] * 200)
+        await pauses.reached()
+        assert list(node.store.engine.scan(revision + 1 << 32, revision + 200 << 32)), "some are on disk"
+        await trial.kill(name, power=False)
+        await trial.start(name)
+        await trial.agree()
+        assert trial.nodes[name].revision == revision + 200
+        assert max(sizes) < 3 * spill_bytes
+
+    play_three(story)

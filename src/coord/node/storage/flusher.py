@@ -136,8 +136,10 @@ class Flusher:
 
     def _next_job(self) -> FlushJobPort | None:
         if self.machine.is_applying:
-            # S39: half an entry is a state that never existed. The applier wakes the loop until the entry is whole.
-            return None
+            # S39: half an entry is a state that never existed, so it is not sealed. If it is too large for memory, its
+            # records are spilled.
+            self._covered = []
+            return self.store.spill_job() if self.raft_log.persisted_index > self.machine.applied_index else None
         # Rows are sealed with the records of the same entries. One without the other would be a state that never
         # existed (S6).
         if self.machine.applied_index > self._sealed_index:

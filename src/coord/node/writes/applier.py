@@ -2,7 +2,8 @@
 
 A turn is bounded in time. The applier waits for the store when too much is applied and not flushed yet (law 4).
 
-S39: a large entry takes many turns, one slice in each. Nobody sees its changes before the last.
+S39: a large entry takes many turns, one slice in each. Nobody sees its changes before the last. If its records
+do not fit into memory, it waits between two slices until the flusher has spilled them to disk.
 """
 
 from __future__ import annotations
@@ -84,7 +85,7 @@ class Applier:
 
     def turn(self) -> bool:
         """Apply entries until the turn's time is up. Return True if more wait and can be applied."""
-        if not self._queue or self.is_held or (self._steps is None and self.must_wait()):
+        if not self._queue or self.is_held or (self.must_wait() if self._steps is None else self.store.must_spill):
             return False
         ends = self.clock() + TURN_BUDGET_S
         index = 0

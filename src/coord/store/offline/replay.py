@@ -25,7 +25,7 @@ from coord.protocol.ops import EntryKind
 from coord.store.lmdb.engine import open_engine
 from coord.store.snapshot.contents import ContentsCollector
 from coord.store.snapshot.file import Read, scan_snapshot
-from coord.store.store import Store, open_store
+from coord.store.store import FlushJob, Store, open_store
 from coord.wal.archive.file import EntryChunk
 from coord.wal.archive.reader import ArchiveReader
 
@@ -163,7 +163,10 @@ class _Replay:
         most = IMPORT_PART_WRITES_MAX + 2 if entry[0] == EntryKind.IMPORT_STEP else len(data)
         is_near = 0 < self.moment.revision < machine.revision + most
         for part in _parts(machine, *entry) if is_near else [entry]:
-            applied = machine.apply(index, term, data, entry=part, is_awaited=False)
+            applied, steps = machine.begin(index, term, part, is_awaited=False)
+            for _ in steps:
+                self._run(self.store.spill_job())
+            machine.finish(index, term)
             if applied.compacted:
                 for positions in machine.compaction_steps():
                     self.store.remove(positions)
@@ -182,10 +185,12 @@ class _Replay:
         machine, store = self.machine, self.store
         machine.flush_rows()
         store.seal(machine.applied_index, machine.applied_term)
-        job = store.flush_job(machine.applied_index)
+        self._run(store.flush_job(machine.applied_index))
+
+    def _run(self, job: FlushJob | None) -> None:
         if job is not None:
             job.run()
-            store.flushed(job)
+            self.store.flushed(job)
 
     def _check(self, chunk: EntryChunk) -> None:
         if chunk.revision and chunk.revision != self.machine.revision:

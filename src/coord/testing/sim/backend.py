@@ -42,15 +42,18 @@ class SimState:
     applied: tuple[int, int] = (0, 0)
     removed: tuple[tuple[int, bytes], ...] = ()
     """The records that were removed last, in the order of the compaction."""
+    spilled: int = 0
+    """The key of the first record of a half-written entry, or 0."""
 
     def copy(self) -> SimState:
         """Return a copy that is independent of this state."""
         rows = {table: dict(rows) for table, rows in self.rows.items()}
-        return SimState(dict(self.records), list(self.keys), rows, self.applied, self.removed)
+        return SimState(dict(self.records), list(self.keys), rows, self.applied, self.removed, self.spilled)
 
     def write(self, segment: Segment) -> Undo:
         """Apply a segment, and return how to undo it."""
-        undo = Undo(self.applied, self.removed)
+        undo = Undo(self.applied, self.removed, self.spilled)
+        self.spilled = (self.spilled or next(iter(segment.records))) if segment.is_spill else 0
         for key, record in segment.records.items():
             if self.keys and key <= self.keys[-1]:
                 raise DamageError(f"a record above {key >> 32}.{key & 0xFFFFFFFF} is there already; {REMEDY}")
@@ -93,7 +96,7 @@ class SimState:
             self.set_record(key, record)
         for table, name, value in reversed(undo.rows):
             self.set_row(table, name, value)
-        self.applied, self.removed = undo.applied, undo.removed
+        self.applied, self.removed, self.spilled = undo.applied, undo.removed, undo.spilled
 
     def undo_removals(self, count: int) -> None:
         """Undo the last `count` removals."""
@@ -115,6 +118,7 @@ class Undo:
 
     applied: tuple[int, int]
     removed: tuple[tuple[int, bytes], ...]
+    spilled: int
     records: list[tuple[int, bytes | None]] = field(factory=list)
     rows: list[tuple[Table, bytes, bytes | None]] = field(factory=list)
 
@@ -226,6 +230,8 @@ class SimEngine:
     @contextmanager
     def view(self) -> Iterator[SimView]:
         state = self._live().copy()
+        if state.spilled:
+            raise DiskFullError("store snapshot: a large entry is half written; take it again")
         self._medium.stop_within_compaction(state, "snapshot")
         yield SimView(state)
 
@@ -280,6 +286,9 @@ class SimBackend:
         if marker is not None and self.state.applied[0] < marker[0]:
             raise DamageError(f"the log says that a snapshot at index {marker[0]} was installed; {REMEDY}")
         self.unsynced.clear()
+        while self.state.spilled and self.state.keys and self.state.keys[-1] >= self.state.spilled:
+            self.state.set_record(self.state.keys[-1], None)
+        self.state.spilled = 0
         engine = SimEngine(self, self.generation)
         self.disk.make_directory(self.directory)
         reserve = Reserve(self.disk, self.directory / "reserve", self.reserve_bytes)

@@ -1,0 +1,79 @@
+"""A new leader renews leases before it has applied what earlier leaders committed (S22, S23)."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from coord.node.node import Node
+from coord.protocol.ops import Op
+from coord.types import Role
+from tests.node.cluster_rig import Trial, play_three, until
+
+from .test_renewals_before_apply import LEASE, NEW, OTHER, renewed
+
+TTL_S = 20
+
+
+async def granted(trial: Trial) -> tuple[str, list[Node]]:
+    """Grant two leases. Return the leader's name, and the followers."""
+    leader = await trial.leader()
+    for lease in (LEASE, OTHER):
+        await trial.client(leader).write(Op.LEASE_GRANT, [TTL_S, lease])
+    await trial.agree()
+    return leader, [trial.nodes[name] for name in trial.followers()]
+
+
+def hold(nodes: list[Node], *, is_held: bool) -> None:
+    for node in nodes:
+        node.applier.is_held = is_held
+        node.loop.wake()
+
+
+async def successor(trial: Trial, leader: str, followers: list[Node]) -> Node:
+    await trio.sleep(0.2)
+    await trial.kill(leader, power=False)
+    await until(lambda: any(node.raft.role is Role.LEADER for node in followers))
+    return next(node for node in followers if node.raft.role is Role.LEADER)
+
+
+def test_only_a_pending_revoke_or_grant_of_its_lease_holds_up_a_renewal() -> None:
+    async def story(trial: Trial) -> None:
+        leader, followers = await granted(trial)
+        hold(followers, is_held=True)
+        for op, *arguments in ((Op.DELETE_RANGE, b"a", b"z"), (Op.LEASE_REVOKE, OTHER), (Op.LEASE_GRANT, 30, NEW)):
+            await trial.client(leader).write(op, arguments)
+        await successor(trial, leader, followers)
+        for node in followers:
+            client = trial.client(node.name)
+            assert [await renewed(client, lease) for lease in (LEASE, OTHER, NEW)] == [TTL_S, "waits", "waits"]
+        hold(followers, is_held=False)
+        assert [await renewed(client, lease) for lease in (LEASE, OTHER, NEW)] == [TTL_S, 0, 30]
+
+    play_three(story)
+
+
+@pytest.mark.parametrize("is_applied", [True, False])
+@pytest.mark.parametrize("is_stepwise", [True, False])
+def test_a_checkpoint_of_the_old_leader_does_not_shorten_a_renewed_lease(
+    is_applied: bool, is_stepwise: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if is_stepwise:
+        # The leader then begins to count before it has applied the entry that clears the checkpoint.
+        monkeypatch.setattr("coord.node.writes.applier.TURN_BUDGET_S", 0.0)
+
+    async def story(trial: Trial) -> None:
+        leader, followers = await granted(trial)
+        hold(followers, is_held=not is_applied)
+        await trio.sleep(0.6 * TTL_S)
+        assert {bool(node.machine.lease_remaining_ms(LEASE)) for node in followers} == {is_applied}
+        hold(followers, is_held=True)
+        node = await successor(trial, leader, followers)
+        assert await renewed(trial.client(node.name), LEASE) == TTL_S
+        hold(followers, is_held=False)
+        await trio.sleep(TTL_S - 1)
+        assert [node.machine.lease_ttl(lease) for lease in (LEASE, OTHER)] == [TTL_S, 0]
+        await trio.sleep(3)
+        assert not node.machine.lease_ttl(LEASE)
+
+    play_three(story)
