@@ -90,7 +90,7 @@ MUTANTS: Final = (
     _mutant(
         "campaign before a configuration is applied",
         "S12",
-        (_ELECTION, "if state.log.applied < state.log.committed:", "if False:"),
+        (_ELECTION, "if max(state.log.applied, state.log.screened_index) < state.log.committed:", "if False:"),
         (_ROLES, "if state.log.applied < state.log.committed and not self.is_stopping:", "if False:"),
     ),
     # redpanda #17675.

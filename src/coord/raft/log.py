@@ -31,6 +31,8 @@ class RaftLog:
     handed_index: int = 0
     replaced_term: int = 0
     """The term in which entries were last replaced. Writes of an earlier term may have been truncated since."""
+    screened_index: int = field(default=0, kw_only=True)
+    """The node has found no change of the configuration among the unapplied entries up to here (S12)."""
     last_index: int = field(init=False)
     """The index of the last entry, or of the base."""
     _entries: list[Entry] = field(factory=list)

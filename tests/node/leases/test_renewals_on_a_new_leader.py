@@ -6,9 +6,10 @@ import pytest
 import trio
 
 from coord.node.node import Node
-from coord.protocol.ops import Op
+from coord.protocol.ops import Method, Op
 from coord.types import Role
 from tests.node.cluster_rig import Trial, play_three, until
+from tests.node.writes.test_half_applied import PREFIX, Pauses, filled
 
 from .test_renewals_before_apply import LEASE, NEW, OTHER, renewed
 
@@ -16,18 +17,18 @@ TTL_S = 20
 
 
 async def granted(trial: Trial) -> tuple[str, list[Node]]:
-    """Grant two leases. Return the leader's name, and the followers."""
-    leader = await trial.leader()
+    """Put many keys, and grant two leases. Return the leader's name, and the followers."""
+    client = await filled(trial)
     for lease in (LEASE, OTHER):
-        await trial.client(leader).write(Op.LEASE_GRANT, [TTL_S, lease])
+        await client.write(Op.LEASE_GRANT, [TTL_S, lease])
     await trial.agree()
-    return leader, [trial.nodes[name] for name in trial.followers()]
+    return client.node.name, [trial.nodes[name] for name in trial.followers()]
 
 
-def hold(nodes: list[Node], *, is_held: bool) -> None:
-    for node in nodes:
-        node.applier.is_held = is_held
-        node.loop.wake()
+async def stop_within_a_delete(trial: Trial, pauses: Pauses, leader: str, followers: list[Node]) -> None:
+    pauses.stop(*followers)
+    await trial.client(leader).write(Op.DELETE_RANGE, PREFIX)
+    await pauses.reached()
 
 
 async def successor(trial: Trial, leader: str, followers: list[Node]) -> Node:
@@ -37,17 +38,19 @@ async def successor(trial: Trial, leader: str, followers: list[Node]) -> Node:
     return next(node for node in followers if node.raft.role is Role.LEADER)
 
 
-def test_only_a_pending_revoke_or_grant_of_its_lease_holds_up_a_renewal() -> None:
+def test_only_a_pending_revoke_or_grant_of_its_lease_holds_up_a_renewal(monkeypatch: pytest.MonkeyPatch) -> None:
+    pauses = Pauses(monkeypatch)
+
     async def story(trial: Trial) -> None:
         leader, followers = await granted(trial)
-        hold(followers, is_held=True)
-        for op, *arguments in ((Op.DELETE_RANGE, b"a", b"z"), (Op.LEASE_REVOKE, OTHER), (Op.LEASE_GRANT, 30, NEW)):
+        await stop_within_a_delete(trial, pauses, leader, followers)
+        for op, *arguments in ((Op.LEASE_REVOKE, OTHER), (Op.LEASE_GRANT, 30, NEW)):
             await trial.client(leader).write(op, arguments)
         await successor(trial, leader, followers)
         for node in followers:
             client = trial.client(node.name)
             assert [await renewed(client, lease) for lease in (LEASE, OTHER, NEW)] == [TTL_S, "waits", "waits"]
-        hold(followers, is_held=False)
+        pauses.go_on()
         assert [await renewed(client, lease) for lease in (LEASE, OTHER, NEW)] == [TTL_S, 0, 30]
 
     play_three(story)
@@ -58,22 +61,41 @@ def test_only_a_pending_revoke_or_grant_of_its_lease_holds_up_a_renewal() -> Non
 def test_a_checkpoint_of_the_old_leader_does_not_shorten_a_renewed_lease(
     is_applied: bool, is_stepwise: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    pauses = Pauses(monkeypatch)
     if is_stepwise:
         # The leader then begins to count before it has applied the entry that clears the checkpoint.
         monkeypatch.setattr("coord.node.writes.applier.TURN_BUDGET_S", 0.0)
 
     async def story(trial: Trial) -> None:
         leader, followers = await granted(trial)
-        hold(followers, is_held=not is_applied)
+        if not is_applied:
+            await stop_within_a_delete(trial, pauses, leader, followers)
         await trio.sleep(0.6 * TTL_S)
         assert {bool(node.machine.lease_remaining_ms(LEASE)) for node in followers} == {is_applied}
-        hold(followers, is_held=True)
+        if is_applied:
+            await stop_within_a_delete(trial, pauses, leader, followers)
         node = await successor(trial, leader, followers)
         assert await renewed(trial.client(node.name), LEASE) == TTL_S
-        hold(followers, is_held=False)
+        pauses.go_on()
         await trio.sleep(TTL_S - 1)
         assert [node.machine.lease_ttl(lease) for lease in (LEASE, OTHER)] == [TTL_S, 0]
         await trio.sleep(3)
         assert not node.machine.lease_ttl(LEASE)
+
+    play_three(story)
+
+
+def test_nobody_campaigns_while_a_change_of_members_waits_behind_the_delete(monkeypatch: pytest.MonkeyPatch) -> None:
+    """S12."""
+    pauses = Pauses(monkeypatch)
+
+    async def story(trial: Trial) -> None:
+        leader, followers = await granted(trial)
+        await stop_within_a_delete(trial, pauses, leader, followers)
+        await trial.client(leader).request(Method.MEMBER_ADD, [["http://fourth:2380"], True])
+        with pytest.raises(trio.TooSlowError):
+            await successor(trial, leader, followers)
+        pauses.go_on()
+        await trial.leader(but=leader)
 
     play_three(story)

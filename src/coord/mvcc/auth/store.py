@@ -268,7 +268,7 @@ class AuthStore:
 
     def _permissions_of(self, name: str) -> MergedPermissions:
         if name not in self.merged:
-            run(self._merging.pop(name, None) or self._merge(name))
+            run(self._merging.pop(name) if name in self._merging else self._merge(name))
         return self.merged[name]
 
     def _merge(self, name: str) -> Steps[None]:

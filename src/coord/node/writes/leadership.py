@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
-from attrs import define
+from attrs import define, field
 
 from coord.mvcc.machine import StateMachine
 from coord.node.ports import Log
-from coord.protocol.entries import Member, encode_cluster
+from coord.protocol.entries import Member, decode_entry, encode_cluster
+from coord.protocol.ops import EntryKind
 from coord.raft.core import Raft
 from coord.types import Role
+
+_SCREENED_PER_TURN: Final = 1_000
 
 
 @define
@@ -41,6 +45,10 @@ class Leadership:
     _bootstrapped_term: int = 0
     _transferred_at_s: float = 0.0
     """How long the write had taken when this leader last tried to transfer leadership."""
+    _replay_to: int = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._replay_to = self.raft.log.committed
 
     @property
     def is_single_voter(self) -> bool:
@@ -53,6 +61,8 @@ class Leadership:
         raft = self.raft
         if raft.role is Role.FOLLOWER and not self.is_stopping and self.is_single_voter:
             self._campaign()
+        if self.machine.is_applying:
+            self._screen_unapplied()
         if self._led_term and (raft.role is not Role.LEADER or raft.term != self._led_term):
             self.is_leading, self._led_term = False, 0
             self.on_step_down()
@@ -66,6 +76,20 @@ class Leadership:
         if self.is_leading and not self.is_single_voter:
             self._check_disk()
         return False
+
+    def _screen_unapplied(self) -> None:
+        """Let Raft campaign during a large entry. All members apply it at once, so nobody would replace a dead leader.
+
+        S12: not with an unapplied change of members, and not before the log is replayed after a restart.
+        """
+        log = self.raft.log
+        if log.applied < max(self._replay_to, log.base_index):
+            return
+        first = max(log.applied, log.screened_index) + 1
+        for index, _, data in log.slice(first, min(log.committed, first + _SCREENED_PER_TURN)):
+            if decode_entry(data)[0] in (EntryKind.MEMBERS, EntryKind.CLUSTER):
+                return
+            log.screened_index = index
 
     def _check_disk(self) -> None:
         """Transfer leadership when this member's disk hangs.
