@@ -45,7 +45,7 @@ class Drawer:
     """Draws one log."""
 
     def __init__(self, seed: int) -> None:
-        self.chance = Random(seed)
+        self.rng = Random(seed)
         self.has_users = seed % 2 == 1
         self.log = beginning()
         self.numbers = dict.fromkeys(CLIENTS, 1)
@@ -53,21 +53,21 @@ class Drawer:
 
     def draw(self, count: int) -> list[bytes]:
         """Return a log of about `count` entries."""
-        chance, log = self.chance, self.log
+        rng, log = self.rng, self.log
         if self.has_users:
             self.as_root([Op.USER_ADD, ["root", ""]], [Op.USER_GRANT, ["root", "root"]], [Op.AUTH_ENABLE, []])
         while len(log) < count:
-            kind = chance.random()
+            kind = rng.random()
             if kind < 0.04:
-                log.append(encode_entry(EntryKind.EXPIRY, None, encode([1, len(log), chance.sample(LEASES, 2)])))
+                log.append(encode_entry(EntryKind.EXPIRY, None, encode([1, len(log), rng.sample(LEASES, 2)])))
             elif kind < 0.06:
                 self.import_some()
             elif kind < 0.3 and self.has_users:
-                self.as_root(*[self.change_of_users() for _ in range(chance.randint(1, 6))])
+                self.as_root(*[self.change_of_users() for _ in range(rng.randint(1, 6))])
             elif kind < 0.4:
-                self.as_root(*[[PUT, [key, self.value(), chance.choice((0, *LEASES))]] for key in KEYS])
+                self.as_root(*[[PUT, [key, self.value(), rng.choice((0, *LEASES))]] for key in KEYS])
             else:
-                log.append(entry_of(*[self.frame() for _ in range(chance.randint(1, 3))]))
+                log.append(entry_of(*[self.frame() for _ in range(rng.randint(1, 3))]))
         return log
 
     def as_root(self, *writes: list[Any]) -> None:
@@ -77,98 +77,96 @@ class Drawer:
         )
 
     def import_some(self) -> None:
-        chance, lease = self.chance, 1_000 + len(self.log)
+        rng, lease = self.rng, 1_000 + len(self.log)
         parts = [
-            [lease, number, [[key, self.value(), chance.choice((0, 1))] for key in chance.sample(KEYS, 4)], others]
+            [lease, number, [[key, self.value(), rng.choice((0, 1))] for key in rng.sample(KEYS, 4)], others]
             for number, others in enumerate(([[DELETE, self.interval()]], [], [[GRANT, [9, 2]]]))
         ]
-        chance.shuffle(parts)
-        end = chance.choice(([Op.IMPORT_COMMIT, [lease, 3]], [Op.IMPORT_COMMIT, [lease, 2]], [REVOKE, [lease]]))
+        rng.shuffle(parts)
+        end = rng.choice(([Op.IMPORT_COMMIT, [lease, 3]], [Op.IMPORT_COMMIT, [lease, 2]], [REVOKE, [lease]]))
         self.as_root([GRANT, [9, lease]], *[[Op.IMPORT_PART, part] for part in parts], end)
         self.log += [encode_import_step(lease, number, 0) for number in (1, 0, 0, 1, 2)]
 
     def change_of_users(self) -> list[Any]:
-        chance = self.chance
-        user, role = chance.choice(USERS), chance.choice(ROLES)
-        keys = chance.choice(([b"a", b"c"], [b"b", b"\0"], [b"\0", b"\0"], [chance.choice(KEYS)]))
+        rng = self.rng
+        user, role = rng.choice(USERS), rng.choice(ROLES)
+        keys = rng.choice(([b"a", b"c"], [b"b", b"\0"], [b"\0", b"\0"], [rng.choice(KEYS)]))
         often = [[Op.USER_ADD, [user, ""]], [Op.ROLE_ADD, [role]], [Op.USER_GRANT, [user, role]]]
-        often += [[Op.ROLE_GRANT, [role, chance.randrange(3), *keys]], [Op.ROLE_REVOKE, [role, *keys]]]
+        often += [[Op.ROLE_GRANT, [role, rng.randrange(3), *keys]], [Op.ROLE_REVOKE, [role, *keys]]]
         often += [[Op.ROLE_GRANT, [role, 2, *keys]]]
-        return chance.choice(
+        return rng.choice(
             [*often * 3, [Op.USER_DELETE, [user]], [Op.ROLE_DELETE, [role]], [Op.USER_REVOKE, [user, role]]]
         )
 
     def frame(self) -> Frame:
-        chance = self.chance
-        if self.sent and chance.random() < 0.15:
-            return chance.choice(self.sent[-4:])
-        client, writes = chance.choice((0, *CLIENTS)), []
-        for _ in range(chance.randint(1, 4)):
+        rng = self.rng
+        if self.sent and rng.random() < 0.15:
+            return rng.choice(self.sent[-4:])
+        client, writes = rng.choice((0, *CLIENTS)), []
+        for _ in range(rng.randint(1, 4)):
             op, arguments = self.write()
             writes.append([self.numbers.get(client, 0), op, None, arguments])
             if client:
                 self.numbers[client] += 1
         low = max(1, writes[0][0] - 12) if client else 0
-        self.sent.append(frame(*writes, client=client, low=low, user=chance.choice(("root", *USERS))))
+        self.sent.append(frame(*writes, client=client, low=low, user=rng.choice(("root", *USERS))))
         return self.sent[-1]
 
     def write(self) -> list[Any]:
-        chance = self.chance
-        kind = chance.random()
+        rng = self.rng
+        kind = rng.random()
         if kind < 0.5:
             return [TXN, self.txn(2)]
         if kind < 0.85:
             return self.change()
-        lease = chance.choice(LEASES)
-        compaction = [COMPACT, [chance.randrange(len(self.log)), chance.random() < 0.5]]
-        return chance.choice(([GRANT, [9, lease]], [GRANT, [9, lease]], [REVOKE, [lease]], compaction))
+        lease = rng.choice(LEASES)
+        compaction = [COMPACT, [rng.randrange(len(self.log)), rng.random() < 0.5]]
+        return rng.choice(([GRANT, [9, lease]], [GRANT, [9, lease]], [REVOKE, [lease]], compaction))
 
     def change(self) -> list[Any]:
-        chance = self.chance
-        key, kind, want_previous = chance.choice(KEYS), chance.random(), chance.random() < 0.6
+        rng = self.rng
+        key, kind, want_previous = rng.choice(KEYS), rng.random(), rng.random() < 0.6
         if kind < 0.3:
             return [DELETE, [*self.interval(), want_previous]]
         if kind < 0.5:
             return [PUT, [key, self.value()]]
         if kind < 0.6:
-            return [PUT, [key, b"", 0, want_previous, True, chance.random() < 0.5]]
-        return [PUT, [key, self.value(), chance.choice((0, 0, *LEASES)), want_previous]]
+            return [PUT, [key, b"", 0, want_previous, True, rng.random() < 0.5]]
+        return [PUT, [key, self.value(), rng.choice((0, 0, *LEASES)), want_previous]]
 
     def txn(self, depth: int) -> list[Any]:
-        chance = self.chance
+        rng = self.rng
 
         def operation() -> list[Any]:
-            kind = chance.random()
+            kind = rng.random()
             if kind < 0.15 and depth:
                 return [TXN, self.txn(depth - 1)]
             return self.change() if kind < 0.5 else [RANGE, self.range()]
 
-        branches = [[operation() for _ in range(chance.randrange(5))] for _ in range(2)]
-        return [[self.compare() for _ in range(chance.randrange(3))], *branches]
+        branches = [[operation() for _ in range(rng.randrange(5))] for _ in range(2)]
+        return [[self.compare() for _ in range(rng.randrange(3))], *branches]
 
     def compare(self) -> list[Any]:
-        chance = self.chance
-        target, (key, range_end) = chance.randrange(5), self.interval()
-        operand = self.value() if target == 3 else chance.choice((0, 1, 2, len(self.log)))
-        return [target, chance.randrange(5), key, operand, range_end]
+        rng = self.rng
+        target, (key, range_end) = rng.randrange(5), self.interval()
+        operand = self.value() if target == 3 else rng.choice((0, 1, 2, len(self.log)))
+        return [target, rng.randrange(5), key, operand, range_end]
 
     def range(self) -> list[Any]:
-        chance = self.chance
+        rng = self.rng
 
         def seldom(most: int) -> int:
-            return chance.randint(1, most) if chance.random() < 0.2 else 0
+            return rng.randint(1, most) if rng.random() < 0.2 else 0
 
-        if chance.random() < 0.2:
-            return [chance.choice(KEYS)]
-        flags = [False, chance.random() < 0.2, chance.random() < 0.15]
-        filters = [seldom(4 * len(self.log)) if chance.random() < 0.3 else 0 for _ in range(4)]
+        if rng.random() < 0.2:
+            return [rng.choice(KEYS)]
+        flags = [False, rng.random() < 0.2, rng.random() < 0.15]
+        filters = [seldom(4 * len(self.log)) if rng.random() < 0.3 else 0 for _ in range(4)]
         return [*self.interval(), seldom(8), seldom(4 * len(self.log)), seldom(2), seldom(4), *flags, *filters]
 
     def interval(self) -> list[bytes]:
-        key = self.chance.choice(KEYS)
-        return self.chance.choice(
-            ([key, b""], [key, b"\0"], [key[:1], key[:1] + b"9"], [key, self.chance.choice(KEYS)])
-        )
+        key = self.rng.choice(KEYS)
+        return self.rng.choice(([key, b""], [key, b"\0"], [key[:1], key[:1] + b"9"], [key, self.rng.choice(KEYS)]))
 
     def value(self) -> bytes:
-        return self.chance.choice((b"x", b"y")) * self.chance.choice((0, 1, 90, 320, 490, 1_005, 1_020))
+        return self.rng.choice((b"x", b"y")) * self.rng.choice((0, 1, 90, 320, 490, 1_005, 1_020))

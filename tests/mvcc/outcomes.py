@@ -1,4 +1,4 @@
-"""Applies logs, and tells all that each entry did. It runs with today's state machine, and with that of 0.2.
+"""Applies logs, and reports all that each entry did. It runs with today's state machine, and with that of 0.2.
 
 python -m tests.mvcc.outcomes RANGE_BYTES < logs > outcomes
 """
@@ -47,7 +47,7 @@ def outcomes(log: Sequence[bytes], apply: Apply = whole) -> list[dict[str, Any]]
     """Return the answers, the events and the stored state after each entry. The member restarts now and then."""
     backend = MemoryBackend()
     machine = StateMachine(backend)
-    told: list[dict[str, Any]] = []
+    results: list[dict[str, Any]] = []
     for index, data in enumerate(log, 1):
         applied = apply(machine, index, data)
         one: dict[str, Any] = {
@@ -66,8 +66,8 @@ def outcomes(log: Sequence[bytes], apply: Apply = whole) -> list[dict[str, Any]]
         if index % RESTART_EVERY == 0:
             machine = StateMachine(backend)
             run(machine.load())
-        told.append(one)
-    return told
+        results.append(one)
+    return results
 
 
 def _short(data: bytes) -> bytes:

@@ -130,7 +130,7 @@ class Rig:
         return None if record is None else decode(record)
 
     def keys(self) -> list[bytes]:
-        """Return all living keys."""
+        """Return all live keys."""
         return [pair[0] for pair in self.range(*ALL)[0]]
 
     def compact_physically(self) -> int:

@@ -157,8 +157,8 @@ def test_errors_of_the_machine_end_the_process(monkeypatch: pytest.MonkeyPatch) 
         rig.put(b"k0", b"", 0, True)
 
 
-def settled_ttl_stands() -> None:
-    """The proposer settles what depends on a node's flags. Apply takes its lease id and TTL as they are (S15)."""
+def resolved_ttl_stands() -> None:
+    """The proposer resolves what depends on a node's flags. Apply takes its lease id and TTL as they are (S15)."""
     rig = Rig()
     (answer,) = rig.entry([0, GRANT, None, [3, 0]], settled={0: (1, 77, 1)})
     assert answer.result == [77, 1]
@@ -166,15 +166,15 @@ def settled_ttl_stands() -> None:
     assert dict(rig.machine.leases()) == {77: 1}
 
 
-def test_settled_ttl_stands() -> None:
-    settled_ttl_stands()
+def test_resolved_ttl_stands() -> None:
+    resolved_ttl_stands()
 
 
 def test_planted_clamping_the_ttl_in_apply_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
     honest = LeaseTable.grant
     monkeypatch.setattr(LeaseTable, "grant", lambda self, lease, ttl_s: honest(self, lease, max(ttl_s, 2)))
     with pytest.raises(AssertionError):
-        settled_ttl_stands()
+        resolved_ttl_stands()
 
 
 def test_limits_come_from_the_entry() -> None:
@@ -225,7 +225,7 @@ def test_unknown_kinds_and_formats_stop_the_node() -> None:
     with pytest.raises(NodeError, match="upgrade first"):
         rig.apply(b"\x84\x02\x00\xf6\x40")
     with pytest.raises(NodeError, match="entry 2"):
-        rig.apply(b"rubbish")
+        rig.apply(b"garbage")
 
 
 def test_apply_is_blind() -> None:

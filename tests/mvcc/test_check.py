@@ -170,21 +170,21 @@ trees = st.recursive(
 @given(
     op=st.one_of(st.integers(0, 9), trees), guard=st.one_of(st.none(), trees), arguments=trees, place=st.integers(0, 9)
 )
-def test_rubbish_is_refused_and_never_raises(op: Any, guard: Any, arguments: Any, place: int) -> None:
+def test_garbage_is_refused_and_never_raises(op: Any, guard: Any, arguments: Any, place: int) -> None:
     error = check_write([0, op, guard, arguments], 128)
     assert error is None or isinstance(error, ApiError)
 
 
 @settings(max_examples=300, deadline=None, derandomize=True)
-@given(write=ops.writes(), rubbish=trees, path=st.lists(st.integers(0, 5), min_size=1, max_size=6))
-def test_one_wrong_item_anywhere_never_raises(write: list[Any], rubbish: Any, path: list[int]) -> None:
+@given(write=ops.writes(), garbage=trees, path=st.lists(st.integers(0, 5), min_size=1, max_size=6))
+def test_one_wrong_item_anywhere_never_raises(write: list[Any], garbage: Any, path: list[int]) -> None:
     place: Any = write
     for step in path[:-1]:
         if not isinstance(place, list) or step >= len(place):
             break
         place = place[step]
     if isinstance(place, list) and place and place is not write:
-        place[path[-1] % len(place)] = rubbish
+        place[path[-1] % len(place)] = garbage
     error = check_write(write, 128)
     assert error is None or isinstance(error, ApiError)
 

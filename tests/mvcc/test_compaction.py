@@ -50,7 +50,7 @@ def test_what_remains(revision: int, kept: list[int]) -> None:
         assert rig.hash() == before
 
 
-def test_a_compaction_that_stopped_halfway_goes_on_after_a_restart() -> None:
+def test_a_compaction_that_stopped_halfway_resumes_after_a_restart() -> None:
     rig = history()
     rig.write(COMPACT, 9)
     before = rig.hash()
@@ -182,7 +182,7 @@ def test_a_key_changed_twice_in_one_revision_keeps_its_last() -> None:
 # ---- the hash
 
 
-def test_the_hash_tells_states_apart() -> None:
+def test_different_states_have_different_hashes() -> None:
     hashes = [history().hash(revision)[0] for revision in range(1, 10)]
     assert len(set(hashes)) == 9
     other = Rig()

@@ -109,7 +109,7 @@ class Flushes(RuleBasedStateMachine):
 
     def teardown(self) -> None:
         while self.member.remove():
-            self.look()
+            self.check_copies()
         self.patch.undo()
 
     @rule(body=st.lists(ops.writes(), min_size=1, max_size=3))
@@ -141,7 +141,7 @@ class Flushes(RuleBasedStateMachine):
         for _ in range(flushes):
             if not self.member.remove():
                 return
-            self.look()
+            self.check_copies()
 
     @rule()
     def restart(self) -> None:
@@ -149,7 +149,7 @@ class Flushes(RuleBasedStateMachine):
         self.member.flush()
         self.member = Member(self.medium.open())
 
-    def look(self) -> None:
+    def check_copies(self) -> None:
         """Load what a crash would leave now, and what another member would get as a snapshot."""
         hashed = self.member.hash()
         backend = self.medium.backend

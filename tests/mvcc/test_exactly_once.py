@@ -71,8 +71,8 @@ def closed_number_is_never_applied() -> None:
     assert rig.get(b"k")[5] == b"v"
 
 
-def settled_items_are_not_in_the_digest() -> None:
-    """A retry gets the first answer, even if its node settles on another lease id (S18)."""
+def resolved_items_are_not_in_the_digest() -> None:
+    """A retry gets the first answer, even if its node resolves another lease id (S18)."""
     rig = Rig()
     client = rig.register()
     grant = [1, 5, None, [10, 0]]
@@ -88,7 +88,7 @@ SCENARIOS = [
     retry_gets_its_answer_again,
     late_arrival_is_applied,
     closed_number_is_never_applied,
-    settled_items_are_not_in_the_digest,
+    resolved_items_are_not_in_the_digest,
 ]
 
 
@@ -113,7 +113,7 @@ def test_planted_accepting_an_unknown_client_is_seen(monkeypatch: pytest.MonkeyP
 def test_planted_dedup_by_the_highest_number_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
     honest = ClientRecord.lookup
 
-    def recall(self: ClientRecord, write: Any) -> Any:
+    def lookup(self: ClientRecord, write: Any) -> Any:
         highest = max(self.answers, default=0)
         if write[0] <= highest:
             kept = self.answers[highest]
@@ -121,7 +121,7 @@ def test_planted_dedup_by_the_highest_number_is_seen(monkeypatch: pytest.MonkeyP
             return kept.answer
         return honest(self, write)
 
-    monkeypatch.setattr(ClientRecord, "lookup", recall)
+    monkeypatch.setattr(ClientRecord, "lookup", lookup)
     monkeypatch.setattr(ClientRecord, "are_new", lambda self, first, end: False)
     with pytest.raises(AssertionError):
         late_arrival_is_applied()
@@ -310,7 +310,7 @@ def test_eviction_order_within_an_entry_survives_a_restart() -> None:
 
 
 @pytest.mark.parametrize("known", [1, 2])
-def test_numbers_are_told_apart_over_the_frames_of_an_entry(known: int) -> None:
+def test_sequence_numbers_are_distinguished_across_the_frames_of_an_entry(known: int) -> None:
     """S18: a retry may be in the same entry as the first attempt."""
     rig = Rig()
     client, other = rig.register(), rig.register()

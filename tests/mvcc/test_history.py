@@ -23,7 +23,7 @@ def test_records_are_deterministic_cbor(number: int) -> None:
     assert encode_tombstone(b"k", number) == encode([b"k", 0, number, 0, 0, b""])
 
 
-def test_history_tells_what_apply_told() -> None:
+def test_history_has_the_events_that_apply_returned() -> None:
     rig = Rig()
     rig.write(GRANT, 60, 5)
     told = []

@@ -136,14 +136,14 @@ def test_a_user_imports_only_what_it_may_write(rig: Rig) -> None:
     assert (rig.keys(), rig.last.importer) == ([b"app/a"], "ann")
 
 
-def test_a_right_cannot_be_kept_in_an_open_import(rig: Rig) -> None:
+def test_a_permission_cannot_be_kept_in_an_open_import(rig: Rig) -> None:
     with_users(rig)
     assert part(rig, 0, b"app/a", user="ann").ok
     assert write(rig, Op.USER_REVOKE, "ann", "app", user="root").ok
     assert "users or roles have changed" in write(rig, Op.IMPORT_COMMIT, LEASE, 1, user="ann").result[1]
 
 
-def test_what_was_stored_before_users_counted_is_not_committed(rig: Rig) -> None:
+def test_what_was_stored_before_authentication_was_enabled_is_not_committed(rig: Rig) -> None:
     part(rig, 0, b"secret")
     with_users(rig)
     assert not write(rig, Op.IMPORT_COMMIT, LEASE, 1, user="ann").ok

@@ -1,4 +1,4 @@
-"""The index and its ordered keys give the right answers, and the garbage collector does not track them."""
+"""The index and its sorted keys give the right answers, and the garbage collector does not track them."""
 
 from __future__ import annotations
 
@@ -129,24 +129,24 @@ def test_history_against_a_list(changes: list[tuple[int, bool, int]], prunes: li
         else:
             index.put(key, mod)
         model.positions.append((mod, sub, is_delete))
-    floor = 0
+    compacted = 0
     for at in [0, *sorted(prunes)]:
-        floor = max(floor, at)
+        compacted = max(compacted, at)
         for which, model in enumerate(models):
             key = b"k%d" % which
-            dead, gone = index.prune([key], floor)
-            # All positions above the floor stay, and the newest one at or below it. But a delete below the floor goes.
-            below = [position for position in model.positions if position[0] <= floor]
-            kept = below[-1:] if below and not (below[-1][2] and below[-1][0] < floor) else []
-            kept += [position for position in model.positions if position[0] > floor]
-            if floor:
+            dead, gone = index.prune([key], compacted)
+            # All positions above `compacted` stay, and the newest one at or below it. But a delete below it goes.
+            below = [position for position in model.positions if position[0] <= compacted]
+            kept = below[-1:] if below and not (below[-1][2] and below[-1][0] < compacted) else []
+            kept += [position for position in model.positions if position[0] > compacted]
+            if compacted:
                 expected_dead = [position[:2] for position in model.positions if position not in kept]
                 assert positions(dead) == expected_dead
                 assert gone == ([key] if model.positions and not kept else [])
                 model.positions = kept
             if gone:
                 index.forget(gone)
-            for revision in range(floor, mod + 2):
+            for revision in range(compacted, mod + 2):
                 assert index.newest_at(key, revision) == model.newest_at(revision)
                 if index.position_at(key, revision) is not None:
                     assert key in index.slice(b"", None, 99, revision)
@@ -169,25 +169,25 @@ def test_a_long_history_loses_what_is_below_and_no_more() -> None:
         is_delete = mod % 10 == 0
         index.replace(b"k", index.latest(b"k"), (mod, 0, 0 if is_delete else 2, not is_delete, 0))
         model.positions.append((mod, 0, is_delete))
-    for floor in (1, 2, 5, 30, 31, 60, 88, 93, 99, 100, 101, 200):
-        dead, gone = index.prune([b"k"], floor)
-        newest, is_delete = model.newest_at(floor)
+    for compacted in (1, 2, 5, 30, 31, 60, 88, 93, 99, 100, 101, 200):
+        dead, gone = index.prune([b"k"], compacted)
+        newest, is_delete = model.newest_at(compacted)
         kept = [
             position
             for position in model.positions
-            if position[0] > floor or (position[:2] == newest and not (is_delete and position[0] < floor))
+            if position[0] > compacted or (position[:2] == newest and not (is_delete and position[0] < compacted))
         ]
         assert positions(dead) == [position[:2] for position in model.positions if position not in kept]
         assert gone == []
         model.positions = kept
-        for revision in range(floor, 103):
+        for revision in range(compacted, 103):
             assert index.newest_at(b"k", revision) == model.newest_at(revision)
-        if floor > 93:
+        if compacted > 93:
             assert not any(index._history)
     assert model.positions == [(101, 0, False)]
 
 
-def test_what_is_dead_is_met_only_by_who_looks_back() -> None:
+def test_only_reads_of_past_revisions_visit_deleted_keys() -> None:
     """Only reads at older revisions see deleted keys, so that many past locks do not slow down a new one."""
     index = KeyIndex()
     for number in range(1, 1001):
@@ -253,7 +253,7 @@ def test_a_put_is_the_same_as_what_it_spares() -> None:
     assert any(index._history)
 
 
-def test_compaction_is_told_of_every_key_with_a_past() -> None:
+def test_compaction_finds_every_key_with_history() -> None:
     index = KeyIndex()
     for mod in range(2, 40):
         index.put(b"k", mod)

@@ -29,7 +29,7 @@ from .rig import ALL, COMPACT, DELETE, GRANT, PUT, RANGE, REVOKE, TXN, Rig, fram
 KEYS = 3_000
 LEASE = 5
 CALLS_MAX = 6_000
-"""Of Python's functions and built-in ones, in one step. To look at each key once takes more."""
+"""Of Python's functions and built-in ones, in one step. To visit each key once takes more."""
 
 
 @pytest.fixture
@@ -97,7 +97,7 @@ LARGE: dict[str, tuple[bytes, int]] = {
 
 
 @pytest.mark.parametrize("name", LARGE)
-def test_no_step_looks_at_all_keys(crowd: Rig, name: str) -> None:
+def test_no_slice_visits_all_keys(crowd: Rig, name: str) -> None:
     data, left = LARGE[name]
     assert most_calls(applying(crowd, data)) < CALLS_MAX
     assert len(crowd.keys()) == len(crowd.machine.lease_keys(LEASE)) == left
@@ -141,7 +141,7 @@ def with_users(rig: Rig, end: bytes = b"l") -> None:
         must(change(rig, op, *arguments))
 
 
-def test_rights_on_the_keys_of_a_lease_are_judged_in_steps(crowd: Rig) -> None:
+def test_permissions_on_the_keys_of_a_lease_are_checked_in_steps(crowd: Rig) -> None:
     last = b"k00000"
     with_users(crowd)
     must(change(crowd, Op.ROLE_REVOKE, "app", b"k", b"l"))
@@ -239,7 +239,7 @@ def test_a_member_that_does_not_answer_reads_no_previous_values(heavy: Rig, monk
     assert not heavy.keys()
 
 
-def test_a_small_result_is_made_after_the_room_is_used_up(heavy: Rig) -> None:
+def test_a_small_result_is_made_after_the_result_buffer_is_full(heavy: Rig) -> None:
     *large, small = heavy.entry(*GREEDY["many transactions"], [0, DELETE, None, [b"z", b"", True]])
     assert [answer.ok for answer in large] == [True] * 3 + [False] * 27
     assert small.result[1][0][0] == b"z"

@@ -89,7 +89,7 @@ def test_a_checkpoint_stands_until_it_is_cleared_or_its_lease_goes() -> None:
     assert remaining(rig) == {1: 2500, 2: 9000}
     rig.reload()
     assert remaining(rig) == {1: 2500, 2: 9000}
-    assert list(rig.machine.leases()) == [(1, 10), (2, 20)], "it tells a new leader what to count from, and nobody else"
+    assert list(rig.machine.leases()) == [(1, 10), (2, 20)], "only a new leader counts from it"
     assert rig.machine.revision == revision
 
     assert rig.checkpoint([1, 0]).leases_checkpointed == [(1, 0)]

@@ -32,8 +32,8 @@ from .rig import DELETE, PUT, RANGE, TXN, frame
 
 SEEDS = range(8)
 ENTRIES = 250
-ALL_ROOM = ENTRY_ANSWER_BYTES_MAX
-Told = list[dict[str, Any]]
+FULL_BUFFER = ENTRY_ANSWER_BYTES_MAX
+Outcomes = list[dict[str, Any]]
 
 
 @pytest.fixture(scope="module")
@@ -41,29 +41,29 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> Release:
     return unpack(SECOND, tmp_path_factory.mktemp("release"))
 
 
-def told_by(release: Release, logs: Sequence[Sequence[bytes]], range_bytes: int) -> list[Told]:
+def outcomes_of(release: Release, logs: Sequence[Sequence[bytes]], range_bytes: int) -> list[Outcomes]:
     command = [*release.wrapper, sys.executable, "-m", "tests.mvcc.outcomes", str(range_bytes)]
     return pickle.loads(subprocess.check_output(command, input=pickle.dumps(logs), cwd=Path(__file__).parents[2]))
 
 
 @pytest.fixture(scope="module")
-def drawn(release: Release) -> list[tuple[list[bytes], Told]]:
+def drawn(release: Release) -> list[tuple[list[bytes], Outcomes]]:
     logs = [Drawer(seed).draw(ENTRIES) for seed in SEEDS]
-    return list(zip(logs, told_by(release, logs, RANGE_BYTES), strict=True))
+    return list(zip(logs, outcomes_of(release, logs, RANGE_BYTES), strict=True))
 
 
 def applied_by(member: StateMachine, index: int, data: bytes, *, is_awaited: bool) -> ApplyResult:
     return member.apply(index, 1, data, is_awaited=is_awaited)
 
 
-def check_alike(today: Told, before: Told, *, has_room: bool) -> int:
-    """Check that all is equal, but for large results without room. Return how many of these there were."""
+def check_alike(today: Outcomes, before: Outcomes, *, all_fit: bool) -> int:
+    """Check that all is equal, but for large results that did not fit. Return how many of these there were."""
     gone = 0
     for index, (ours, theirs) in enumerate(zip(today, before, strict=True), 1):
         assert {**ours, "answers": None} == {**theirs, "answers": None}, index
         for our, their in zip(ours["answers"], theirs["answers"], strict=True):
             if our != their:
-                assert not has_room, (index, our, their)
+                assert not all_fit, (index, our, their)
                 assert their[1], (index, our, their)
                 assert len(their[2]) > ANSWER_BYTES_KEPT, (index, our, their)
                 assert (our[0], decode(our[2][1:])[1]) == (their[0], GONE_TEXT), index
@@ -71,21 +71,23 @@ def check_alike(today: Told, before: Told, *, has_room: bool) -> int:
     return gone
 
 
-def test_the_drawn_logs_have_every_outcome(drawn: list[tuple[list[bytes], Told]]) -> None:
-    answers = [answer for _, told in drawn for one in told for answer in one["answers"]]
+def test_the_drawn_logs_have_every_outcome(drawn: list[tuple[list[bytes], Outcomes]]) -> None:
+    answers = [answer for _, results in drawn for one in results for answer in one["answers"]]
     errors = Counter(decode(payload[1:])[1] for _, ok, payload in answers if not ok)
     for part in ("larger than 64 MiB", GONE_TEXT, "key not found", "compacted", "has keys that", "it may not"):
         assert sum(count for text, count in errors.items() if part in text) >= 5, part
     assert sum(ok for _, ok, _ in answers) > len(answers) / 3
 
 
-@pytest.mark.parametrize(("slice_work", "room"), [(1, ALL_ROOM), (7, 2_500), (1, 0), (slicing.SLICE_WORK, ALL_ROOM)])
+@pytest.mark.parametrize(
+    ("slice_work", "buffer_bytes"), [(1, FULL_BUFFER), (7, 2_500), (1, 0), (slicing.SLICE_WORK, FULL_BUFFER)]
+)
 def test_drawn_logs(
-    drawn: list[tuple[list[bytes], Told]], slice_work: int, room: int, monkeypatch: pytest.MonkeyPatch
+    drawn: list[tuple[list[bytes], Outcomes]], slice_work: int, buffer_bytes: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    has_room = room == ALL_ROOM
+    all_fit = buffer_bytes == FULL_BUFFER
     monkeypatch.setattr(txn, "REPLY_BYTES_MAX", RANGE_BYTES)
-    monkeypatch.setattr("coord.mvcc.apply.ENTRY_ANSWER_BYTES_MAX", room or ALL_ROOM)
+    monkeypatch.setattr("coord.mvcc.apply.ENTRY_ANSWER_BYTES_MAX", buffer_bytes or FULL_BUFFER)
     if slice_work != slicing.SLICE_WORK:
         # Everything that is done in parts has several.
         monkeypatch.setattr(slicing, "SLICE_WORK", slice_work)
@@ -100,9 +102,9 @@ def test_drawn_logs(
         ):
             monkeypatch.setattr(module, name, 3)
         monkeypatch.setattr(auth_rows, "_FEW_ITEMS", 0)
-    apply = partial(applied_by, is_awaited=room > 0)
-    gone = sum(check_alike(outcomes(log, apply), told, has_room=has_room) for log, told in drawn)
-    assert has_room or gone > 20
+    apply = partial(applied_by, is_awaited=buffer_bytes > 0)
+    gone = sum(check_alike(outcomes(log, apply), results, all_fit=all_fit) for log, results in drawn)
+    assert all_fit or gone > 20
 
 
 def test_a_range_fails_its_transaction_one_byte_above_the_real_bound(release: Release) -> None:
@@ -114,7 +116,7 @@ def test_a_range_fails_its_transaction_one_byte_above_the_real_bound(release: Re
     for number, size in enumerate((rest + 1, rest), 1):
         operations = [[DELETE, [b"a"]], [PUT, [b"l", bytes(size)]], [RANGE, [b"k", b"m"]]]
         log.append(entry_of(frame([number, TXN, None, [[], operations, []]], client=CLIENTS[0], low=1)))
-    (before,) = told_by(release, [log], REPLY_BYTES_MAX)
+    (before,) = outcomes_of(release, [log], REPLY_BYTES_MAX)
     assert [one["answers"][0][1] for one in before[-2:]] == [False, True]
-    check_alike(outcomes(log), before, has_room=True)
-    assert check_alike(outcomes(log, partial(applied_by, is_awaited=False)), before, has_room=False) == 1
+    check_alike(outcomes(log), before, all_fit=True)
+    assert check_alike(outcomes(log, partial(applied_by, is_awaited=False)), before, all_fit=False) == 1

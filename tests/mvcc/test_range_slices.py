@@ -58,15 +58,15 @@ def test_every_order_is_that_of_a_stable_sort(target: SortTarget, monkeypatch: p
         monkeypatch.setattr(f"coord.mvcc.{name}", 7)
     monkeypatch.setattr("coord.mvcc.ranges.RANGE_SLICE_BYTES", 70)
     monkeypatch.setattr("coord.mvcc.sorting._PREFIX_BYTES", 2)
-    chance, rig = random.Random(1), Rig()
+    rng, rig = random.Random(1), Rig()
 
     def change(count: int) -> None:
         for _ in range(count):
-            key = b"%02d" % chance.randrange(60)
-            if chance.random() < 0.1:
+            key = b"%02d" % rng.randrange(60)
+            if rng.random() < 0.1:
                 rig.write(DELETE, key)
             else:
-                rig.put(key, bytes(chance.choices(b"ab", k=chance.randrange(5))))
+                rig.put(key, bytes(rng.choices(b"ab", k=rng.randrange(5))))
 
     change(150)
     revision, pairs = rig.machine.revision, rig.range(*ALL)[0]

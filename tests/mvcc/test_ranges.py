@@ -83,21 +83,21 @@ def test_planted_reading_on_after_compaction_is_seen(monkeypatch: pytest.MonkeyP
         compaction_fails_the_whole_range([])
 
 
-def test_a_page_looks_at_no_key_behind_it(filled: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The count of a large interval needs no look at each key, if nothing has changed since the revision."""
-    looked_at = 0
+def test_a_page_reads_no_key_behind_it(filled: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The count of a large interval need not visit each key, if nothing has changed since the revision."""
+    visited = 0
     positions_at = KeyIndex.positions_at
 
     def counted(index: KeyIndex, keys: list[bytes], revision: int) -> list[Position]:
-        nonlocal looked_at
-        looked_at += len(keys)
+        nonlocal visited
+        visited += len(keys)
         return positions_at(index, keys, revision)
 
     monkeypatch.setattr(KeyIndex, "positions_at", counted)
     assert filled.range(*ALL, 10)[1:] == [True, MANY]
-    assert looked_at == RANGE_SLICE_KEYS
+    assert visited == RANGE_SLICE_KEYS
     assert filled.range(*ALL, 0, 0, 0, 0, False, False, True) == [[], False, MANY]
-    assert looked_at == RANGE_SLICE_KEYS
+    assert visited == RANGE_SLICE_KEYS
     assert filled.range(b"000010", b"000030", 5)[1:] == [True, 20]
 
 

@@ -64,7 +64,7 @@ def test_roles_are_merged_in_slices(kind: str, monkeypatch: pytest.MonkeyPatch) 
     play(scenario, host())
 
 
-def test_a_change_of_a_role_during_the_merge_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_change_of_a_role_during_the_merge_takes_effect(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(_: SimHost, node: Node) -> None:
         root, ann = await with_huge_roles(node)
         monkeypatch.setattr("coord.mvcc.slicing.SLICE_WORK", 10)

@@ -1,4 +1,4 @@
-"""The quick judgement allows nothing that the full one refuses. Members that use different ones must agree (S15)."""
+"""The fast path allows nothing that the full check refuses. Members that use different ones must agree (S15)."""
 
 from __future__ import annotations
 
@@ -52,9 +52,7 @@ def is_allowed(auth: AuthStore, op: int, arguments: list[Any]) -> bool:
 
 
 @pytest.mark.parametrize(("reads", "writes"), list(product(GRANTS, repeat=2)))
-def test_the_first_judgement_of_a_user_is_like_all_later_ones(
-    reads: tuple[bytes, ...], writes: tuple[bytes, ...]
-) -> None:
+def test_the_first_check_of_a_user_is_like_all_later_ones(reads: tuple[bytes, ...], writes: tuple[bytes, ...]) -> None:
     for op, arguments in requests():
         auth = state(reads, writes)
         assert is_allowed(auth, op, arguments) == is_allowed(auth, op, arguments), (op, arguments)

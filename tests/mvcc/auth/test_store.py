@@ -1,4 +1,4 @@
-"""Users, roles and rights, as each member judges them when it applies an entry (S15)."""
+"""Users, roles and permissions, as each member checks them when it applies an entry (S15)."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def test_anything_else_is_refused_and_changes_nothing(rig: Rig, op: int, argumen
     assert write(rig, op, *arguments, user="root").ok or op == Op.AUTH_DISABLE
 
 
-def test_runs_of_puts_are_judged_put_by_put(rig: Rig) -> None:
+def test_runs_of_puts_are_checked_put_by_put(rig: Rig) -> None:
     """These take a path of their own, which shares the cost of many puts."""
     of_ann = [[0, PUT, None, [key, b"x"]] for key in (OWN, b"secret", OWN)]
     of_root = [[0, PUT, None, [b"secret", b"y"]]]
@@ -100,7 +100,7 @@ def test_runs_of_puts_are_judged_put_by_put(rig: Rig) -> None:
     assert rig.get(OWN)[3] == 2
 
 
-def test_a_fence_shows_whether_a_key_exists_and_so_needs_the_right_to_read_it(rig: Rig) -> None:
+def test_a_fence_shows_whether_a_key_exists_and_so_needs_read_permission(rig: Rig) -> None:
     assert "may not read 'secret'" in write(rig, PUT, OWN, b"x", guard=[b"secret", 3]).result[1]
     assert write(rig, PUT, OWN, b"x", guard=[b"app/1", 2]).ok
 
@@ -126,7 +126,7 @@ def test_nobody_gets_the_recorded_answers_of_another_user(rig: Rig) -> None:
     assert rig.entry(deletion, client=client, low=1, user="root")[0].result[1][0][5] == b"two"
 
 
-def test_rights_are_lost_and_won_at_once(rig: Rig) -> None:
+def test_permissions_are_lost_and_gained_at_once(rig: Rig) -> None:
     must(change(rig, Op.ROLE_REVOKE, "app", b"app/ann/", b"app/ann0"))
     assert not write(rig, PUT, OWN, b"x").ok
     must(change(rig, Op.ROLE_GRANT, "app", WRITE, OWN))
@@ -166,7 +166,7 @@ def test_mistakes_have_etcd_s_words(rig: Rig, op: Op, arguments: list[Any], text
     assert rig.machine.auth.copy() == before
 
 
-def test_users_count_only_with_a_root_that_can_end_that() -> None:
+def test_authentication_is_enabled_only_with_a_root_that_can_disable_it() -> None:
     rig = Rig()
     rig.apply(encode_version(NEWEST))
     assert change(rig, Op.AUTH_ENABLE).result[1] == "etcdserver: root user does not exist"
@@ -229,7 +229,7 @@ def test_the_role_backup_reads_and_saves_everything_and_changes_nothing(rig: Rig
 
 
 def test_a_role_of_the_users_own_named_backup_means_what_it_says(rig: Rig) -> None:
-    """An imported etcd may have one, and its users must not win rights by the move."""
+    """An imported etcd may have one, and its users must not gain permissions by the move."""
     must(change(rig, Op.ROLE_ADD, "backup"))
     must(change(rig, Op.ROLE_GRANT, "backup", READ, b"app/1"))
     must(change(rig, Op.USER_ADD, "saver", ""))

@@ -199,8 +199,8 @@ def test_nothing_is_cleared_for_a_lease_that_was_revoked_meanwhile() -> None:
     assert rig.proposed == []
 
 
-def test_a_lease_that_is_renewed_when_its_time_was_over_is_looked_at_as_before() -> None:
-    """Its read round finds it renewed, and no second round begins. The next missed renewal gets a checkpoint."""
+def test_a_lease_that_is_renewed_when_its_time_was_over_is_checked_as_before() -> None:
+    """Its ReadIndex finds it renewed, and no second one begins. The next missed renewal gets a checkpoint."""
     rig = leading(ttl_s=20)
     rig.wait(20.2)
     (resume,) = rig.rounds
@@ -231,7 +231,7 @@ def test_sessions_that_renew_in_time_cost_no_entries() -> None:
     """10 000 leases, renewed three times per TTL, cause no entry, and little more than one check per renewal."""
     rig = leading(ttl_s=9, count=10_000)
     leases = list(range(8, 10_008))
-    looks = 0
+    checks = 0
     take = rig.lessor._timers.pop_due
 
     class Counting:
@@ -239,9 +239,9 @@ def test_sessions_that_renew_in_time_cost_no_entries() -> None:
             return getattr(counted, name)
 
         def pop_due(self, now: float, most: int) -> list[int]:
-            nonlocal looks
+            nonlocal checks
             taken = take(now, most)
-            looks += len(taken)
+            checks += len(taken)
             assert len(taken) <= LEASES_PER_TICK
             return taken
 
@@ -252,7 +252,7 @@ def test_sessions_that_renew_in_time_cost_no_entries() -> None:
         assert rig.lessor.renew(leases)[0] == [8, 9]
     assert rig.proposed == []
     assert rig.rounds == []
-    assert looks < 31 * 10_000
+    assert checks < 31 * 10_000
 
 
 def test_ten_thousand_leases_that_miss_are_batched() -> None:
@@ -287,7 +287,7 @@ def test_a_late_keep_alive_is_answered_after_its_checkpoint_is_cleared() -> None
     play(scenario)
 
 
-def test_a_restart_goes_on_from_a_checkpoint() -> None:
+def test_a_restart_counts_from_a_checkpoint() -> None:
     leases: list[int] = []
 
     async def before(host: SimHost, node: Node) -> None:

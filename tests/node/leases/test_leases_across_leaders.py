@@ -77,7 +77,7 @@ def test_a_renewal_whose_leader_dies_before_its_checkpoint_is_cleared_is_answere
     play(scenario, seed)
 
 
-def test_a_leader_that_is_cut_off_tells_nobody_of_a_renewal_that_waits() -> None:
+def test_a_leader_that_is_cut_off_acknowledges_no_renewal_that_waits() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader, followers = await settled(cluster)
         lease = await grant(cluster, leader)

@@ -46,7 +46,7 @@ def test_a_lease_expires_after_its_ttl_and_takes_its_keys_in_one_revision() -> N
     play(scenario)
 
 
-def test_ttl_has_etcds_floor() -> None:
+def test_ttl_has_etcds_minimum() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         await grant(SimClient(node), 1)
 
@@ -78,12 +78,12 @@ def test_a_renewal_that_meets_a_proposed_expiry_waits_and_fails() -> None:
         proposed = trio.Event()
         propose = node.leases.propose
 
-        def tell(entry: bytes) -> bool:
+        def record(entry: bytes) -> bool:
             if decode_entry(entry)[0] == EntryKind.EXPIRY:
                 proposed.set()
             return propose(entry)
 
-        node.leases.propose = tell
+        node.leases.propose = record
         await proposed.wait()
         assert node.machine.lease_ttl(lease) == 2
 
@@ -213,7 +213,7 @@ def test_a_lease_granted_anew_expires_once_and_at_its_new_deadline() -> None:
     play(scenario)
 
 
-def test_a_node_that_starts_late_in_its_machines_life_tells_of_no_stall() -> None:
+def test_a_node_that_starts_late_in_its_machines_life_logs_no_stall() -> None:
     lessor = Lessor(
         machine=StateMachine(MemoryBackend()),
         clock=lambda: 5_000_000.0,
@@ -227,8 +227,8 @@ def test_a_node_that_starts_late_in_its_machines_life_tells_of_no_stall() -> Non
     assert not log.of("lease.clock.delayed")
 
 
-def test_a_reaper_that_no_longer_leads_proposes_and_counts_nothing() -> None:
-    """S9, S22: a read round of its former term that is confirmed late has no effect either."""
+def test_a_lessor_that_no_longer_leads_proposes_and_counts_nothing() -> None:
+    """S9, S22: a ReadIndex of its former term that is confirmed late has no effect either."""
     rig = LessorRig()
     rig.lessor.promote()
     assert rig.lessor.is_leading
@@ -257,7 +257,7 @@ def test_a_reaper_that_no_longer_leads_proposes_and_counts_nothing() -> None:
     assert rig.expired() == [[7]]
 
 
-def test_a_lease_that_falls_due_during_a_round_waits_for_the_next() -> None:
+def test_a_lease_that_falls_due_during_a_read_index_waits_for_the_next() -> None:
     """S22: only a round that begins after the deadline shows that no keep-alive came in time."""
     rig = LessorRig()
     rig.lessor.promote()
@@ -274,7 +274,7 @@ def test_a_lease_that_falls_due_during_a_round_waits_for_the_next() -> None:
 
 
 def test_a_keep_alive_whose_leader_was_deposed_before_it_was_served_is_asked_anew() -> None:
-    """S9: a deposed leader's view of the leases does not count, even if its last read round succeeded."""
+    """S9: a deposed leader's view of the leases does not count, even if its last ReadIndex succeeded."""
 
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)

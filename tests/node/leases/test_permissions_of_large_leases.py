@@ -1,4 +1,4 @@
-"""A user needs rights to all keys of a lease. The node judges many keys in slices, and a refusal only once."""
+"""A user needs permissions on all keys of a lease. The node checks many keys in slices, and a refusal only once."""
 
 from __future__ import annotations
 
@@ -30,41 +30,41 @@ async def lease_with_keys(node: Node, first: bytes) -> SimClient:
     return await user(node, "ann")
 
 
-def judged_by_pass(node: Node, monkeypatch: pytest.MonkeyPatch) -> Counter[int]:
-    """Count the keys that are judged in each pass of the loop. Each takes ten microseconds."""
-    judged: Counter[int] = Counter()
+def checked_by_pass(node: Node, monkeypatch: pytest.MonkeyPatch) -> Counter[int]:
+    """Count the keys that are checked in each pass of the loop. Each takes ten microseconds."""
+    checked: Counter[int] = Counter()
     contains, clock = IntervalSet.__contains__, node.reader.clock
 
     def counted(union: IntervalSet, key: bytes) -> bool:
-        judged[node.loop.passes] += 1
+        checked[node.loop.passes] += 1
         return contains(union, key)
 
     monkeypatch.setattr(IntervalSet, "__contains__", counted)
-    node.reader.clock = lambda: clock() + judged.total() * 1e-5
-    return judged
+    node.reader.clock = lambda: clock() + checked.total() * 1e-5
+    return checked
 
 
 def test_a_first_renewal_checks_the_keys_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         ann = await lease_with_keys(node, b"many/0")
-        judged = judged_by_pass(node, monkeypatch)
+        checked = checked_by_pass(node, monkeypatch)
         assert await ann.request(Method.LEASE_KEEP_ALIVE, [[5]]) == [[5, 600]]
-        assert judged.total() == KEYS
-        assert max(judged.values()) < KEYS / 3
+        assert checked.total() == KEYS
+        assert max(checked.values()) < KEYS / 3
 
     play(scenario, host())
 
 
 @pytest.mark.parametrize("asked", [(Method.LEASE_TIME_TO_LIVE, [5, True]), (Method.LEASE_LEASES, [])], ids=str)
-def test_the_right_to_read_is_judged_in_slices(
+def test_read_permission_is_checked_in_slices(
     asked: tuple[Method, list[object]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         ann = await lease_with_keys(node, b"app/1")
-        judged = judged_by_pass(node, monkeypatch)
+        checked = checked_by_pass(node, monkeypatch)
         await ann.request(*asked)
-        assert judged.total() == KEYS
-        assert max(judged.values()) < KEYS / 3
+        assert checked.total() == KEYS
+        assert max(checked.values()) < KEYS / 3
         await (await user(node, "root")).put(b"secret", b"", 5)
         with pytest.raises(PermissionDenied, match="lease 5 has keys that this user may not read"):
             await ann.request(*asked)
@@ -73,14 +73,14 @@ def test_the_right_to_read_is_judged_in_slices(
     play(scenario, host())
 
 
-def test_a_refused_renewal_is_judged_once_and_again_when_the_key_has_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_refused_renewal_is_checked_once_and_again_when_the_key_has_gone(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         ann = await lease_with_keys(node, b"secret")
-        judged = judged_by_pass(node, monkeypatch)
+        checked = checked_by_pass(node, monkeypatch)
         for _ in range(3):
             with pytest.raises(PermissionDenied):
                 await ann.request(Method.LEASE_KEEP_ALIVE, [[5]])
-        assert judged.total() == KEYS
+        assert checked.total() == KEYS
         await (await user(node, "root")).write(Op.DELETE_RANGE, [b"secret"])
         assert await ann.request(Method.LEASE_KEEP_ALIVE, [[5]]) == [[5, 600]]
 

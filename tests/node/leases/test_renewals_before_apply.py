@@ -70,7 +70,7 @@ def test_a_renewal_waits_only_for_what_concerns_it(
     play(scenario, host())
 
 
-def test_a_stranger_renews_nothing_once_it_is_committed_that_users_count() -> None:
+def test_an_anonymous_client_renews_nothing_once_auth_enable_is_committed() -> None:
     async def scenario(_: SimHost, node: Node) -> None:
         root = SimClient(node)
         await secure(root)
@@ -86,9 +86,9 @@ def test_a_stranger_renews_nothing_once_it_is_committed_that_users_count() -> No
     play(scenario, host())
 
 
-def test_a_transaction_is_looked_through_only_if_users_may_count_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    looked_at: list[Any] = []
-    monkeypatch.setattr("coord.node.leases.lookahead.leased", lambda op, arguments: looked_at.append(arguments) or ())
+def test_a_transaction_is_scanned_only_if_authentication_may_be_enabled_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    visited: list[Any] = []
+    monkeypatch.setattr("coord.node.leases.lookahead.leased", lambda op, arguments: visited.append(arguments) or ())
 
     async def scenario(_: SimHost, node: Node) -> None:
         root = SimClient(node)
@@ -102,7 +102,7 @@ def test_a_transaction_is_looked_through_only_if_users_may_count_for_it(monkeypa
             nursery.start_soon(root.write_many, writes)
             await trio.sleep(0.1)
             await renewed(root, LEASE)
-            assert looked_at == [after]
+            assert visited == [after]
             nursery.cancel_scope.cancel()
 
     play(scenario, host())

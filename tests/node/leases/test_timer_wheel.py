@@ -1,4 +1,4 @@
-"""The schedule by which the lessor checks leases."""
+"""The timer wheel, by which the lessor checks leases."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from coord.node.leases.timer_wheel import TimerWheel
 
 
 def test_nothing_is_due_early_and_all_within_a_tick() -> None:
-    chance = Random(1)
+    rng = Random(1)
     wheel = TimerWheel(0.1)
     wheel.reset(1000.0)
-    due = {lease: 1000.0 + chance.uniform(0, 20) for lease in range(500)}
+    due = {lease: 1000.0 + rng.uniform(0, 20) for lease in range(500)}
     for lease, at in due.items():
         wheel.set(lease, at)
     for lease in range(0, 500, 5):

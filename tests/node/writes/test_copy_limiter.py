@@ -39,7 +39,7 @@ def test_a_frame_is_spread_over_entries_and_keeps_its_order_and_its_refusals() -
         client.client, client.low = await client.write(Op.REGISTER, []), 1
         counts, replies = changes_by_entry(node), []
         client.answered = replies.append
-        # The value is not there yet when the frame is judged, so only the number of puts can bound it.
+        # The value is not there yet when the frame is checked, so only the number of puts can bound it.
         puts = [[b"k", b"v"], *[copy_of(b"k")] * 300, [b"", b"refused"]]
         writes = [[number, PUT, None, put] for number, put in enumerate(puts, 1)]
         writes.append([len(writes) + 1, int(Op.LEASE_GRANT), None, [60]])

@@ -43,7 +43,7 @@ class FakeRaft:
 
 
 @define(eq=False)
-class Desk:
+class ForwarderRig:
     """One member's forwarder, and what it sends."""
 
     raft: FakeRaft = field(factory=FakeRaft)
@@ -135,68 +135,68 @@ def frames_of(data: bytes) -> list[int]:
     return frames
 
 
-def lead(desk: Desk) -> None:
-    desk.raft.role, desk.raft.leader_id = Role.LEADER, OWN
+def lead(rig: ForwarderRig) -> None:
+    rig.raft.role, rig.raft.leader_id = Role.LEADER, OWN
 
 
 def test_leader_proposes_at_once_and_in_order_as_one_entry() -> None:
-    desk = Desk()
-    lead(desk)
-    desk.submit(1, 2, 3)
-    desk.submit(4)
-    assert list(map(frames_of, desk.raft.entries)) == [[1, 2, 3], [4]]
+    rig = ForwarderRig()
+    lead(rig)
+    rig.submit(1, 2, 3)
+    rig.submit(4)
+    assert list(map(frames_of, rig.raft.entries)) == [[1, 2, 3], [4]]
     # No other member needs to hear of the commit at once.
-    assert desk.raft.awaited_by == [OWN] * 2
-    assert list(desk.waiters.placed) == [1, 2]
-    assert desk.waiters.frames == 4
-    assert desk.forwarder.bytes == 0
+    assert rig.raft.awaited_by == [OWN] * 2
+    assert list(rig.waiters.placed) == [1, 2]
+    assert rig.waiters.frames == 4
+    assert rig.forwarder.bytes == 0
 
 
 def test_registration_has_an_entry_of_its_own() -> None:
     """S17: the entry's index is the client's id."""
-    desk = Desk()
-    lead(desk)
-    desk.raft.refuses = True
-    desk.submit(1)
-    desk.submit(2, 3, op=REGISTER)
-    desk.raft.refuses = False
-    desk.submit(4, 5)
-    assert list(map(frames_of, desk.raft.entries)) == [[1], [2], [3], [4, 5]]
+    rig = ForwarderRig()
+    lead(rig)
+    rig.raft.refuses = True
+    rig.submit(1)
+    rig.submit(2, 3, op=REGISTER)
+    rig.raft.refuses = False
+    rig.submit(4, 5)
+    assert list(map(frames_of, rig.raft.entries)) == [[1], [2], [3], [4, 5]]
 
 
 def test_frames_share_an_entry_up_to_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.node.writes.forwarder.ENTRY_FRAMES_MAX", 3)
     monkeypatch.setattr("coord.node.writes.forwarder.ENTRY_BYTES_SHARED_MAX", 4)
-    desk = Desk()
-    lead(desk)
-    desk.submit(1, 2, 3, 4, 10, 11, 12, 13, 10_000, 5)
-    assert list(map(frames_of, desk.raft.entries)) == [[1, 2, 3], [4, 10], [11, 12], [13], [10_000], [5]]
-    assert desk.forwarder.bytes == 0
+    rig = ForwarderRig()
+    lead(rig)
+    rig.submit(1, 2, 3, 4, 10, 11, 12, 13, 10_000, 5)
+    assert list(map(frames_of, rig.raft.entries)) == [[1, 2, 3], [4, 10], [11, 12], [13], [10_000], [5]]
+    assert rig.forwarder.bytes == 0
 
 
 def test_follower_sends_a_batch_and_learns_the_places() -> None:
-    desk = Desk()
-    desk.submit(1, 2)
-    desk.submit(3)
-    assert desk.take_sent() == [(LEADER, [[1, 2]]), (LEADER, [[3]])]
-    data = desk.data(1)
-    desk.proposed(LEADER, [(1, 5, 7), (3, 5, 8)])
-    assert list(desk.waiters.placed) == [7, 8]
-    assert not desk.waiters.sent
-    proposal = desk.waiters.take_placed(5, 7, data)
+    rig = ForwarderRig()
+    rig.submit(1, 2)
+    rig.submit(3)
+    assert rig.take_sent() == [(LEADER, [[1, 2]]), (LEADER, [[3]])]
+    data = rig.data(1)
+    rig.proposed(LEADER, [(1, 5, 7), (3, 5, 8)])
+    assert list(rig.waiters.placed) == [7, 8]
+    assert not rig.waiters.sent
+    proposal = rig.waiters.take_placed(5, 7, data)
     assert proposal is not None
     assert [waiter.number for waiter in proposal.waiters] == [1, 2]
 
 
 def test_placed_entry_that_was_overwritten_is_unknown() -> None:
     """S13: matching by index alone would return the answer of another entry."""
-    desk = Desk()
-    desk.submit(1, 2)
-    data = desk.data(1)
-    desk.proposed(LEADER, [(1, 5, 7)])
-    assert desk.waiters.take_placed(6, 7, data) is None
+    rig = ForwarderRig()
+    rig.submit(1, 2)
+    data = rig.data(1)
+    rig.proposed(LEADER, [(1, 5, 7)])
+    assert rig.waiters.take_placed(6, 7, data) is None
     for number in (1, 2):
-        assert desk.answers[number].startswith("OutcomeUnknown: etcdserver: leader changed")
+        assert rig.answers[number].startswith("OutcomeUnknown: etcdserver: leader changed")
 
 
 def test_entry_of_other_bytes_is_not_the_one_that_was_waited_for() -> None:
@@ -204,253 +204,253 @@ def test_entry_of_other_bytes_is_not_the_one_that_was_waited_for() -> None:
 
     It is applied as it is.
     """
-    desk = Desk()
-    desk.submit_each(1, 2)
-    desk.proposed(LEADER, [(1, 5, 7)])
-    assert desk.waiters.take_placed(5, 7, b"other") is None
-    assert desk.waiters.take_applied(2, b"other") is None
-    assert desk.waiters.take_applied(3, b"other") is None
-    assert all(answer.startswith("OutcomeUnknown") for answer in desk.answers.values())
-    assert len(desk.answers) == 2
-    assert desk.waiters.placed_load == desk.waiters.sent_load == Load()
+    rig = ForwarderRig()
+    rig.submit_each(1, 2)
+    rig.proposed(LEADER, [(1, 5, 7)])
+    assert rig.waiters.take_placed(5, 7, b"other") is None
+    assert rig.waiters.take_applied(2, b"other") is None
+    assert rig.waiters.take_applied(3, b"other") is None
+    assert all(answer.startswith("OutcomeUnknown") for answer in rig.answers.values())
+    assert len(rig.answers) == 2
+    assert rig.waiters.placed_load == rig.waiters.sent_load == Load()
 
 
 def test_entry_of_an_older_term_is_lost_when_a_newer_one_is_applied() -> None:
-    desk = Desk()
-    desk.submit_each(1, 2)
-    desk.proposed(LEADER, [(1, 5, 7), (2, 6, 9)])
-    desk.waiters.term_began(6)
-    assert list(desk.answers) == [1]
-    assert list(desk.waiters.placed) == [9]
+    rig = ForwarderRig()
+    rig.submit_each(1, 2)
+    rig.proposed(LEADER, [(1, 5, 7), (2, 6, 9)])
+    rig.waiters.term_began(6)
+    assert list(rig.answers) == [1]
+    assert list(rig.waiters.placed) == [9]
 
 
 def test_frame_that_was_not_proposed_goes_again_and_first() -> None:
-    desk = Desk()
-    desk.submit(1, 2)
-    desk.submit(3)
-    desk.take_sent()
-    desk.proposed(LEADER, [(1, 0, 0)])
-    desk.submit(4)
+    rig = ForwarderRig()
+    rig.submit(1, 2)
+    rig.submit(3)
+    rig.take_sent()
+    rig.proposed(LEADER, [(1, 0, 0)])
+    rig.submit(4)
     # The frames sent after it must come back too, before anything else is sent.
-    assert desk.take_sent() == []
-    desk.proposed(LEADER, [(3, 0, 0)])
-    desk.later(0.05)
+    assert rig.take_sent() == []
+    rig.proposed(LEADER, [(3, 0, 0)])
+    rig.later(0.05)
     # The empty message confirms that the refusal was received.
-    assert desk.take_sent() == [(LEADER, []), (LEADER, [[1, 2, 3, 4]])]
-    assert not desk.answers
-    assert desk.waiters.sent_load == Load(4, len(desk.data(1)))
-    assert desk.forwarder.bytes == len(desk.data(1))
+    assert rig.take_sent() == [(LEADER, []), (LEADER, [[1, 2, 3, 4]])]
+    assert not rig.answers
+    assert rig.waiters.sent_load == Load(4, len(rig.data(1)))
+    assert rig.forwarder.bytes == len(rig.data(1))
 
 
 def test_entry_that_the_own_log_does_not_take_stays_in_its_order() -> None:
     """Nothing is proposed during a leadership transfer."""
-    desk = Desk()
-    lead(desk)
-    desk.raft.refuses = True
-    desk.submit(1, 2)
-    desk.submit(3)
-    assert desk.raft.entries == []
-    desk.raft.refuses = False
-    desk.submit(4)
-    assert list(map(frames_of, desk.raft.entries)) == [[1, 2, 3, 4]]
+    rig = ForwarderRig()
+    lead(rig)
+    rig.raft.refuses = True
+    rig.submit(1, 2)
+    rig.submit(3)
+    assert rig.raft.entries == []
+    rig.raft.refuses = False
+    rig.submit(4)
+    assert list(map(frames_of, rig.raft.entries)) == [[1, 2, 3, 4]]
 
 
-def test_leader_that_refused_takes_nothing_until_that_was_heard() -> None:
+def test_leader_that_refused_takes_nothing_until_the_sender_knows() -> None:
     """A frame in flight must not overtake the one before it, which is sent again."""
-    desk = Desk()
-    lead(desk)
-    forwarder = desk.forwarder
-    desk.raft.refuses = True
+    rig = ForwarderRig()
+    lead(rig)
+    forwarder = rig.forwarder
+    rig.raft.refuses = True
     forwarder.propose_for(Propose(OTHER, OWN, [(1, b"1")]))
-    desk.raft.refuses = False
+    rig.raft.refuses = False
     forwarder.propose_for(Propose(OTHER, OWN, [(2, b"2")]))
-    assert desk.raft.entries == []
+    assert rig.raft.entries == []
     forwarder.propose_for(Propose(OTHER, OWN, ()))
     forwarder.propose_for(Propose(OTHER, OWN, [(1, b"1"), (2, b"2")]))
-    assert desk.raft.entries == [b"1", b"2"]
-    assert desk.raft.awaited_by == [OTHER] * 2
-    results = [message.results for message in desk.sent if isinstance(message, Proposed)]
+    assert rig.raft.entries == [b"1", b"2"]
+    assert rig.raft.awaited_by == [OTHER] * 2
+    results = [message.results for message in rig.sent if isinstance(message, Proposed)]
     assert results == [[(1, 0, 0)], [(2, 0, 0)], [(1, 5, 1), (2, 5, 2)]]
 
 
 def test_new_link_makes_an_earlier_refusal_void() -> None:
-    desk = Desk()
-    lead(desk)
-    desk.raft.refuses = True
-    desk.forwarder.propose_for(Propose(OTHER, OWN, [(1, b"1")]))
-    desk.raft.refuses = False
-    desk.forwarder.link_opened(OTHER)
-    desk.forwarder.propose_for(Propose(OTHER, OWN, [(9, b"9")]))
-    assert desk.raft.entries == [b"9"]
+    rig = ForwarderRig()
+    lead(rig)
+    rig.raft.refuses = True
+    rig.forwarder.propose_for(Propose(OTHER, OWN, [(1, b"1")]))
+    rig.raft.refuses = False
+    rig.forwarder.link_opened(OTHER)
+    rig.forwarder.propose_for(Propose(OTHER, OWN, [(9, b"9")]))
+    assert rig.raft.entries == [b"9"]
 
 
 def test_what_was_sent_on_a_link_that_broke_is_unknown_and_not_sent_again() -> None:
     """S14."""
-    desk = Desk()
-    desk.submit(1)
-    desk.take_sent()
-    desk.forwarder.link_lost(OTHER)
-    assert not desk.answers
-    desk.forwarder.link_lost(LEADER)
-    assert desk.answers[1].startswith("OutcomeUnknown")
-    desk.raft.leader_id = OTHER
-    desk.later(1.0)
-    assert desk.take_sent() == []
+    rig = ForwarderRig()
+    rig.submit(1)
+    rig.take_sent()
+    rig.forwarder.link_lost(OTHER)
+    assert not rig.answers
+    rig.forwarder.link_lost(LEADER)
+    assert rig.answers[1].startswith("OutcomeUnknown")
+    rig.raft.leader_id = OTHER
+    rig.later(1.0)
+    assert rig.take_sent() == []
 
 
 def test_new_leader_gets_nothing_before_the_former_one_has_answered() -> None:
-    desk = Desk()
-    desk.submit(1)
-    desk.take_sent()
-    desk.raft.leader_id = OTHER
-    desk.submit(2)
-    assert desk.take_sent() == []
-    desk.proposed(LEADER, [(1, 0, 0)])
-    desk.later(0.05)
-    assert desk.take_sent() == [(OTHER, [[1, 2]])]
-    assert list(desk.waiters.sent) == [1]
+    rig = ForwarderRig()
+    rig.submit(1)
+    rig.take_sent()
+    rig.raft.leader_id = OTHER
+    rig.submit(2)
+    assert rig.take_sent() == []
+    rig.proposed(LEADER, [(1, 0, 0)])
+    rig.later(0.05)
+    assert rig.take_sent() == [(OTHER, [[1, 2]])]
+    assert list(rig.waiters.sent) == [1]
 
 
 def test_former_leader_that_keeps_silent_does_not_hold_up_the_next() -> None:
-    desk = Desk()
-    desk.submit(1)
-    desk.take_sent()
-    desk.raft.leader_id = OTHER
-    desk.submit(2)
-    desk.later(0.1)
-    assert desk.take_sent() == []
-    desk.later(0.15)
-    assert desk.answers[1].startswith("OutcomeUnknown")
-    assert desk.take_sent() == [(OTHER, [[2]])]
+    rig = ForwarderRig()
+    rig.submit(1)
+    rig.take_sent()
+    rig.raft.leader_id = OTHER
+    rig.submit(2)
+    rig.later(0.1)
+    assert rig.take_sent() == []
+    rig.later(0.15)
+    assert rig.answers[1].startswith("OutcomeUnknown")
+    assert rig.take_sent() == [(OTHER, [[2]])]
 
 
 @pytest.mark.parametrize("leads", [False, True])
 def test_former_leader_that_keeps_silent_leaves_nobody_waiting_if_nothing_follows(leads: bool) -> None:
     """Callers that wait for answers send nothing more, and the link of a paused leader stays up for seconds."""
-    desk = Desk()
-    desk.submit(1)
-    desk.raft.leader_id = 0
-    desk.later(1.0)
-    assert not desk.answers
+    rig = ForwarderRig()
+    rig.submit(1)
+    rig.raft.leader_id = 0
+    rig.later(1.0)
+    assert not rig.answers
     if leads:
-        lead(desk)
+        lead(rig)
     else:
-        desk.raft.leader_id = OTHER
-    desk.later(0.02)
-    assert not desk.answers
-    desk.later(0.2)
-    assert desk.answers[1].startswith("OutcomeUnknown")
-    assert desk.forwarder.is_idle
+        rig.raft.leader_id = OTHER
+    rig.later(0.02)
+    assert not rig.answers
+    rig.later(0.2)
+    assert rig.answers[1].startswith("OutcomeUnknown")
+    assert rig.forwarder.is_idle
 
 
 def test_own_lead_proposes_what_waited() -> None:
-    desk = Desk(FakeRaft(leader_id=0))
-    desk.submit(1)
-    desk.submit(2)
-    assert desk.take_sent() == []
-    lead(desk)
-    desk.forwarder.turn()
-    assert list(map(frames_of, desk.raft.entries)) == [[1, 2]]
+    rig = ForwarderRig(FakeRaft(leader_id=0))
+    rig.submit(1)
+    rig.submit(2)
+    assert rig.take_sent() == []
+    lead(rig)
+    rig.forwarder.turn()
+    assert list(map(frames_of, rig.raft.entries)) == [[1, 2]]
 
 
 def test_without_a_leader_a_write_is_refused_in_its_time_and_clearly() -> None:
-    desk = Desk(FakeRaft(leader_id=0))
-    desk.submit(1, deadline=0.5)
-    desk.later(0.4)
-    assert not desk.answers
-    desk.later(0.2)
-    assert desk.answers[1] == "Unavailable: etcdserver: no leader: n1 waits for n2"
-    desk.raft.leader_id = LEADER
-    desk.later(0.1)
-    assert desk.take_sent() == []
+    rig = ForwarderRig(FakeRaft(leader_id=0))
+    rig.submit(1, deadline=0.5)
+    rig.later(0.4)
+    assert not rig.answers
+    rig.later(0.2)
+    assert rig.answers[1] == "Unavailable: etcdserver: no leader: n1 waits for n2"
+    rig.raft.leader_id = LEADER
+    rig.later(0.1)
+    assert rig.take_sent() == []
 
 
 def test_write_that_may_go_with_its_frame_is_not_refused_clearly() -> None:
     """One of two writes in a frame times out. The frame is still sent with both, so the outcome is unknown."""
-    desk = Desk(FakeRaft(leader_id=0))
-    desk.submit(1, ids=[(1, 0.5), (2, 9.0)])
-    desk.later(1.0)
-    assert desk.answers[1].startswith("OutcomeUnknown: etcdserver: no leader")
-    desk.raft.leader_id = LEADER
-    desk.later(0.1)
-    assert desk.take_sent() == [(LEADER, [[1]])]
+    rig = ForwarderRig(FakeRaft(leader_id=0))
+    rig.submit(1, ids=[(1, 0.5), (2, 9.0)])
+    rig.later(1.0)
+    assert rig.answers[1].startswith("OutcomeUnknown: etcdserver: no leader")
+    rig.raft.leader_id = LEADER
+    rig.later(0.1)
+    assert rig.take_sent() == [(LEADER, [[1]])]
 
 
 def test_frame_that_would_share_an_entry_is_still_refused_clearly() -> None:
     """Frames wait separately, so the timeout of one caller does not make another caller's outcome unknown."""
-    desk = Desk(FakeRaft(leader_id=0))
-    desk.submit(1, 2, deadline=0.5)
-    desk.submit(3)
-    desk.later(1.0)
-    assert [desk.answers[number][:11] for number in (1, 2)] == ["Unavailable"] * 2
-    desk.raft.leader_id = LEADER
-    desk.later(0.1)
-    assert desk.take_sent() == [(LEADER, [[3]])]
-    assert desk.forwarder.bytes == len(desk.data(3))
+    rig = ForwarderRig(FakeRaft(leader_id=0))
+    rig.submit(1, 2, deadline=0.5)
+    rig.submit(3)
+    rig.later(1.0)
+    assert [rig.answers[number][:11] for number in (1, 2)] == ["Unavailable"] * 2
+    rig.raft.leader_id = LEADER
+    rig.later(0.1)
+    assert rig.take_sent() == [(LEADER, [[3]])]
+    assert rig.forwarder.bytes == len(rig.data(3))
 
 
 def test_answer_that_never_comes_is_unknown_at_the_deadline() -> None:
-    desk = Desk()
-    desk.submit(1, deadline=0.5)
-    desk.later(1.0)
-    assert desk.answers[1].startswith("OutcomeUnknown: etcdserver: request timed out")
-    assert not desk.waiters.sent
-    assert desk.waiters.sent_load == Load()
+    rig = ForwarderRig()
+    rig.submit(1, deadline=0.5)
+    rig.later(1.0)
+    assert rig.answers[1].startswith("OutcomeUnknown: etcdserver: request timed out")
+    assert not rig.waiters.sent
+    assert rig.waiters.sent_load == Load()
 
 
 def test_entry_is_waited_for_while_one_of_its_callers_waits() -> None:
-    desk = Desk()
-    desk.forwarder.submit(desk.waiter(1, [(1, 0.5)]))
-    desk.submit(2)
-    desk.later(1.0)
-    assert list(desk.answers) == [1]
-    assert list(desk.waiters.sent) == [1]
-    desk.later(10.0)
-    assert list(desk.answers) == [1, 2]
-    assert desk.waiters.sent_load == Load()
+    rig = ForwarderRig()
+    rig.forwarder.submit(rig.waiter(1, [(1, 0.5)]))
+    rig.submit(2)
+    rig.later(1.0)
+    assert list(rig.answers) == [1]
+    assert list(rig.waiters.sent) == [1]
+    rig.later(10.0)
+    assert list(rig.answers) == [1, 2]
+    assert rig.waiters.sent_load == Load()
 
 
 def test_outstanding_bytes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    desk = Desk()
-    desk.submit(1)
-    monkeypatch.setattr("coord.node.writes.forwarder.FORWARD_BYTES_MAX", 2 * len(desk.data(1)))
-    desk.submit_each(2, 3, 4)
-    assert desk.take_sent() == [(LEADER, [[1]]), (LEADER, [[2]])]
-    desk.proposed(LEADER, [(1, 5, 1)])
+    rig = ForwarderRig()
+    rig.submit(1)
+    monkeypatch.setattr("coord.node.writes.forwarder.FORWARD_BYTES_MAX", 2 * len(rig.data(1)))
+    rig.submit_each(2, 3, 4)
+    assert rig.take_sent() == [(LEADER, [[1]]), (LEADER, [[2]])]
+    rig.proposed(LEADER, [(1, 5, 1)])
     # Frames 3 and 4 share an entry. It does not fit until nothing is outstanding.
-    assert desk.take_sent() == []
-    desk.proposed(LEADER, [(2, 5, 2)])
-    assert desk.take_sent() == [(LEADER, [[3, 4]])]
+    assert rig.take_sent() == []
+    rig.proposed(LEADER, [(2, 5, 2)])
+    assert rig.take_sent() == [(LEADER, [[3, 4]])]
 
 
 def test_leader_takes_nothing_of_a_member_that_leaves() -> None:
     """The member gets nothing after the entry that removes it, and so would never learn the outcome."""
-    desk = Desk()
-    lead(desk)
-    desk.leaving.add(OTHER)
-    desk.forwarder.propose_for(Propose(OTHER, OWN, [(1, b"1"), (2, b"2")]))
-    desk.forwarder.propose_for(Propose(OTHER, OWN, []))
-    desk.forwarder.propose_for(Propose(OTHER, OWN, [(1, b"1")]))
-    assert desk.raft.entries == []
-    results = [message.results for message in desk.sent if isinstance(message, Proposed)]
+    rig = ForwarderRig()
+    lead(rig)
+    rig.leaving.add(OTHER)
+    rig.forwarder.propose_for(Propose(OTHER, OWN, [(1, b"1"), (2, b"2")]))
+    rig.forwarder.propose_for(Propose(OTHER, OWN, []))
+    rig.forwarder.propose_for(Propose(OTHER, OWN, [(1, b"1")]))
+    assert rig.raft.entries == []
+    results = [message.results for message in rig.sent if isinstance(message, Proposed)]
     assert results == [[(1, 0, 0), (2, 0, 0)], [(1, 0, 0)]]
 
 
 def test_node_that_stops_refuses_clearly_what_the_leader_did_not_propose() -> None:
     """S14: its clients go to another member, so nobody here would wait for a second try."""
-    desk = Desk()
-    desk.submit_each(1, 2)
-    desk.forwarder.refuse_all(errors.server_stopped())
-    desk.take_sent()
-    desk.proposed(LEADER, [(1, 5, 7), (2, 0, 0)])
-    assert desk.answers == {2: "Unavailable: etcdserver: server stopped"}
-    assert desk.take_sent() == []
-    assert desk.forwarder.is_idle
+    rig = ForwarderRig()
+    rig.submit_each(1, 2)
+    rig.forwarder.refuse_all(errors.server_stopped())
+    rig.take_sent()
+    rig.proposed(LEADER, [(1, 5, 7), (2, 0, 0)])
+    assert rig.answers == {2: "Unavailable: etcdserver: server stopped"}
+    assert rig.take_sent() == []
+    assert rig.forwarder.is_idle
 
 
 def test_gone_connection_is_answered_no_more() -> None:
-    desk = Desk()
-    desk.submit(1, 2)
-    desk.waiters.forget(desk)  # type: ignore[arg-type]
-    desk.forwarder.link_lost(LEADER)
-    assert not desk.answers
+    rig = ForwarderRig()
+    rig.submit(1, 2)
+    rig.waiters.forget(rig)  # type: ignore[arg-type]
+    rig.forwarder.link_lost(LEADER)
+    assert not rig.answers

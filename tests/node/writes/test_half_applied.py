@@ -1,4 +1,4 @@
-"""While an entry is half applied, the member goes on, and nobody sees or stores a part of it (S39)."""
+"""While an entry is half applied, the member keeps running, and nobody sees or stores a part of it (S39)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.node.conftest import play
 KEYS = 200
 PREFIX = [b"k", b"l"]
 COUNT = [*PREFIX, 0, 0, 0, 0, True, False, True]
-"""Serializable, so that it needs no read round."""
+"""Serializable, so that it needs no ReadIndex."""
 
 
 class Pauses:
@@ -73,7 +73,7 @@ async def filled(trial: Trial) -> SimClient:
     return client
 
 
-def test_heartbeats_go_on_and_readers_see_all_or_nothing(pauses: Pauses) -> None:
+def test_heartbeats_continue_and_readers_see_all_or_nothing(pauses: Pauses) -> None:
     async def story(trial: Trial) -> None:
         client = await filled(trial)
         term, revision = client.node.raft.term, client.node.revision

@@ -13,7 +13,7 @@ PARTS = 40
 
 
 @pytest.mark.parametrize("killed", ["leader", "all"])
-def test_it_goes_on_after_a_power_loss(killed: str) -> None:
+def test_it_resumes_after_a_power_loss(killed: str) -> None:
     async def story(trial: Trial) -> None:
         leader = await trial.leader()
         await until(lambda: all(node.machine.version == NEWEST for node in trial.nodes.values()))

@@ -124,7 +124,7 @@ def test_a_run_that_timed_out_is_not_answered_again() -> None:
     play(scenario)
 
 
-def test_a_node_whose_disk_stands_still_is_not_ready() -> None:
+def test_a_node_whose_disk_stalls_is_not_ready() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         assert node.health()["linearizable_read"] is None
