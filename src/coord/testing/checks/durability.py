@@ -17,14 +17,15 @@ from typing import Final, Protocol
 from attrs import define, field
 
 from coord.errors import DecodeError
+from coord.limits import WAL_BLOCK_BYTES
 from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.peer.frames import decode_frame
 from coord.protocol.peer.messages import AppendReply, VoteReply
 from coord.raft.types import Configuration, HardState
 from coord.testing.sim.disk import SimDisk
 from coord.transport.link import Link
-from coord.wal.batch import Batch
-from coord.wal.segment import read_segment, segment_number
+from coord.wal.batch import Batch, read_batch
+from coord.wal.segment import read_header, segment_number
 
 _WAL: Final = Path("/data/wal")
 
@@ -45,18 +46,15 @@ class DurableLog:
     """Entries up to this index are in the store."""
     _segment: int = 0
     _batch: int = 0
+    _parsed: bytes = b""
+    """The part of the last segment that was read. It is not parsed again while it stays the same."""
 
     def catch_up(self) -> None:
         """Read what has become durable since the last call."""
-        left = self.disk.worst_image()
-        if not left.exists(_WAL):
-            return
-        for name in left.list(_WAL):
+        for name, data in self.disk.durable_files(_WAL).items():
             if (number := segment_number(name)) is None or number < self._segment:
                 continue
-            file = left.open(_WAL / name)
-            contents = read_segment(_WAL / name, file.read(0, file.size()))
-            header = contents.header
+            header = read_header(name, data[:WAL_BLOCK_BYTES], len(data))
             if number > self._segment:
                 self._segment, self.hard_state = number, header.hard_state
                 if header.previous_batch != self._batch:
@@ -64,8 +62,13 @@ class DurableLog:
                     # (S4).
                     self._start_at(header.last_index)
                     self._batch = header.previous_batch
-            for batch in contents.batches[self._batch - header.previous_batch :]:
-                self._add_batch(batch)
+            end = len(self._parsed) if self._parsed and data.startswith(self._parsed) else WAL_BLOCK_BYTES
+            while (batch := read_batch(memoryview(data), end, header.salt, number)) is not None:
+                end += batch.blocks_bytes
+                if batch.number > self._batch:
+                    assert batch.number == self._batch + 1, f"{name} has batch {batch.number} after {self._batch}"
+                    self._add_batch(batch)
+            self._parsed = data[:end]
 
     def holds(self, index: int, term: int) -> bool:
         """Return whether it has this entry."""

@@ -291,11 +291,10 @@ class SimDisk:
         disk._directories = self._after_power_failure(choose or self._random.randrange)
         return disk
 
-    def worst_image(self) -> SimDisk:
-        """Return a disk with only what no power failure can take away."""
-        disk = SimDisk()
-        disk._directories = self._after_power_failure(lambda states: 0)
-        return disk
+    def durable_files(self, path: Path) -> dict[str, bytes]:
+        """Return the names and bytes that no power failure can take from a directory, sorted by name."""
+        files = self._directories[path].durable if path in self._directories else {}
+        return {name: bytes(files[name].durable) for name in sorted(files)}
 
     def corrupt(self, path: Path, offset: int, data: bytes) -> None:
         """Overwrite stored bytes without anybody noticing."""
