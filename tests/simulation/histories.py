@@ -32,12 +32,14 @@ class Perfect:
     now: float = 0.0
     term: int = 1
 
-    def write(self, session: int, low: int, write: list[Any], settled: dict[int, tuple[Any, ...]] | None = None) -> Any:
+    def write(
+        self, session: int, low: int, write: list[Any], resolved: dict[int, tuple[Any, ...]] | None = None
+    ) -> Any:
         """Commit a write and return the model's answer."""
-        frame = Frame(session, low, "", settled or {}, encode([write]))
+        frame = Frame(session, low, "", resolved or {}, encode([write]))
         index = self.commit(encode_writes(WritesHeader(7, 0, 128), [frame]))
         self.model.index = index
-        self.model.resolved = (settled or {}).get(0)
+        self.model.resolved = (resolved or {}).get(0)
         return self.model.frame(session, low, [write])[0]
 
     def expire(self, lease: int) -> None:
@@ -61,10 +63,10 @@ class Perfect:
         """Let a call take effect, and return its answer."""
         if operation.kind is Kind.WRITE:
             number, op, _, arguments = operation.request
-            settled: dict[int, tuple[Any, ...]] = {}
+            resolved: dict[int, tuple[Any, ...]] = {}
             if op == Op.LEASE_GRANT:
-                settled = {0: (Resolved.LEASE, arguments[1], arguments[0])}
-            return self.write(operation.session, max(number - 2, 0), operation.request, settled)
+                resolved = {0: (Resolved.LEASE, arguments[1], arguments[0])}
+            return self.write(operation.session, max(number - 2, 0), operation.request, resolved)
         if operation.kind is Kind.RENEWAL:
             result = [[lease, self.model.leases.get(lease, 0)] for lease in operation.request]
             return (self.model.revision, True, result)
@@ -94,8 +96,8 @@ class Perfect:
         record.created_order = self.history.tick()
         for revision, events in sorted(self.model.events.items()):
             if revision >= record.start:
-                told = [[kind, pair, before if prev_kv else None] for kind, pair, before in events]
-                record.received.append(WatchEvents(revision, told))
+                received = [[kind, pair, before if prev_kv else None] for kind, pair, before in events]
+                record.received.append(WatchEvents(revision, received))
         record.received.append(WatchProgress(self.model.revision))
         return self.history.watch(record)
 

@@ -20,14 +20,14 @@ NAME = "step"
 
 def test_a_dead_waiter_is_replaced_and_a_dead_participant_blocks_nobody() -> None:
     async def scenario(cluster: Cluster) -> None:
-        told: list[str] = []
+        log: list[str] = []
 
         async def take_part(name: str, seconds: float) -> None:
             async with cluster.client() as client, client.session(ttl=TTL_S) as session:
                 async with session.double_barrier(NAME, 3):
-                    told.append(f"{name} is in")
+                    log.append(f"{name} is in")
                     await cluster.advance(seconds)
-                told.append(f"{name} is out")
+                log.append(f"{name} is out")
 
         cluster.launch("dies waiting", take_part, "dies waiting", 0.0)
         await cluster.advance(1.0)
@@ -37,17 +37,17 @@ def test_a_dead_waiter_is_replaced_and_a_dead_participant_blocks_nobody() -> Non
         await cluster.advance(3.0 * TTL_S)
         cluster.launch("b", take_part, "b", 2.0)
         await cluster.advance(1.0)
-        assert told == []
+        assert log == []
         cluster.launch("dies inside", take_part, "dies inside", 100.0)
         await cluster.advance(0.5)
-        assert sorted(told) == ["a is in", "b is in", "dies inside is in"]
+        assert sorted(log) == ["a is in", "b is in", "dies inside is in"]
         leader = await cluster.leader()
         await cluster.kill(leader)
         await cluster.kill("dies inside")
         await cluster.advance(3.0)
-        assert len(told) == 3, "the lease of the dead one stands"
+        assert len(log) == 3, "the lease of the dead one still lives"
         await cluster.advance(2.0 * TTL_S)
-        assert sorted(told[3:]) == ["a is out", "b is out"]
+        assert sorted(log[3:]) == ["a is out", "b is out"]
         async with cluster.client() as client:
             assert [pair async for pair in client.range(f"{NAME}/", prefix=True)] == []
 

@@ -71,8 +71,8 @@ class Election:
         for owner in self.seen:
             if owner is not None:
                 # An owner that was killed or lost before it knew that it led is seen with the value of its candidacy.
-                told = self.proclaimed.get(owner.fence)
-                assert owner.value in told if told else re.fullmatch(rb"p\d \d+", owner.value)
+                values = self.proclaimed.get(owner.fence)
+                assert owner.value in values if values else re.fullmatch(rb"p\d \d+", owner.value)
         assert len(set(fences)) > 5
 
 
@@ -120,16 +120,16 @@ def test_more_seeds(seed: int) -> None:
 
 def test_a_paused_leader_is_replaced_and_stops_when_it_wakes() -> None:
     async def scenario(cluster: Cluster) -> None:
-        told: list[str] = []
+        log: list[str] = []
 
         async def lead() -> None:
             async with cluster.client() as client, client.session(ttl=TTL_S) as session:
                 try:
                     async with session.lead("a", b"first") as leadership:
-                        told.append("first leads")
+                        log.append("first leads")
                         await trio.sleep_forever()
                 finally:
-                    told.append("first has stopped")
+                    log.append("first has stopped")
                     with pytest.raises(LeadershipLost):
                         leadership.check()
 
@@ -145,9 +145,9 @@ def test_a_paused_leader_is_replaced_and_stops_when_it_wakes() -> None:
             async with session.lead("a", b"second", wait=5 * TTL_S):
                 # The next owner must not come before the lease can have ended, and not long after.
                 assert TTL_S - TTL_S / 3 <= trio.current_time() - paused_at <= 1.5 * TTL_S + 1.0
-                assert told == ["first leads"]
+                assert log == ["first leads"]
                 cluster.resume("first")
                 await cluster.advance(0.1)
-                assert told == ["first leads", "first has stopped"]
+                assert log == ["first leads", "first has stopped"]
 
     play(scenario)

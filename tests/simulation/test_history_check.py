@@ -54,7 +54,7 @@ def test_a_stale_read_is_found_by_revisions_and_by_values(seed: int) -> None:
     read = server.call("reader", Kind.READ, [b"a"])
     server.finish(read, old)
     found = server.check()
-    assert any("went back in time" in what for what in found)
+    assert any("stale revision" in what for what in found)
     assert any("illegal" in what for what in found)
 
 
@@ -72,7 +72,7 @@ def test_a_write_applied_twice_is_found() -> None:
     server = perfect(1)
     server.put(b"a", b"once")
     server.write(0, 0, [0, int(Op.PUT), None, [b"a", b"once"]])
-    assert any("stands 2 times in the log" in what for what in server.check())
+    assert any("is 2 times in the log" in what for what in server.check())
 
 
 def test_an_exactly_once_write_may_be_in_the_log_twice() -> None:

@@ -45,7 +45,7 @@ LEGAL = {
 }
 ILLEGAL = {
     "a read of nothing after a write": [put(b"1", 0, 1), get(None, 2, 3)],
-    "a read that goes back": [put(b"1", 0, 10), get(b"1", 1, 2), get(None, 3, 4)],
+    "a stale read": [put(b"1", 0, 10), get(b"1", 1, 2), get(None, 3, 4)],
     "a value that nobody wrote": [put(b"1", 0, 1), get(b"2", 2, 3)],
     "two swaps of one value": [
         put(b"1", 0, 1),
