@@ -106,7 +106,7 @@ def test_etcd_does_what_the_cases_say(tmp_path: Any) -> None:
     assert {name: accepted[name] for name in expected} == expected
 
 
-@pytest.mark.usefixtures("told")
+@pytest.mark.usefixtures("accepted")
 def test_no_api_accepts_an_empty_password(node: NodeProcess, channel: grpc.Channel) -> None:
     def call(method: str, *fields: Any, token: str = "") -> list[Any]:
         kind = HANDLERS[path := f"/etcdserverpb.Auth/{method}"]
