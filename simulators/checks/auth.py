@@ -11,8 +11,9 @@ from attrs import define
 
 from coord.protocol.ops import Op
 from coord.testing.checks.history import Kind, Operation, WatchEvents, WatchRecord
-from coord.testing.checks.ledger import Ledger, Replay
-from coord.testing.model.auth import Users
+from coord.testing.checks.ledger import Ledger
+from simulators.model.auth import Users
+from simulators.model.replay import Replay
 
 
 @define

@@ -13,8 +13,8 @@ from typing import Any
 
 from coord.protocol.ops import Op
 from coord.testing.checks.history import History, Kind, Operation, Outcome
-from coord.testing.checks.ledger import Replay, ReplayedWrite
-from coord.testing.model.store import Answer
+from simulators.model.replay import Replay, ReplayedWrite
+from simulators.model.store import Answer
 
 Identity = tuple[Any, ...]
 

@@ -14,7 +14,8 @@ from attrs import define, field
 
 from coord.protocol.ops import Op
 from coord.testing.checks.history import History, Kind, Operation, Outcome
-from coord.testing.checks.ledger import LeaseEnd, Ledger, Replay
+from coord.testing.checks.ledger import Ledger
+from simulators.model.replay import LeaseEnd, Replay
 
 QUIET_S: Final = 0.1
 """If a busy cluster commits nothing for this long, it may have no leader that counts the time."""

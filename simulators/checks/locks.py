@@ -11,8 +11,9 @@ from collections.abc import Iterator, Sequence
 
 from attrs import define
 
-from coord.testing.checks.ledger import Ledger, Replay
-from coord.testing.model.store import State
+from coord.testing.checks.ledger import Ledger
+from simulators.model.replay import Replay
+from simulators.model.store import State
 
 
 @define

@@ -14,7 +14,7 @@ from attrs import define, field
 
 from coord.protocol.ops import Op
 from coord.testing.checks.history import History, Kind, WatchEnd, WatchEvents, WatchProgress, WatchRecord
-from coord.testing.model.store import Model
+from simulators.model.store import Model
 
 Event = list[Any]
 

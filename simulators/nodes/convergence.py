@@ -13,9 +13,9 @@ from coord.mvcc.machine import StateMachine
 from coord.protocol.features import OLDEST
 from coord.protocol.ops import Op
 from coord.protocol.release import OWN
-from coord.testing.checks.ledger import Replay
 from coord.testing.cluster import Cluster, State
 from coord.testing.deterministic import fork
+from simulators.model.replay import Replay
 from simulators.nodes.clients import Caller, World
 
 RECOVERY_TIMEOUT_S = 30.0

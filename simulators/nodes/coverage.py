@@ -10,8 +10,8 @@ from typing import Final
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import Op
 from coord.testing.checks.history import History, Kind, WatchEnd
-from coord.testing.checks.ledger import Replay
 from coord.testing.cluster import Cluster
+from simulators.model.replay import Replay
 from simulators.nodes.imports import ImportOutcome
 from simulators.nodes.old_release import COMPARED, old_source
 from simulators.nodes.plan import EVERYTHING

@@ -11,7 +11,7 @@ from attrs import define
 
 from coord.protocol.ops import Op
 from coord.testing.checks.history import Outcome
-from coord.testing.model.store import State
+from simulators.model.store import State
 from simulators.nodes.clients import Caller
 
 _PARTS_MAX: Final = 16

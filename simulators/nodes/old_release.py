@@ -29,9 +29,10 @@ from coord.codec import decode
 from coord.errors import AnswerGone
 from coord.mvcc.backend import Table
 from coord.protocol.features import USERS
-from coord.testing.checks.ledger import Ledger, Replay
+from coord.testing.checks.ledger import Ledger
 from coord.testing.cluster import Cluster
 from coord.testing.sim.backend import SimState
+from simulators.model.replay import Replay
 
 COMMIT: Final = "018c179"
 KNOWS: Final = 2

@@ -26,10 +26,11 @@ from coord.store.offline.reader import open_survivor
 from coord.store.offline.recover import force_new_cluster
 from coord.store.offline.restore import NewCluster, restore
 from coord.store.snapshot.contents import inspect
-from coord.testing.checks.ledger import Ledger, Replay, ReplayModel, replay
+from coord.testing.checks.ledger import Ledger
 from coord.testing.cluster import Cluster, State
 from coord.testing.sim.connection import ConnectionLost
 from coord.testing.sim.node import peer_url
+from simulators.model.replay import Replay, ReplayModel, replay
 from simulators.nodes.clients import Caller
 from simulators.nodes.convergence import RECOVERY_TIMEOUT_S
 from simulators.nodes.data_dirs import copy_files, export_data_dir, import_data_dir, temp_directory

@@ -23,10 +23,10 @@ from attrs import define, field
 
 from coord.mvcc.auth.store import ROOT, Login
 from coord.testing.checks.history import History, Kind, Outcome
-from coord.testing.checks.ledger import replay
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
 from simulators.checks.linearizability import calls_by_key
+from simulators.model.replay import replay
 from simulators.nodes.clients import World
 from simulators.nodes.convergence import check_end, converge
 from simulators.nodes.coverage import ALL_FEATURES, count_events, must_happen

@@ -9,14 +9,15 @@ from attrs import evolve, frozen
 
 from coord.protocol.ops import Op
 from coord.testing.checks.history import History, Kind, Outcome
-from coord.testing.checks.ledger import Ledger, Replay
-from coord.testing.model.store import State
+from coord.testing.checks.ledger import Ledger
 from simulators.checks.auth import check_users
 from simulators.checks.histories import check_history, check_real_time, check_sessions
 from simulators.checks.leases import LeaseDurations, check_durations, check_leases
 from simulators.checks.linearizability import check_linearizable
 from simulators.checks.locks import check_fences, check_locks
 from simulators.checks.watches import check_watches
+from simulators.model.replay import Replay
+from simulators.model.store import State
 from simulators.nodes.clients import World
 
 

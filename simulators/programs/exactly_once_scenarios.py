@@ -9,8 +9,8 @@ import trio
 
 from coord.client.client import Client
 from coord.errors import ApiError, ConnectionFailed, OutcomeUnknown
-from coord.testing.checks.ledger import replay
 from coord.testing.cluster import Cluster
+from simulators.model.replay import replay
 from simulators.nodes.scenarios import Scenario, others
 
 ME: Final = "me"

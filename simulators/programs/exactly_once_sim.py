@@ -36,9 +36,9 @@ from coord.errors import (
 )
 from coord.protocol.ops import Op
 from coord.testing.checks.history import History
-from coord.testing.checks.ledger import Replay, replay
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
+from simulators.model.replay import Replay, replay
 from simulators.nodes.clients import World
 from simulators.nodes.convergence import check_end, converge
 from simulators.nodes.faults import FAULTS, Fault, Nemesis

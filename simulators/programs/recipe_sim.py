@@ -27,9 +27,9 @@ from attrs import define, field
 
 from coord.client.client import Client
 from coord.testing.checks.history import History
-from coord.testing.checks.ledger import replay
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
+from simulators.model.replay import replay
 from simulators.nodes.clients import World
 from simulators.nodes.convergence import check_end, converge
 from simulators.nodes.faults import FAULTS, Fault, Nemesis

@@ -15,10 +15,10 @@ from coord.client.client import Client
 from coord.client.watch import Watch
 from coord.errors import ApiError
 from coord.testing.checks.history import History, WatchEvents, WatchProgress, WatchRecord
-from coord.testing.checks.ledger import replay
 from coord.testing.cluster import Cluster
 from coord.types import Event, KeyValue
 from simulators.checks.watches import check_watches
+from simulators.model.replay import replay
 from simulators.nodes.scenarios import Scenario
 
 SELDOM: Final = "cfg/"

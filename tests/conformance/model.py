@@ -6,7 +6,7 @@ from typing import Any
 
 from coord.errors import Code
 from coord.protocol.ops import Op
-from coord.testing.model.store import Model
+from simulators.model.store import Model
 
 from . import wire
 from .machine import LEASE_FLOOR_S

@@ -12,7 +12,7 @@ from coord.protocol.bodies import encode_body
 from coord.protocol.entries import NOTHING, Frame, Member, WritesHeader, encode_entry, encode_writes
 from coord.protocol.ops import EntryKind, Op
 from coord.protocol.ranges import parse_range
-from coord.testing.model.store import Answer
+from simulators.model.store import Answer
 from simulators.stores.memory_backend import MemoryBackend
 
 T = TypeVar("T")

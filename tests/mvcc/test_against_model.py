@@ -10,7 +10,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from coord.codec import decode
 from coord.errors import ApiError
-from coord.testing.model.store import Answer, Model
+from simulators.model.store import Answer, Model
 from simulators.stores import operations as ops
 
 from .rig import ALL, COMPACT, GRANT, PUT, TXN, Rig

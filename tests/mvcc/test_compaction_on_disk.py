@@ -16,7 +16,7 @@ from coord.mvcc.machine import StateMachine
 from coord.node.storage import compactor
 from coord.node.storage.compactor import Compactor
 from coord.store.store import Store
-from coord.testing.model.store import Model
+from simulators.model.store import Model
 from simulators.stores import operations as ops
 from simulators.stores.media import LmdbMedium, SimMedium
 

@@ -11,7 +11,7 @@ from coord.mvcc import imports
 from coord.protocol.entries import encode_import_step, encode_version
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import Op, Resolved
-from coord.testing.model.store import Answer
+from simulators.model.store import Answer
 from tests.mvcc.rig import ALARM, GRANT, REVOKE, Rig
 
 LEASE = 77

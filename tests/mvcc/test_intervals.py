@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from coord.codec import decode, encode
 from coord.errors import ApiError
 from coord.protocol.intervals import IntervalSet, check_intervals
-from coord.testing.model.store import Model
+from simulators.model.store import Model
 
 KEYS = st.binary(min_size=0, max_size=2).map(lambda key: bytes(byte % 4 for byte in key))
 INTERVALS = st.lists(st.tuples(KEYS, st.none() | KEYS), max_size=12)

@@ -20,8 +20,8 @@ from coord.mvcc.leases import LeaseTable
 from coord.protocol.bodies import check_body, encode_body, writes_of
 from coord.protocol.entries import NOTHING, Frame, WritesHeader, encode_writes
 from coord.protocol.ops import AlarmAction, Op
-from coord.testing.model.store import Answer
 from coord.types import AlarmType
+from simulators.model.store import Answer
 from simulators.stores import operations as ops
 
 from .rig import ALARM, GRANT, PUT, Rig, frame

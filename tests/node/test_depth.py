@@ -21,9 +21,9 @@ from coord.node.node import Node
 from coord.protocol.client_protocol import writes_frame
 from coord.protocol.ops import Method, Op
 from coord.protocol.server_protocol import Refused, Writes, decode_message
-from coord.testing.model.store import Model
 from coord.testing.sim.node import SimClient, SimHost, SimSettings
 from coord.types import Revision
+from simulators.model.store import Model
 from tests.mvcc.rig import Rig
 from tests.node.conftest import play
 
@@ -75,7 +75,7 @@ def with_little_stack(call: Callable[[], None]) -> None:
 
 
 def test_the_deepest_write_is_applied_undone_and_retried(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.testing.model.store.MAX_OPS", MANY_OPS)
+    monkeypatch.setattr("simulators.model.store.MAX_OPS", MANY_OPS)
 
     def scenario() -> None:
         rig, model = Rig(), Model()

@@ -11,11 +11,12 @@ from coord.codec import encode
 from coord.protocol.entries import Frame, WritesHeader, encode_entry, encode_writes
 from coord.protocol.ops import EntryKind, Op, Resolved
 from coord.testing.checks.history import History, Kind, Operation, WatchEvents, WatchProgress, WatchRecord
-from coord.testing.checks.ledger import Ledger, ReplayModel, replay
+from coord.testing.checks.ledger import Ledger
 from simulators.checks.histories import check_history
 from simulators.checks.leases import check_leases
 from simulators.checks.linearizability import check_linearizable
 from simulators.checks.watches import check_watches
+from simulators.model.replay import ReplayModel, replay
 
 KEYS = (b"a", b"b", b"c")
 EVERYTHING = (b"\0", b"\0")

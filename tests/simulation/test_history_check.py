@@ -9,7 +9,8 @@ import pytest
 from coord.errors import FailedPrecondition, OutcomeUnknown
 from coord.protocol.ops import Op
 from coord.testing.checks.history import Kind, Operation, Outcome
-from coord.testing.checks.ledger import Ledger, LogDivergence, replay
+from coord.testing.checks.ledger import Ledger, LogDivergence
+from simulators.model.replay import replay
 from tests.simulation.histories import Perfect, perfect
 
 SEEDS = range(12)

@@ -8,8 +8,8 @@ import pytest
 
 from coord.protocol.ops import Op
 from coord.testing.checks.history import Kind, Operation, Outcome
-from coord.testing.checks.ledger import replay
 from simulators.checks.leases import LeaseDurations, check_durations, check_leases
+from simulators.model.replay import replay
 from tests.simulation.histories import Perfect
 
 LEASE = 0xBEEF

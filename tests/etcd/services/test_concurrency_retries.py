@@ -11,7 +11,7 @@ import pytest
 from coord.codec import encode
 from coord.etcd.services.concurrency import Campaign, Lock
 from coord.protocol.ops import Method, Op
-from coord.testing.model.store import Model
+from simulators.model.store import Model
 
 from .test_multi_step import KEY, LEASE, OTHER, ManualNode, begin
 

@@ -19,13 +19,14 @@ from coord.mvcc.restore import JUMP
 from coord.protocol.entries import decode_entry
 from coord.protocol.ops import EntryKind
 from coord.testing.checks.history import History
-from coord.testing.checks.ledger import Ledger, Replay, ReplayedWrite, ReplayModel, replay
+from coord.testing.checks.ledger import Ledger
 from coord.wal.archive.file import ArchiveFile
 from simulators.checks.histories import check_history
 from simulators.checks.leases import check_leases
 from simulators.checks.linearizability import Verdict, check_linearizable
 from simulators.checks.locks import check_fences, check_locks
 from simulators.checks.watches import check_watches
+from simulators.model.replay import Replay, ReplayedWrite, ReplayModel, replay
 from tests.integration.processes import until
 
 from .clients import WAIT_TIMEOUT_S, Round

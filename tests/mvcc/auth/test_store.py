@@ -12,7 +12,7 @@ from coord.protocol.entries import encode_version
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import Method, OldPassword, Op
 from coord.protocol.passwords import SALT_BYTES, hash_password
-from coord.testing.model.store import Answer
+from simulators.model.store import Answer
 from tests.mvcc.rig import COMPACT, DELETE, GRANT, PUT, RANGE, REVOKE, TXN, Rig, frame
 
 READ, WRITE, BOTH = 0, 1, 2

@@ -19,9 +19,9 @@ from coord.protocol.ops import EntryKind, Op, Resolved
 from coord.raft.types import Entry
 from coord.store.offline.replay import ReplayResult, RestorePoint, replay
 from coord.store.store import Store, open_store
-from coord.testing.model.store import Answer
 from coord.wal.archive.file import EntryChunk, Origin, fingerprint
 from coord.wal.archive.writer import ArchiveWriter
+from simulators.model.store import Answer
 from tests.mvcc.rig import COMPACT, DELETE, GRANT, PUT, TXN, Rig, frame, opened, run
 
 CLUSTER, START_MS = 99, 1_800_000_000_000

@@ -6,7 +6,7 @@ from typing import Any
 
 from attrs import define, field
 
-from coord.testing.model.auth import require
+from simulators.model.auth import require
 
 Part = tuple[list[Any], list[Any]]
 """The puts of a part, and its other writes."""

@@ -12,8 +12,8 @@ from typing import Any
 from attrs import define, field
 
 from coord.protocol.ops import OldPassword, Op
-from coord.testing.model.store import Refused
 from coord.types import PermissionType
+from simulators.model.store import Refused
 
 ROOT = "root"
 _END = b"\xff" * 256
