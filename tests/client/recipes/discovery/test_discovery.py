@@ -8,8 +8,7 @@ import pytest
 import trio
 
 import coord
-from coord.client.recipes.cache.aio import RELIST_PAUSE_S
-from coord.client.recipes.cache.state import CacheState
+from coord.client.recipes.cache.state import RELIST_PAUSE_S, CacheState
 from coord.client.recipes.discovery.aio import Discovery
 from coord.client.recipes.discovery.instances import encode_document, instance_key
 from coord.client.responses import Batch, Header, RangeResponse

@@ -4,19 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from types import TracebackType
-from typing import Final, Self
+from typing import Self
 
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.methods import Methods
-from coord.client.recipes.cache.state import CacheState
+from coord.client.recipes.cache.state import RELIST_PAUSE_S, CacheState
 from coord.client.watch import Watch
 from coord.errors import ClientClosed
 from coord.runtime.loop import Nursery
 from coord.types import KeyValue, prefix_end
-
-RELIST_PAUSE_S: Final = 0.5
 
 
 class RangeCache:
@@ -43,9 +40,7 @@ class RangeCache:
         await self._list(self._timeout)
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self._close_watch()
 
     @property
@@ -142,7 +137,7 @@ class Informer:
                         self._notify()
         finally:
             self._on_stop()
-            await self.cache.__aexit__(None, None, None)
+            await self.cache.__aexit__()
             self._stopped.set()
             self._notify()
 

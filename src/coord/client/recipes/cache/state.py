@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 from attrs import define, field
 
 from coord.client.responses import Batch, RangeResponse
 from coord.types import FIRST_REVISION, EventType, KeyValue, Revision
+
+RELIST_PAUSE_S: Final = 0.5
+"""The pause before a read that failed is repeated."""
 
 
 @define(eq=False)

@@ -6,13 +6,12 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from types import TracebackType
-from typing import Final, Self
+from typing import Self
 
 from coord.client import forks, requests
 from coord.client.clock import ends_at
 from coord.client.core.watch_state import WatchState
-from coord.client.recipes.cache.state import CacheState
+from coord.client.recipes.cache.state import RELIST_PAUSE_S, CacheState
 from coord.client.recipes.runner.sync import POLL_S
 from coord.client.requests import RangeOptions
 from coord.client.responses import Header
@@ -22,8 +21,6 @@ from coord.client.sync.portal import Failed
 from coord.client.sync.watch import BlockingWatch
 from coord.errors import ClientClosed
 from coord.types import KeyValue, prefix_end
-
-RELIST_PAUSE_S: Final = 0.5
 
 
 class BlockingRangeCache:
@@ -51,9 +48,7 @@ class BlockingRangeCache:
             raise failed.error from failed.error.__cause__
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self._close_watch()
 
     @property
@@ -185,4 +180,4 @@ class BlockingInformer:
             self.stop()
         finally:
             self._is_running = False
-            self.cache.__exit__(None, None, None)
+            self.cache.__exit__()

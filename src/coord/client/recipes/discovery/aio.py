@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import AbstractAsyncContextManager
 from random import Random
-from types import TracebackType
 
 from coord.client.clock import Clock
 from coord.client.driver import Driver
@@ -53,9 +52,7 @@ class Discovery(ServiceView, AbstractAsyncContextManager["Discovery"]):
             self._users += 1
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         if not self._users:
             return
         self._driver.require_own_run()

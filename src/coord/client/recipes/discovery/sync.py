@@ -6,7 +6,6 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from random import Random
-from types import TracebackType
 from typing import Self
 
 from coord.client import forks
@@ -61,9 +60,7 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
         self._informer.start()
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         # A program that keeps the view still has the last list, as in an outage.
         self._informer.stop()
 

@@ -76,13 +76,9 @@ class Renewals:
             session for session, due in self._due.items() if due <= now + session.lease_deadline.ttl_s / BATCH_DIVISOR
         ]
         for session in batch:
-            if session.lease_deadline.remaining_s < session.lease_deadline.ttl_s / 2:
+            if session.remaining_s < session.ttl_s / 2:
                 self.counters.sessions_in_danger += 1
-                LOG.warning(
-                    "session %x is in danger: lost in %.1f s",
-                    session.lease_deadline.lease,
-                    session.lease_deadline.remaining_s,
-                )
+                LOG.warning("session %x is in danger: lost in %.1f s", session.lease, session.remaining_s)
             # The next renewal is sent on time, even if this one gets stuck.
             self._due[session] = now + session.lease_deadline.ttl_s / RENEWALS
         return [batch[start : start + LEASES_PER_REQUEST] for start in range(0, len(batch), LEASES_PER_REQUEST)]

@@ -6,7 +6,6 @@ import math
 import threading
 import time
 from contextlib import suppress
-from types import TracebackType
 from typing import Final, Self
 
 from attrs import define, field
@@ -81,9 +80,7 @@ class BlockingLeaseHolder(LeaseState):
             raise
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         try:
             self.close()
         except BaseException:

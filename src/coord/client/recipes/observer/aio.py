@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import AbstractAsyncContextManager
-from types import TracebackType
 from typing import Self
 
 from coord.client.driver import Driver
@@ -50,10 +49,8 @@ class Observation(AbstractAsyncContextManager["Observation"]):
             raise
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        await self._cache.__aexit__(kind, error, trace)
+    async def __aexit__(self, *_: object) -> None:
+        await self._cache.__aexit__()
         self._is_entered = False
 
     @property

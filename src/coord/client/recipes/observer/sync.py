@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from contextlib import AbstractContextManager
-from types import TracebackType
 from typing import Self
 
 from coord.client.clock import ends_at
@@ -49,11 +48,9 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
         self._is_entered = True
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self._is_entered = False
-        self._cache.__exit__(kind, error, trace)
+        self._cache.__exit__()
 
     @property
     def is_stale(self) -> bool:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
-from types import TracebackType
 from typing import Any, Protocol
 
 from coord.client.driver import Driver
@@ -97,9 +96,7 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
             self._health = self._health.clone()
             self._registrar.is_healthy = False
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         if not self._is_entered:
             return
         self._session.driver.require_own_run()

@@ -6,7 +6,6 @@ import sys
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractContextManager
 from functools import wraps
-from types import TracebackType
 from typing import Any, Self
 
 from attrs import evolve
@@ -77,9 +76,7 @@ class BlockingRegistration(RegistrationState, AbstractContextManager["BlockingRe
             raise
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         if not self._is_entered:
             return
         driver = self._session.driver
@@ -135,7 +132,7 @@ async def _enter(_: Driver, registration: Registration) -> None:
 
 async def _leave(driver: Driver, registration: Registration) -> None:
     with driver.loop.within(CLEANUP_TIMEOUT_S):
-        await registration.__aexit__(None, None, None)
+        await registration.__aexit__()
 
 
 async def _within(driver: Driver, work: Callable[[], Awaitable[None]], timeout: float | None) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import AbstractAsyncContextManager
-from types import TracebackType
 from typing import Self
 
 from coord.client.driver import Driver
@@ -43,14 +42,12 @@ class Settings(SettingsView[Model], AbstractAsyncContextManager["Settings[Model]
         try:
             self._load_first(cache.kvs)
         except BaseException:
-            await cache.__aexit__(None, None, None)
+            await cache.__aexit__()
             raise
         self._informer.start()
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         self._driver.require_own_run()
         await self._informer.stop()
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import AbstractContextManager
-from types import TracebackType
 from typing import Self
 
 from coord.client.recipes.cache.sync import BlockingInformer
@@ -43,14 +42,12 @@ class BlockingSettings(SettingsView[Model], AbstractContextManager["BlockingSett
         try:
             self._load_first(cache.kvs)
         except BaseException:
-            cache.__exit__(None, None, None)
+            cache.__exit__()
             raise
         self._informer.start()
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self._informer.stop()
 
     def changed(self, known: Model | None = None, *, timeout: float | None = None) -> Model:
