@@ -180,31 +180,26 @@ class JsonServer:
     # ---- to the client
 
     def answer(self, stream: int, message: bytes) -> None:
-        """See `Http2Server`."""
         if self.is_open(stream):
             self._respond(200, message, "application/json")
 
     def send(self, stream: int, *messages: bytes) -> None:
-        """See `Http2Server`."""
         if self.is_open(stream):
             self._begin_stream()
             for message in messages:
                 self._write(h11.Data(data=b'{"result":' + message + b"}\n"))
 
     def begin_message(self, stream: int, size_bytes: int, *, is_answer: bool) -> None:
-        """See `Http2Server`."""
         if self.is_open(stream):
             self._begin_stream()
             self._is_in_message = True
             self.send_part(stream, b"" if is_answer else b'{"result":')
 
     def send_part(self, stream: int, part: bytes) -> None:
-        """See `Http2Server`."""
         if part and self.is_open(stream):
             self._write(h11.Data(data=part))
 
     def end_message(self, stream: int, *, is_answer: bool) -> None:
-        """See `Http2Server`."""
         if self.is_open(stream):
             self._is_in_message = False
             if is_answer:
@@ -241,16 +236,13 @@ class JsonServer:
         """See `Http2Server`."""
 
     def data_to_send(self, with_waiting: bool = True) -> list[bytes]:
-        """See `Http2Server`."""
         out, self._out, self._out_bytes = self._out, [], 0
         return [b"".join(out)] if out else []
 
     def is_slow(self, stream: int, unwritten_bytes: int) -> bool:
-        """See `Http2Server`."""
         return unwritten_bytes + self._out_bytes > SEND_BUFFER_HIGH_BYTES
 
     def is_open(self, stream: int) -> bool:
-        """See `Http2Server`."""
         return stream == self._stream and self._is_open and not self._is_closed
 
     def _begin_stream(self) -> None:

@@ -41,12 +41,10 @@ class ByteLink(SocketStream):
             self._feed(received)
 
     def send(self, message: bytes) -> None:
-        """See `Link.send`."""
         if self.closed is None:
             self._push(message)
 
     def on_tick(self, tick: int) -> None:
-        """See `SocketStream.on_tick`."""
         self.each_tick()
         super().on_tick(tick)
 
@@ -84,7 +82,6 @@ class JsonLink(ByteLink):
                 sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
     def on_tick(self, tick: int) -> None:
-        """See `SocketStream.on_tick`."""
         if self.is_busy():
             self._heard_at = tick
         super().on_tick(tick)

@@ -52,9 +52,9 @@ class OnLargeReply(ABC):
 
 
 class Requester(ClientSink, SlicedSink):
-    """Collects writes, and sends them together. Call `send_writes` after the last `request`.
+    """A client's `Sink`. It collects writes, and sends them together.
 
-    `on_notification` gets the notifications of watches that were created here.
+    Call `send_writes` after the last `request`. `on_notification` gets the notifications of its watches.
     """
 
     __slots__ = ("_last_id", "_on_notification", "_output", "_waiting", "_writes")
@@ -100,7 +100,6 @@ class Requester(ClientSink, SlicedSink):
             self.submit_writes(0, 0, ids, body, decode_trusted(body))
 
     def reply(self, reply: bytes) -> None:
-        """See `Sink`."""
         if len(reply) > LARGE_REPLY_BYTES and reply[0] == _REPLY_OK and self._offer_large(reply_id(reply), reply):
             return
         replies = [decode_trusted(reply)]
@@ -111,11 +110,9 @@ class Requester(ClientSink, SlicedSink):
                 on_reply(revision, result, ApiError.from_wire(error[0]) if error else None)
 
     def takes_view(self, request_id: int) -> bool:
-        """See `SlicedSink`."""
         return isinstance(self._waiting.get(request_id), OnLargeReply)
 
     def reply_from(self, request_id: int, view: View) -> None:
-        """See `SlicedSink`."""
         if not self._offer_large(request_id, view):
             view.close()
 
@@ -128,15 +125,12 @@ class Requester(ClientSink, SlicedSink):
         return True
 
     def notify(self, notification: bytes) -> None:
-        """See `Sink`."""
         if not self.is_gone:
             self._on_notification(notification)
 
     def flush(self) -> None:
-        """See `Sink`."""
         if not self.is_gone:
             self._output.flush()
 
     def is_slow(self) -> bool:
-        """See `Sink`."""
         return self._output.is_slow()

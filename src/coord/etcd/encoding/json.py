@@ -37,20 +37,18 @@ _BLANKS: Final = b" \t\r\n"
 
 @define
 class JsonEncoding:
-    """The encoding of the JSON gateway: see `Encoding`."""
+    """The `Encoding` of the JSON gateway."""
 
     node: NodePort
     separator: ClassVar[bytes] = b","
 
     def read(self, name: str, data: bytes) -> Message:
-        """See `Encoding`."""
         values, steps = _steps(name, data)
         for _ in steps:
             pass
         return values
 
     def read_in_steps(self, name: str, data: bytes) -> Generator[None, None, Message]:
-        """See `Encoding`."""
         # The parser cannot pause, and makes 70 bytes of each `{}`. No real name or URL has many of these characters.
         objects = data.count(b"{")
         check_counts(name, data.count(b",") + data.count(b"[") + objects, objects - 1)
@@ -60,20 +58,16 @@ class JsonEncoding:
         return values
 
     def decode_error_status(self, error: DecodeError) -> tuple[int, str]:
-        """See `Encoding`."""
         return INVALID_ARGUMENT, str(error)
 
     def header(self, revision: int) -> Message:
-        """See `Encoding`."""
         cluster, term, _ = self.node.context
         return [cluster, self.node.member_id, revision, term]
 
     def write(self, name: str, values: Sequence[Any]) -> bytes:
-        """See `Encoding`."""
         return orjson.dumps(_write(name, values))
 
     def write_header_only(self, revision: int) -> bytes:
-        """See `Encoding`."""
         return self.write("DefragmentResponse", [self.header(revision)])
 
     def read_plain_get(self, data: bytes) -> bytes:
@@ -81,27 +75,21 @@ class JsonEncoding:
         return b""
 
     def write_plain_get(self, revision: int, record: Message) -> bytes:
-        """See `Encoding`."""
         return self.write("RangeResponse", [self.header(revision), [key_value(record)], False, 1])
 
     def field(self, name: str, place: int, value: Any) -> bytes:
-        """See `Encoding`."""
         return self.write(name, [*[None] * place, value])[1:-1]
 
     def items(self, name: str, place: int, items: Sequence[Any]) -> bytes:
-        """See `Encoding`."""
         return orjson.dumps(list(map(_to_json(MESSAGES[name][place].type), items)))[1:-1]
 
     def around_items(self, field: Field) -> tuple[bytes, bytes]:
-        """See `Encoding`."""
         return b'"%b":[' % field.name.encode(), b"]"
 
     def around_message(self, field: Field | None, size_bytes: int) -> tuple[bytes, bytes]:
-        """See `Encoding`."""
         return b"{" if field is None or field.is_repeated else b'"%b":{' % field.name.encode(), b"}"
 
     def events(self, revision: int, watches: Sequence[int], events: Message) -> Iterator[bytes]:
-        """See `Encoding`."""
         for watch_id in watches:
             values = [self.header(revision), watch_id, False, False, 0, "", False, events]
             yield self.write("WatchResponse", values)

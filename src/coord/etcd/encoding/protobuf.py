@@ -327,7 +327,7 @@ def _to_wire(field: Field) -> Callable[[Any], bytes]:
 
 @define
 class ProtobufEncoding:
-    """The encoding for gRPC. Most of a header is encoded only when it changes."""
+    """The `Encoding` for gRPC. Most of a header is encoded only when it changes."""
 
     node: NodePort
     _context: tuple[int, int, int] = (-1, -1, -1)
@@ -347,7 +347,6 @@ class ProtobufEncoding:
         return INTERNAL, f"grpc: error unmarshalling request: {error}"
 
     def header(self, revision: int) -> bytes:
-        """See `Encoding`."""
         context = self.node.context
         if context == self._context and revision == self._revision:
             return self._header
@@ -360,21 +359,17 @@ class ProtobufEncoding:
         return self._header
 
     def write_header_only(self, revision: int) -> bytes:
-        """See `Encoding`."""
         header = self.header(revision)
         return b"\x0a" + varint(len(header)) + header
 
     def read_plain_get(self, data: bytes) -> bytes:
-        """See `Encoding`."""
         size = len(data) - 2
         return data[2:] if 0 < size < 0x80 and data[0] == 0x0A and data[1] == size else b""
 
     def write_plain_get(self, revision: int, record: Message) -> bytes:
-        """See `Encoding`."""
         return _write_plain_get(self.header(revision), record)
 
     def field(self, name: str, place: int, value: Any) -> bytes:
-        """See `Encoding`."""
         values: Message = [None] * len(MESSAGES[name])
         values[place] = value
         return write(name, values)
@@ -384,11 +379,9 @@ class ProtobufEncoding:
         return self.field(name, place, items)
 
     def around_items(self, field: Field) -> tuple[bytes, bytes]:
-        """See `Encoding`."""
         return b"", b""
 
     def around_message(self, field: Field | None, size_bytes: int) -> tuple[bytes, bytes]:
-        """See `Encoding`."""
         return b"" if field is None else varint(field.number << 3 | 2) + varint(size_bytes), b""
 
     def events(self, revision: int, watches: Sequence[int], events: Message) -> Iterator[bytes]:

@@ -161,7 +161,6 @@ class EtcdSnapshot:
         self._read = joined(b"".join(buffers) for buffers in SnapshotEncoder(self.view, no_pause).chunks())
 
     def __call__(self, length: int) -> bytes:
-        """See `Read`."""
         return self._read(length)
 
     def with_own_size(self, contents: Contents) -> Contents:

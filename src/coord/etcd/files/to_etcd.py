@@ -42,7 +42,6 @@ class _Rows:
     _imports: UnfinishedImports = field(factory=UnfinishedImports)
 
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """See `PairConsumer`."""
         rows = [value[CHECKSUM_BYTES:] for value in values]
         if name == RECORDS:
             self.counts.changes += len(rows)

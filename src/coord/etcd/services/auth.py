@@ -19,7 +19,6 @@ class Authenticate(MultiStepCall):
     needs_login = False
 
     def steps(self, name: str, password: str) -> Steps[None]:
-        """See `MultiStepCall`."""
         revision, token = yield Request(Method.AUTHENTICATE, [name, password])
         if not token:
             self.connection.early_login = self._requester.login if self._requester.login.name else None
@@ -33,7 +32,6 @@ class UserAdd(MultiStepCall):
     request_type, response_type = "AuthUserAddRequest", "AuthUserAddResponse"
 
     def steps(self, name: str, password: str, options: Message | None, hashed: str) -> Steps[None]:
-        """See `MultiStepCall`."""
         if not (options and options[0]):
             hashed = yield from _hash_of(password, hashed)
         elif password or hashed:
@@ -48,7 +46,6 @@ class UserChangePassword(MultiStepCall):
     request_type, response_type = "AuthUserChangePasswordRequest", "AuthUserChangePasswordResponse"
 
     def steps(self, name: str, password: str, hashed: str) -> Steps[None]:
-        """See `MultiStepCall`."""
         hashed = yield from _hash_of(password, hashed)
         # After this read, the node knows of each change that was acknowledged before the call.
         yield Request(Method.USER_GET, [name])

@@ -135,7 +135,6 @@ class Lock(_Contending):
     request_type, response_type = "LockRequest", "LockResponse"
 
     def steps(self, name: bytes, lease: int) -> Steps[None]:
-        """See `MultiStepCall`."""
         contender, revision = yield from self.contend(name, lease, None, "mutex: session is expired")
         self.answer(revision, contender.key)
 
@@ -146,7 +145,6 @@ class Unlock(_ConcurrencyCall):
     request_type, response_type = "UnlockRequest", "UnlockResponse"
 
     def steps(self, key: bytes) -> Steps[None]:
-        """See `MultiStepCall`."""
         revision, _ = yield Request(Op.DELETE_RANGE, [key])
         self.answer(revision)
 
@@ -157,7 +155,6 @@ class Campaign(_Contending):
     request_type, response_type = "CampaignRequest", "CampaignResponse"
 
     def steps(self, name: bytes, lease: int, value: bytes) -> Steps[None]:
-        """See `MultiStepCall`."""
         contender, _ = yield from self.contend(name, lease, value, _NOT_LEADER)
         self.answer(contender.revision, [name, contender.key, contender.create_revision, contender.lease])
 
@@ -181,7 +178,6 @@ class Proclaim(_ConcurrencyCall):
     request_type, response_type = "ProclaimRequest", "ProclaimResponse"
 
     def steps(self, leader: list[Any] | None, value: bytes) -> Steps[None]:
-        """See `MultiStepCall`."""
         key, create_revision = _parse_leader(leader)
         put = [int(Op.PUT), [key, value, 0, False, False, True]]
         revision, (is_leader, _) = yield _if_unchanged(_CREATE, key, create_revision, put)
@@ -196,7 +192,6 @@ class Resign(_ConcurrencyCall):
     request_type, response_type = "ResignRequest", "ResignResponse"
 
     def steps(self, leader: list[Any] | None) -> Steps[None]:
-        """See `MultiStepCall`."""
         key, create_revision = _parse_leader(leader)
         revision, _ = yield _if_unchanged(_CREATE, key, create_revision, [int(Op.DELETE_RANGE), [key]])
         self.answer(revision)
@@ -208,7 +203,6 @@ class Leader(_ConcurrencyCall):
     request_type, response_type = "LeaderRequest", "LeaderResponse"
 
     def steps(self, name: bytes) -> Steps[None]:
-        """See `MultiStepCall`."""
         revision, (found, _, _) = yield Request(Method.RANGE, _oldest(name + b"/"))
         if not found:
             raise ApiError("election: no leader")
@@ -222,7 +216,6 @@ class Observe(_ConcurrencyCall):
     is_server_streaming = True
 
     def steps(self, name: bytes) -> Steps[None]:
-        """See `MultiStepCall`."""
         prefix = name + b"/"
         while True:
             revision, (found, _, _) = yield Request(Method.RANGE, _oldest(prefix))

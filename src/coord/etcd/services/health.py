@@ -17,7 +17,6 @@ class HealthCheck(StreamHandler):
     request_type, response_type = "HealthCheckRequest", "HealthCheckResponse"
 
     def on_request(self, request: list[Any]) -> None:
-        """See `StreamHandler`."""
         if request == [""]:
             self.connection.answer(self.stream, self.connection.encoding.write(self.response_type, [_SERVING]))
         else:
@@ -31,6 +30,5 @@ class HealthWatch(StreamHandler):
     is_server_streaming = True
 
     def on_request(self, request: list[Any]) -> None:
-        """See `StreamHandler`."""
         status = _SERVING if request == [""] else _SERVICE_UNKNOWN
         self.connection.send(self.stream, self.connection.encoding.write(self.response_type, [status]))

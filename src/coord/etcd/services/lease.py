@@ -24,7 +24,6 @@ class KeepAlive(StreamHandler):
         self._is_half_closed = False
 
     def on_request(self, request: list[Any]) -> None:
-        """See `StreamHandler`."""
         self._waiting += 1
         self._requester.request(int(Method.LEASE_KEEP_ALIVE), [request], self._on_reply)
 
@@ -38,7 +37,6 @@ class KeepAlive(StreamHandler):
         self._end_if_done()
 
     def on_half_close(self) -> None:
-        """See `StreamHandler`."""
         self._is_half_closed = True
         self._end_if_done()
 

@@ -27,7 +27,6 @@ class Defragment(StreamHandler):
     request_type, response_type = "DefragmentRequest", "DefragmentResponse"
 
     def on_request(self, request: list[Any]) -> None:
-        """See `StreamHandler`."""
         self.connection.answer(self.stream, self.connection.encoding.write(self.response_type, []))
 
 
@@ -38,7 +37,6 @@ class Snapshot(MultiStepCall):
     is_server_streaming = True
 
     def steps(self) -> Steps[None]:
-        """See `MultiStepCall`."""
         backup = yield from _begin()
         size = 0
         while not size:

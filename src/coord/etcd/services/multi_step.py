@@ -98,14 +98,12 @@ class MultiStepCall(StreamHandler):
     # ---- the caller
 
     def on_request(self, request: list[Any]) -> None:
-        """See `StreamHandler`."""
         if self._steps is None:
             self._steps = self.steps(*request)
             self._outcome = None, None
             self._resume()
 
     def end(self) -> None:
-        """See `StreamHandler`."""
         self.is_gone = True
         if self._requester.open and not self.cleans_up:
             self._requester.end()
@@ -116,12 +114,10 @@ class MultiStepCall(StreamHandler):
     # ---- the node
 
     def flush(self) -> None:
-        """See `Output`."""
         self._resume()
         self.connection.flush()
 
     def is_slow(self) -> bool:
-        """See `Output`."""
         return self.connection.is_slow(self.stream)
 
     def _resume(self) -> None:

@@ -41,12 +41,10 @@ class Reflection(StreamHandler):
     is_client_streaming = is_server_streaming = True
 
     def on_request(self, request: list[Any]) -> None:
-        """See `StreamHandler`."""
         answer = self.connection.encoding.write(
             self.response_type, [request[0], request, *_answer(request, type(self).files())]
         )
         self.connection.send(self.stream, answer)
 
     def on_half_close(self) -> None:
-        """See `StreamHandler`."""
         self.connection.finish(self.stream, OK, "")

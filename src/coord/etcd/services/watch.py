@@ -78,7 +78,6 @@ class WatchStream(StreamHandler):
         """They wait for the end of a large revision. A cancel could not end its message."""
 
     def on_request(self, request: list[Any]) -> None:
-        """See `StreamHandler`."""
         if len(self._requests) >= REQUESTS_OPEN_PER_CONNECTION or len(self._backlog) >= _BACKLOG_MAX:
             self.connection.finish(self.stream, *status_of(too_many_requests()))
         elif self._is_writing or self._requests:
@@ -138,7 +137,6 @@ class WatchStream(StreamHandler):
                 self._respond(result, [_NO_ID])
 
     def end(self) -> None:
-        """See `StreamHandler`."""
         self._requester.end()
         self._backlog.clear()
         self._requests.clear()
@@ -197,7 +195,6 @@ class WatchStream(StreamHandler):
     # ---- large revisions
 
     def _write_revision(self, watch: Watch, revision: int, fragments: Callable[[], Iterator[Fragment]]) -> Steps:
-        """See `WriteRevision`."""
         self._queue_events()
         while self.is_slow():
             yield False
@@ -269,7 +266,6 @@ class WatchStream(StreamHandler):
     # ---- the requester's output
 
     def flush(self) -> None:
-        """See `Output`."""
         self._queue_events()
         if self._end_reason or (self._is_in_message and not self._is_writing):
             self.connection.finish(self.stream, UNAVAILABLE, self._end_reason or _CUT)
@@ -280,7 +276,6 @@ class WatchStream(StreamHandler):
         self.connection.flush()
 
     def is_slow(self) -> bool:
-        """See `Output`."""
         if self._is_writing or self._is_in_message or self._end_reason or self._backlog or self._requests:
             return True
         return self._event_bytes > EVENTS_JOINED_BYTES or self.connection.is_slow(self.stream)
