@@ -250,9 +250,9 @@ def test_only_long_reads_wait_while_the_budget_is_tight() -> None:
             yield
         return NULL
 
-    rig.reader.serializable(Read(long, 1, float("inf"), partial(collect, 5)))
-    rig.reader.serializable(Read(short, 2, float("inf"), partial(collect, 0)))
-    for _ in range(20):
+    rig.reader.serializable(Read(long, 1, float("inf"), partial(collect, 20)))
+    rig.reader.serializable(Read(short, 2, float("inf"), partial(collect, 2)))
+    for _ in range(50):
         rig.reader.turn()
     assert (long.answered, short.answered) == (0, 1)
     rig.reader.are_buffers_tight = lambda: False

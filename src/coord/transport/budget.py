@@ -76,18 +76,16 @@ class BufferBudget:
 
     def on_tick(self, tick: int) -> None:
         """Close the stalled links that hold the most, while the budget is tight."""
-        for link in self._stalled(tick):
+        for link in tuple(self._held):
             # The kernel reports room only when a third of its buffer is free, which takes a slow reader long.
             link.send_buffered()
-        stalled = sorted(self._stalled(tick), key=lambda link: -self._held[link].size_bytes)
+        stalled = [link for link, held in self._held.items() if tick - held.since > _STALL_TICKS]
+        stalled.sort(key=lambda link: -self._held[link].size_bytes)
         stalled_bytes = sum(self._held[link].size_bytes for link in stalled)
         # Links that hold little together are not the cause, so they stay.
         self._evict(stalled, min(self.total_bytes - self.limit_bytes // 2, stalled_bytes - self.limit_bytes // 4))
         if not self.is_tight:
             current_link_timer().remove(self)
-
-    def _stalled(self, tick: int) -> list[Holder]:
-        return [link for link, held in self._held.items() if tick - held.since > _STALL_TICKS]
 
     def _eviction_order(self, link: Holder) -> tuple[int, int]:
         held = self._held[link]

@@ -22,6 +22,8 @@ from coord.node.reads.views import SlicedSink
 
 SMALL_RESULT_BYTES: Final = REPLY_BYTES_MAX // REQUESTS_OPEN_PER_CONNECTION
 """Such a result is sent even to a slow client: those of all its open requests are no larger than one reply."""
+_SHORT_READ_SLICES: Final = 8
+"""A read with no more slices has a small reply. Time does not show that: on a busy machine any read uses up a turn."""
 _SCANNED_PER_TURN: Final = 256
 """How many postponed reads a turn checks."""
 
@@ -52,6 +54,7 @@ class LongReads:
 
     def add(self, read: Read, steps: Steps) -> None:
         """Queue the steps of a read."""
+        read.slices = 0
         self._running.append((read, steps))
 
     def wait_for_client(self, read: Read) -> None:
@@ -72,9 +75,9 @@ class LongReads:
         """Run steps until the turn's time is up. A read that is not done then waits behind the others."""
         while self._running:
             read, steps = self._running.popleft()
-            if read.sink in self._long and self._long[read.sink] is read:
+            if has_slot := self._long.get(read.sink) is read:
                 del self._long[read.sink]
-            elif _is_slow(read.sink):
+            if self._waits_for_buffers(read) if has_slot else _is_slow(read.sink):
                 self._postpone(read, steps)
                 continue
             # S7: the first step pins the revision. A client that was told a later one would go on reading from there,
@@ -83,6 +86,7 @@ class LongReads:
             try:
                 while True:
                     next(steps)
+                    read.slices += 1
                     if clock() >= deadline:
                         self._interrupt(read, steps)
                         return
@@ -113,10 +117,12 @@ class LongReads:
             self._postpone(*self._running.popleft())
 
     def _has_slot(self, read: Read) -> bool:
-        # A read with a revision has begun, and was too long for one turn. etcd's clients get theirs in slices.
-        if read.revision and not isinstance(read.sink, SlicedSink) and self.are_buffers_tight():
-            return False
-        return len(self._long) < RANGES_COLLECTED_MAX and read.sink not in self._long
+        is_free = len(self._long) < RANGES_COLLECTED_MAX and read.sink not in self._long
+        return is_free and not self._waits_for_buffers(read)
+
+    def _waits_for_buffers(self, read: Read) -> bool:
+        # etcd's clients get their answers in slices.
+        return read.slices > _SHORT_READ_SLICES and not isinstance(read.sink, SlicedSink) and self.are_buffers_tight()
 
     def _interrupt(self, read: Read, steps: Steps) -> None:
         _lift_deadline(read)

@@ -40,6 +40,8 @@ class Read:
     """Makes a read urgent: it is served when this is true for the index of its round, whatever is applied."""
     size_bytes: int = 0
     """The memory of its arguments, if these can be large."""
+    slices: int = 0
+    """How many slices a read has done since it last began."""
 
 
 def size_of(arguments: list[Any]) -> int:
