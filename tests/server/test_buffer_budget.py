@@ -15,7 +15,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from coord.codec import NULL
 from coord.etcd.encoding.protobuf import write
 from coord.etcd.link import ByteLink, JsonLink
-from coord.limits import CLIENT_BUFFERS_STALL_S, KIB, MIB
+from coord.limits import CLIENT_BUFFERS_STALL_S, KIB, MIB, PING_TIMEOUT_S
 from coord.node.reads.long_reads import Steps
 from coord.node.reads.reader import Read
 from coord.observe.log import RecordingLog
@@ -175,6 +175,17 @@ def test_a_reader_that_is_too_slow_to_make_its_socket_writable_stays() -> None:
                 await rig.read(reader, 30 * KIB)
         assert rig.budget.is_tight
         assert rig.count_open(readers) == 5
+
+    play(scenario)
+
+
+def test_a_client_that_reads_a_large_answer_need_not_answer_the_ping_behind_it() -> None:
+    async def scenario(rig: Rig) -> None:
+        [reader], answer = await rig.ask("coord"), b""
+        for _ in range(int(PING_TIMEOUT_S) + 3):
+            await rig.pass_time(1)
+            answer += await rig.read(reader, 40 * KIB)
+        assert bytes(MIB) in answer + await rig.read(reader)
 
     play(scenario)
 
