@@ -106,7 +106,7 @@ class Trial:
 
 
 async def until(is_so: Callable[[], bool], within_s: float = 10.0, *, each_s: float = 0.005) -> None:
-    """Wait until a condition holds, and look each `each_s`."""
+    """Wait until a condition holds, and poll each `each_s`."""
     with trio.fail_after(within_s):
         while True:
             if is_so():
@@ -117,8 +117,15 @@ async def until(is_so: Callable[[], bool], within_s: float = 10.0, *, each_s: fl
 Story = Callable[[Trial], Awaitable[None]]
 
 
-def play_three(story: Story, *, start: tuple[str, ...] = NAMES, limit_s: float = 1_000.0, **settings: Any) -> Trial:
-    """Run a story on three members in virtual time. If all start, it begins when all have joined.
+def play_three(
+    story: Story,
+    *,
+    names: tuple[str, ...] = NAMES,
+    start: tuple[str, ...] | None = None,
+    limit_s: float = 1_000.0,
+    **settings: Any,
+) -> Trial:
+    """Run a story on three members, or on `names`, in virtual time. If all start, it begins when all have joined.
 
     Before that, the loss of one member can be the loss of the quorum (S1).
     """
@@ -130,10 +137,10 @@ def play_three(story: Story, *, start: tuple[str, ...] = NAMES, limit_s: float =
                 ping_timeouts = PingTimeouts(PEER_PING_IDLE_S, PEER_PING_TIMEOUT_S)
                 trial = Trial(nursery, SimNetwork(random.Random(1), ping_timeouts))
                 trials.append(trial)
-                for name in NAMES:
-                    trial.add_host(name, **settings)
-                await trial.start(*start)
-                if start == NAMES:
+                for name in names:
+                    trial.add_host(name, names, **settings)
+                await trial.start(*(names if start is None else start))
+                if start in (None, names):
                     await trial.joined()
                 await story(trial)
                 nursery.cancel_scope.cancel()

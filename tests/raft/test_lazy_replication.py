@@ -1,4 +1,4 @@
-"""Lazy replication: a follower that no quorum needs gets new entries once a tick, unless somebody waits for them there."""
+"""Lazy replication: a follower outside the quorum gets new entries once a tick, unless somebody waits there."""
 
 from __future__ import annotations
 

@@ -6,6 +6,8 @@ import pytest
 import trio
 
 from coord.errors import DataDirError
+from coord.limits import PEER_LINKS_MAX
+from coord.protocol.entries import Member
 from coord.protocol.ops import Method
 from coord.testing.cluster import leaves
 from tests.node.cluster_rig import Trial, play_three, until
@@ -140,5 +142,72 @@ def test_a_hello_that_is_overtaken_by_acknowledgements_is_no_sign_of_a_lost_disk
         assert not trial.hosts[slow].log.of("node.past.lost")
         assert trial.nodes[slow].rejoin.incarnation == before
         assert not trial.nodes[receiver].rejoin.blank()
+
+    play_three(story)
+
+
+def test_a_leader_publishes_a_new_incarnation_that_its_disk_already_knows() -> None:
+    """S35: it has accepted the member while all counted, or before it had a cluster, and may have restarted since."""
+
+    async def story(trial: Trial) -> None:
+        leader = trial.nodes[await trial.leader()]
+        node = trial.nodes[trial.followers()[0]]
+        node.rejoin.on_own_rollback("refused by a member", node.rejoin.incarnation)
+        options = node.options
+        leader.env.directory.remember_peer(node.member_id, options.incarnation, options.boot, options.nonce)
+        assert node.rejoin.is_rejoining
+        await until(lambda: not node.rejoin.is_rejoining)
+
+    play_three(story)
+
+
+@pytest.mark.parametrize("remedy", ["start the fifth", "stop the rolled-back member"])
+def test_three_of_five_wait_while_a_rolled_back_member_has_the_longest_log(remedy: str) -> None:
+    """The limit of S35. The three cannot know that its tail was never acknowledged: one of them may be rolled back too.
+
+    And S33 lets it count only when every voter answers. So either remedy is the operator's.
+    """
+
+    async def story(trial: Trial) -> None:
+        longest = await trial.leader()
+        await trio.sleep(1)
+        *three, fifth = trial.followers()
+        for name in (*three, fifth):
+            await trial.kill(name)
+        with trio.move_on_after(0.2):
+            await trial.client(longest).put(b"tail", b"yes")
+        await trial.kill(longest)
+        copy = trial.hosts[longest].image()
+        # One member sees a later start, and so detects the rollback.
+        await trial.start(longest, three[0])
+        await trio.sleep(0.5)
+        await trial.kill(longest)
+        trial.hosts[longest].roll_back(copy)
+        await trial.start(longest, *three[1:])
+        await until(lambda: trial.nodes[longest].rejoin.is_rejoining)
+        with pytest.raises(trio.TooSlowError):
+            await until(lambda: any(node.raft.leader_id for node in trial.nodes.values()), 6.0, each_s=0.05)
+        if remedy == "start the fifth":
+            await trial.start(fifth)
+        else:
+            await trial.kill(longest)
+            await trial.leader()
+            await trial.start(longest)
+        await trial.leader()
+        await until(lambda: not trial.nodes[longest].rejoin.is_rejoining)
+        assert await trial.client(longest).get(b"tail") == (b"yes" if remedy == "start the fifth" else None)
+
+    play_three(story, names=("n1", "n2", "n3", "n4", "n5"))
+
+
+def test_a_node_dials_a_bounded_number_of_members_that_its_log_does_not_know() -> None:
+    """The newest stay, because one of them may be the leader of a member whose disk is older than it."""
+
+    async def story(trial: Trial) -> None:
+        node = trial.nodes["n1"]
+        unknown = range(1, PEER_LINKS_MAX + 11)
+        for member in unknown:
+            node.discover(Member(member, f"x{member}", (f"http://x{member}:7380",), ()))
+        assert node.peers.traffic().keys() == {*unknown[10:], *node.members()} - {node.member_id}
 
     play_three(story)

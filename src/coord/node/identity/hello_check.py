@@ -163,7 +163,8 @@ def needs_probe(hello: Hello, answer: Welcome | Refusal, local: LocalView) -> bo
     if not hello.member or hello.purpose is Purpose.PROBE:
         return False
     if boot_id_of(hello) == local.peers.get(hello.member):
-        return _has_lost_entries(answer)
+        # S35: only a probe gets a rejoining member published, even if its boot was accepted here before.
+        return isinstance(answer, Refusal) and answer.code in (RefusalCode.LOST_ENTRIES, RefusalCode.RETURNING)
     return isinstance(answer, Welcome) or answer.code in ROLLBACK_CODES
 
 
@@ -191,7 +192,7 @@ def recheck_hello(hello: Hello, before: LocalView, local: LocalView, responder: 
     """
     answer = check_hello(hello, local, responder)
     is_answered = responder is not None and responder.boot_id == boot_id_of(hello)
-    if _has_lost_entries(answer):
+    if isinstance(answer, Refusal) and answer.code is RefusalCode.LOST_ENTRIES:
         is_fresh = is_answered and hello.knowledge is not None
         if not is_fresh or not has_lost_acknowledged(
             before.acknowledged.get(hello.member), hello.last_index, hello.knowledge
@@ -203,10 +204,6 @@ def recheck_hello(hello: Hello, before: LocalView, local: LocalView, responder: 
         # The caller would be published, and it may be a clone.
         return Refusal(RefusalCode.NOT_READY, "the member does not answer at its peer URLs: try again", local.knowledge)
     return answer
-
-
-def _has_lost_entries(answer: Welcome | Refusal) -> bool:
-    return isinstance(answer, Refusal) and answer.code is RefusalCode.LOST_ENTRIES
 
 
 def claimant_of(hello: Hello, peer: str) -> Claimant:
