@@ -106,7 +106,7 @@ class AuthStore:
     users: dict[str, User] = field(factory=dict)
     roles: dict[str, Permissions] = field(factory=dict)
     last_valid_login: Login | None = None
-    """The last login that has passed `check_login`. Requests come in frames, so limit are of this one."""
+    """The last login that has passed `check_login`. Requests come in frames, so most are of this one."""
     gets: dict[str, tuple[bytes, bytes]] = field(factory=dict)
     """By user, keys that it may certainly get, as `start <= key < end`. For other keys, `check` decides."""
     rows: RowWriter = field(init=False)

@@ -1,5 +1,4 @@
-"""The lessor counts the time of leases on the leader, and proposes expiries. A lease expires only through the log
-(S22).
+"""The lessor counts the time of leases on the leader. A lease expires only by an entry that it proposes (S22).
 
 Renewals are not log entries. But for a lease that missed a renewal, the leader writes a *checkpoint* into the log: the
 time that is left. The next leader counts from it (S23). If there is a checkpoint, applied or proposed, a renewal is

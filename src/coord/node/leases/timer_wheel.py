@@ -1,7 +1,7 @@
 """A timer wheel: when each lease must be checked next.
 
 Each tick has a bucket of leases, so a timer costs the same however many leases there are. With a heap, ten thousand
-sessions that renew three times a TTL would pop_due a hundred thousand needless comparisons.
+sessions that renew three times a TTL would take a hundred thousand needless comparisons.
 """
 
 from __future__ import annotations
