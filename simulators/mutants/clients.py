@@ -272,12 +272,11 @@ def hunt(seed: int, setting: str) -> SeedResult:
     )
 
     report: exactly_once_sim.Report | recipe_sim.Report
+    scenario = (exactly_once_scenarios.SCENARIOS | recipe_scenarios.SCENARIOS | watch_scenarios.SCENARIOS).get(setting)
+    # Below, any exception counts as the bug.
+    assert scenario or setting in (*PLANS, "owners"), f"there is no setting {setting!r}"
     try:
-        if scenario := {
-            **exactly_once_scenarios.SCENARIOS,
-            **recipe_scenarios.SCENARIOS,
-            **watch_scenarios.SCENARIOS,
-        }.get(setting):
+        if scenario:
             scenarios.play(scenario, seed, **exactly_once_scenarios.OPTIONS.get(setting, {}))
             return SeedResult(1, "")
         if setting == "owners":

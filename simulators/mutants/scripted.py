@@ -42,7 +42,7 @@ MUTANTS: Final = (
     _mutant(
         "keep the lock of a dropped generator",
         "S26",
-        _ASYNCIO + "test_a_generator_that_ends_in_another_task_releases_its_lock_and_spares_the_first_task",
+        _ASYNCIO + "test_a_generator_that_ends_in_another_task_releases_its_lock_and_does_not_cancel_the_first_task",
         ("coord.client.recipes.lock.aio", "if not is_in_async_generator():", "if True:"),
     ),
     _mutant(

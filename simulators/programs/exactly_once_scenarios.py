@@ -84,7 +84,7 @@ async def a_request_is_overtaken_by_later_ones(cluster: Cluster) -> None:
         assert await client.get("k") is None
 
 
-async def a_second_sending_is_refused(cluster: Cluster) -> None:
+async def a_retry_is_refused(cluster: Cluster) -> None:
     """S19: a member without a leader refuses the second send. This says nothing of the first, which was applied."""
     leader, one, other = await others(cluster)
     async with cluster.client(ME, endpoints=[leader, one], timeout=3.0) as client:
@@ -143,7 +143,7 @@ SCENARIOS: Final[dict[str, Scenario]] = {
         the_leader_dies_between_append_and_reply,
         a_follower_is_paused_with_a_forwarded_write_inside,
         a_request_is_overtaken_by_later_ones,
-        a_second_sending_is_refused,
+        a_retry_is_refused,
         a_forgotten_client_is_in_doubt,
     )
 }

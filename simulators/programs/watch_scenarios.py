@@ -59,7 +59,7 @@ class Watches:
         return [one.endpoint.host for one in self.client._core.connections if one.subscriptions]
 
 
-async def a_watch_without_news_outlives_compactions(cluster: Cluster) -> None:
+async def an_idle_watch_outlives_compactions(cluster: Cluster) -> None:
     """S30: other keys change, history is compacted up to the newest revision, and the watch's connection ends."""
 
     async def lose_the_leader(_: str) -> None:
@@ -91,7 +91,7 @@ async def a_watch_without_news_outlives_compactions(cluster: Cluster) -> None:
         _check(cluster, watches)
 
 
-async def watches_in_a_crowd_are_given_everything(cluster: Cluster) -> None:
+async def watches_that_share_a_connection_miss_nothing(cluster: Cluster) -> None:
     """S30: events of one watch, or answers to calls, say nothing of another watch that is behind."""
     async with cluster.client("follower") as client, AsyncExitStack() as stack:
         watches = Watches(client, stack)
@@ -166,8 +166,8 @@ def _pair(pair: KeyValue) -> list[Any]:
 SCENARIOS: Final[dict[str, Scenario]] = {
     scenario.__name__: scenario
     for scenario in (
-        a_watch_without_news_outlives_compactions,
-        watches_in_a_crowd_are_given_everything,
+        an_idle_watch_outlives_compactions,
+        watches_that_share_a_connection_miss_nothing,
         progress_waits_for_the_start_of_a_watch,
     )
 }
