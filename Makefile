@@ -14,12 +14,12 @@ USUAL := not sim and not conformance and not torture
 # These tests run clusters of processes and mostly wait. Two at a time leave CPU to those that depend on real time.
 # The tests of a file share a cluster, so one worker runs them.
 PROCESSES := tests/integration tests/docs/test_walkthrough.py tests/docs/test_members.py
-# These tests meet coord's libraries: links, CBOR, LMDB, logs, the command line, and a whole node.
+# These tests exercise coord's dependencies: links, CBOR, LMDB, logs, the command line, and a whole node.
 OF_LIBRARIES := tests/test_libraries.py tests/runtime tests/transport tests/protocol tests/observe tests/cli/test_flags.py \
 	tests/cli/test_command.py tests/cli/commands/test_cert.py tests/client/sync/test_client.py tests/server/test_real_node.py \
 	tests/simulation/test_deterministic.py tests/store/test_backend.py tests/store/test_damage.py \
 	tests/store/snapshot/test_snapshot.py
-# Tests start some hundreds of processes: what is compiled once is kept, whatever the environment says.
+# Tests start some hundreds of processes: keep compiled bytecode, whatever the environment says.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
@@ -86,10 +86,10 @@ bench-curves: $(VENV)/.dev ## measure coord over clients, keys, members, sizes a
 	@mkdir -p build/curves
 	$(BIN)/python bench/curves.py --json build/curves.json --draw build/curves $(ARGS)
 
-bench-steady: $(VENV)/.dev ## see that coord stays as it is under load, beside a compaction and a snapshot (eleven minutes)
+bench-steady: $(VENV)/.dev ## check that coord stays steady under load, during a compaction and a snapshot (eleven minutes)
 	$(BIN)/python bench/steady.py --check $(ARGS)
 
-bench-worst: $(VENV)/.dev ## send a node the worst requests that the limits allow; ARGS="'tiny-*' --doors grpc" (half an hour)
+bench-worst: $(VENV)/.dev ## send a node the worst requests that the limits allow; ARGS="'tiny-*' --apis grpc" (half an hour)
 	$(BIN)/python bench/worst_requests.py --check $(ARGS)
 
 torture: $(VENV)/.dev ## kill, pause, cut off and fail the disks of real nodes under load; needs strace
@@ -101,24 +101,24 @@ soak: $(VENV)/.dev ## run all features at once on real nodes, under the faults o
 	SEED=$(SEED) MINUTES=$(MINUTES) GRPC_VERBOSITY=NONE $(BIN)/python -m pytest -q -s --tb=short --basetemp=build/soak \
 		tests/integration/test_torture.py::test_soak </dev/null
 
-sim: $(VENV)/.dev ## run the simulators long (half an hour); SEED=n replays one run, with one line an event of Raft's
+sim: $(VENV)/.dev ## run the simulators long (half an hour); SEED=n replays one run, and traces Raft's events
 	$(BIN)/python -m simulators.raft.sim $(if $(filter file,$(origin SEED)),--seeds 0:1500 --jobs 2,--seed $(SEED) --trace)
 	SEED=$(SEED) $(BIN)/python -m pytest -q -n 2 --dist worksteal -m sim --hypothesis-seed=$(SEED) </dev/null
 
 model: $(VENV)/.dev ## visit every state of the model of disk rollback (two minutes)
 	$(BIN)/python -m simulators.disks.search
 
-mutants: $(VENV)/.dev ## plant known bugs, one by one, and see that the simulators find each (some minutes)
+mutants: $(VENV)/.dev ## plant known bugs, one by one, and check that the simulators find each (some minutes)
 	$(BIN)/python -m simulators.mutants.hunt
 
 conformance: $(VENV)/.dev ## compare with the installed etcd and etcdctl, and check the systemd unit
 	@command -v etcd >/dev/null || { echo 'needs etcd and etcdctl: apt-get install etcd-server etcd-client'; exit 1; }
 	$(BIN)/python -m pytest -q -m conformance
 
-clients: $(VENV)/.dev ## run other clients of etcd, unchanged, through fail-overs; ARGS="node java"
+clients: $(VENV)/.dev ## run other clients of etcd, unchanged, through failovers; ARGS="node java"
 	@$(BIN)/python -m tests.clients.run $(ARGS)
 
-docs: $(VENV)/.dev ## rewrite the pages that are made from the code
+docs: $(VENV)/.dev ## rewrite the pages that are generated from the code
 	$(BIN)/python -m docs.make
 	$(BIN)/python -m tests.conformance.document
 
@@ -137,6 +137,6 @@ $(VENV)/.base: pyproject.toml | $(VENV)/.made
 	@touch $@
 
 $(VENV)/.dev: pyproject.toml | $(VENV)/.made
-	@echo 'Installing coord and the tools of developers into $(VENV) (once) ...'
+	@echo 'Installing coord and the development tools into $(VENV) (once) ...'
 	@$(PIP) --editable '.[dev]'
 	@touch $(VENV)/.base $@

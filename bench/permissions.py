@@ -115,7 +115,7 @@ def measure(side: sides.ClusterSide, row: Row, options: argparse.Namespace) -> l
     least = options.pairs * (MOMENTS_PER_LOAD if is_long else 1)
     ratios: list[float] = []
     with during_one_load(side, row, options) if is_long else nullcontext(per_run(side, row, options)) as speed:
-        while len(ratios) < least or (len(ratios) < least * options.patience and not is_clear(ratios)):
+        while len(ratios) < least or (len(ratios) < least * options.extend and not is_clear(ratios)):
             speeds = {is_enabled: speed(is_enabled) for is_enabled in random.sample((False, True), 2)}
             ratios.append(speeds[True] / speeds[False] if speeds[False] else math.inf)
     return ratios
@@ -138,7 +138,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add_arguments(parser, seconds=0.4)
     parser.add_argument("--pairs", type=int, default=15)
-    parser.add_argument("--patience", type=int, default=5, help="times as many pairs for a row near the limit")
+    parser.add_argument("--extend", type=int, default=5, help="times as many pairs for a row near the limit")
     options = parser.parse_args()
     if any(row.is_grpc for row in options.rows):
         if missing := sides.missing():

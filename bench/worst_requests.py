@@ -2,7 +2,7 @@
 
     python bench/worst_requests.py                                  all rows, on every API
     python bench/worst_requests.py --list                           their names
-    python bench/worst_requests.py 'tiny-*' txn-gets --doors grpc   some of them
+    python bench/worst_requests.py 'tiny-*' txn-gets --apis grpc   some of them
     python bench/worst_requests.py delete-million --scale 0.2       with a fifth of the keys
 
 Each line has:
@@ -249,9 +249,9 @@ def _in_thread(function: Callable[[], str]) -> Future[str]:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("rows", nargs="*", default=["*"], help="names of rows, or patterns with *")
-    parser.add_argument("--doors", dest="apis", default=",".join(CLIENTS), help="of: %(default)s")
+    parser.add_argument("--apis", default=",".join(CLIENTS), help="of: %(default)s")
     parser.add_argument("--scale", type=float, default=1.0, help="the share of keys, bytes and requests")
-    parser.add_argument("--patience", type=float, default=30.0, help="a row ends after so many seconds of work")
+    parser.add_argument("--timeout", type=float, default=30.0, help="a row ends after so many seconds of work")
     parser.add_argument("--list", action="store_true", help="only name the rows")
     parser.add_argument("--check", action="store_true", help="end with status 1 if a row misses a limit")
     flags = parser.parse_args()
@@ -268,7 +268,7 @@ def main() -> int:
     print(HEADING, flush=True)
     results = []
     with tempfile.TemporaryDirectory(prefix="coord-bench-") as directory:
-        bench = Bench(Path(directory), flags.scale, flags.patience)
+        bench = Bench(Path(directory), flags.scale, flags.timeout)
         try:
             for row, api in ((row, api) for row in rows for api in apis if api in row.apis):
                 results.append(bench.run(row, api))

@@ -43,7 +43,7 @@ def reset_environment() -> None:
 reset_environment()
 
 
-# No test looks at the clock. In a new checkout, Hypothesis takes seconds for its first text.
+# No test has a deadline. In a new checkout, Hypothesis takes seconds for its first text.
 settings.register_profile("coord", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("coord")
 
@@ -80,7 +80,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         type=int,
         metavar="SEED",
         help="let Trio run the tasks of each pass in any order, drawn from SEED and the test's name: "
-        "what a test takes for granted shows in a few seeds, and the seed shows it again",
+        "a test that depends on the order fails within a few seeds, and the seed repeats it",
     )
 
 

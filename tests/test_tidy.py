@@ -93,6 +93,29 @@ HOMES = {
 FILE_LINES_MAX = 800
 """An alarm: a longer file probably holds two ideas. Never cut a file just to fit."""
 FUNCTION_LINES_MAX = 60
+
+RETIRED_WORDS = {
+    "read rounds?": "ReadIndex round",
+    "prompt campaigns?": "fast election",
+    "lone voters?": "single voter",
+    "rosters?": "membership",
+    "back in time|old disks?": "disk rollback, rolled-back disk",
+    "state checks?": "hash check",
+    "late watch(?:es)?": "unsynced watcher",
+    "audiences?": "watcher group",
+    "tenures?": "lease deadline",
+    "users count": "authentication is enabled",
+    "rights": "permissions",
+    "patience|time-outs?": "timeout",
+    "courtesy": "throttle",
+    "seams?": "environment",
+    "(?:stands?|stood) still": "stall",
+    "diall(?:er|ers|ed|ing)": "dialer, dialed, dialing",
+}
+"""Words that coord had invented, and the field's words for the same things. Each key is a regular expression."""
+FROZEN_TEXTS = ("new leases, users, roles and rights",)
+"""Texts that are recorded at apply keep their words, because all releases must record the same (S15)."""
+
 EVENT_NAME = re.compile(r"[a-z]+\.[a-z_]+\.[a-z_]+")
 
 RULES = ROOT / "docs" / "internals" / "rules.md"
@@ -337,6 +360,25 @@ def test_nothing_is_left_for_later() -> None:
     words = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
     wrong = [str(module.path.relative_to(ROOT)) for module in MODULES if words.search(module.text)]
     assert not wrong, "\n".join(wrong)
+
+
+def test_source_docs_and_names_of_tests_use_no_retired_word() -> None:
+    texts = {module.path: module.text for module in MODULES}
+    for page in [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *RULES.parent.glob("*.md")]:
+        texts[page] = page.read_text(encoding="utf-8")
+    for path in ROOT.glob("tests/**/test_*.py"):
+        texts[path] = " ".join([path.stem, *re.findall(r"def (test_\w+)", path.read_text(encoding="utf-8"))])
+    retired = re.compile(" (?:" + "|".join(f"({word})" for word in RETIRED_WORDS) + ")(?= )")
+    instead = list(RETIRED_WORDS.values())
+    wrong = set()
+    for path, text in texts.items():
+        for frozen_text in FROZEN_TEXTS:
+            text = text.replace(frozen_text, "")
+        # Identifiers are split into their words. Names with dots, such as those of log events, are left whole.
+        words = " ".join(re.findall(r"[A-Z]?[a-z]+(?:[.-][a-z]+)*|[A-Z]+(?![a-z])", text)).lower()
+        for found in retired.finditer(f" {words} "):
+            wrong.add(f"{path.relative_to(ROOT)}: '{found[0][1:]}': say '{instead[found.lastindex - 1]}'")
+    assert not wrong, "\n".join(sorted(wrong))
 
 
 def test_no_module_is_dead() -> None:

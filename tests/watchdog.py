@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from select import select
 
-MARK = "STARTED_BY_TESTS_OF"
+ANCESTOR_VARIABLE = "STARTED_BY_TESTS_OF"
 """The environment variable that names the pytest process from which a process descends."""
 DYING_S = 10.0
 """How long a process may take to print its stacks on a busy machine."""
@@ -48,7 +48,7 @@ def started_by(ancestor: int) -> list[int]:
 
 
 def orphans_of(ancestor: int) -> Iterator[int]:
-    mark = f"{MARK}={ancestor}".encode()
+    mark = f"{ANCESTOR_VARIABLE}={ancestor}".encode()
     for environ in Path("/proc").glob("[0-9]*/environ"):
         with suppress(OSError):
             if mark in environ.read_bytes().split(b"\0"):

@@ -35,7 +35,7 @@ Every line has these fields:
 - Clients can cause *limited* events. At most {LIMITED_PER_S} a second are written; `suppressed` in the next one is the
   number of those left out.
 - A node never waits for its log. If nobody reads stderr, it keeps some lines in memory and drops the rest. Later
-  `log.lines.dropped` tells how many.
+  `log.lines.dropped` says how many.
 """
 
 

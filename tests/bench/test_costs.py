@@ -40,5 +40,5 @@ def test_every_login_of_a_crowd_is_answered() -> None:
 
 
 def test_authentication_is_enabled_and_disabled_under_a_load() -> None:
-    printed = run("permissions.py", "--rows=lock,get-1-1", "--pairs=1", "--patience=1", "--keys=100").stdout
+    printed = run("permissions.py", "--rows=lock,get-1-1", "--pairs=1", "--extend=1", "--keys=100").stdout
     assert re.findall(r"^(\S+) +\S+ ±\s*\S+ +5$", printed, re.MULTILINE) == ["lock", "get-1-1"]

@@ -41,7 +41,7 @@ def test_source_files_that_a_page_names_exist(page: Path) -> None:
 
 
 def is_there(path: Path, anchor: str) -> bool:
-    """Tell whether a file exists, and has a heading for the anchor. Anchors are formed as on GitHub."""
+    """Return whether a file exists, and has a heading for the anchor. Anchors are formed as on GitHub."""
     if not anchor or not path.exists():
         return path.exists()
     headings = HEADING.findall(CODE.sub("", path.read_text(encoding="utf-8")))

@@ -108,7 +108,7 @@ def test_one_restored_and_two_empty_nodes_have_everything(cluster: ProcessCluste
             cluster["n1"].spawn()
             cluster["n1"].wait_ready()
             assert client.get("of a dead owner") is not None, "its owner has the full time to renew it"
-            assert client.revision > last, "no client goes back in time"
+            assert client.revision > last, "no client sees the revision fall"
             with pytest.raises(Compacted):
                 next(iter(watch))
         with pytest.raises(FenceLost):  # S38

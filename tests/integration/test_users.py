@@ -304,7 +304,7 @@ def test_operators_see_whom_auth_would_keep_out(tmp_path: Path) -> None:
             assert "gRPC from 127.0.0.1 at n1\n" in run(node, "auth check")[1]
             with pytest.raises(grpc.RpcError, match="authentication is not enabled"):
                 call(channel, "Auth/Authenticate", "alice", "secret", gives="AuthenticateResponse")
-            assert "gRPC" not in run(node, "auth check")[1], "it will log in when users count"
+            assert "gRPC" not in run(node, "auth check")[1], "it will log in when authentication is enabled"
         status, told = run(node, "auth check")
         assert (status, told.splitlines()[0]) == (0, "nobody is connected without a user, but these were lately:")
         assert re.search(r"old-app from 127\.0\.0\.1 at n1, \d+ s ago", told)

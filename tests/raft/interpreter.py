@@ -121,9 +121,9 @@ class Interpreter:
             words = text.partition("#")[0].split()
             if not words:
                 continue
-            verb = "do_" + words[0].replace("-", "_")
+            method = "do_" + words[0].replace("-", "_")
             try:
-                getattr(self, verb)(*words[1:])
+                getattr(self, method)(*words[1:])
                 self._work()
             except Exception as error:
                 what = error if isinstance(error, AssertionError) else repr(error)
@@ -175,7 +175,7 @@ class Interpreter:
             told.append(f"{index}@{term}" + ("" if data == b"noop" else f":{data.decode()}"))
         return told
 
-    # Verbs: the cluster.
+    # Commands: the cluster.
 
     def do_options(self, *texts: str) -> None:
         for text in texts:
@@ -240,7 +240,7 @@ class Interpreter:
         host.flush(int(kept))
         assert host.disk.store.index == host.image.index, "the store could not be synced"
 
-    # Verbs: the network.
+    # Commands: the network.
 
     def do_settle(self) -> None:
         for _ in range(10_000):
@@ -338,7 +338,7 @@ class Interpreter:
         else:
             self._tell(str(one), lambda raft: raft.snapshot_failed(other))
 
-    # Verbs: requests to members.
+    # Commands: requests to members.
 
     def do_tick(self, member: str, count: str = "1") -> None:
         for _ in range(int(count)):
@@ -373,7 +373,7 @@ class Interpreter:
     def do_read(self, member: str) -> None:
         self.host(member).read()
 
-    # Verbs: expectations.
+    # Commands: expectations.
 
     def do_expect(self, who: str, *words: str) -> None:
         if who == "refused":

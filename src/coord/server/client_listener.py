@@ -241,7 +241,7 @@ class ClientListener:
         try:
             await self._serve_connection(link)
         except OSError as error:
-            # The kernel was short of something, such as room to wait for this socket.
+            # The kernel was short of something, such as memory to poll this socket.
             self._on_refused(link.peer, 503, error.strerror or str(error))
             link.close(CLOSE_TRY_LATER, _TOO_MANY)
         except Exception as error:

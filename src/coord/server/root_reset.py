@@ -1,4 +1,4 @@
-"""Gives the user `root` a new password, for whoever may write to the data directory.
+"""Gives the user `root` a new password, on request of anybody with write access to the data directory.
 
 `coord auth reset-root` leaves a hash there. The node writes it to the log, and removes the file.
 """

@@ -180,7 +180,7 @@ class Link(ABC):
         """Return the next message. This is slower than `recv_many`, and is for handshakes and tests."""
 
     async def recv_short(self, bytes_max: int) -> bytes:
-        """Return the first message of a stranger. A link over a socket ends rather than buffer a longer one."""
+        """Return the first message of an unknown caller. A link over a socket ends if it is longer."""
         return await self.recv()
 
     @abstractmethod

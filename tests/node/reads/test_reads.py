@@ -259,7 +259,7 @@ def test_a_renewal_that_waits_for_an_expiry_times_out_and_leaves_with_its_connec
     async def scenario(host: SimHost, node: Node) -> None:
         client, gone = SimClient(node), SimClient(node)
         lease, _ = await client.write(Op.LEASE_GRANT, [2])
-        # The disk stands still, so that the expiry is proposed but not applied.
+        # The disk stalls, so that the expiry is proposed but not applied.
         node.log_writer.worker = Stuck()
         await trio.sleep(4)
         assert node.leases.is_expiring([lease])
@@ -294,7 +294,7 @@ def test_a_scan_past_its_deadline_ends(monkeypatch: pytest.MonkeyPatch) -> None:
         client.answered = answers.append
         async with trio.open_nursery() as nursery:
             nursery.start_soon(scan, client)
-            # Virtual time stands still while a node has work left, so the node's own tick does not come.
+            # Virtual time does not advance while a node has work left, so the node's own tick does not come.
             while not answers:
                 await trio.lowlevel.checkpoint()
                 node.reader.expire(node.reader.clock())
@@ -327,7 +327,7 @@ def test_a_long_range_is_answered_with_the_revision_that_it_shows(monkeypatch: p
             nursery.start_soon(write)
             nursery.start_soon(client.request, Method.RANGE, [b"k", b"l"])
             while not answers:
-                # Virtual time stands still while a node has work left, but a write needs it.
+                # Virtual time does not advance while a node has work left, but a write needs it.
                 clock.jump(0.001)
                 await trio.lowlevel.checkpoint()
         answer: Any = answers[0]

@@ -85,7 +85,7 @@ def test_short_messages_that_are_sent_together_leave_together(
                 assert await far.recv() == message
             near.close()
             near.send_many(messages)
-            assert len(counting.sizes) == calls + 1, "the goodbye alone"
+            assert len(counting.sizes) == calls + 1, "only the close frame"
 
     run(main)
 

@@ -69,7 +69,7 @@ def _hash_of(password: str, hashed: str) -> Steps[str]:
                 return text
         raise InvalidArgument("coord: hashedPassword must be the base64 of a bcrypt hash with a cost of 4 to 16")
     if not password:
-        # S42: the hash of the empty text would let in anybody who knows the name.
+        # S42: the hash of the empty text would authenticate anybody who knows the name.
         return DUMMY_HASH
     _, made = yield Request(Method.PASSWORD_HASH, [password])
     return str(made)

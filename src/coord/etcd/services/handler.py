@@ -35,7 +35,7 @@ class Connection(Protocol):
 
     @property
     def needs_size(self) -> bool:
-        """True if `begin_message` must be told the size."""
+        """True if `begin_message` needs the size."""
 
     def begin_message(self, stream: int, size_bytes: int, *, is_answer: bool = True) -> None:
         """Begin a message that follows in parts. With `is_answer`, it is the response to a unary call."""

@@ -67,7 +67,7 @@ class Logins:
     log: Log
     new_id: Callable[[], int]
     are_members_open: Callable[[], bool]
-    """Returns True if strangers could speak as a member. Then authentication keeps nobody out."""
+    """Returns True if any host could impersonate a member. Then authentication keeps nobody out."""
     token_life_s: float = TOKEN_TTL_S_DEFAULT
     connected: ConnectedClients = field(default=Factory(lambda logins: ConnectedClients(logins.clock), takes_self=True))
     _secret: bytes = b""
@@ -141,7 +141,7 @@ class Logins:
         if self.reader.can_read_index and not skips_read_index:
             self.reader.linearizable(read)
         else:
-            # Whoever repairs a cluster without a leader must be able to log in.
+            # An operator who repairs a cluster without a leader must be able to log in.
             self.reader.serializable(read)
 
     def _count_waiting(self, name: str, deadline: float, authenticate: Serve) -> Serve:
@@ -175,7 +175,7 @@ class Logins:
         user = auth.users.get(name)
         if user is None and not auth.is_enabled:
             return encode("")  # clients may name their user before there is one
-        # The time of an answer must not tell whether there is such a user. So a wrong password is always hashed.
+        # The time of an answer must not reveal whether there is such a user. So a wrong password is always hashed.
         passwords = {0: DUMMY_HASH} if user is None else user.passwords
         attempts, key = self._attempts.get(who, {}), digest + encode(list(passwords))
         self._check_backoff(who, 0 if key in attempts else len(attempts))
@@ -243,7 +243,7 @@ class Logins:
         return encode(self._token(sink.login))
 
     def _count_unhashed(self, who: UserAddress) -> None:
-        """Count a password that found no room or turn. A known one needs neither, so the refusal calls it wrong."""
+        """Count a password that the throttle refused. A known one is never throttled, so this one counts as wrong."""
         if who[0] in self._known:
             self._count_failure(who)
 
@@ -346,7 +346,7 @@ class Logins:
         return login
 
     def _refused(self, name: str, address: str, error: ApiError) -> ApiError:
-        """Log that somebody was not let in, and return the reason."""
+        """Log a refused login, and return the reason."""
         self.log("client.login.refused", peer=address, user=name, reason=error.text)
         return error
 

@@ -296,7 +296,7 @@ def _check_sender(hello: Hello, local: LocalView, responder: Responder | None) -
             "again, empty its --data-dir and add it with 'coord member add'",
         )
     # A member that lags does not know the members that were added since, and one of them may be its leader. The
-    # cluster's id rules out a mistake. Only TLS keeps strangers out: see `check_certificate_names`.
+    # cluster's id rules out a mistake. Only TLS keeps impostors out: see `check_certificate_names`.
     is_vouched_for = bool(hello.cluster_id and hello.cluster_id == local.cluster_id)
     if local.members and member not in local.members and not is_vouched_for:
         return Refusal(

@@ -81,7 +81,7 @@ def why_waiting(own: int, found: Mapping[str, Welcome]) -> str:
 
 
 def _is_sibling(own: int, welcome: Welcome) -> bool:
-    """Tell whether a cluster was restored from the same one as this, and nobody has joined it yet.
+    """Return whether a cluster was restored from the same one as this, and nobody has joined it yet.
 
     With etcd, each member is restored from the same file.
     """

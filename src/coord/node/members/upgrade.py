@@ -44,7 +44,7 @@ class Upgrade:
     is_leading: Callable[[], bool]
     is_linked: Callable[[int], bool]
     truncate_log: Callable[[int], bool]
-    """Works to drop the log up to an index, and tells whether that is done."""
+    """Truncates the log up to an index, and returns whether that is done."""
     delay_s: float
     """How long all members must have run before the version rises by itself. With 0 it does not."""
     needs: int

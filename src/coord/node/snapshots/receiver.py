@@ -124,7 +124,7 @@ class SnapshotReceiver:
             raise SnapshotRejectedError(f"entries up to {self.node.applied_index} are applied here already")
         if self.is_installing:
             raise SnapshotRejectedError("another snapshot is being installed here")
-        # Room for the file, for the store that is built from it, and for deletes meanwhile (S16).
+        # Space for the file, for the store that is built from it, and for deletes meanwhile (S16).
         needed = 2 * head.size_bytes + SPACE_RESERVE_BYTES
         self.disk.make_directory(self.directory)
         free = self.disk.free_bytes(self.directory)

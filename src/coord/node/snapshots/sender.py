@@ -264,7 +264,7 @@ class Snapshotter:
 
 
 async def _wait_drained(link: Link) -> None:
-    """Wait until the link has room. Whoever receives from the link learns of its end."""
+    """Wait until the link can take more. If it ends, the task that receives from it finds out."""
     try:
         await link.wait_drained(SNAPSHOT_CHUNK_BYTES)
     except LinkClosed:

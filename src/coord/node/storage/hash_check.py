@@ -241,7 +241,7 @@ class HashCheck:
         return now - since >= RESTART_DELAY_S and self.has_caught_up(member)
 
     def _begin(self) -> None:
-        """Propose a hash request. If there is no room for it now, the next `check` tries again."""
+        """Propose a hash request. If the queue is full, the next `check` tries again."""
         now = self.clock()
         self._is_under_way = self.propose(encode_hash_request(self.own_request()))
         if self._is_under_way:

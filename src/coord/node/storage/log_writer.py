@@ -211,7 +211,7 @@ class LogWriter:
 
     def _prepare(self) -> None:
         """Prepare the next segment, or recycle released ones, while writes go on."""
-        # S16: released segments come first. On a full disk, they are the only room that the log can get.
+        # S16: released segments come first. On a full disk, they are the only space that the log can get.
         job = self._release_job() or self.wal.prepare_job()
         self._may_prepare = self._is_preparing = job is not None
         if job is None:

@@ -70,11 +70,11 @@ class QuotaMonitor:
     """True if the members with free space on their disks are no quorum."""
 
     def has_space(self, growth_bytes: int) -> bool:
-        """Return whether a write may grow the store by `growth_bytes`: disk and quota have room, and no alarm is on."""
+        """Return whether a write may grow the store by `growth_bytes`: disk and quota allow it, and no alarm is on."""
         # S16: refuse at once, so that what is applied until the alarm is on fits into the reserve.
         if self._lacks_quorum or (self.is_disk_full() and not self._is_dispensable()):
             return False
-        # What apply would refuse must not take room in the log. On a full disk, deletes will need it.
+        # What apply would refuse must not take space in the log. On a full disk, deletes will need it.
         if self.machine.alarms and self.is_raised():
             return False
         if self.quota_bytes <= 0:
@@ -171,7 +171,7 @@ class QuotaMonitor:
     def _send_reports(self, report: SpaceReport, *, has_changed: bool) -> None:
         """Report at once if it may change the leader's decision, else now and then, because messages may be lost.
 
-        All members get a report when the disk becomes full, and when it has room again.
+        All members get a report when the disk becomes full, and when it has space again.
         """
         now = self.clock()
         state = (report.to, _is_over(report, True), _is_clear(report, True))

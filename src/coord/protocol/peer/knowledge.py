@@ -39,7 +39,7 @@ class Knowledge:
     yet. `acknowledged` holds `(member, incarnation, position)`: the last committed entry that each member is known to
     have acknowledged. Its term is 0 if only the index is known.
 
-    Release 0.2 does not send the rest. `term` is the sender's current term, and `is_voter` holds even while it is away.
+    Release 0.2 does not send the rest. `term` is the sender's current term, and `is_voter` holds even in a rejoin.
     `held` is the last committed entry of its own log: `committed` may be one that it was only told of.
     """
 

@@ -37,7 +37,7 @@ def _weaknesses(config: ServeConfig, members: Collection[Member]) -> Iterator[st
     if not config.peer_cert_file:
         return
     if config.peer_tls != "require":
-        yield f"with --peer-tls={config.peer_tls}, somebody in between can force links without TLS: go on to 'require'"
+        yield f"with --peer-tls={config.peer_tls}, a man in the middle can force links without TLS: go on to 'require'"
     with suppress(OSError):  # invalid files have an event of their own
         found = read_certificate(config.peer_cert_file, config.peer_key_file)
         for name in shared_wildcards(found.hosts if found else (), members):

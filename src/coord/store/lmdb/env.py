@@ -22,7 +22,7 @@ MAP_BYTES_MIN: Final = 256 * MIB
 _FULL: Final = (lmdb.MapFullError, lmdb.DiskError)
 """lmdb raises `DiskError` only for ENOSPC."""
 _EXHAUSTED: Final = tuple(map(os.strerror, (errno.EDQUOT, errno.EMFILE, errno.ENFILE)))
-"""LMDB reports these errors only by their text. Like a full disk, they end when there is room again."""
+"""LMDB reports these errors only by their text. Like a full disk, they end when there is space again."""
 _DAMAGED: Final = (
     lmdb.CorruptedError,
     lmdb.PageNotFoundError,

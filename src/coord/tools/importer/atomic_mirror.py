@@ -95,7 +95,7 @@ def batch_errors() -> Iterator[None]:
     except ImportUnfinished as error:
         raise MirrorError(error.text, error.hint, is_transient=True) from error
     except (Unavailable, DeadlineExceeded, ConnectionFailed, SessionLost, ClientExpired, NotFound) as error:
-        # The last three come if the target was away for longer than the lease of a batch.
+        # The last three come if the target was unreachable for longer than the lease of a batch.
         raise MirrorError(f"the target has not taken the changes: {error}", is_transient=True) from error
     except FailedPrecondition as error:
         is_transient = error.text.endswith(errors.IMPORT_AGAIN)

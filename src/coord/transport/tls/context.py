@@ -27,7 +27,7 @@ class Tls:
 
     - `ca_file`: the CAs that may sign the nodes' certificates; by default, those of this system.
     - `cert_file` and `key_file`: this client's certificate, if the nodes want one.
-    - `verify`: if False, any certificate is accepted. Then somebody in between can read and change everything.
+    - `verify`: if False, any certificate is accepted. Then a man in the middle can read and change everything.
 
     Changed files are read again for the next connection.
     """

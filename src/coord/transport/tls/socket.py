@@ -20,7 +20,7 @@ _receive: Final = socket.socket.recv
 _send: Final = socket.socket.send
 _HOSTS: Final = ("DNS", "IP Address")
 _NAME_CHARACTERS_MAX: Final = 200
-"""So many characters of a stranger's names go into an error."""
+"""So many characters of an unverified peer's names go into an error."""
 _UNKNOWN_CA: Final = "is signed by a CA that is not trusted here: add the certificate of that CA to the CA file"
 _VERIFY_ERRORS: Final = {
     3: "cannot be checked, because there is no CRL of its CA here",

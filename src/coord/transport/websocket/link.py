@@ -134,7 +134,7 @@ class WebSocketLink(SocketStream):
     # ---- receiving
 
     async def recv_short(self, bytes_max: int) -> bytes:
-        """Return the first message of a stranger, and end the link rather than buffer a longer one."""
+        """Return the first message of an unknown caller. End the link rather than buffer a longer one."""
         default, self._max_message_bytes = self._max_message_bytes, bytes_max
         # The head of a frame may have come with the handshake. It is checked again.
         self._needed = 0

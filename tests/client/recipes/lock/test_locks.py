@@ -176,7 +176,7 @@ def test_a_partitioned_holder_is_cancelled_before_the_lease_expires() -> None:
 
 
 def test_a_machine_that_slept_finds_its_locks_lost() -> None:
-    """S24: Trio's clock stood still during the sleep, but the session's clock did not."""
+    """S24: Trio's clock paused during the sleep, but the session's clock did not."""
 
     async def test(nursery: trio.Nursery) -> None:
         slept_s = 0.0
