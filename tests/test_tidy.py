@@ -375,7 +375,7 @@ def test_source_docs_and_names_of_tests_use_no_retired_word() -> None:
         for frozen_text in FROZEN_TEXTS:
             text = text.replace(frozen_text, "")
         # Identifiers are split into their words. Names with dots, such as those of log events, are left whole.
-        words = " ".join(re.findall(r"[A-Z]?[a-z]+(?:[.-][a-z]+)*|[A-Z]+(?![a-z])", text)).lower()
+        words = " ".join(re.findall(r"[A-Z]?[a-z]+(?:[.-][a-z]+)*|[A-Z]+(?![a-z])|[^\w\s]", text)).lower()
         for found in retired.finditer(f" {words} "):
             wrong.add(f"{path.relative_to(ROOT)}: '{found[0][1:]}': say '{instead[found.lastindex - 1]}'")
     assert not wrong, "\n".join(sorted(wrong))

@@ -136,9 +136,7 @@ class Torturer:
         self.cluster.put("old/disk", b"%d" % time.monotonic_ns())
         _copy(copy, victim.data)
         victim.start()
-        return f"disk rollback of {victim.name}" + (
-            "" if "node.past.lost" in victim.log_path.read_text() else UNNOTICED
-        )
+        return f"rollback of {victim.name}" + ("" if "node.past.lost" in victim.log_path.read_text() else UNNOTICED)
 
     def _links(self) -> list[tuple[str, str]]:
         names = list(self.cluster.nodes)
