@@ -167,12 +167,12 @@ class Peers:
         dialer = self._dialers.get(member)
         return dialer is not None and dialer.link is not None
 
-    def is_linked_to(self, mark: HashRequest) -> bool:
-        """Return whether this node's link goes to exactly the process that a mark names."""
-        dialer = self._dialers.get(mark.member)
+    def is_linked_to(self, request: HashRequest) -> bool:
+        """Return whether this node's link goes to exactly the process that a hash request names."""
+        dialer = self._dialers.get(request.member)
         if dialer is None or dialer.link is None:
             return False
-        return (dialer.incarnation, dialer.boot) == (mark.incarnation, mark.boot)
+        return (dialer.incarnation, dialer.boot) == (request.incarnation, request.boot)
 
     def is_reachable(self, member: int) -> bool:
         """Return whether `member` answers, even if it refuses a link because of a disk rollback."""
