@@ -42,7 +42,7 @@ class Fault(StrEnum):
     DOES_NOT_LISTEN = "does-not-listen"
     """A restarted member waits only for the voters that it knows (S34)."""
     NEVER_COUNTS_AGAIN = "never-counts-again"
-    """A rejoining member never counts before it is published anew (S35)."""
+    """A rejoining member never counts before it is published again (S35)."""
 
 
 class Entry(NamedTuple):

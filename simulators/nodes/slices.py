@@ -34,7 +34,7 @@ def small_slices(randomness: random.Random) -> Iterator[None]:
 
 @cache
 def _import_all() -> None:
-    """A module that was imported during a run would keep a small size for ever."""
+    """A module that was imported during a run would keep a small size forever."""
     for module in pkgutil.walk_packages(coord.__path__, "coord."):
         if module.name.split(".")[1] in ("etcd", "mvcc", "node", "store"):
             importlib.import_module(module.name)

@@ -73,7 +73,7 @@ def test_dashes_end_the_flags() -> None:
     assert read("a").after_dashes is None
 
 
-def test_a_lone_dash_is_a_word() -> None:
+def test_a_single_dash_is_a_word() -> None:
     assert read("- a").words == ("-", "a")
 
 

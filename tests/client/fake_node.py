@@ -240,7 +240,7 @@ class Session:
             return self.serve(request, partial(self.node.guarded, guard), op, arguments)
         record = self.node.records.get(client)
         if record is None:
-            return [request, self.node.revision, None, ClientExpired("coord: register anew").to_wire()]
+            return [request, self.node.revision, None, ClientExpired("coord: register again").to_wire()]
         if number < self.node.lows[client]:
             return [request, self.node.revision, None, SequenceClosed("coord: closed").to_wire()]
         if number not in record:

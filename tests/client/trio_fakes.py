@@ -30,7 +30,7 @@ class Network:
         self.stopped: set[str] = set()
         """Endpoints that accept connections, as the kernel does for a stopped process, but never answer."""
         self.ping_timeouts: PingTimeouts | None = None
-        """How long the clients' links trust a quiet node; None means for ever."""
+        """How long the clients' links trust a quiet node; None means forever."""
         self.wires: list[tuple[str, MemoryWire]] = []
         self.dialed: list[str] = []
 

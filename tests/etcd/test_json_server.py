@@ -101,7 +101,7 @@ def test_half_a_head_waits_for_its_rest() -> None:
     server.finish(server.receive(KEEP_ALIVE + KEEP_ALIVE[:20])[0].stream)
     assert server.has_more
     assert not server.receive(b"")
-    assert not server.has_more, "the connection would ask for ever, and the node would do nothing else"
+    assert not server.has_more, "the connection would ask forever, and the node would do nothing else"
     assert type(server.receive(KEEP_ALIVE[20:])[0]) is Called
 
 

@@ -82,7 +82,7 @@ class Terminal:
         """Wait until it has ended cleanly."""
         deadline = time.monotonic() + WAIT_S
         while self.process.poll() is None:
-            # A process that prints to a terminal blocks for ever if nobody reads.
+            # A process that prints to a terminal blocks forever if nobody reads.
             assert time.monotonic() < deadline, self.screen[-3000:]
             if select.select([self.master], [], [], 0.05)[0]:
                 self.screen += ESCAPE.sub("", os.read(self.master, 65536).decode("utf-8", "replace"))

@@ -134,7 +134,7 @@ def test_a_member_with_a_rolled_back_disk_does_not_vote(cluster: ProcessCluster,
 
 
 def test_a_member_that_moved_is_told_how_the_others_learn_of_it(cluster: ProcessCluster) -> None:
-    """The others answer it, but call its old address. Without the message it would wait for a leader for ever."""
+    """The others answer it, but call its old address. Without the message it would wait for a leader forever."""
     node = cluster["n3"]
     node.terminate()
     node.peer_port, node.flags = free_port(), ()

@@ -95,7 +95,7 @@ def importing(etcd: Side, ours: Side, *flags: str) -> list[str]:
 def signalled(name: str, moment: object, words: list[str]) -> Iterator[subprocess.Popen[bytes]]:
     command = [sys.executable, "-m", "tests.integration.signalled", name, str(moment), *words]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, cwd=ROOT) as process:
-        # Then no read of its output waits for ever.
+        # Then no read of its output waits forever.
         watchdog = threading.Timer(2 * TIMEOUT_S, process.kill)
         watchdog.start()
         try:

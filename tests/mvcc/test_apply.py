@@ -387,7 +387,7 @@ def test_expiry_of_another_term_is_void() -> None:
     expiry_of_another_term_is_void()
 
 
-def test_expiry_spares_a_lease_granted_anew_since_it_was_proposed() -> None:
+def test_expiry_skips_a_lease_granted_again_since_it_was_proposed() -> None:
     """S22: a new lease does not expire early when an expired lease had the same id."""
     rig = Rig()
     rig.write(GRANT, 10, 7)

@@ -50,7 +50,7 @@ class Member(Rig):
             self.bootstrap(10_000)
 
     def flush(self) -> None:
-        """Commit what is applied and removed, as the store keeper does."""
+        """Commit what is applied and removed, as the flusher does."""
         self.machine.flush_rows()
         self.store.seal(self.machine.applied_index, self.term)
         waiting = self.flushing[:]

@@ -232,7 +232,7 @@ def test_restore_takes_back_a_death_and_a_rebirth() -> None:
     assert index.slice(b"", None, 9, 2) == [b"k"]
 
 
-def test_a_put_is_the_same_as_what_it_spares() -> None:
+def test_a_put_equals_the_calls_that_it_replaces() -> None:
     index, other = KeyIndex(), KeyIndex()
     for mod in range(2, 40):
         key = b"k%d" % (mod % 2)

@@ -32,7 +32,7 @@ from tests.node.conftest import play
 
 SEGMENT_BYTES = 16 * 1024
 IMAGES = 3
-"""Power losses tried at each point. Each one draws anew which unsynced writes survive."""
+"""Power losses tried at each point. Each one draws again which unsynced writes survive."""
 
 
 @define

@@ -192,7 +192,7 @@ def test_log_is_released_behind_the_synced_store() -> None:
 
 
 def test_log_is_released_under_load_that_never_pauses() -> None:
-    """If the sync waited until nothing is left to flush, it would wait for ever, and the log would fill the disk."""
+    """If the sync waited until nothing is left to flush, it would wait forever, and the log would fill the disk."""
 
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)

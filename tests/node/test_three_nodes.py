@@ -379,7 +379,7 @@ def test_rolling_restart_under_load_fails_no_write_elsewhere() -> None:
 
 
 def test_new_leader_clears_the_alarm_of_the_one_before() -> None:
-    """S16: every member has the alarm. If only the old leader could clear it, it would stay for ever."""
+    """S16: every member has the alarm. If only the old leader could clear it, it would stay forever."""
 
     async def story(trial: Trial) -> None:
         name = await trial.leader()
@@ -534,7 +534,7 @@ def test_what_a_late_write_commits_is_applied_at_once() -> None:
 
 
 def test_a_leader_whose_disk_hangs_transfers_leadership() -> None:
-    """Its heartbeats go on, so nobody would replace it, and its clients would wait for ever."""
+    """Its heartbeats go on, so nobody would replace it, and its clients would wait forever."""
 
     async def story(trial: Trial) -> None:
         old = await trial.leader()

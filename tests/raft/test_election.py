@@ -227,7 +227,7 @@ def test_a_higher_term_ends_a_leadership() -> None:
 
 
 def test_a_stale_leader_is_sent_the_current_term() -> None:
-    """A leader that was cut off does not know of the new one. Without an answer it would keep its old term for ever."""
+    """A leader that was cut off does not know of the new one. Without an answer it would keep its old term forever."""
     rig = Rig.make(terms=[1, 5])
 
     rig.step(Append(2, 1, 4, 1, 1, 0, ()), Heartbeat(3, 1, 4, 0, 0))

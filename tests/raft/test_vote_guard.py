@@ -150,7 +150,7 @@ def test_a_heartbeat_commits_no_tail_of_another_leader() -> None:
     assert rig.raft.log.committed == 0
 
 
-def test_a_leader_finds_out_anew_what_a_restarted_follower_holds() -> None:
+def test_a_leader_finds_out_again_what_a_restarted_follower_holds() -> None:
     rig = Rig.make(terms=(1, 1)).lead(2, 3)
     rig.raft.restarted(2)
     assert rig.raft.match_of(2) == 0
@@ -172,7 +172,7 @@ def test_learners_and_blank_members_cannot_lead_and_are_not_waited_for() -> None
     assert ask(rig, 2, last_index=2, last_term=1) == VOTE_GRANTED
 
 
-def test_a_forgotten_member_is_asked_anew_where_its_log_ends() -> None:
+def test_a_forgotten_member_is_asked_again_where_its_log_ends() -> None:
     rig = Rig.make().lead(2, 3)
     rig.raft.propose(b"a")
     rig.sync()

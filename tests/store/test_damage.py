@@ -47,10 +47,10 @@ def test_a_changed_record_is_found_by_read_scan_and_snapshot(open_lmdb: Open, di
     change(directory, b"record 50 ", b"record 5O ")
     store = open_lmdb()
     assert store.read(49, 0).startswith(b"record 49 ")
-    with pytest.raises(DamageError, match=r"checksum of record 50\.0 is wrong.*add it anew"):
+    with pytest.raises(DamageError, match=r"checksum of record 50\.0 is wrong.*add it again"):
         store.read(50, 0)
     assert store.read_many([(49, 0), (51, 0)])[1].startswith(b"record 51 ")
-    with pytest.raises(DamageError, match=r"checksum of record 50\.0 is wrong.*add it anew"):
+    with pytest.raises(DamageError, match=r"checksum of record 50\.0 is wrong.*add it again"):
         store.read_many([(48, 0), (50, 0)])
     with pytest.raises(DamageError, match=r"record 50\.0"):
         list(store.scan(2, 200))

@@ -332,7 +332,7 @@ def test_a_changed_identity_is_damage() -> None:
         start(disk).close()
         byte = disk.open(ROOT / "identity").read(place, 1)
         disk.corrupt(ROOT / "identity", place, bytes((byte[0] ^ 4,)))
-        with pytest.raises(DamageError, match="add it anew"):
+        with pytest.raises(DamageError, match="add it again"):
             start(disk)
 
 

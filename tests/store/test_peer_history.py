@@ -27,7 +27,7 @@ def test_the_history_survives_a_restart() -> None:
 def test_known_facts_change_nothing() -> None:
     assert PAST.with_acknowledged(2, 22, (2, 17)) is PAST
     assert PAST.with_acknowledged(2, 22, (1, 3)) is PAST
-    assert PAST.with_acknowledged(2, 99, (1, 1)).acknowledged[2] == (99, (1, 1)), "another data directory begins anew"
+    assert PAST.with_acknowledged(2, 99, (1, 1)).acknowledged[2] == (99, (1, 1)), "another data directory begins again"
     assert PAST.with_rolled_back(2, 21) is PAST
     assert PAST.with_rolled_back(2, 22).rolled_back[2] == (21, 22)
 

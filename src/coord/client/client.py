@@ -112,7 +112,7 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         """Run the tasks that serve all calls, until `_stop`.
 
         Shielded cleanup in the body still makes calls after a scope around the client is cancelled. If these tasks
-        ended first, closing a session or taking from a queue would wait for ever.
+        ended first, closing a session or taking from a queue would wait forever.
         """
         with self._serving:
             async with self._driver.loop.nursery() as nursery:

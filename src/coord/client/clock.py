@@ -25,7 +25,7 @@ def boot_time() -> float:
 
 
 def ends_at(timeout: float | None) -> float:
-    """Return when a wait of `timeout` seconds ends, on the monotonic clock; None waits for ever. Raises `TypeError`."""
+    """Return when a wait of `timeout` seconds ends, on the monotonic clock; None waits forever. Raises `TypeError`."""
     try:
         return math.inf if timeout is None else time.monotonic() + timeout
     except TypeError:

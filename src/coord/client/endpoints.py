@@ -191,7 +191,7 @@ class Rotation:
 
     @property
     def rounds(self) -> int:
-        """How often all endpoints were tried in vain since one was last reached."""
+        """How often all endpoints have failed since one was last reached."""
         return self._failed_in_row // len(self.endpoints)
 
     def pause_s(self) -> float:

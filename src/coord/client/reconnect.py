@@ -91,7 +91,7 @@ class Reconnector:
                 await self._connect_to_fastest(active)
         except self.driver.loop.cancelled:
             # `asyncio.run` cancels all tasks at its end. Then no task sends calls or ends them at their deadlines, and
-            # the release of a lock would wait for ever.
+            # the release of a lock would wait forever.
             self.driver.close()
             raise
 
@@ -196,7 +196,7 @@ class Reconnector:
             raise ProtocolViolation("the first message is not a hello")
         if is_successor(core.cluster_id, hello.cluster_id):
             # S17, S38: the node has refused this connection, as that of another cluster. On the next one, writes with
-            # the old client's id are refused too, and the client registers anew.
+            # the old client's id are refused too, and the client registers again.
             core.cluster_id = hello.cluster_id
             core.on_restored()
             raise ProtocolViolation("the cluster was restored from a backup: connect again")

@@ -103,7 +103,7 @@ class JsonServer:
     @property
     def has_more(self) -> bool:
         """Return True if the next request has arrived, or the connection has ended, after the last answer."""
-        # Unread data alone would not do: half a head stays unread, and the caller would ask for ever.
+        # Unread data alone would not do: half a head stays unread, and the caller would ask forever.
         return bool(self._events) or self._is_next_waiting
 
     @property

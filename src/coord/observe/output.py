@@ -32,7 +32,7 @@ class Output(Protocol):
 class DescriptorOutput:
     """Lines to a file, pipe or terminal, never waiting for its reader.
 
-    A journal that is stuck, or a terminal stopped by Ctrl-S, would hold up a blocking write for ever, and
+    A journal that is stuck, or a terminal stopped by Ctrl-S, would hold up a blocking write forever, and
     with it the loop: the node would look alive and serve nobody. So the descriptor is polled before each
     write; lines that it does not take wait in memory, and beyond `BACKLOG_BYTES_MAX` they are dropped and
     counted. (O_NONBLOCK would be simpler, but the flag belongs to the terminal that the shell shares.)

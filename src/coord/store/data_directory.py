@@ -43,9 +43,7 @@ RESTORED_PART: Final = "restore.part"
 _ETCD_DATABASE: Final = Path("member", "snap", "db")
 """Where etcd keeps its data in a data directory."""
 
-REJOIN_REMEDY: Final = (
-    "remove this member from the cluster and add it anew with an empty data directory (a single node: restore a backup)"
-)
+REJOIN_REMEDY: Final = "remove this member from the cluster and add it again with an empty data directory (a single node: restore a backup)"
 
 
 class JoinMode(IntEnum):
@@ -247,7 +245,7 @@ def _read_identity(disk: Disk, path: Path, knows: int) -> Identity | None:
             raise DamageError(
                 f"{path} holds {', '.join(others[:3])} but no {IDENTITY_NAME} file: it is not a whole data "
                 "directory; choose an empty one, and if this member had data, remove it from the cluster "
-                "and add it anew"
+                "and add it again"
             )
         return None
     found, *items = _read(disk, path / IDENTITY_NAME)

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from coord.testing.cluster import Cluster
 
 LASTS_S_MAX: Final = 600.0
-"""In virtual time. A cluster is never idle, so a test that waits in vain would never end."""
+"""In virtual time. A cluster is never idle, so a test that hangs would never end."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

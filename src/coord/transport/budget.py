@@ -77,7 +77,7 @@ class BufferBudget:
     def on_tick(self, tick: int) -> None:
         """Close the stalled links that hold the most, while the budget is tight."""
         for link in tuple(self._held):
-            # The kernel reports room only when a third of its buffer is free, which takes a slow reader long.
+            # A socket becomes writable only when a third of its buffer is free, which takes a slow reader long.
             link.send_buffered()
         stalled = [link for link, held in self._held.items() if tick - held.since > _STALL_TICKS]
         stalled.sort(key=lambda link: -self._held[link].size_bytes)

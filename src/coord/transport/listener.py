@@ -115,7 +115,7 @@ async def _accept_queued(listener: socket.socket, on_accept: Callable[[socket.so
 
 @define
 class AcceptThrottle:
-    """The rate at which queued connections are accepted. It is even, so that a crowd does not begin with a rush."""
+    """The rate at which queued connections are accepted. It is even, so that a crowd does not begin with a burst."""
 
     _longest: int = 0
     _next_at: float = 0.0

@@ -34,7 +34,7 @@ _SPARE_NAME: Final = re.compile(r"spare-([0-9a-f]{8})\.tmp")
 
 REMEDY: Final = (
     "Do not edit or remove files of the log: acknowledged writes would be lost. Restore this member from the "
-    "others (remove it from the cluster, empty its data directory, add it anew), or, if it is the only one, "
+    "others (remove it from the cluster, empty its data directory, add it again), or, if it is the only one, "
     "restore a backup."
 )
 

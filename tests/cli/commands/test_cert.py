@@ -295,7 +295,7 @@ def test_without_cryptography_the_error_says_how_to_install_it(monkeypatch: pyte
 
 
 def test_nodes_on_this_machine_get_files_that_last(directory: Path) -> None:
-    """`local_files` makes them once, and anew when one is lost, with the same CA."""
+    """`local_files` makes them once, and again when one is lost, with the same CA."""
     files = local_files(directory)
     assert [files.ca.name, files.certificate.name, files.key.name] == [
         "ca.crt",

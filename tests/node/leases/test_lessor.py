@@ -184,7 +184,7 @@ def test_leases_that_come_and_go_leave_nothing_behind() -> None:
     play(scenario)
 
 
-def test_a_lease_that_one_entry_revokes_and_grants_anew_is_counted() -> None:
+def test_a_lease_that_one_entry_revokes_and_grants_again_is_counted() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         await client.write(Op.LEASE_GRANT, [60, 7])
@@ -197,7 +197,7 @@ def test_a_lease_that_one_entry_revokes_and_grants_anew_is_counted() -> None:
     play(scenario)
 
 
-def test_a_lease_granted_anew_expires_once_and_at_its_new_deadline() -> None:
+def test_a_lease_granted_again_expires_once_and_at_its_new_deadline() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         for ttl_s in (10, 3, 6):
@@ -273,7 +273,7 @@ def test_a_lease_that_falls_due_during_a_read_index_waits_for_the_next() -> None
     assert rig.expired() == [[7], [8]]
 
 
-def test_a_keep_alive_whose_leader_was_deposed_before_it_was_served_is_asked_anew() -> None:
+def test_a_keep_alive_whose_leader_was_deposed_before_it_was_served_is_asked_again() -> None:
     """S9: a deposed leader's view of the leases does not count, even if its last ReadIndex succeeded."""
 
     async def scenario(host: SimHost, node: Node) -> None:

@@ -46,7 +46,7 @@ def test_wiped_member_is_refused_with_the_remedy() -> None:
         await until(lambda: all(row.incarnation for row in trial.nodes["n1"].machine.members.values()))
         await trial.kill("n3")
         trial.hosts["n3"].wipe()
-        with pytest.raises(DataDirError, match=r"coord member remove .* add it anew"):
+        with pytest.raises(DataDirError, match=r"coord member remove .* add it again"):
             await settle(trial.hosts["n3"])
         assert trial.hosts["n3"].directory.identity.join_mode is JoinMode.UNDECIDED
 

@@ -256,7 +256,7 @@ def test_members_are_changed_whoever_is_asked() -> None:
     play_three(story)
 
 
-def test_a_wiped_member_is_refused_until_it_is_removed_and_added_anew() -> None:
+def test_a_wiped_member_is_refused_until_it_is_removed_and_added_again() -> None:
     """S1: it may have forgotten acknowledged entries that a quorum depends on."""
 
     async def story(trial: Trial) -> None:
@@ -272,7 +272,7 @@ def test_a_wiped_member_is_refused_until_it_is_removed_and_added_anew() -> None:
         except* DataDirError as errors:
             texts = [str(error) for error in leaves(errors)]
         (text,) = texts
-        assert f"remove it with 'coord member remove {old:x}', empty its --data-dir, and add it anew" in text
+        assert f"remove it with 'coord member remove {old:x}', empty its --data-dir, and add it again" in text
         for name in ("n1", "n2"):
             assert [told["code"] for told in events(trial, name, "peer.hello.refused")] == ["other-incarnation"]
 

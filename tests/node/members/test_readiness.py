@@ -85,7 +85,7 @@ def test_no_leader_for_an_election_timeout_is_reported_at_every_tick_and_logged_
     rig.told.clear()
     rig.leader = 0
     rig.tick(0.9)
-    assert rig.told == [], "a new time without a leader is counted anew"
+    assert rig.told == [], "a new time without a leader is counted again"
 
 
 def test_a_rolled_back_member_makes_no_quorum_and_is_named() -> None:

@@ -182,7 +182,7 @@ def test_regular_checks_keep_their_interval_across_leaders() -> None:
     play_three(story, options={"hash_check_interval_s": 100.0})
 
 
-def test_a_check_begins_anew_when_a_compaction_comes_between(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_check_begins_again_when_a_compaction_comes_between(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hash_check, "STATE_HASH_SLICE_RECORDS", 2)
 
     async def story(trial: Trial) -> None:

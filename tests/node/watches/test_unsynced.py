@@ -122,7 +122,7 @@ def test_a_connection_with_many_watches_leaves_in_slices() -> None:
 
 
 def test_a_progress_request_behind_an_unsynced_watcher_times_out() -> None:
-    """S30: there must always be an answer. Without one, the request would stay open for ever."""
+    """S30: there must always be an answer. Without one, the request would stay open forever."""
 
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)

@@ -1,4 +1,4 @@
-"""A node's own certificate: when it is made, and when made anew."""
+"""A node's own certificate: when it is made, and when made again."""
 
 from __future__ import annotations
 

@@ -45,17 +45,17 @@ class Machine:
 
 @pytest.mark.parametrize("seed", range(8))
 def test_the_durable_log_is_what_a_recovery_finds(seed: int) -> None:
-    chance = random.Random(seed)
+    randomness = random.Random(seed)
     rig = Rig(disk=SimDisk(seed))
     rig.recover()
     log = DurableLog(rig.disk)
     for _ in range(60):
-        random_step(rig, chance)
-        if chance.random() < 0.1:
+        random_step(rig, randomness)
+        if randomness.random() < 0.1:
             rig.disk.crash()
             rig.recover()
         # Sometimes it looks so rarely that segments are removed in between.
-        if chance.random() < 0.5:
+        if randomness.random() < 0.5:
             log.catch_up()
     log.catch_up()
     _, found = rig.recover_on(rig.disk.image())

@@ -63,7 +63,7 @@ def test_batches_keep_revisions_whole_where_they_fit(history: list[list[bytes]],
 
 @given(HISTORY, st.integers(1, 6), st.data())
 def test_a_new_process_resumes_after_the_checkpoint(history: list[list[bytes]], ops: int, data: st.DataObject) -> None:
-    """The watch begins anew with the revision that is missing in part."""
+    """The watch begins again with the revision that is missing in part."""
     whole = steps(history)
     backlog = Backlog(TxnLimits(ops, 10_000))
     for step in whole:

@@ -37,7 +37,7 @@ def _discover(line: Parsed, settings: Settings) -> None:
 
 
 def _follow(view: BlockingDiscovery, show_update: Callable[[ServiceUpdate], None]) -> None:
-    """Show the instances, and then each change, for ever."""
+    """Show the instances, and then each change, forever."""
     show_update(ServiceUpdate(view.instances, view.instances, ()))
     before, is_stale = view.instances, False
     while True:

@@ -64,7 +64,7 @@ def _metadata_of(items: tuple[str, ...]) -> Mapping[str, str]:
 def _show_registration(
     service: str, registration: BlockingRegistration, show_update: Callable[[RegistrationUpdate], None]
 ) -> None:
-    """Show each change of the registration or of its reason, for ever."""
+    """Show each change of the registration or of its reason, forever."""
     known = False, registration.why_not
     while True:
         now = registration.is_registered, "" if registration.is_registered else registration.why_not

@@ -64,7 +64,7 @@ class Sequencer:
         return True
 
     def refusal(self) -> ApiError | None:
-        """Return why nodes refuse to register the client, for writes that waited for that in vain."""
+        """Return why nodes refuse to register the client, for writes that timed out waiting for that."""
         refusal = self._registration.refusal if self._registration is not None else None
         # If the outcome of the registration is unknown, that says nothing of a write that was never sent.
         return None if isinstance(refusal, OutcomeUnknown) else refusal

@@ -132,7 +132,7 @@ def unreachable(timeout: float, rotation: Rotation) -> CoordError:
 
 
 def needs_login(error: Exception | None) -> bool:
-    """Return True if a new login may help: the password was set anew, or the user was made after the last login."""
+    """Return True if a new login may help: the password was set again, or the user was made after the last login."""
     return isinstance(error, Unauthenticated) or (
         isinstance(error, InvalidArgument) and error.text == "etcdserver: user name is empty"
     )

@@ -102,7 +102,7 @@ class Subscriptions:
         self._wake(subscription)
 
     def progressed(self, subscription: Subscription, revision: int) -> None:
-        """Handle the answer to a request for progress. It comes after the events that it vouches for."""
+        """Handle the answer to a request for progress. It comes after the events that it covers."""
         self._deliver(subscription, subscription.state.progress(revision))
 
     def receive(self, connection: Connection, notifications: Iterable[Any], now: float) -> int:

@@ -100,7 +100,7 @@ class BlockingWatch:
             self._watch = self._calls.run(_create, self._state, timeout)
 
     def next(self, timeout: float | None = None) -> r.Batch:
-        """Return the next batch. Raises `TimeoutError` after `timeout` seconds; None waits for ever."""
+        """Return the next batch. Raises `TimeoutError` after `timeout` seconds; None waits forever."""
         try:
             batch = self.next_or_none(timeout)
         except Failed as failed:

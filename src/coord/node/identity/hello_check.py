@@ -1,7 +1,7 @@
 """Checks a hello and its answer: which members may talk to each other (S1, S2). Pure; `Peers` acts on the result.
 
 A member with a wiped disk has forgotten its votes and acknowledgements, and could give them again. It is refused until
-an operator has removed it and added it anew. A rolled-back member is refused until it has rejoined, a clone for good.
+an operator has removed it and added it again. A rolled-back member is refused until it has rejoined, a clone for good.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ BootId = tuple[int, int, int]
 
 ROLLBACK_CODES = {RefusalCode.OLD_BOOT, RefusalCode.LOST_ENTRIES, RefusalCode.RETURNING}
 _DISK_CODES = {*ROLLBACK_CODES, RefusalCode.OTHER_INCARNATION}
-_REMEDY = "remove it with 'coord member remove {0:x}', empty its --data-dir, and add it anew with 'coord member add'"
+_REMEDY = "remove it with 'coord member remove {0:x}', empty its --data-dir, and add it again with 'coord member add'"
 _REJOINS = "it recovers by itself once the other members have a leader"
 _CANNOT_REJOIN = (
     "it cannot come back by itself: if its release of coord is older than the others', start it with theirs; else {}"
@@ -59,9 +59,9 @@ class LocalView:
     cluster_version: int = 1
     release: Release = FIRST
     has_majority_without: Callable[[int], bool] = lambda member: True
-    """False if the cluster could never publish that member anew, because too few others remember what was decided."""
+    """False if the cluster could never publish that member again, because too few others remember what was decided."""
     counts_rolled_back: bool = False
-    """True if rolled-back members are accepted before they are published anew (S35)."""
+    """True if rolled-back members are accepted before they are published again (S35)."""
     applied_index: int = 0
     """The last applied entry, which `members` already reflect."""
 
@@ -311,7 +311,7 @@ def _check_sender(hello: Hello, local: LocalView, responder: Responder | None) -
         return Refusal(RefusalCode.COPIED, clone_error(member, responder))
     if refusal := _check_history(member, boot_id, hello.knowledge, local):
         return refusal
-    # What was acknowledged binds the published incarnation. A new one would be refused for the same loss for ever.
+    # What was acknowledged binds the published incarnation. A new one would be refused for the same loss forever.
     is_published = member in local.members and local.members[member].incarnation == boot_id[0]
     acknowledged = local.acknowledged.get(member) if is_published else None
     if has_lost_acknowledged(acknowledged, hello.last_index, hello.knowledge) and local.has_majority_without(member):
@@ -356,7 +356,7 @@ def _rejoining(member: int) -> Refusal:
     return Refusal(
         RefusalCode.RETURNING,
         f"the data directory of member {member:x} was rolled back to an older copy; it recovers by itself "
-        "once the other members have a leader that has published it anew",
+        "once the other members have a leader that has published it again",
     )
 
 
@@ -365,9 +365,9 @@ def _check_boot_id(member: int, boot_id: BootId, knowledge: Knowledge | None, lo
     row = local.members.get(member)
     known = local.peers.get(member, (0, 0, 0))
     former = knowledge.former if knowledge is not None else ()
-    # The log decides, because a member that never joined may have been accepted anew since it was seen here.
+    # The log decides, because a member that never joined may have been accepted again since it was seen here.
     expected = (row.incarnation if row is not None else 0) or known[0] or boot_id[0]
-    # A rolled-back member may have been published anew since. This node may have to learn that from the member
+    # A rolled-back member may have been published again since. This node may have to learn that from the member
     # itself, if that one leads.
     if boot_id[0] != expected and expected not in former and not _was_published_since(knowledge, local):
         return Refusal(
@@ -393,7 +393,7 @@ def _check_boot_id(member: int, boot_id: BootId, knowledge: Knowledge | None, lo
 
 
 def _was_published_since(knowledge: Knowledge | None, local: LocalView) -> bool:
-    """Return whether a rolled-back member was published anew by an entry that is not applied here yet.
+    """Return whether a rolled-back member was published again by an entry that is not applied here yet.
 
     After a second rollback, it may have forgotten the incarnation by which it is known here.
     """

@@ -128,7 +128,7 @@ class Lessor:
             self._forget(lease)
         now = self.clock()
         for lease, ttl_s in applied.leases_granted:
-            # One entry may revoke a lease and grant it anew, or the other way round.
+            # One entry may revoke a lease and grant it again, or the other way round.
             if self.machine.lease_ttl(lease):
                 self._count(lease, now + ttl_s)
         for lease in applied.leases_kept:

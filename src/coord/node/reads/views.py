@@ -1,7 +1,7 @@
 """Read views (S7): a revision that stays readable while a large answer is sent at its client's pace.
 
 The answer is read from the store again as the client takes it, and so needs little memory. Its records must stay until
-then. So the compactor waits for views, though not for ever.
+then. So the compactor waits for views, though not forever.
 """
 
 from __future__ import annotations

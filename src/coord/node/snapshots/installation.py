@@ -1,7 +1,7 @@
 """Replaces the state with a snapshot, while the node goes on running (S6).
 
 received and staged ─► Raft takes it in place of its log ─► apply and flushes pause ─► the log's marker is durable
-─► the store is switched ─► the state is loaded anew, in slices ─► Raft acknowledges, and everything goes on
+─► the store is switched ─► the state is loaded again, in slices ─► Raft acknowledges, and everything goes on
 
 A crash before the marker leaves the old state. After a later crash, the restart switches the store again.
 """

@@ -101,7 +101,7 @@ class Compactor:
         self._next = self._removed_below = 0
 
     def restart(self) -> None:
-        """Begin anew, with the state that replaced the one before."""
+        """Begin again, with the state that replaced the one before."""
         self._next = max(self.machine.compact_revision, 0)
         self._unflushed = 0
         self.wake()

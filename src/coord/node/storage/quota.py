@@ -123,7 +123,7 @@ class QuotaMonitor:
         return space
 
     def alarms_changed(self) -> None:
-        """Learn that an alarm entry was applied, of this node or of a client. The next check decides anew."""
+        """Learn that an alarm entry was applied, of this node or of a client. The next check decides again."""
         if not self._pending:
             self._changed_manually_at = self.clock()
         self._pending.clear()
@@ -202,7 +202,7 @@ class QuotaMonitor:
         for member in raised:
             found = reports.get(member)
             if found is None and (has_waited or member not in members):
-                # Otherwise the alarm of a member that is gone would stay for ever. If it comes back, it reports again.
+                # Otherwise the alarm of a member that is gone would stay forever. If it comes back, it reports again.
                 found = evolve(own, sender=member)
             if (
                 found is not None

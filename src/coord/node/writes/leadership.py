@@ -94,7 +94,7 @@ class Leadership:
     def _check_disk(self) -> None:
         """Transfer leadership when this member's disk hangs.
 
-        The others can commit, but this member's clients would wait for ever. Heartbeats need no disk, so nobody else
+        The others can commit, but this member's clients would wait forever. Heartbeats need no disk, so nobody else
         would campaign.
         """
         took_s = self.writing_for_s()

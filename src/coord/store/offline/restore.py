@@ -44,7 +44,7 @@ from coord.wal.batch import SnapshotMark
 from coord.wal.recovery import recover
 
 _LEFT_OUT = frozenset((Table.CLIENTS, Table.ALARMS, Table.MEMBERS))
-"""S17: clients register anew. Alarms and members are those of the old cluster."""
+"""S17: clients register again. Alarms and members are those of the old cluster."""
 
 
 _LEFTOVERS: Final = frozenset((RESTORED_PART, LOCK_NAME, LOG_NAME, STORE_NAME))

@@ -227,7 +227,7 @@ class DevCluster:
             self.write_line(format_event(record, color, self.board.names, self.is_colored))
 
     async def _poll(self, node: DevNode) -> None:
-        """Poll a node's status for ever."""
+        """Poll a node's status forever."""
         while True:
             try:
                 async with coord.connect(

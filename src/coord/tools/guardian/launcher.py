@@ -49,7 +49,7 @@ def cannot_run(command: Sequence[str], error_number: int = 0) -> CommandError:
 
 
 def check_executable(command: Sequence[str]) -> None:
-    """Raise `CommandError` if there is no such command, so that nobody waits for a lock in vain."""
+    """Raise `CommandError` if there is no such command, before anything waits for the lock."""
     if which(command[0]) is not None:
         return
     if os.sep not in command[0]:

@@ -138,7 +138,7 @@ class ReloadingContext:
 
 
 def read_pem(file: str | Path) -> bytes:
-    """Return a file of certificates or keys. Raises `OSError`, also if it is too large: OpenSSL would read for ever."""
+    """Return a file of certificates or keys. Raises `OSError`, also if it is too large: OpenSSL would read forever."""
     with Path(file).open("rb") as opened:
         data = opened.read(_FILE_BYTES_MAX + 1)
     if len(data) > _FILE_BYTES_MAX:

@@ -199,7 +199,7 @@ class TlsSocket(socket.socket):
         """Send `data`, and return how much was taken. Raises `OSError`.
 
         Encrypted bytes cannot be taken back. If the system does not take them all, the caller is told to send the last
-        byte again, and so comes back when there is room. That call only sends the rest.
+        byte again, and so comes back when the socket is writable. That call only sends the rest.
         """
         if self._unsent:
             self._push()

@@ -1,4 +1,4 @@
-"""Barriers and double barriers. A client that crashes does not block the others for ever."""
+"""Barriers and double barriers. A client that crashes does not block the others forever."""
 
 from __future__ import annotations
 

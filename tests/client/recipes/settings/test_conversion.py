@@ -63,7 +63,7 @@ def test_classes_of_three_libraries_are_built_alike(kind: Any) -> None:
 
 def test_a_class_that_knows_no_settings_is_refused() -> None:
     class Forgotten:
-        """It would keep its rate for ever."""
+        """It would keep its rate forever."""
 
         rate: int = 100
 

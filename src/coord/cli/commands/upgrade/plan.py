@@ -119,7 +119,7 @@ def next_step(view: ClusterView, goal: Goal) -> tuple[str, bool]:
 
 
 def to_replace(view: ClusterView, goal: Goal) -> list[str]:
-    """Return the members that run another release, the leader last: it hands over when it stops."""
+    """Return the members that run another release, the leader last: it transfers leadership when it stops."""
     leader_id = view.leader.header.member_id if view.leader else 0
     others = [
         (found.member.id == leader_id, found.name) for found, status in view.answers if not goal.is_met_by(status)
@@ -178,7 +178,7 @@ def _member_findings(found: MemberStatus, view: ClusterView, lacking: int) -> It
         # What follows etcd's texts is the reason. Alarms are reported separately.
         for error in status.errors:
             if " alarm:" not in error and not _is_corrupt(error):
-                by_hand = "mend that first, or go on after 'coord snapshot save'"
+                by_hand = "fix that first, or go on after 'coord snapshot save'"
                 yield Finding(found.name, error, by_hand if "backup" in error else "wait until that is over")
 
 

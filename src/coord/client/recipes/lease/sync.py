@@ -159,7 +159,7 @@ class BlockingClaims:
         """Held while the claims are used. Reentrant, because a signal handler may use them too."""
 
     def _reset_if_forked(self) -> None:
-        """Start anew in a forked process: keys, and threads that hold the lock, belong to the parent (S21)."""
+        """Start again in a forked process: keys, and threads that hold the lock, belong to the parent (S21)."""
         if self._forks != forks.count():
             self._reset()
 

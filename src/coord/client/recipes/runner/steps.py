@@ -51,7 +51,7 @@ class AwaitChange:
 
 @frozen
 class Reply(Generic[Answer]):
-    """The answer to an `CallCluster`."""
+    """The answer to a `CallCluster`."""
 
     answer: Answer
     was_sent_once: bool
