@@ -43,7 +43,10 @@ RESTORED_PART: Final = "restore.part"
 _ETCD_DATABASE: Final = Path("member", "snap", "db")
 """Where etcd keeps its data in a data directory."""
 
-REJOIN_REMEDY: Final = "remove this member from the cluster and add it again with an empty data directory (a single node: restore a backup)"
+REJOIN_REMEDY: Final = (
+    "remove this member from the cluster and add it again with an empty data directory "
+    "(a single node: restore a backup)"
+)
 
 
 class JoinMode(IntEnum):

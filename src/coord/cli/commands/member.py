@@ -122,9 +122,8 @@ member = Group(
             text="""
             Remove members from the cluster, all in one step.
 
-            The node of a removed member ends, and its data directory cannot be used again. A leader transfers leadership
-            first.
-            The cluster refuses if it can reach too few of the members that stay.
+            The node of a removed member ends, and its data directory cannot be used again. A leader first transfers
+            the leadership. The cluster refuses if it can reach too few of the members that stay.
             """,
             examples="coord member remove 8e9e05c52164694d",
         ),

@@ -30,7 +30,7 @@ _SHOW_S: Final = 0.2
 
 def fetch(settings: Settings, *, serializable: bool) -> Iterator[bytes]:
     """Yield the chunks of a new backup, all from the first endpoint that can begin one."""
-    # Once glibc has freed a block this large, it keeps smaller ones. To get each again took a third of the time.
+    # Once glibc has freed a block this large, it keeps smaller ones. Allocating each took a third of the time.
     bytes(8 * MIB)
     failures: list[str] = []
     for endpoint in settings.endpoints:
