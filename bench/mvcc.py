@@ -16,9 +16,9 @@ from pathlib import Path
 from coord.codec import encode
 from coord.mvcc.key_index import KeyIndex
 from coord.mvcc.machine import StateMachine
-from coord.protocol.bodies import encode_body
 from coord.protocol.entries import NOTHING, Frame, WritesHeader, encode_writes
 from coord.protocol.ops import Op
+from coord.protocol.write_batches import encode_body
 from simulators.stores.memory_backend import MemoryBackend
 
 VALUE = b"x" * 256

@@ -16,7 +16,7 @@ from attrs import evolve, frozen
 from coord.node.identity.hello_check import LocalView, Responder, boot_id_of, check_hello, recheck_hello
 from coord.protocol.entries import Member as Row
 from coord.protocol.peer.hello import Hello, Refusal, RefusalCode
-from coord.protocol.peer.knowledge import EntryId, Knowledge
+from coord.protocol.peer.rollback_evidence import EntryId, Knowledge
 from coord.raft.log import RaftLog
 from coord.raft.options import RaftOptions
 from coord.raft.state import State

@@ -16,7 +16,7 @@ from coord.limits import MIB
 from coord.tools.mirror import engine
 from coord.tools.mirror.changes import TxnLimits
 from coord.tools.mirror.checkpoint import CHECKPOINTS, Checkpoint
-from coord.tools.mirror.cluster import Cluster, Json, MirrorError, Stream, text
+from coord.tools.mirror.json_client import Cluster, Json, MirrorError, Stream, text
 from coord.tools.mirror.key_filter import KeyMapping
 
 

@@ -20,10 +20,10 @@ from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import run
 from coord.protocol import server_protocol as protocol
-from coord.protocol.bodies import encode_body, writes_of
 from coord.protocol.entries import Frame, Member, WritesHeader, encode_entry, encode_writes
 from coord.protocol.ops import EntryKind, Method, Notification, Op, Resolved, ServerMessage
 from coord.protocol.ranges import parse_range
+from coord.protocol.write_batches import encode_body, writes_of
 from simulators.stores.memory_backend import MemoryBackend
 
 CLUSTER: Final = 99

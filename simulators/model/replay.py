@@ -12,10 +12,10 @@ from typing import Any
 from attrs import define, field, frozen
 
 from coord.codec import decode
-from coord.protocol.bodies import writes_of
 from coord.protocol.entries import decode_entry, read_writes
 from coord.protocol.features import OLDEST, USERS
 from coord.protocol.ops import AUTH_CHANGES, IMPORTING, NOOP_VERSION, EntryKind, Op, Resolved
+from coord.protocol.write_batches import writes_of
 from coord.testing.checks.ledger import Ledger, LogDivergence
 from simulators.model.auth import ROOT, Users, require
 from simulators.model.imports import Imports

@@ -17,7 +17,7 @@ def _mutant(name: str, rule: str, test: str, *patches: tuple[str, str, str]) -> 
 _SCOPES: Final = "coord.runtime.on_asyncio.scopes"
 _STREAMS: Final = "tests/etcd/test_slow_streams.py::"
 _TXN: Final = "tests/cli/commands/test_txn.py::test_whatever_is_added_is_obeyed_or_refused"
-_MIRROR: Final = "tests/tools/mirror/test_cluster.py::"
+_MIRROR: Final = "tests/tools/mirror/test_json_client.py::"
 _ASYNCIO: Final = "tests/client/test_asyncio.py::"
 
 MUTANTS: Final = (
@@ -109,13 +109,13 @@ MUTANTS: Final = (
         "let a page jump to its full size",
         "etcd",
         _MIRROR + "test_pages_stay_small_and_shrink_after_a_timeout",
-        ("coord.tools.mirror.cluster", "self.keys + max(self.keys // 8, 1), ", ""),
+        ("coord.tools.mirror.json_client", "self.keys + max(self.keys // 8, 1), ", ""),
     ),
     _mutant(
         "give up after a page times out",
         "etcd",
         _MIRROR + "test_pages_stay_small_and_shrink_after_a_timeout",
-        ("coord.tools.mirror.cluster", "            except MirrorError:\n", "            except ():\n"),
+        ("coord.tools.mirror.json_client", "            except MirrorError:\n", "            except ():\n"),
     ),
 )
 

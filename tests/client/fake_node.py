@@ -10,9 +10,9 @@ from attrs import define, field
 
 from coord.codec import decode, encode
 from coord.errors import ApiError, ClientExpired, FenceLost, NotFound, SequenceClosed, compacted
-from coord.protocol.bodies import writes_of
 from coord.protocol.ops import CLUSTER_CHANGES, ClientMessage, Method, Op, ServerMessage
 from coord.protocol.server_protocol import write_ids
+from coord.protocol.write_batches import writes_of
 
 CLUSTER = 0xC0FFEE
 

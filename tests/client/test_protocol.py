@@ -15,8 +15,8 @@ from coord.client.txn import Compare, txn_arguments
 from coord.codec import decode, encode
 from coord.errors import InvalidArgument, ProtocolViolation
 from coord.protocol import client_protocol as protocol
-from coord.protocol.bodies import encode_body
 from coord.protocol.ops import ServerMessage
+from coord.protocol.write_batches import encode_body
 from coord.types import CompareResult, CompareTarget, Event, EventType, KeyValue, LeaseId, Revision
 
 

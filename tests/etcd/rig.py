@@ -15,11 +15,11 @@ from coord.limits import FRAME_BYTES_MAX
 from coord.node.clients.replies import reply_error, reply_value
 from coord.node.ports import Sink
 from coord.observe.metrics import Metrics
-from coord.protocol.bodies import writes_of
 from coord.protocol.check import check_txn, check_write
 from coord.protocol.ops import Method, Op
 from coord.protocol.ranges import parse_range
 from coord.protocol.requests import check_request
+from coord.protocol.write_batches import writes_of
 from tests.server.fake_node import FakeNode
 
 RESULTS: dict[int, Any] = {Method.ALARM_LIST: [[1, 1], [1, 2], [2, 1]], Method.PASSWORD_HASH: "", Method.USER_GET: []}

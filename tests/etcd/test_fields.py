@@ -19,7 +19,7 @@ from coord.errors import DecodeError
 from coord.etcd.encoding.protobuf import read, write
 from coord.etcd.encoding.schema import ENUMS, MESSAGES, Field
 from coord.etcd.json_paths import PATHS
-from coord.etcd.services.streaming import HANDLERS
+from coord.etcd.services.handler_table import HANDLERS
 from coord.etcd.services.unary import UNARY_CALLS
 from coord.protocol.ops import Method, Op
 from coord.protocol.passwords import DUMMY_HASH

@@ -16,7 +16,7 @@ from typing import Any
 from coord.cli.main import main
 from coord.protocol.ops import Op
 from coord.tools.importer import batch
-from coord.tools.mirror.cluster import Cluster
+from coord.tools.mirror.json_client import Cluster
 
 
 def run(name: str, moment: str, *words: str) -> int:

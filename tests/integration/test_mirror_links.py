@@ -17,8 +17,8 @@ from coord.client.endpoints import parse_endpoints
 from coord.tools.errors import CommandError
 from coord.tools.mirror import engine
 from coord.tools.mirror.changes import Change, TxnLimits
-from coord.tools.mirror.cluster import Cluster, Json, MirrorError
 from coord.tools.mirror.engine import CheckpointConflict, Mirror
+from coord.tools.mirror.json_client import Cluster, Json, MirrorError
 from coord.tools.mirror.key_filter import KeyMapping
 from coord.tools.mirror.preflight import starting_checkpoint
 

@@ -8,10 +8,10 @@ from typing import Any, TypeVar
 from coord.codec import decode, encode
 from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.machine import StateMachine
-from coord.protocol.bodies import encode_body
 from coord.protocol.entries import NOTHING, Frame, Member, WritesHeader, encode_entry, encode_writes
 from coord.protocol.ops import EntryKind, Op
 from coord.protocol.ranges import parse_range
+from coord.protocol.write_batches import encode_body
 from simulators.model.store import Answer
 from simulators.stores.memory_backend import MemoryBackend
 

@@ -17,9 +17,9 @@ from coord.limits import ANSWER_BYTES_KEPT
 from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.key_index import KeyIndex
 from coord.mvcc.leases import LeaseTable
-from coord.protocol.bodies import check_body, encode_body, writes_of
 from coord.protocol.entries import NOTHING, Frame, WritesHeader, encode_writes
 from coord.protocol.ops import AlarmAction, Op
+from coord.protocol.write_batches import check_body, encode_body, writes_of
 from coord.types import AlarmType
 from simulators.model.store import Answer
 from simulators.stores import operations as ops

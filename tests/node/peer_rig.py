@@ -17,8 +17,8 @@ from coord.observe.log import RecordingLog
 from coord.protocol.entries import Member
 from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome, encode_hello
-from coord.protocol.peer.knowledge import Knowledge
 from coord.protocol.peer.messages import Heartbeat, PeerMessage
+from coord.protocol.peer.rollback_evidence import Knowledge
 from coord.testing.sim.network import SimNetwork
 from coord.transport.link import Link, PingTimeouts
 

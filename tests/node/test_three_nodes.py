@@ -14,11 +14,11 @@ from coord.node.node import Node
 from coord.node.ports import Done, Job
 from coord.node.writes.consensus import Consensus
 from coord.node.writes.waiters import Load
-from coord.protocol.bodies import encode_body
 from coord.protocol.entries import encode_entry
 from coord.protocol.id_run import IdRun
 from coord.protocol.ops import AlarmAction, EntryKind, Method, Notification, Op
 from coord.protocol.peer.messages import AppendReply
+from coord.protocol.write_batches import encode_body
 from coord.testing.sim.node import SimClient, SimHost
 from coord.testing.sim.worker import SimWorker
 from coord.types import AlarmType, Role

@@ -28,7 +28,6 @@ from coord.protocol.peer.hello import (
     encode_answer,
     encode_hello,
 )
-from coord.protocol.peer.knowledge import Knowledge
 from coord.protocol.peer.messages import (
     Append,
     AppendReply,
@@ -48,6 +47,7 @@ from coord.protocol.peer.messages import (
     VoteReply,
     VoteRequest,
 )
+from coord.protocol.peer.rollback_evidence import Knowledge
 from coord.protocol.peer.snapshot import (
     SnapshotChunk,
     SnapshotFrame,

@@ -14,7 +14,6 @@ from coord.codec import decode, encode
 from coord.errors import ApiError, Code, FenceLost
 from coord.limits import CBOR_DEPTH_MAX, FRAME_BYTES_MAX
 from coord.node.clients.replies import reply_error, reply_ok, reply_value
-from coord.protocol.bodies import is_run, writes_of
 from coord.protocol.server_protocol import (
     ClientHello,
     FrameHeads,
@@ -26,6 +25,7 @@ from coord.protocol.server_protocol import (
     reply_id,
     shutdown_notice,
 )
+from coord.protocol.write_batches import is_run, writes_of
 
 from .cddl import Schema
 

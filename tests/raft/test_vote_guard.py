@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from coord.protocol.peer.knowledge import Knowledge
 from coord.protocol.peer.messages import (
     VOTE_GRANTED,
     Append,
@@ -15,6 +14,7 @@ from coord.protocol.peer.messages import (
     VoteReply,
     VoteRequest,
 )
+from coord.protocol.peer.rollback_evidence import Knowledge
 from coord.raft.vote_guard import VoteGuard
 from coord.types import Role
 from tests.raft.rig import OPTIONS, Rig, voters

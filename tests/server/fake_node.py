@@ -8,8 +8,8 @@ from coord.codec import encode
 from coord.errors import ApiError, Unimplemented
 from coord.node.clients.replies import reply_error, reply_value
 from coord.node.ports import Sink
-from coord.protocol.bodies import writes_of
 from coord.protocol.ops import Method, Op
+from coord.protocol.write_batches import writes_of
 
 
 class FakeNode:

@@ -15,7 +15,7 @@ import orjson
 
 from coord.etcd.encoding.json import ObjectSplitter
 from coord.etcd.json_paths import method_of
-from coord.etcd.services.streaming import HANDLERS
+from coord.etcd.services.handler_table import HANDLERS
 from coord.etcd.status import NOT_FOUND, RESOURCE_EXHAUSTED, UNIMPLEMENTED
 from coord.limits import HTTP_HEAD_BYTES_MAX, SEND_BUFFER_HIGH_BYTES
 from coord.transport.http import HttpRequest, HttpResponse, RefusedError, request_of

@@ -14,10 +14,10 @@ from coord.node.clients.sink import ClientSink
 from coord.node.ports import NodePort
 from coord.node.reads.views import SlicedSink, View
 from coord.observe.metrics import Metrics
-from coord.protocol.bodies import Write, encode_body
 from coord.protocol.id_run import REPLY_RUN_HEAD, IdRun, Ids, each_reply
 from coord.protocol.ops import Method, Op
 from coord.protocol.server_protocol import reply_id
+from coord.protocol.write_batches import Write, encode_body
 
 OnReply = Callable[[int, Any, ApiError | None], None]
 """Takes the revision, the result and the error of a reply."""

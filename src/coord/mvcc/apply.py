@@ -35,11 +35,11 @@ from coord.mvcc.ranges import RangeReader
 from coord.mvcc.slicing import WRITE_WORK, Steps, run
 from coord.mvcc.txn import ResultBuffer, TooLarge, Transaction, delete_one, delete_range, has_put, is_single_key, put
 from coord.mvcc.writer import Writer
-from coord.protocol.bodies import check_body, is_run, writes_of
 from coord.protocol.check import check_write
 from coord.protocol.entries import Frame
 from coord.protocol.features import IMPORTS, USERS, Feature
 from coord.protocol.ops import AUTH_CHANGES, Op, Resolved
+from coord.protocol.write_batches import check_body, is_run, writes_of
 
 _PUT: Final = int(Op.PUT)
 _TXN: Final = int(Op.TXN)

@@ -26,8 +26,8 @@ from coord.errors import (
 )
 from coord.limits import ANSWER_BYTES_KEPT, CLIENT_RECORDS_MAX, CLIENT_WINDOW
 from coord.mvcc.apply_result import Answer, PutRun
-from coord.protocol.bodies import Write
 from coord.protocol.ops import Op
+from coord.protocol.write_batches import Write
 
 Kept = tuple[bytes, Answer]
 """`(digest, answer)` of a write."""

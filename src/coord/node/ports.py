@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from coord.node.identity.hello_check import BootId, Introduction, LocalView, Responder
     from coord.protocol.id_run import Ids
     from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome
-    from coord.protocol.peer.knowledge import Knowledge
     from coord.protocol.peer.messages import PeerMessage, SnapshotReceived
+    from coord.protocol.peer.rollback_evidence import Knowledge
     from coord.store.data_directory import Identity, JoinMode
     from coord.store.peer_history import PeerHistory
     from coord.transport.link import Link

@@ -16,9 +16,9 @@ from attrs import frozen
 from coord.codec import array_head, bytes_head, decode, encode, uint
 from coord.errors import ProtocolViolation, request_too_large
 from coord.limits import FRAME_BYTES_MAX, REQUEST_TIMEOUT_MS_MAX
-from coord.protocol.bodies import Write, encode_body
 from coord.protocol.id_run import each_reply
 from coord.protocol.ops import PROTOCOL_VERSION, ClientMessage, ServerMessage
+from coord.protocol.write_batches import Write, encode_body
 
 Request = tuple[int, int, int, Sequence[Any]]
 """`(request id, method, timeout_ms, arguments)`."""

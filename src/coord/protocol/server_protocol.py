@@ -14,10 +14,10 @@ from attrs import define, frozen
 from coord.codec import array_head, decode, encode, uint
 from coord.errors import ApiError, DecodeError, InvalidArgument, Unimplemented
 from coord.limits import CLIENT_WINDOW, REQUESTS_OPEN_PER_CONNECTION, SHORT_MESSAGE_BYTES
-from coord.protocol.bodies import check_body
 from coord.protocol.fields import name_of
 from coord.protocol.id_run import IdRun, Ids
 from coord.protocol.ops import PROTOCOL_VERSION, ClientMessage, ServerMessage
+from coord.protocol.write_batches import check_body
 
 _UINT64: Final = 1 << 64
 _HELLO: Final = int(ClientMessage.HELLO)

@@ -13,8 +13,8 @@ from typing import Final
 
 from attrs import define, field
 
-from coord.protocol.peer.knowledge import EntryId, Knowledge
 from coord.protocol.peer.messages import RaftMessage, VoteRequest
+from coord.protocol.peer.rollback_evidence import EntryId, Knowledge
 from coord.raft.state import State
 
 _FEW_VOTERS: Final = 2

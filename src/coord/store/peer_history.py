@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from attrs import evolve, field, frozen
 
-from coord.protocol.peer.knowledge import EntryId
+from coord.protocol.peer.rollback_evidence import EntryId
 
 HISTORY_FORMAT: Final = 1
 _FORMER_MAX: Final = 100

@@ -25,8 +25,8 @@ from coord.errors import (
     too_many_requests,
 )
 from coord.limits import CLIENT_WINDOW
-from coord.protocol.bodies import registers
 from coord.protocol.ops import Op
+from coord.protocol.write_batches import registers
 from tests.client.fake_node import FakeNode
 from tests.client.threaded_fakes import listening
 from tests.client.trio_fakes import Network, a_client, run, settle

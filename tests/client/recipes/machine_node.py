@@ -11,9 +11,9 @@ from coord.client.responses import Header
 from coord.codec import decode, encode
 from coord.errors import ApiError
 from coord.mvcc.slicing import run
-from coord.protocol.bodies import encode_body
 from coord.protocol.entries import Frame, WritesHeader, encode_writes
 from coord.protocol.ops import Method, Op
+from coord.protocol.write_batches import encode_body
 from tests.client.fake_node import FakeNode, is_in
 from tests.mvcc.rig import Rig
 

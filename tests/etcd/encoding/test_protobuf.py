@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from coord.errors import DecodeError
 from coord.etcd.encoding.protobuf import read, write
 from coord.etcd.encoding.schema import ENUMS, PACKAGES, Field
-from coord.etcd.services.streaming import proto_files
+from coord.etcd.services.handler_table import proto_files
 
 DEPTH = 3
 NAMES = sorted(f"{package}.{name}" for package in ("mvccpb", "etcdserverpb", "authpb") for name in PACKAGES[package])

@@ -15,7 +15,7 @@ import pytest
 
 import coord
 from coord.etcd.encoding.protobuf import read, write
-from coord.etcd.services.streaming import HANDLERS
+from coord.etcd.services.handler_table import HANDLERS
 from coord.protocol.passwords import is_password
 from tests.conformance.etcd import EtcdServer
 from tests.integration.cluster import NodeProcess

@@ -11,7 +11,7 @@ import pytest
 
 import coord
 from coord.etcd.encoding.protobuf import read, write
-from coord.etcd.services.streaming import HANDLERS
+from coord.etcd.services.handler_table import HANDLERS
 from tests.etcd.conftest import Ask
 from tests.integration.cluster import NodeProcess
 

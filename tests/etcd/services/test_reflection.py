@@ -10,7 +10,7 @@ from google.protobuf import descriptor_pb2
 from google.protobuf.descriptor_pool import DescriptorPool
 
 from coord.etcd.encoding.protobuf import read, write
-from coord.etcd.services.streaming import HANDLERS
+from coord.etcd.services.handler_table import HANDLERS
 from coord.etcd.services.unary import UNARY_CALLS
 
 SERVICES = {

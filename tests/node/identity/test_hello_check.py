@@ -19,7 +19,7 @@ from coord.node.identity.hello_check import (
 )
 from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
-from coord.protocol.peer.knowledge import Knowledge
+from coord.protocol.peer.rollback_evidence import Knowledge
 from coord.protocol.release import FIRST
 
 CLUSTER, FLAGS = 0xC0FFEE, 0xF1A65

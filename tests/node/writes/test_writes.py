@@ -10,9 +10,9 @@ import trio
 from coord.codec import decode, encode
 from coord.node.node import Node
 from coord.node.ports import Done, Job
-from coord.protocol.bodies import encode_body
 from coord.protocol.id_run import IdRun
 from coord.protocol.ops import Op
+from coord.protocol.write_batches import encode_body
 from coord.testing.sim.node import SimClient, SimHost, SimSettings
 from tests.node.conftest import play
 

@@ -23,9 +23,9 @@ from coord.tools.importer.atomic_mirror import batch_errors
 from coord.tools.importer.batch import resolve_batch
 from coord.tools.mirror.changes import TxnLimits
 from coord.tools.mirror.checkpoint import Checkpoint
-from coord.tools.mirror.cluster import Cluster
 from coord.tools.mirror.cutover import end_mirror, finish
 from coord.tools.mirror.engine import Mirror
+from coord.tools.mirror.json_client import Cluster
 from coord.tools.mirror.key_filter import KeyMapping
 from coord.tools.mirror.metrics import served
 from coord.tools.mirror.preflight import starting_checkpoint

@@ -1,4 +1,4 @@
-"""The base class of the calls in `streaming`, and what they may use of their connection."""
+"""The base class of the calls in `handler_table`, and what they may use of their connection."""
 
 from __future__ import annotations
 

@@ -13,9 +13,9 @@ from coord.mvcc.auth.store import ANONYMOUS, Login
 from coord.node.clients.replies import reply_error
 from coord.node.ports import NodePort
 from coord.observe.metrics import Metrics
-from coord.protocol.bodies import is_run
 from coord.protocol.id_run import IdRun, Ids
 from coord.protocol.ops import Method, Op
+from coord.protocol.write_batches import is_run
 
 _CANCEL: Final = int(Method.CANCEL)
 _STATUS: Final = int(Method.STATUS)

@@ -14,7 +14,7 @@ from attrs import evolve, field, frozen
 from coord.protocol.entries import Member
 from coord.protocol.features import RELEASES
 from coord.protocol.peer.hello import Claimant, Hello, Purpose, Refusal, RefusalCode, Welcome
-from coord.protocol.peer.knowledge import EntryId, Knowledge
+from coord.protocol.peer.rollback_evidence import EntryId, Knowledge
 from coord.protocol.release import FIRST, Release
 
 BootId = tuple[int, int, int]

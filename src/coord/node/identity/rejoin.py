@@ -25,7 +25,7 @@ from coord.mvcc.machine import StateMachine
 from coord.node.options import Options
 from coord.node.ports import Directory, Log
 from coord.protocol.entries import Member
-from coord.protocol.peer.knowledge import EntryId, Knowledge
+from coord.protocol.peer.rollback_evidence import EntryId, Knowledge
 from coord.raft.core import Raft
 from coord.store.peer_history import PeerHistory
 

@@ -20,11 +20,11 @@ from coord.limits import TURN_BUDGET_S
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import SliceBudget
 from coord.node.leases.lessor import Lessor
-from coord.protocol.bodies import check_body, is_run
 from coord.protocol.check import check_write
 from coord.protocol.entries import Frame, decode_entry, read_writes
 from coord.protocol.ops import EntryKind, Method, Op
 from coord.protocol.requests import leased
+from coord.protocol.write_batches import check_body, is_run
 from coord.raft.log import RaftLog
 
 

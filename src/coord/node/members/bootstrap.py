@@ -26,8 +26,8 @@ from coord.node.ports import Directory, Log, Network
 from coord.protocol.entries import Member, decode_entry, initial_member_id
 from coord.protocol.ops import EntryKind
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome
-from coord.protocol.peer.knowledge import Knowledge
 from coord.protocol.peer.messages import PeerMessage
+from coord.protocol.peer.rollback_evidence import Knowledge
 from coord.protocol.release import OWN, Release
 from coord.store.data_directory import DataDirectory, Identity, JoinMode
 from coord.wal.recovery import Recovery

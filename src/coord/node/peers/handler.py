@@ -11,7 +11,6 @@ from coord.node.identity.hello_check import ROLLBACK_CODES, Introduction, LocalV
 from coord.node.node import Node
 from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
-from coord.protocol.peer.knowledge import Knowledge
 from coord.protocol.peer.messages import (
     BackupClaim,
     Call,
@@ -21,6 +20,7 @@ from coord.protocol.peer.messages import (
     SnapshotReceived,
     SpaceReport,
 )
+from coord.protocol.peer.rollback_evidence import Knowledge
 
 ROLLBACK_DETECTED = (RefusalCode.LOST_ENTRIES, RefusalCode.OLD_BOOT)
 """The refusals for a data directory that is the member's own, but older than what the member said before."""

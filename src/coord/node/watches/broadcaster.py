@@ -36,7 +36,7 @@ from coord.node.clients.outbox import Outbox
 from coord.node.ports import Log, Sink
 from coord.node.watches.delivery import Delivery
 from coord.node.watches.progress import Progress, ProgressRequest
-from coord.node.watches.spans import WHOLE, Span, find_spans
+from coord.node.watches.revision_scan import WHOLE, Span, find_spans
 from coord.node.watches.synced import SyncedWatchers
 from coord.node.watches.unsynced import UnsyncedWatchers
 from coord.node.watches.watcher import Watch, WatcherGroup, WatchSet

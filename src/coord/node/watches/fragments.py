@@ -11,7 +11,7 @@ from attrs import define, field
 from coord.limits import WATCH_FRAGMENT_CACHE_BYTES, WATCH_SLICE_RECORDS
 from coord.mvcc.history import events_of, read_slice
 from coord.node.watches.delivery import Delivery
-from coord.node.watches.spans import Keys, Span, key_of
+from coord.node.watches.revision_scan import Keys, Span, key_of
 from coord.node.watches.watcher import WatchFilter
 from coord.protocol.intervals import interval
 

@@ -15,7 +15,7 @@ from coord.limits import MIB, REPLY_BYTES_MAX, WATCH_HOLD_IDLE_S, WATCH_HOLD_S_M
 from coord.node.ports import Sink
 from coord.node.watches.delivery import Delivery
 from coord.node.watches.fragments import Fragment, FragmentCache, Query
-from coord.node.watches.spans import Span
+from coord.node.watches.revision_scan import Span
 from coord.node.watches.watcher import Watch
 
 Steps = Generator[bool, None, str | None]

@@ -22,7 +22,7 @@ from coord.mvcc.watch_index import WatchIndex
 from coord.node.ports import Sink
 from coord.node.watches.delivery import Delivery, receivers_of
 from coord.node.watches.large_revisions import Transfers
-from coord.node.watches.spans import WHOLE, find_spans
+from coord.node.watches.revision_scan import WHOLE, find_spans
 from coord.node.watches.watcher import Watch
 
 

@@ -17,11 +17,11 @@ from coord.mvcc.slicing import SliceBudget, Steps
 from coord.node.clients.outbox import Outbox
 from coord.node.ports import Log, Sink
 from coord.node.writes.waiters import Waiter
-from coord.protocol.bodies import writes_of
 from coord.protocol.entries import Frame, decode_entry, read_writes
 from coord.protocol.id_run import Ids
 from coord.protocol.ops import AUTH_CHANGES, EntryKind, Method, Op
 from coord.protocol.requests import SHAPES, accessed
+from coord.protocol.write_batches import writes_of
 
 _KEYS_SHOWN: Final = 16
 _LINE_WORK: Final = 10

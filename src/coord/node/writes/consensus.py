@@ -30,13 +30,13 @@ from coord.node.ports import Log, Sink
 from coord.node.writes.copy_limiter import Copied, CopyLimiter, split_frame
 from coord.node.writes.forwarder import Forwarder
 from coord.node.writes.waiters import Waiter, Waiters, Waiting
-from coord.protocol.bodies import is_run, writes_of
 from coord.protocol.check import check_write
 from coord.protocol.entries import NOTHING, Frame, Resolutions
 from coord.protocol.features import IMPORTS, USERS, Feature
 from coord.protocol.id_run import IdRun, Ids
 from coord.protocol.ops import AUTH_CHANGES, IMPORTING, Op, Resolved
 from coord.protocol.peer.messages import PeerMessage, Propose, Proposed, RaftMessage
+from coord.protocol.write_batches import is_run, writes_of
 from coord.raft.core import Raft
 from coord.raft.ready import Ready
 from coord.raft.types import Entry, HardState

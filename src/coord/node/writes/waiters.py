@@ -17,10 +17,10 @@ from coord.errors import ApiError, OutcomeUnknown
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error
 from coord.node.ports import Sink
-from coord.protocol.bodies import registers
 from coord.protocol.entries import Frame, WritesHeader
 from coord.protocol.id_run import IdRun
 from coord.protocol.ops import EntryKind
+from coord.protocol.write_batches import registers
 
 ANSWERED: Final = -1
 """Replaces a request id that is answered. A client's id is never negative."""

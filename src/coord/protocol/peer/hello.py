@@ -16,7 +16,7 @@ from coord.errors import DecodeError
 from coord.protocol.entries import Member
 from coord.protocol.fields import BOOL, LIST, TEXT, UINT, Field, name_of, read_fields
 from coord.protocol.ops import PEER_PROTOCOL_VERSION, PeerFrame
-from coord.protocol.peer.knowledge import Knowledge, read_knowledge
+from coord.protocol.peer.rollback_evidence import Knowledge, read_knowledge
 from coord.protocol.release import FIRST, Release, read_release
 
 _MEMBERS_MAX: Final = 1_000

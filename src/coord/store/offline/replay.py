@@ -19,9 +19,9 @@ from coord.disk import Disk
 from coord.errors import ApiError, DamageError, NodeError
 from coord.limits import FLUSH_BYTES, IMPORT_PART_WRITES_MAX
 from coord.mvcc.machine import Decoded, StateMachine, read_entry
-from coord.protocol.bodies import check_body, writes_of
 from coord.protocol.entries import NOTHING, Frame, proposed_at_ms
 from coord.protocol.ops import EntryKind
+from coord.protocol.write_batches import check_body, writes_of
 from coord.store.lmdb.engine import open_engine
 from coord.store.snapshot.contents import ContentsCollector
 from coord.store.snapshot.file import Read, scan_snapshot

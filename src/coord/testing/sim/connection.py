@@ -17,8 +17,8 @@ from coord.codec import decode
 from coord.errors import ApiError, CoordError
 from coord.mvcc.auth.store import ANONYMOUS, Login
 from coord.node.ports import NodePort
-from coord.protocol.bodies import encode_body
 from coord.protocol.ops import Method, Notification, Op
+from coord.protocol.write_batches import encode_body
 from coord.testing.checks.history import WatchEnd, WatchEvents, WatchProgress, WatchRecord
 
 DELAY_S_MAX = 0.002

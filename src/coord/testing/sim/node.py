@@ -33,10 +33,10 @@ from coord.node.options import Environment
 from coord.node.ports import Network
 from coord.observe.log import RecordingLog
 from coord.observe.metrics import Metrics
-from coord.protocol.bodies import encode_body
 from coord.protocol.id_run import IdRun, each_reply
 from coord.protocol.ops import PEER_SUBPROTOCOL, Method, Op
 from coord.protocol.release import OWN, Release
+from coord.protocol.write_batches import encode_body
 from coord.server.client_listener import ClientListener
 from coord.store.data_directory import DataDirectory, open_data_directory
 from coord.store.store import Store

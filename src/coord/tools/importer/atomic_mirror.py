@@ -28,8 +28,8 @@ from coord.errors import (
 )
 from coord.tools.importer.batch import Batch, ImportUnfinished, batch
 from coord.tools.mirror.changes import Backlog, Change, RevisionChanges
-from coord.tools.mirror.cluster import TRANSIENT_ERRORS, MirrorError
 from coord.tools.mirror.engine import Mirror
+from coord.tools.mirror.json_client import TRANSIENT_ERRORS, MirrorError
 
 _BY_PARTS: Final = "'coord mirror' copies part by part, and this import then goes on from there"
 

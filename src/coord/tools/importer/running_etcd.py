@@ -14,8 +14,8 @@ from coord.tools.importer.atomic_mirror import AtomicMirror
 from coord.tools.importer.etcd_snapshot import compare_counts, warn_if_auth_disabled
 from coord.tools.importer.keys import ImportResult, LeaseGranter
 from coord.tools.importer.users import import_users
-from coord.tools.mirror.cluster import Cluster, Json, MirrorError
 from coord.tools.mirror.cutover import finish, leased, ttl_s_of
+from coord.tools.mirror.json_client import Cluster, Json, MirrorError
 
 
 def call_as_root(cluster: Cluster, path: str) -> Json:

@@ -8,8 +8,8 @@ from attrs import frozen
 
 from coord.tools.errors import CommandError
 from coord.tools.mirror.changes import Change
-from coord.tools.mirror.cluster import Cluster, MirrorError, Pair, text
 from coord.tools.mirror.engine import CheckpointConflict, Mirror
+from coord.tools.mirror.json_client import Cluster, MirrorError, Pair, text
 from coord.tools.mirror.key_filter import is_skipped
 
 _ROUNDS = 5

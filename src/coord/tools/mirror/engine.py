@@ -13,7 +13,7 @@ from coord.errors import Compacted, ResourceExhausted
 from coord.tools.errors import CommandError
 from coord.tools.mirror.changes import Backlog, Change, Reassembler, RevisionChanges, TxnLimits, differences
 from coord.tools.mirror.checkpoint import Checkpoint, Lag
-from coord.tools.mirror.cluster import Cluster, Json, MirrorError, Stream, text
+from coord.tools.mirror.json_client import Cluster, Json, MirrorError, Stream, text
 from coord.tools.mirror.key_filter import KeyMapping, is_skipped
 
 TICK_S: Final = 1.0

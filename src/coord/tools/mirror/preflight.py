@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from coord.tools.errors import CommandError
 from coord.tools.mirror.checkpoint import CHECKPOINTS, Checkpoint
-from coord.tools.mirror.cluster import Cluster, MirrorError, text
+from coord.tools.mirror.json_client import Cluster, MirrorError, text
 from coord.tools.mirror.key_filter import KeyMapping, is_skipped, overlap, shown
 
 _PROBES = CHECKPOINTS + b"\0"

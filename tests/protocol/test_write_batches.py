@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from coord.codec import decode, encode
 from coord.errors import ApiError, Code
-from coord.protocol.bodies import check_body, encode_body, is_run, registers, writes_of
 from coord.protocol.check import check_write
+from coord.protocol.write_batches import check_body, encode_body, is_run, registers, writes_of
 from simulators.stores import operations as ops
 
 from .cddl import Schema

@@ -14,7 +14,7 @@ from coord.client.responses import RangeResponse
 from coord.errors import DeadlineExceeded, ResourceExhausted, answer_too_large
 from coord.limits import MIB
 from coord.tools.importer.keys import _current
-from coord.tools.mirror.cluster import PAGE_KEYS_MAX, MirrorError, PageSize, _body
+from coord.tools.mirror.json_client import PAGE_KEYS_MAX, MirrorError, PageSize, _body
 from simulators.fuzz.mirror import InMemory, try_compactions, try_pages
 
 
