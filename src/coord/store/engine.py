@@ -69,7 +69,8 @@ class Engine(Protocol):
     def commit(self, segments: Sequence[Segment]) -> None:
         """Write segments in order, and the index and term of the last one, in one transaction.
 
-        After a `DiskFullError`, nothing was written, and the call can be repeated.
+        If the last is a spill, a restart does not find them until a commit follows whose last is none. Meanwhile `view`
+        raises `DiskFullError`. After a `DiskFullError`, nothing was written, and the call can be repeated.
         """
 
     def sync(self) -> None:

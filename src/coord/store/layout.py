@@ -28,8 +28,6 @@ CONTENT: Final = DATABASES[:-1]
 
 APPLIED_KEY: Final = b"applied"
 FORMAT_KEY: Final = b"format"
-SPILLED_KEY: Final = b"spilled"
-"""Exists only while an entry is half written. It has the key of the first record that is not part of the state."""
 
 RECORD_KEY: Final = Struct(">QI")
 CHECKSUM: Final = Struct(">I")

@@ -122,7 +122,7 @@ class StorePort(Backend, Protocol):
         """If `must_spill`, return a flush job that also writes the records of the half-applied entry, without its rows.
 
         The log must have made that entry durable (S3). The applied index stays before it. So until the next flush, the
-        store gives no snapshot, and a restart removes these records (S6).
+        store gives no snapshot, and a restart does not find these records (S6).
         """
 
     def flushed(self, job: FlushJobPort) -> None:

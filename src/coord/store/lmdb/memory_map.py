@@ -54,7 +54,8 @@ class StoreMap:
         for line in _MAPS.read_text().splitlines():
             bounds, permissions, _, _, _, *name = line.split(maxsplit=5)
             # For a private map, this would throw away data that was written.
-            if name == [path] and permissions == "r--s":
+            # After a spill, Linux calls the file deleted, although it has its name again.
+            if name in ([path], [f"{path} (deleted)"]) and permissions == "r--s":
                 first, end = (int(bound, 16) for bound in bounds.split("-"))
                 return first, end - first
         return None

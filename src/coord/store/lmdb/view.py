@@ -23,7 +23,7 @@ from coord.errors import DiskError, DiskFullError, NodeError
 from coord.limits import KIB, MIB
 from coord.store.engine import Pair
 from coord.store.large_files import copy_gradually, free_gradually
-from coord.store.layout import APPLIED_KEY, CONTENT, DATABASES, OWN, SPILLED_KEY, unpack_applied
+from coord.store.layout import APPLIED_KEY, CONTENT, DATABASES, OWN, unpack_applied
 from coord.store.lmdb.env import open_databases, translated
 
 HELD_BYTES: Final = 128 * MIB
@@ -54,8 +54,6 @@ class LmdbView:
         self._txn = self._env.begin()
         self._applied = unpack_applied(self._txn.get(APPLIED_KEY, db=self._databases[OWN]))
         self.pair_count = sum(self._txn.stat(self._databases[name])["entries"] for name in CONTENT)
-        if self._txn.get(SPILLED_KEY, db=self._databases[OWN]) is not None:
-            self.abort("a large entry is half written")
 
     @property
     def applied(self) -> tuple[int, int]:
