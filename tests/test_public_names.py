@@ -8,6 +8,7 @@ import subprocess
 import sys
 from importlib import import_module
 from importlib.metadata import distribution
+from importlib.util import module_from_spec
 from pathlib import Path
 
 import click
@@ -112,6 +113,14 @@ def test_a_pickle_finds_each_class_by_its_old_path_in_a_new_process():
 def test_an_error_that_release_0_2_pickled_is_read():
     error = pickle.loads(PICKLED)
     assert (type(error), error.compact_revision) == (errors.Compacted, 7)
+
+
+def test_a_thread_that_waits_for_another_s_import_of_an_old_path_gets_the_names():
+    """Python hands that thread the module that was in `sys.modules` when it began to wait."""
+    spec = moved.Finder().find_spec("coord.client.blocking")
+    first = module_from_spec(spec)
+    spec.loader.exec_module(first)
+    assert first.BlockingClient is import_module("coord.client.sync.client").BlockingClient
 
 
 def test_the_table_of_old_paths_has_only_public_modules():

@@ -58,7 +58,9 @@ class Finder:
 
     def exec_module(self, module: ModuleType) -> None:
         """Make the old path a second name of today's module."""
-        sys.modules[module.__name__] = _today(module.__name__)
+        today = sys.modules[module.__name__] = _today(module.__name__)
+        # Another thread that imports the path meanwhile gets `module`, not its replacement.
+        vars(module).update(vars(today))
 
 
 def classes_of(package: str) -> Callable[[str], Any]:
