@@ -32,8 +32,8 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
         "fragments.WATCH_FRAGMENT_CACHE_BYTES": 12_000,
         "large_revisions.WATCH_SLICE_RECORDS": 8,
         "unsynced.WATCH_SLICE_RECORDS": 8,
-        "spans._STEP": 16,
-        "spans._HITS_MAX": 4,
+        "revision_scan._STEP": 16,
+        "revision_scan._HITS_MAX": 4,
         "broadcaster.WATCH_TURN_WORK": 10,
         "broadcaster.WATCH_INBOX_REVISIONS_MAX": 4,
         "broadcaster._UNSYNCED_PER_STEP": 2,
@@ -169,6 +169,28 @@ def test_without_fragments_a_revision_is_one_notification_or_a_clear_end(monkeyp
         ((kind, _, compacted, reason),) = [note for note in client.notifications if whole in note[1]]
         assert (kind, compacted) == (2, 0)
         assert "create it with `fragment`" in reason
+
+    play(scenario)
+
+
+def test_whole_revisions_for_many_clients_keep_to_the_budget_of_all() -> None:
+    clients: list[Reading] = []
+
+    class Sharing(Reading):
+        def is_slow(self) -> bool:
+            return sum(client.buffered_bytes for client in clients) > self.room_bytes
+
+    async def scenario(host: SimHost, node: Node) -> None:
+        writer = SimClient(node)
+        clients.extend(Sharing(node) for _ in range(5))
+        await fill(writer, KEYS[:100])
+        ids = [await watch(client, b"k", b"l", fragment=False) for client in clients]
+        await writer.write(Op.DELETE_RANGE, [b"k", b"l"])
+        for _ in clients:
+            await trio.sleep(0.5)
+            [served] = [client for client in clients if client.buffered_bytes]
+            served.buffered_bytes = 0
+        assert list(map(received, clients, ids)) == [deleted(node.revision, KEYS[:100])] * 5
 
     play(scenario)
 

@@ -65,6 +65,7 @@ class Transfers:
     _queues: dict[Sink, _Queue] = field(factory=dict)
     _holds_since: float | None = None
     """Since when a compaction has been waiting."""
+    _is_collecting: bool = False
 
     def __attrs_post_init__(self) -> None:
         self._fragments = FragmentCache(self.delivery)
@@ -200,16 +201,23 @@ class Transfers:
         return None
 
     def _send_whole(self, transfer: _Transfer, sink: Sink) -> Steps:
-        """Send one notification. A client takes none that is larger than a reply."""
-        while sink.is_slow():
+        """Send one notification. A client takes none that is larger than a reply.
+
+        One is collected at a time, because the budget of client buffers sees it only when it is sent.
+        """
+        while self._is_collecting or sink.is_slow():
             yield False
         parts, count, size = [], 0, 0
-        for fragment in self._fragments.of(transfer.query):
-            parts.append(fragment.events())
-            count, size = count + fragment.count, size + len(parts[-1])
-            if size > REPLY_BYTES_MAX:
-                return _TOO_LARGE
-            yield True
+        self._is_collecting = True
+        try:
+            for fragment in self._fragments.of(transfer.query):
+                parts.append(fragment.events())
+                count, size = count + fragment.count, size + len(parts[-1])
+                if size > REPLY_BYTES_MAX:
+                    return _TOO_LARGE
+                yield True
+        finally:
+            self._is_collecting = False
         if count:
             self.delivery.send(list(transfer.watches), transfer.query.revision, count, parts)
         return None
