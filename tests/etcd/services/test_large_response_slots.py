@@ -23,6 +23,7 @@ class Connection:
     """Only the client of stream 3 reads."""
 
     needs_size = False
+    is_budget_full = False
 
     def __init__(self) -> None:
         self.node = FakeNode()
@@ -63,6 +64,10 @@ def test_an_unread_response_is_aborted_only_if_another_waits(monkeypatch: pytest
         cancelled = answer(2)
         answer(3)
         cancelled.end()
+        connection.is_budget_full = True
+        await trio.sleep(2 * LARGE_ANSWER_STALL_S)
+        assert connection.statuses == {}, "other clients are the cause"
+        connection.is_budget_full = False
         await trio.sleep(LARGE_ANSWER_STALL_S)
         assert connection.statuses == {1: _RESOURCE_EXHAUSTED, 3: 0}
         assert not views.open_views

@@ -52,6 +52,10 @@ class Connection(Protocol):
     def flush(self) -> None:
         """Send what is buffered, and resume the handlers that waited for that."""
 
+    @property
+    def is_budget_full(self) -> bool:
+        """True if the buffers of all clients are full. Every stream is then slow, however fast its client reads."""
+
     def is_slow(self, stream: int = 0) -> bool:
         """Return True if so much waits to be sent that a stream should get no more. 0 stands for a new stream."""
 
