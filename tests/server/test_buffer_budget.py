@@ -21,6 +21,7 @@ from coord.node.reads.reader import Read
 from coord.observe.log import RecordingLog
 from coord.observe.metrics import Metrics
 from coord.server.client_listener import ClientListener
+from coord.transport import intake
 from coord.transport.http2 import frames
 from coord.transport.link import Link
 from coord.transport.timer import TICK_S
@@ -270,3 +271,28 @@ def test_only_long_reads_wait_while_the_budget_is_tight() -> None:
     while rig.reader.turn():
         pass
     assert long.answered == 1
+
+
+def test_a_crowd_that_reads_is_closed_before_a_client_that_holds_little() -> None:
+    async def scenario(rig: Rig) -> None:
+        small = await rig.connect("coord", masked_binary_frame(get(b"k"))[:-1])
+        for _ in range(7):
+            await rig.read(*await rig.ask("coord"), 100 * KIB)
+        assert rig.log.of("client.connection.evicted")
+        assert rig.count_open([small]) == 1
+
+    play(scenario)
+
+
+def test_an_evicted_connection_does_not_keep_a_message_that_waits_for_its_turn() -> None:
+    async def scenario(rig: Rig) -> None:
+        await rig.connect("coord", b"")
+        await wait_all_tasks_blocked()
+        turns = intake._TURNS.get()
+        assert turns is not None
+        async with turns.large_lock:
+            crowd = [await rig.connect("coord", masked_binary_frame(bytes(500 * KIB))) for _ in range(20)]
+            assert turns.large_lock.statistics().tasks_waiting == rig.count_open(crowd) < 20
+            assert rig.listener.connections == 1 + rig.count_open(crowd)
+
+    play(scenario)

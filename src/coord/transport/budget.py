@@ -15,7 +15,9 @@ progress.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable
+from itertools import accumulate
 from typing import Final, NamedTuple, Protocol
 
 from attrs import define, field
@@ -72,7 +74,7 @@ class BufferBudget:
             timer.add(self)
         # This cannot wait for the timer: a crowd sends hundreds of megabytes between two ticks.
         if size_bytes > before.size_bytes and self.total_bytes > self.limit_bytes * 3 // 2:
-            self._evict(sorted(self._held, key=self._eviction_order), self.total_bytes - self.limit_bytes)
+            self._evict(sorted(self._large_holders(), key=self._eviction_order), self.total_bytes - self.limit_bytes)
 
     def on_tick(self, tick: int) -> None:
         """Close the stalled links that hold the most, while the budget is tight."""
@@ -86,6 +88,12 @@ class BufferBudget:
         self._evict(stalled, min(self.total_bytes - self.limit_bytes // 2, stalled_bytes - self.limit_bytes // 4))
         if not self.is_tight:
             current_link_timer().remove(self)
+
+    def _large_holders(self) -> list[Holder]:
+        """Return all links but the smallest. These hold little together, so to close them would not help."""
+        links = sorted(self._held, key=lambda link: self._held[link].size_bytes)
+        totals = list(accumulate(self._held[link].size_bytes for link in links))
+        return links[bisect_right(totals, self.limit_bytes // 4) :]
 
     def _eviction_order(self, link: Holder) -> tuple[int, int]:
         held = self._held[link]

@@ -83,6 +83,15 @@ def run_at_once(steps: Steps) -> None:
 
 async def read_in_turns(link: Link, steps_for: Callable[[list[bytes]], Steps], done: Callable[[], None]) -> LinkClosed:
     """Run the steps for the messages of each read until the link ends, and return how. `done` ends each turn."""
+    # A message that waits for its turn must go with its link, because the budget no longer counts it.
+    with trio.CancelScope() as scope:
+        link.on_abort = scope.cancel  # type: ignore[misc]  # `Link` has no slots, its subclasses do
+        return await _read(link, steps_for, done)
+    assert link.closed is not None
+    return link.closed
+
+
+async def _read(link: Link, steps_for: Callable[[list[bytes]], Steps], done: Callable[[], None]) -> LinkClosed:
     turns = _TURNS.get(None) or _Turns()
     _TURNS.set(turns)
 

@@ -111,6 +111,8 @@ class Link(ABC):
     """How the link ended, or None while it is open."""
     budget: BufferBudget | None = None
     """What counts the link's buffers. Only a node's links to its clients have one."""
+    on_abort: Callable[[], None] | None = None
+    """Called when a link over a socket is dropped. Its owner must free what it holds for the link."""
 
     @property
     def names(self) -> frozenset[str] | None:
