@@ -15,7 +15,7 @@ import trio
 from attrs import define, evolve, field
 
 from coord.errors import DecodeError, DiskFullError, NodeError, ProtocolViolation
-from coord.limits import PEER_DIAL_TIMEOUT_S, PEER_HELLO_BYTES_MAX
+from coord.limits import PEER_DIAL_TIMEOUT_S, PEER_HELLO_BYTES_MAX, PEER_LINKS_MAX
 from coord.node.identity.clone_check import probe_member
 from coord.node.identity.hello_check import (
     ROLLBACK_CODES,
@@ -60,6 +60,7 @@ from coord.transport.link import (
 )
 
 _FULL: Final = "a link needs a record of the other member on the disk, which is full: free space there"
+_TOO_MANY: Final = "too many members have said hello that the log here does not know"
 
 
 @define(eq=False)
@@ -86,6 +87,8 @@ class Peers:
     _touched: dict[Dialer, None] = field(factory=dict)
     _nursery: trio.Nursery | None = None
     _received_bytes: Counter[int] = field(factory=Counter)
+    _unknown: set[int] = field(factory=set)
+    """Members that were admitted although no applied entry knows them."""
 
     # Called by the node.
 
@@ -276,6 +279,8 @@ class Peers:
         answer = decode_answer(await link.recv())
         if hello.incarnation != self.handler.local_view().incarnation:
             raise LinkFailed(f"{url}: this member has taken a new incarnation since its hello")
+        if not self._admit(answer.member if isinstance(answer, Welcome) else member):
+            raise LinkFailed(f"{url}: {_TOO_MANY}")
         # S33: what a member knows counts even if no link comes of it.
         if isinstance(answer, Refusal):
             if member and answer.knowledge is not None:
@@ -343,6 +348,8 @@ class Peers:
             answer = recheck_hello(hello, view, self.handler.local_view(), responder)
         if isinstance(answer, Welcome):
             answer = check_certificate_names(link.names, hello, self.handler.local_view().members) or answer
+        if isinstance(answer, Welcome) and not self._admit(hello.member):
+            answer = Refusal(RefusalCode.NOT_READY, _TOO_MANY)
         if isinstance(answer, Welcome) and responder is not None and responder.boot_id == boot_id_of(hello):
             # S1: the identity of a responder is durable here before the answer. If nobody answers at the registered
             # address, which may be outdated here, the sender is accepted but not remembered. It gets no messages, and
@@ -363,6 +370,15 @@ class Peers:
         if hello.member:
             self.handler.on_knowledge(hello.member, hello.knowledge)
         return hello
+
+    def _admit(self, member: int) -> bool:
+        """Return whether the node may hear of this member. Many actors keep a row for each, so this bounds all."""
+        local = self.handler.local_view()
+        applied = {0, *local.members, *local.removed} if local.cluster_id else {0}
+        self._unknown -= applied
+        if member not in applied and len(self._unknown) < PEER_LINKS_MAX:
+            self._unknown.add(member)
+        return member in applied or member in self._unknown
 
     def _log_clones(self, link: Link, hello: Hello) -> None:
         """Log it if another process runs on a copy of this member's data directory."""
