@@ -96,7 +96,7 @@ MUTANTS: Final = (
     _mutant(
         "end a level with one child",
         "etcd",
-        "tests/etcd/files/test_bolt.py::test_trees_of_all_sizes_are_as_bbolt_needs_them",
+        "tests/etcd/files/test_bolt.py::test_trees_of_all_sizes_keep_bbolts_invariants",
         ("coord.etcd.files.bolt_writer", "len(level.children) - _CHILDREN_MIN)", "len(level.children) - 1)"),
     ),
     _mutant(

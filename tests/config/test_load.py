@@ -31,7 +31,7 @@ def test_without_options_a_single_node_on_loopback() -> None:
 
 
 @pytest.mark.parametrize("option", OPTIONS, ids=lambda option: option.name)
-def test_the_default_in_the_help_is_the_default(option) -> None:
+def test_the_default_in_the_help_text_is_the_real_default(option) -> None:
     shown_in_words = {"none", "as --listen-client-urls", "as --listen-peer-urls", "this member alone"}
     default = getattr(ServeConfig(), option.attribute)
     if option.default in shown_in_words:
@@ -42,7 +42,7 @@ def test_the_default_in_the_help_is_the_default(option) -> None:
         assert option.parse(option.default) == default
 
 
-def test_flags_win_over_the_environment_and_that_over_the_file() -> None:
+def test_flags_override_the_environment_which_overrides_the_file() -> None:
     file = 'name = "file"\ndata-dir = "file"\nmax-txn-ops = 7\nconfig-unused = 1'.replace("config-unused = 1", "")
     config = load(
         {"config-file": "coord.toml", "name": "flag", "insecure": None},
@@ -105,7 +105,7 @@ def test_a_file_that_cannot_be_read_is_named() -> None:
     assert "cannot be read" in mistakes({"config-file": "c.toml"}, file="name =")[0]
 
 
-def test_variables_that_are_no_option_are_noticed() -> None:
+def test_unknown_environment_variables_are_reported() -> None:
     environ = {
         "COORD_DATADIR": "x",
         "COORD_ENDPOINTS": "e",
@@ -200,7 +200,7 @@ def test_a_peer_client_certificate_needs_its_key_and_the_peer_certificate(flags:
     assert "it goes together with" in mistakes({**flags, "peer-client-cert-file": "c"})[0]
 
 
-def test_the_level_of_the_log_cannot_hide_the_audit() -> None:
+def test_the_log_level_cannot_hide_audit_events() -> None:
     assert "it needs --log-level info or debug" in mistakes({"audit": True, "log-level": "warn"})[0]
     assert "it needs --audit" in mistakes({"audit-strict": True})[0]
 
@@ -237,7 +237,7 @@ def test_a_token_ttl_without_a_unit_is_seconds_as_in_etcd() -> None:
     assert "from 1s to 720h" in mistakes({"auth-token-ttl": "0"})[0]
 
 
-def test_three_members() -> None:
+def test_options_of_a_three_member_cluster() -> None:
     config = load(
         {
             "name": "n2",

@@ -31,7 +31,7 @@ def read(data: bytes) -> ServeConfig:
     ],
     ids=["plain", "mark", "utf-16", "utf-16-be", "crlf", "cr", "windows"],
 )
-def test_the_editor_makes_no_difference(data: bytes) -> None:
+def test_encoding_and_line_endings_do_not_change_the_config(data: bytes) -> None:
     config = read(data)
     assert (config.name, config.election_timeout_ms) == ("n1", 2000)
     assert (config.initial_cluster_token, config.log_level) == ("Zürich", "info")
@@ -53,12 +53,12 @@ def test_an_unreadable_file_is_reported_with_the_remedy(data: bytes, message: st
         read(data)
 
 
-def test_a_blank_in_a_variable_is_no_mistake() -> None:
+def test_whitespace_around_an_environment_variable_is_ignored() -> None:
     config = load({}, {"COORD_ELECTION_TIMEOUT": " 2s\n", "COORD_NAME": "  "}, lambda path: "")
     assert (config.election_timeout_ms, config.name) == (2000, "default")
 
 
-def test_the_samples_are_read_in_any_form() -> None:
+def test_sample_configs_load_in_every_encoding() -> None:
     for path in (Path(__file__).parents[2] / "configs").rglob("*.toml"):
         text = path.read_text(encoding="utf-8")
         windows = codecs.BOM_UTF8 + text.replace("\n", "\r\n").encode()

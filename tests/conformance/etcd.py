@@ -82,7 +82,7 @@ class EtcdServer:
 
 
 def is_ready(port: int, path: str) -> bool:
-    """Tell whether the server on loopback answers its health check."""
+    """Return whether the server on loopback answers its health check."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=1)
     try:
         connection.request("GET", path)
@@ -199,7 +199,7 @@ class _WatchStream:
         return Canceled(int(message.get("compact_revision", 0)))
 
     def _nothing_before_an_answer(self, watch: int) -> Nothing | Canceled:
-        """Tell silence from a late answer: the server answers the next request only after any earlier answer."""
+        """Distinguish silence from a late answer: the server answers the next request only after any earlier one."""
         self._send({"create_request": {"key": gateway.text(b"nothing")}})
         message = self._next(lambda one: one.get("created", False) or one.get("canceled", False))
         return Nothing() if message.get("created") else Canceled()

@@ -73,12 +73,12 @@ class MachineDriver:
         return wire.event([kind, decode(record), before])
 
     def _write(self, op: Op, arguments: list[Any]) -> tuple[int, Any]:
-        settled: dict[int, tuple[Any, ...]] = {}
+        resolved: dict[int, tuple[Any, ...]] = {}
         if op is Op.LEASE_GRANT:
             ttl, lease = arguments
             self._lease += 1
-            settled[0] = (int(Resolved.LEASE), lease or self._lease, max(ttl, LEASE_FLOOR_S))
-        frame = Frame(0, 0, "", settled, encode([[0, int(op), None, arguments]]))
+            resolved[0] = (int(Resolved.LEASE), lease or self._lease, max(ttl, LEASE_FLOOR_S))
+        frame = Frame(0, 0, "", resolved, encode([[0, int(op), None, arguments]]))
         entry = encode_writes(WritesHeader(1, self._index, MAX_TXN_OPS), [frame])
         self._index += 1
         applied = self._machine.apply(self._index, 1, entry)

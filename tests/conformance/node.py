@@ -63,7 +63,7 @@ class NodeServer:
         return self
 
     def has_logged(self, event: str) -> bool:
-        """Tell whether the node has logged an event."""
+        """Return whether the node has logged an event."""
         return event in Path(self._log.name).read_text()
 
     def __exit__(self, *_: object) -> None:

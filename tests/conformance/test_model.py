@@ -17,7 +17,7 @@ from .vocabulary import Alarm, Either, Refused, Request, Row
 
 
 def is_about_request_shape(row: Row) -> bool:
-    """Tell whether a row is about malformed requests. The model expects that these were rejected before."""
+    """Return whether a row is about malformed requests. The model expects that these were rejected before."""
     expected = [step.expected.coord for step in row.steps if isinstance(step.expected, Either)]
     return any(isinstance(one, Refused) and one.code is Code.INVALID_ARGUMENT for one in expected)
 

@@ -35,7 +35,7 @@ def beside_etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lockstep]:
 
 @settings(RANDOM, max_examples=25)
 @given(requests=SEQUENCES)
-def test_node(beside_node: Lockstep, requests: list[Request]) -> None:
+def test_random_sequences_match_a_real_node(beside_node: Lockstep, requests: list[Request]) -> None:
     scope = beside_node.run(requests)
     beside_node.check_history(scope, is_etcd=False)
 
@@ -43,7 +43,7 @@ def test_node(beside_node: Lockstep, requests: list[Request]) -> None:
 @pytest.mark.conformance
 @settings(RANDOM, max_examples=150)
 @given(requests=SEQUENCES)
-def test_etcd(beside_etcd: Lockstep, requests: list[Request]) -> None:
+def test_random_sequences_match_etcd(beside_etcd: Lockstep, requests: list[Request]) -> None:
     scope = beside_etcd.run(requests)
     beside_etcd.check_history(scope, is_etcd=True)
     # Restart the machine, so that later sequences compare its stored state with an etcd that keeps running.

@@ -14,12 +14,12 @@ from .vocabulary import Either, Refused, Row
 from .words import EMPTY_KEY, either, found, get, kv, put, row, wrote
 
 
-def test_rows_have_names_of_their_own() -> None:
+def test_row_names_are_unique() -> None:
     names = [one.name for one in ROWS]
     assert len(set(names)) == len(names)
 
 
-def test_rows_of_a_section_stand_together() -> None:
+def test_rows_of_a_section_are_adjacent() -> None:
     sections = [one.section for one in ROWS]
     changes = [now for before, now in zip([None, *sections], sections, strict=False) if now != before]
     assert len(set(changes)) == len(changes)
@@ -32,7 +32,7 @@ def test_rows_that_expect_two_things_say_why() -> None:
         assert not (one.differs and one.newer), one.name
 
 
-def test_the_page_is_current() -> None:
+def test_the_generated_docs_page_is_up_to_date() -> None:
     assert PAGE.read_text(encoding="utf-8") == page(), "run `make docs`"
 
 

@@ -466,5 +466,5 @@ class Row:
 
     @property
     def watches(self) -> bool:
-        """Tell whether the scenario needs a connection that can receive events."""
+        """Return whether the scenario needs a connection that can receive events."""
         return any(isinstance(step.request, Watch | Progress) for step in self.steps)

@@ -29,7 +29,7 @@ def hang_up(client: GrpcClient, stream: int) -> None:
     client.socket.close()
 
 
-either_way = pytest.mark.parametrize("leave", [reset, hang_up])
+on_reset_and_hang_up = pytest.mark.parametrize("leave", [reset, hang_up])
 
 
 async def begin_backup(client: SimClient) -> int:
@@ -37,7 +37,7 @@ async def begin_backup(client: SimClient) -> int:
     return int(backup)
 
 
-def test_backups_of_a_connection_free_their_slots_at_once() -> None:
+def test_a_disconnect_frees_the_slots_of_its_backups_at_once() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         gone, other = SimClient(node), SimClient(node)
         for _ in range(BACKUPS_MAX):
@@ -53,7 +53,7 @@ def test_backups_of_a_connection_free_their_slots_at_once() -> None:
     play(scenario)
 
 
-def test_a_backup_stays_only_for_a_client_that_connects_again() -> None:
+def test_a_backup_is_kept_only_for_a_client_that_reconnects() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         gone, again = SimClient(node), SimClient(node)
         resumed, left = await begin_backup(gone), await begin_backup(gone)
@@ -68,8 +68,8 @@ def test_a_backup_stays_only_for_a_client_that_connects_again() -> None:
     play(scenario)
 
 
-@either_way
-def test_snapshots_for_etcd(leave: Leave) -> None:
+@on_reset_and_hang_up
+def test_a_disconnect_ends_etcd_snapshots(leave: Leave) -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         for _ in range(BACKUPS_MAX + 1):
             client = GrpcClient(node)
@@ -83,8 +83,8 @@ def test_snapshots_for_etcd(leave: Leave) -> None:
     play(scenario)
 
 
-@either_way
-def test_watches_and_waiting_calls(leave: Leave) -> None:
+@on_reset_and_hang_up
+def test_a_disconnect_ends_watches_and_waiting_calls(leave: Leave) -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         writer, client = SimClient(node), GrpcClient(node)
         holder, waiter = [(await writer.write(Op.LEASE_GRANT, [600]))[0] for _ in range(2)]
@@ -105,8 +105,8 @@ def test_watches_and_waiting_calls(leave: Leave) -> None:
     play(scenario)
 
 
-@either_way
-def test_a_long_read(leave: Leave, monkeypatch: pytest.MonkeyPatch) -> None:
+@on_reset_and_hang_up
+def test_a_disconnect_ends_a_long_read(leave: Leave, monkeypatch: pytest.MonkeyPatch) -> None:
     steps, has_begun = 0, trio.Event()
 
     async def scenario(host: SimHost, node: Node) -> None:
@@ -121,7 +121,7 @@ def test_a_long_read(leave: Leave, monkeypatch: pytest.MonkeyPatch) -> None:
                 yield
             return 0, 0
 
-        # Each look at the clock ends a turn.
+        # Each read of the clock ends a turn.
         monkeypatch.setattr("coord.node.reads.reader.TURN_BUDGET_S", 0)
         monkeypatch.setattr(type(node.machine), "hash_kv", hash_kv)
         await trio.sleep(0.1)
@@ -134,8 +134,8 @@ def test_a_long_read(leave: Leave, monkeypatch: pytest.MonkeyPatch) -> None:
     play(scenario)
 
 
-@either_way
-def test_passwords_that_wait_to_be_hashed(leave: Leave) -> None:
+@on_reset_and_hang_up
+def test_a_disconnect_drops_passwords_that_wait_to_be_hashed(leave: Leave) -> None:
     class Busy:
         def submit(self, *_: Any) -> None:
             return

@@ -56,9 +56,9 @@ def one_each(path: str, code: int, base: Request, known: Request, **values: Any)
 
 
 def entering(value: bytes, keeps_value: bool) -> tuple[int, list[Any]]:
-    look = [[20, [b"a/7"]], [20, [b"a/", b"a0", 1, 0, 1, 2]]]
+    reads = [[20, [b"a/7"]], [20, [b"a/", b"a0", 1, 0, 1, 2]]]
     again = [1, [b"a/7", value, 0, False, keeps_value, True]]
-    return Op.TXN, [[[1, 0, b"a/7", 0]], [[1, [b"a/7", value, 7]], *look], [again, *look]]
+    return Op.TXN, [[[1, 0, b"a/7", 0]], [[1, [b"a/7", value, 7]], *reads], [again, *reads]]
 
 
 _AB = {"key": b"a", "range_end": b"b"}
@@ -217,7 +217,7 @@ def test_a_field_that_only_grpc_has_changes_the_answer(channel: grpc.Channel, pa
         assert answer(values) != answer([])
 
 
-def test_a_value_that_an_enumeration_lacks_is_refused() -> None:
+def test_an_unknown_enum_value_is_refused() -> None:
     tried = set()
     for path, request, _ in ROWS:
         for name, field, holder, copy in variants(path, request):
@@ -236,7 +236,7 @@ def test_a_call_of_etcd_that_is_not_served_is_refused() -> None:
     assert json.loads(Rig().post("maintenance/downgrade", {"action": 1}).answer)["code"] == 12
 
 
-def test_protobuf_merges_and_chooses_as_its_rules_say() -> None:
+def test_concatenated_messages_and_oneofs_follow_protobufs_merge_rules() -> None:
     put, get = write("RequestOp", [None, [b"a"]]), write("RequestOp", [[b"b"]])
     assert read("RequestOp", get + put) == read("RequestOp", put)
     assert read("RequestOp", put + write("RequestOp", [None, [b"", b"v"]]))[1][:2] == [b"a", b"v"]

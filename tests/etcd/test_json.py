@@ -163,7 +163,7 @@ def test_a_bad_request_gets_an_error_and_the_connection_stays_open(
     assert web.sock is sock
 
 
-def test_calls_are_posts(web: Http) -> None:
+def test_calls_must_use_the_post_method(web: Http) -> None:
     assert web.ask("/v3/kv/range", method="GET") == (
         501,
         {"error": "Method Not Allowed", "code": 12, "message": "Method Not Allowed"},

@@ -90,13 +90,13 @@ def test_a_message_is_read_as_it_was_written() -> None:
     assert encoding.read("TxnRequest", encoding.write("TxnRequest", values)) == values
 
 
-def test_transactions_nest_only_so_deep() -> None:
+def test_transaction_nesting_is_bounded() -> None:
     deep = '{"success":[{"request_txn":' * 40 + "{}" + "}]}" * 40
     with pytest.raises(DecodeError, match="messages deep"):
         JsonEncoding(FakeNode()).read("TxnRequest", deep.encode())
 
 
-def test_half_a_head_waits_for_its_rest() -> None:
+def test_an_incomplete_http_head_waits_for_the_rest() -> None:
     server = JsonServer(1000, lambda request: None)
     server.finish(server.receive(KEEP_ALIVE + KEEP_ALIVE[:20])[0].stream)
     assert server.has_more

@@ -13,7 +13,7 @@ from coord.protocol.ops import Method, Op
 from tests.server.fake_node import FakeNode
 
 
-class Nowhere:
+class NullLink:
     """Discards what is sent."""
 
     def flush(self) -> None:
@@ -35,9 +35,9 @@ class CountingNode(FakeNode):
         super().writes(sink, client, low, ids, body, decoded)
 
 
-def test_writes_that_came_together_reach_the_node_together() -> None:
+def test_writes_that_arrive_together_reach_the_node_in_one_batch() -> None:
     node = CountingNode()
-    requester = Requester(node, Metrics(), Nowhere())
+    requester = Requester(node, Metrics(), NullLink())
     for key in (b"a", b"b"):
         requester.request(Op.PUT, [key, b""], lambda *_: None)
     assert not node.frames
@@ -49,7 +49,7 @@ def test_writes_that_came_together_reach_the_node_together() -> None:
 def test_one_request_too_many_is_refused_and_the_others_are_not() -> None:
     node = FakeNode()
     node.is_lazy = True
-    requester = Requester(node, Metrics(), Nowhere())
+    requester = Requester(node, Metrics(), NullLink())
     received: list[Any] = []
 
     def answered(revision: int, result: Any, error: ApiError | None) -> None:

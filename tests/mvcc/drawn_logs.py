@@ -1,4 +1,4 @@
-"""Draws logs with every kind of entry that changes keys or users. Results lie on both sides of each bound on size."""
+"""Random logs with every kind of entry that changes keys or users. Results lie on both sides of each size bound."""
 
 from __future__ import annotations
 
@@ -41,8 +41,8 @@ def beginning() -> list[bytes]:
     return [cluster, encode_version(2), *[entry_of(frame([0, REGISTER, None, []])) for _ in CLIENTS]]
 
 
-class Drawer:
-    """Draws one log."""
+class LogGenerator:
+    """Makes one random log."""
 
     def __init__(self, seed: int) -> None:
         self.rng = Random(seed)
@@ -71,9 +71,9 @@ class Drawer:
         return log
 
     def as_root(self, *writes: list[Any]) -> None:
-        settled = {at: (Resolved.TOKEN_KEY, b"key") for at, (op, _) in enumerate(writes) if op == Op.AUTH_ENABLE}
+        resolved = {at: (Resolved.TOKEN_KEY, b"key") for at, (op, _) in enumerate(writes) if op == Op.AUTH_ENABLE}
         self.log.append(
-            entry_of(frame(*[[0, int(op), None, what] for op, what in writes], user="root", settled=settled))
+            entry_of(frame(*[[0, int(op), None, what] for op, what in writes], user="root", resolved=resolved))
         )
 
     def import_some(self) -> None:

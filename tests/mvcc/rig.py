@@ -41,10 +41,10 @@ def opened(answer: tuple[int, bool, bytes]) -> Answer:
 
 
 def frame(
-    *writes: list[Any], client: int = 0, low: int = 0, settled: dict[int, Any] | None = None, user: str = ""
+    *writes: list[Any], client: int = 0, low: int = 0, resolved: dict[int, Any] | None = None, user: str = ""
 ) -> Frame:
     """Return a frame of writes `[number, op, guard, arguments]`."""
-    return Frame(client, low, user, settled or NOTHING, encode_body(writes))
+    return Frame(client, low, user, resolved or NOTHING, encode_body(writes))
 
 
 class Rig:
@@ -75,12 +75,12 @@ class Rig:
         *writes: list[Any],
         client: int = 0,
         low: int = 0,
-        settled: dict[int, Any] | None = None,
+        resolved: dict[int, Any] | None = None,
         max_txn_ops: int = 128,
         user: str = "",
     ) -> list[Answer]:
         """Apply one entry of one frame of writes `[number, op, guard, arguments]`."""
-        one = frame(*writes, client=client, low=low, settled=settled, user=user)
+        one = frame(*writes, client=client, low=low, resolved=resolved, user=user)
         return self.frames(one, max_txn_ops=max_txn_ops)
 
     def frames(self, *frames: Frame, max_txn_ops: int = 128) -> list[Answer]:

@@ -87,11 +87,11 @@ def raising_write_changes_nothing(plant: Callable[[], Any] | None = None) -> Non
     assert rig.get(b"k3")[3] == 1
 
 
-def test_raising_write_changes_nothing() -> None:
+def test_a_write_that_raises_changes_nothing() -> None:
     raising_write_changes_nothing()
 
 
-def test_planted_no_undo_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_missing_undo_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     def rollback(self: Writer) -> Any:
         self.draft = []
         yield
@@ -146,7 +146,7 @@ def test_a_lease_table_that_raises_undoes_the_revoke(monkeypatch: pytest.MonkeyP
     assert rig.write(REVOKE, 1).ok
 
 
-def test_errors_of_the_machine_end_the_process(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_internal_errors_of_the_state_machine_end_the_process(monkeypatch: pytest.MonkeyPatch) -> None:
     rig = filled()
 
     def read(self: MemoryBackend, revision: int, sub: int) -> bytes:
@@ -160,17 +160,17 @@ def test_errors_of_the_machine_end_the_process(monkeypatch: pytest.MonkeyPatch) 
 def resolved_ttl_stands() -> None:
     """The proposer resolves what depends on a node's flags. Apply takes its lease id and TTL as they are (S15)."""
     rig = Rig()
-    (answer,) = rig.entry([0, GRANT, None, [3, 0]], settled={0: (1, 77, 1)})
+    (answer,) = rig.entry([0, GRANT, None, [3, 0]], resolved={0: (1, 77, 1)})
     assert answer.result == [77, 1]
     assert rig.last.leases_granted == [(77, 1)]
     assert dict(rig.machine.leases()) == {77: 1}
 
 
-def test_resolved_ttl_stands() -> None:
+def test_apply_keeps_the_ttl_that_the_proposer_resolved() -> None:
     resolved_ttl_stands()
 
 
-def test_planted_clamping_the_ttl_in_apply_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_clamping_the_ttl_in_apply_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     honest = LeaseTable.grant
     monkeypatch.setattr(LeaseTable, "grant", lambda self, lease, ttl_s: honest(self, lease, max(ttl_s, 2)))
     with pytest.raises(AssertionError):
@@ -185,7 +185,7 @@ def test_limits_come_from_the_entry() -> None:
     assert rig.entry(write, max_txn_ops=5)[0].ok
 
 
-def test_each_write_of_an_entry_stands_alone() -> None:
+def test_writes_of_one_entry_succeed_or_fail_independently() -> None:
     rig = Rig()
     answers = rig.entry(
         [0, PUT, None, [b"a", b"1"]],
@@ -228,7 +228,7 @@ def test_unknown_kinds_and_formats_stop_the_node() -> None:
         rig.apply(b"garbage")
 
 
-def test_apply_is_blind() -> None:
+def test_apply_does_not_depend_on_restarts_compaction_or_reads() -> None:
     """Two members end in the same state, although one of them restarts, compacts at once and serves reads."""
     rig, other = filled(), None
     client = rig.register()
@@ -253,7 +253,7 @@ def test_apply_is_blind() -> None:
     assert rig.backend.records == other.backend.records
 
 
-def test_a_decoded_entry_may_be_handed_over() -> None:
+def test_applying_an_already_decoded_entry_gives_the_same_state() -> None:
     rig, other = filled(), Rig()
     for index, term, data in rig.entries[1:]:
         kind, header, body = decode_entry(data)
@@ -280,7 +280,7 @@ def test_revision_outlives_its_records() -> None:
     assert rig.put(b"a").revision == revision + 1
 
 
-def test_meta_rows_come_back() -> None:
+def test_metadata_rows_survive_a_restart() -> None:
     rig = Rig(max_clients=5)
     rig.apply(encode_version(3))
     member = Member(8, "n2", ("http://n2:7380",), (), True, 5, True)
@@ -297,7 +297,7 @@ def test_meta_rows_come_back() -> None:
     assert (machine.applied_index, machine.applied_term) == (5, 4)
 
 
-def test_members_change_as_a_whole() -> None:
+def test_a_membership_change_replaces_the_whole_member_list() -> None:
     """S15: a change replaces the whole list, so that it gives the same result on every member."""
     rig = Rig()
     old, new = Member(8, "n2", ("http://n2:7380",), ()), Member(9, "", ("http://n3:7380",), (), True)
@@ -309,7 +309,7 @@ def test_members_change_as_a_whole() -> None:
             rig.reload()
 
 
-def test_members_of_before_there_were_incarnations_are_read() -> None:
+def test_member_rows_without_incarnations_are_read() -> None:
     rig = Rig()
     row = [7, "n1", ["http://n1:7380"], [], False]
     rig.machine.flush_rows()
@@ -330,7 +330,7 @@ def test_only_the_first_cluster_entry_counts() -> None:
 # ---- alarms (S16)
 
 
-def test_no_space_refuses_what_grows_and_nothing_else() -> None:
+def test_the_nospace_alarm_refuses_only_writes_that_grow_the_store() -> None:
     rig = filled()
     rig.apply(encode_entry(EntryKind.ALARM, None, encode([1, 7, 1])))
     assert rig.last.alarms_changed
@@ -348,7 +348,7 @@ def test_no_space_refuses_what_grows_and_nothing_else() -> None:
     assert rig.put(b"a").ok
 
 
-def test_corrupt_refuses_every_write_but_alarms() -> None:
+def test_the_corrupt_alarm_refuses_every_write_except_alarm_changes() -> None:
     rig = filled()
     assert rig.write(ALARM, 1, 7, 2).result == [[7, 2]]
     for op, arguments in ((PUT, [b"a", b""]), (DELETE, [b"k0"]), (TXN, [[], [], []]), (COMPACT, [3]), (REVOKE, [1])):
@@ -359,7 +359,7 @@ def test_corrupt_refuses_every_write_but_alarms() -> None:
     assert rig.put(b"a").ok
 
 
-def test_alarms_change_once() -> None:
+def test_repeated_alarm_changes_are_idempotent() -> None:
     rig = Rig()
     assert rig.write(ALARM, 1, 7, 1).result == [[7, 1]]
     assert rig.write(ALARM, 1, 8, 1).result == [[8, 1]]
@@ -383,7 +383,7 @@ def expiry_of_another_term_is_void() -> None:
     assert [[event[0] for event in events] for _, events in applied.events] == [[b"k0", b"k2"], [b"k1"]]
 
 
-def test_expiry_of_another_term_is_void() -> None:
+def test_an_expiry_from_another_term_is_ignored() -> None:
     expiry_of_another_term_is_void()
 
 
@@ -401,7 +401,7 @@ def test_expiry_skips_a_lease_granted_again_since_it_was_proposed() -> None:
     assert rig.expire(7).leases_revoked == [7]
 
 
-def test_planted_expiry_without_its_term_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_expiry_without_its_term_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     def apply_expiry(self: StateMachine, applied: Any, term: int, header: Any, body: Any) -> Any:
         return self._writes.expire(applied, *decode(body)[1:])
 
@@ -433,7 +433,7 @@ def test_lost_fence_runs_no_branch() -> None:
     lost_fence_runs_no_branch()
 
 
-def test_planted_guard_as_a_plain_compare_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_fence_as_a_plain_compare_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     honest = WriteApplier._apply_write
 
     def apply_write(self: WriteApplier, frame: Any, write: list[Any]) -> Any:

@@ -53,7 +53,7 @@ ACCEPTED = [
 
 
 @pytest.mark.parametrize(("op", "arguments"), ACCEPTED)
-def test_accepted(op: int, arguments: list[Any]) -> None:
+def test_valid_writes_are_accepted(op: int, arguments: list[Any]) -> None:
     assert refusal(op, arguments) is None
 
 
@@ -127,11 +127,11 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("op", "arguments", "expected"), REFUSED)
-def test_refused(op: Any, arguments: Any, expected: Any) -> None:
+def test_invalid_writes_are_refused(op: Any, arguments: Any, expected: Any) -> None:
     assert refusal(op, arguments) == expected
 
 
-def test_nested_transactions_get_the_remainder() -> None:
+def test_nested_transactions_get_the_remaining_operation_limit() -> None:
     inner = txn(*([1, [b"%d" % number, V]] for number in range(3)))
     assert refusal(3, txn([3, inner], [20, [K]]), max_txn_ops=5) is None
     assert refusal(3, txn([3, inner], [20, [K]]), max_txn_ops=4) == TOO_MANY
@@ -149,11 +149,11 @@ def test_nested_transactions_get_the_remainder() -> None:
         (5, ("InvalidArgument", "coord: the arguments of guard must be an array, not the integer 5")),
     ],
 )
-def test_guards(guard: Any, expected: Any) -> None:
+def test_fences_are_validated(guard: Any, expected: Any) -> None:
     assert refusal(1, [K, V], guard) == expected
 
 
-def test_register_takes_no_guard() -> None:
+def test_register_takes_no_fence() -> None:
     assert refusal(7, [], [K, 5]) == ("InvalidArgument", "coord: register takes no guard")
 
 

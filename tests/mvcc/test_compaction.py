@@ -33,7 +33,7 @@ def history() -> Rig:
         (9, [5, 8, 9]),
     ],
 )
-def test_what_remains(revision: int, kept: list[int]) -> None:
+def test_compaction_keeps_the_records_that_are_still_readable(revision: int, kept: list[int]) -> None:
     rig = history()
     states = {at: rig.range(*ALL, 0, at) for at in range(revision, 10)}
     assert rig.write(COMPACT, revision).ok
@@ -65,7 +65,7 @@ def test_a_compaction_that_stopped_halfway_resumes_after_a_restart() -> None:
     assert rig.compact_physically() == 0
 
 
-def test_a_kept_delete_goes_with_the_next_compaction() -> None:
+def test_a_retained_tombstone_is_removed_by_the_next_compaction() -> None:
     rig = history()
     rig.write(COMPACT, 9)
     rig.compact_physically()
@@ -111,7 +111,7 @@ def test_slices_are_bounded() -> None:
     assert max(sizes) <= COMPACTION_SLICE_KEYS
 
 
-def test_what_goes_goes_in_the_order_in_which_it_lies() -> None:
+def test_records_are_removed_in_position_order() -> None:
     rig = Rig()
     for _ in range(3):
         for start in range(0, 6_000, 100):
@@ -124,7 +124,7 @@ def test_what_goes_goes_in_the_order_in_which_it_lies() -> None:
     assert dead == sorted(dead)
 
 
-def test_a_delete_goes_after_the_put_that_it_ended() -> None:
+def test_a_tombstone_is_removed_after_the_put_that_it_deleted() -> None:
     """The put is far into a large revision, and the delete is at the start of the next one."""
     rig = Rig()
     for start in range(0, 20_000, 100):
@@ -165,7 +165,7 @@ def test_physical_compaction_is_marked() -> None:
     assert rig.last.compacted == 6
 
 
-def test_a_key_changed_twice_in_one_revision_keeps_its_last() -> None:
+def test_a_key_changed_twice_in_one_revision_keeps_its_last_change() -> None:
     rig = Rig()
     nested = [[3, [[], [[1, [b"a", b"1"]]], []]], [3, [[], [[2, [b"a"]]], []]]]
     assert rig.write(TXN, [], nested, []).ok
@@ -190,7 +190,7 @@ def test_different_states_have_different_hashes() -> None:
     assert other.hash(2)[0] != hashes[1]
 
 
-def test_the_hash_starts_again_if_a_compaction_comes_between(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_hash_restarts_if_a_compaction_intervenes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(compaction, "HASH_SLICE_RECORDS", 2)
     rig = history()
     steps = rig.machine.hash_kv(9)
@@ -212,7 +212,7 @@ def test_hashes_below_the_compacted_revision_are_refused() -> None:
     assert rig.hash(5)[1] == 5
 
 
-def test_planted_hash_over_what_is_there_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_hash_over_unremoved_records_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(compaction, "_survives", lambda *_: True)
     with pytest.raises(AssertionError):
-        test_what_remains(9, [5, 8, 9])
+        test_compaction_keeps_the_records_that_are_still_readable(9, [5, 8, 9])

@@ -167,7 +167,7 @@ class Flushes(RuleBasedStateMachine):
 
 
 @pytest.mark.parametrize("group_bits", [1, 12])
-def test_a_member_that_ends_after_each_flush_comes_to_the_end_of_its_compaction(
+def test_a_member_that_crashes_after_each_flush_finishes_its_compaction(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, group_bits: int
 ) -> None:
     small(monkeypatch, group_bits)

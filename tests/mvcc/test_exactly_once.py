@@ -76,8 +76,8 @@ def resolved_items_are_not_in_the_digest() -> None:
     rig = Rig()
     client = rig.register()
     grant = [1, 5, None, [10, 0]]
-    first = rig.entry(grant, client=client, low=1, settled={0: (1, 500, 10)})
-    again = rig.entry(grant, client=client, low=1, settled={0: (1, 501, 20)})
+    first = rig.entry(grant, client=client, low=1, resolved={0: (1, 500, 10)})
+    again = rig.entry(grant, client=client, low=1, resolved={0: (1, 501, 20)})
     assert first == again
     assert dict(rig.machine.leases()) == {500: 10}
 
@@ -97,7 +97,7 @@ def test_scenario(scenario: Callable[[], None]) -> None:
     scenario()
 
 
-def test_planted_accepting_an_unknown_client_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_accepting_an_unknown_client_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     honest = ClientTable.use
 
     def use(self: ClientTable, client: int, low: int, *others: Any) -> ClientRecord | None:
@@ -110,7 +110,7 @@ def test_planted_accepting_an_unknown_client_is_seen(monkeypatch: pytest.MonkeyP
         unknown_client_is_refused()
 
 
-def test_planted_dedup_by_the_highest_number_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_dedup_by_the_highest_sequence_number_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     honest = ClientRecord.lookup
 
     def lookup(self: ClientRecord, write: Any) -> Any:
@@ -127,19 +127,19 @@ def test_planted_dedup_by_the_highest_number_is_seen(monkeypatch: pytest.MonkeyP
         late_arrival_is_applied()
 
 
-def test_planted_forgetting_low_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_forgetting_low_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ClientRecord, "close_below", lambda self, low: None)
     with pytest.raises(AssertionError):
         closed_number_is_never_applied()
 
 
-def test_planted_records_that_no_row_keeps_are_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_unpersisted_client_records_are_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ClientTable, "take_dirty", lambda self: [])
     with pytest.raises(AssertionError):
         retry_gets_its_answer_again()
 
 
-def test_reused_number_is_refused() -> None:
+def test_a_reused_sequence_number_is_refused() -> None:
     rig = Rig()
     client = rig.register()
     rig.entry(numbered(1), client=client, low=1)
@@ -163,7 +163,7 @@ def test_window_ends_at_low_plus_its_size() -> None:
     assert rig.entry(numbered(CLIENT_WINDOW + 1), client=client, low=2)[0].ok
 
 
-def test_a_leap_of_low_closes_everything_below() -> None:
+def test_a_jump_of_low_closes_all_sequence_numbers_below_it() -> None:
     rig = Rig()
     client = rig.register()
     for number in range(1, 20):
@@ -187,10 +187,10 @@ def test_refusals_are_recorded() -> None:
 def test_a_refusal_of_the_proposer_is_recorded_but_never_wins_over_an_answer() -> None:
     rig = Rig()
     client = rig.register()
-    settled = {0: (0, ["ResourceExhausted", "etcdserver: mvcc: database space exceeded", []])}
+    resolved = {0: (0, ["ResourceExhausted", "etcdserver: mvcc: database space exceeded", []])}
     first = rig.entry(numbered(1), client=client, low=1)
-    assert rig.entry(numbered(1), client=client, low=1, settled=settled) == first
-    refused = rig.entry(numbered(2), client=client, low=1, settled=settled)
+    assert rig.entry(numbered(1), client=client, low=1, resolved=resolved) == first
+    refused = rig.entry(numbered(2), client=client, low=1, resolved=resolved)
     assert refused[0].result == ("ResourceExhausted", "etcdserver: mvcc: database space exceeded")
     assert rig.entry(numbered(2), client=client, low=1) == refused
 
@@ -223,7 +223,7 @@ def test_large_answers_keep_revision_and_outcome() -> None:
         assert revision == answer.revision
 
 
-def test_numbers_need_a_client_and_clients_need_numbers() -> None:
+def test_sequence_numbers_and_client_ids_require_each_other() -> None:
     rig = Rig()
     assert rig.entry(numbered(1))[0].result == ("InvalidArgument", "coord: a numbered write needs a client id")
     client = rig.register()
@@ -234,7 +234,7 @@ def test_numbers_need_a_client_and_clients_need_numbers() -> None:
     assert rig.keys() == []
 
 
-def test_a_stored_record_answers_as_before() -> None:
+def test_a_stored_client_record_gives_the_same_answers() -> None:
     """This covers every kind of answer: a revision alone, a result and a refusal."""
     rig = Rig()
     client = rig.register()

@@ -26,7 +26,7 @@ def test_records_are_deterministic_cbor(number: int) -> None:
 def test_history_has_the_events_that_apply_returned() -> None:
     rig = Rig()
     rig.write(GRANT, 60, 5)
-    told = []
+    returned = []
     for operations in (
         [[1, [b"a", b"1"]], [1, [b"b", b"1", 5]]],
         [[1, [b"a", b"2"]], [2, [b"b"]]],
@@ -35,16 +35,16 @@ def test_history_has_the_events_that_apply_returned() -> None:
         [[1, [b"b", b"2", 5]]],
     ):
         assert rig.write(TXN, [], operations, []).ok
-        told += rig.last.events
+        returned += rig.last.events
     rig.write(6, 5)
-    told += rig.last.events
-    assert list(rig.machine.history(1, rig.machine.revision)) == told
+    returned += rig.last.events
+    assert list(rig.machine.history(1, rig.machine.revision)) == returned
     rig.reload()
-    assert list(rig.machine.history(1, rig.machine.revision)) == told
-    assert list(rig.machine.history(3, 4)) == told[1:3]
+    assert list(rig.machine.history(1, rig.machine.revision)) == returned
+    assert list(rig.machine.history(3, 4)) == returned[1:3]
     # `previous` is the pair before the revision: c did not exist, and a was at its second version.
-    assert [event[3] for event in told[2][1]] == [None, None]
-    assert [event[3] for event in told[3][1]] == [(3, 0), (3, 0)]
+    assert [event[3] for event in returned[2][1]] == [None, None]
+    assert [event[3] for event in returned[3][1]] == [(3, 0), (3, 0)]
 
 
 def test_a_restart_rebuilds_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -27,8 +27,8 @@ def rig() -> Rig:
 
 
 def write(rig: Rig, op: Op, *arguments: Any, user: str = "") -> Answer:
-    settled = {0: (Resolved.TOKEN_KEY, b"key")} if op is Op.AUTH_ENABLE else None
-    return rig.entry([0, int(op), None, list(arguments)], user=user, settled=settled)[0]
+    resolved = {0: (Resolved.TOKEN_KEY, b"key")} if op is Op.AUTH_ENABLE else None
+    return rig.entry([0, int(op), None, list(arguments)], user=user, resolved=resolved)[0]
 
 
 def part(rig: Rig, number: int, *keys: bytes, lease: int = 0, others: Any = (), user: str = "") -> Answer:
@@ -53,7 +53,7 @@ def with_users(rig: Rig) -> None:
         assert write(rig, op, *arguments).ok
 
 
-def test_parts_end_with_their_lease_and_leave_nothing(rig: Rig) -> None:
+def test_uncommitted_parts_are_dropped_when_their_lease_ends(rig: Rig) -> None:
     assert part(rig, 0, b"a", others=[[int(Op.ROLE_ADD), ["app"]]]).ok
     step(rig, 0)
     rig.reload()
@@ -82,7 +82,7 @@ def test_a_committed_import_outlives_its_lease_and_restarts(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize("alarm", [NOSPACE, CORRUPT])
-def test_an_alarm_makes_it_wait(rig: Rig, alarm: int) -> None:
+def test_an_alarm_pauses_an_import(rig: Rig, alarm: int) -> None:
     part(rig, 0, b"a")
     write(rig, Op.IMPORT_COMMIT, LEASE, 1)
     rig.write(ALARM, 1, 7, alarm)
@@ -93,7 +93,7 @@ def test_an_alarm_makes_it_wait(rig: Rig, alarm: int) -> None:
     assert rig.keys() == [b"a"]
 
 
-def test_a_lease_that_has_ended_meanwhile_costs_only_its_own_keys(rig: Rig) -> None:
+def test_an_expired_lease_drops_only_its_own_keys_from_an_import(rig: Rig) -> None:
     assert write(rig, Op.PUT, b"a", b"a copy that waits for its lease").ok
     assert write(rig, Op.IMPORT_PART, LEASE, 0, [[b"a", b"", 5], [b"b", b"", 0]], []).ok
     write(rig, Op.IMPORT_COMMIT, LEASE, 1)
@@ -102,7 +102,7 @@ def test_a_lease_that_has_ended_meanwhile_costs_only_its_own_keys(rig: Rig) -> N
 
 
 @pytest.mark.parametrize(("numbers", "count"), [((0,), 2), ((0, 1), 1), ((0, 2), 2)])
-def test_it_is_not_committed_with_other_parts_than_its_client_means(
+def test_commit_is_refused_if_the_parts_do_not_match_the_clients_count(
     rig: Rig, numbers: tuple[int, ...], count: int
 ) -> None:
     for number in numbers:
@@ -136,7 +136,7 @@ def test_a_user_imports_only_what_it_may_write(rig: Rig) -> None:
     assert (rig.keys(), rig.last.importer) == ([b"app/a"], "ann")
 
 
-def test_a_permission_cannot_be_kept_in_an_open_import(rig: Rig) -> None:
+def test_a_permission_revoked_during_an_import_fails_its_commit(rig: Rig) -> None:
     with_users(rig)
     assert part(rig, 0, b"app/a", user="ann").ok
     assert write(rig, Op.USER_REVOKE, "ann", "app", user="root").ok

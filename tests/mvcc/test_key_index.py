@@ -81,7 +81,7 @@ def test_keys_in_order_fill_their_blocks() -> None:
     assert len(keys._blocks) == -(-5000 // BLOCK_KEYS_MAX)
 
 
-def test_the_collector_sees_nothing_of_a_key() -> None:
+def test_the_garbage_collector_tracks_no_object_per_key() -> None:
     index = KeyIndex()
     for number in range(3000):
         for mod in range(1 + number % 3 * 6):
@@ -117,7 +117,7 @@ class History:
     changes=st.lists(st.tuples(st.integers(0, 2), st.booleans(), st.integers(0, 2)), max_size=60),
     prunes=st.lists(st.integers(0, 40), max_size=3),
 )
-def test_history_against_a_list(changes: list[tuple[int, bool, int]], prunes: list[int]) -> None:
+def test_key_history_matches_a_list_model(changes: list[tuple[int, bool, int]], prunes: list[int]) -> None:
     index, models = KeyIndex(), [History() for _ in range(3)]
     mod, sub = 2, 0
     for which, deletes, step in changes:
@@ -162,7 +162,7 @@ def test_history_against_a_list(changes: list[tuple[int, bool, int]], prunes: li
     assert len(index) == len(known)
 
 
-def test_a_long_history_loses_what_is_below_and_no_more() -> None:
+def test_compaction_of_a_long_history_drops_only_older_revisions() -> None:
     """The index keeps the positions of a key with many changes in two places. Pruning must treat both alike."""
     index, model = KeyIndex(), History()
     for mod in range(2, 102):
@@ -218,7 +218,7 @@ def test_a_compaction_forgets_the_names_of_keys_that_are_gone() -> None:
     assert index.slice(b"", None, 9, 7) == [b"gone", b"kept"]
 
 
-def test_restore_takes_back_a_death_and_a_rebirth() -> None:
+def test_restore_undoes_a_delete_and_a_recreation() -> None:
     index = KeyIndex()
     first, dead, again = (2, 0, 2, 1, 0), (3, 0, 0, 0, 0), (4, 0, 4, 1, 0)
     index.replace(b"k", None, first)
@@ -266,7 +266,7 @@ def test_compaction_finds_every_key_with_history() -> None:
     assert sorted(key for keys in index.keys_with_history() for key in keys) == [b"dead", b"k"]
 
 
-def test_restore_takes_back_one_of_many() -> None:
+def test_restore_undoes_the_last_of_many_changes() -> None:
     index = KeyIndex()
     for mod in range(2, 40):
         state, old = (mod, 0, 2, mod - 1, 0), index.latest(b"k")
@@ -278,7 +278,7 @@ def test_restore_takes_back_one_of_many() -> None:
     assert any(index._history)
 
 
-def test_restore_takes_back_one_change() -> None:
+def test_restore_undoes_one_change() -> None:
     index = KeyIndex()
     first, second, third = ((mod, 0, 2, 1, 0) for mod in (2, 3, 4))
     index.replace(b"k", None, first)

@@ -33,7 +33,7 @@ CALLS_MAX = 6_000
 
 
 @pytest.fixture
-def crowd(monkeypatch: pytest.MonkeyPatch) -> Rig:
+def many_keys(monkeypatch: pytest.MonkeyPatch) -> Rig:
     """Many keys with one lease. Slices are small, so that the keys are many times a slice."""
     monkeypatch.setattr(slicing, "SLICE_WORK", 20)
     for module, name in ((ranges, "RANGE_SLICE_KEYS"), (writes, "_COMMIT_RECORDS"), (leases, "_RUN_KEYS")):
@@ -97,35 +97,35 @@ LARGE: dict[str, tuple[bytes, int]] = {
 
 
 @pytest.mark.parametrize("name", LARGE)
-def test_no_slice_visits_all_keys(crowd: Rig, name: str) -> None:
+def test_no_slice_visits_all_keys(many_keys: Rig, name: str) -> None:
     data, left = LARGE[name]
-    assert most_calls(applying(crowd, data)) < CALLS_MAX
-    assert len(crowd.keys()) == len(crowd.machine.lease_keys(LEASE)) == left
+    assert most_calls(applying(many_keys, data)) < CALLS_MAX
+    assert len(many_keys.keys()) == len(many_keys.machine.lease_keys(LEASE)) == left
 
 
-def test_a_lease_loses_its_keys_in_order(crowd: Rig) -> None:
-    keys = crowd.keys()
-    crowd.write(REVOKE, LEASE)
-    ((_, events),) = crowd.last.events
+def test_a_lease_loses_its_keys_in_order(many_keys: Rig) -> None:
+    keys = many_keys.keys()
+    many_keys.write(REVOKE, LEASE)
+    ((_, events),) = many_keys.last.events
     assert [event[0] for event in events] == keys
     assert [events[-1]] == events[KEYS - 1 :] == list(events)[-1:]
 
 
-def test_a_large_revision_is_hashed_in_steps(crowd: Rig) -> None:
-    crowd.write(DELETE, *ALL)
-    assert most_calls(crowd.machine.hash_kv(crowd.machine.revision, 100)) < CALLS_MAX
+def test_a_large_revision_is_hashed_in_steps(many_keys: Rig) -> None:
+    many_keys.write(DELETE, *ALL)
+    assert most_calls(many_keys.machine.hash_kv(many_keys.machine.revision, 100)) < CALLS_MAX
 
 
-def test_imports_are_in_steps(crowd: Rig) -> None:
+def test_imports_are_in_steps(many_keys: Rig) -> None:
     for lease in (8, 9):
-        crowd.write(GRANT, 60, lease)
-    crowd.entry(*[[0, int(Op.IMPORT_PART), None, [8, number, [], []]] for number in range(KEYS)])
-    assert most_calls(applying(crowd, one(REVOKE, 8))) < CALLS_MAX
-    must(crowd.write(int(Op.IMPORT_PART), 9, 0, [], [[DELETE, ALL]]))
-    must(crowd.write(int(Op.IMPORT_COMMIT), 9, 1))
-    assert most_calls(applying(crowd, encode_import_step(9, 0, 0))) < CALLS_MAX
-    assert crowd.machine.imports.is_empty
-    assert not crowd.keys()
+        many_keys.write(GRANT, 60, lease)
+    many_keys.entry(*[[0, int(Op.IMPORT_PART), None, [8, number, [], []]] for number in range(KEYS)])
+    assert most_calls(applying(many_keys, one(REVOKE, 8))) < CALLS_MAX
+    must(many_keys.write(int(Op.IMPORT_PART), 9, 0, [], [[DELETE, ALL]]))
+    must(many_keys.write(int(Op.IMPORT_COMMIT), 9, 1))
+    assert most_calls(applying(many_keys, encode_import_step(9, 0, 0))) < CALLS_MAX
+    assert many_keys.machine.imports.is_empty
+    assert not many_keys.keys()
 
 
 def with_users(rig: Rig, end: bytes = b"l") -> None:
@@ -141,25 +141,25 @@ def with_users(rig: Rig, end: bytes = b"l") -> None:
         must(change(rig, op, *arguments))
 
 
-def test_permissions_on_the_keys_of_a_lease_are_checked_in_steps(crowd: Rig) -> None:
+def test_permissions_on_the_keys_of_a_lease_are_checked_in_steps(many_keys: Rig) -> None:
     last = b"k00000"
-    with_users(crowd)
-    must(change(crowd, Op.ROLE_REVOKE, "app", b"k", b"l"))
-    must(change(crowd, Op.ROLE_GRANT, "app", 2, b"k00001", b"l"))
-    assert most_calls(applying(crowd, one(REVOKE, LEASE, user="ann"))) < CALLS_MAX
-    assert "has keys that this user may not write" in opened(crowd.last.answers[0]).result[1]
-    must(change(crowd, Op.PUT, last, b"without the lease"))
-    assert most_calls(applying(crowd, one(REVOKE, LEASE, user="ann"))) < CALLS_MAX
-    assert crowd.last.leases_revoked == [LEASE]
+    with_users(many_keys)
+    must(change(many_keys, Op.ROLE_REVOKE, "app", b"k", b"l"))
+    must(change(many_keys, Op.ROLE_GRANT, "app", 2, b"k00001", b"l"))
+    assert most_calls(applying(many_keys, one(REVOKE, LEASE, user="ann"))) < CALLS_MAX
+    assert "has keys that this user may not write" in opened(many_keys.last.answers[0]).result[1]
+    must(change(many_keys, Op.PUT, last, b"without the lease"))
+    assert most_calls(applying(many_keys, one(REVOKE, LEASE, user="ann"))) < CALLS_MAX
+    assert many_keys.last.leases_revoked == [LEASE]
 
 
-def test_a_role_leaves_many_users_in_steps(crowd: Rig) -> None:
-    must(change(crowd, Op.ROLE_ADD, "all"))
+def test_a_deleted_role_is_removed_from_many_users_in_steps(many_keys: Rig) -> None:
+    must(change(many_keys, Op.ROLE_ADD, "all"))
     for op, second in ((Op.USER_ADD, ""), (Op.USER_GRANT, "all")):
-        crowd.entry(*[[0, int(op), None, [f"user{number}", second]] for number in range(1_000)])
-    assert most_calls(applying(crowd, one(Op.ROLE_DELETE, "all"))) < CALLS_MAX
-    crowd.reload()
-    assert {user.roles for user in crowd.machine.auth.users.values()} == {()}
+        many_keys.entry(*[[0, int(op), None, [f"user{number}", second]] for number in range(1_000)])
+    assert most_calls(applying(many_keys, one(Op.ROLE_DELETE, "all"))) < CALLS_MAX
+    many_keys.reload()
+    assert {user.roles for user in many_keys.machine.auth.users.values()} == {()}
 
 
 def test_grants_neither_encode_nor_merge_the_whole_role_each_time(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -260,24 +260,26 @@ def test_a_transaction_that_reads_too_much_is_refused(heavy: Rig) -> None:
     assert peak_mib(refused()) < 8
 
 
-def test_a_transaction_that_reads_stays_at_its_revision(crowd: Rig) -> None:
+def test_a_transaction_that_reads_stays_at_its_revision(many_keys: Rig) -> None:
     compares = [EVERY_VALUE, [4, 0, b"k", LEASE, b"l"], [0, 0, b"new", 0], [3, 0, b"k02999", b"v"]]
     operations = [[RANGE, ALL], [RANGE, [*ALL, 0, 0, 0, 0, False, False, True]], [RANGE, [b"new"]]]
-    wanted = run(reading(crowd, compares, operations))
+    wanted = run(reading(many_keys, compares, operations))
     assert decode(wanted)[0] is True
-    assert most_calls(reading(crowd, compares, operations)) < CALLS_MAX
-    steps = reading(crowd, compares, operations)
+    assert most_calls(reading(many_keys, compares, operations)) < CALLS_MAX
+    steps = reading(many_keys, compares, operations)
     next(steps)
-    crowd.entry([0, DELETE, None, [b"k02", b"k029"]], [0, PUT, None, [b"k02999", b"w"]], [0, PUT, None, [b"new", b""]])
-    crowd.put(b"k01000+", b"w")
+    many_keys.entry(
+        [0, DELETE, None, [b"k02", b"k029"]], [0, PUT, None, [b"k02999", b"w"]], [0, PUT, None, [b"new", b""]]
+    )
+    many_keys.put(b"k01000+", b"w")
     assert run(steps) == wanted
 
 
-def test_a_compaction_ends_a_transaction_that_reads_below_it(crowd: Rig) -> None:
-    steps = reading(crowd, [EVERY_VALUE], [])
+def test_a_compaction_ends_a_transaction_that_reads_below_it(many_keys: Rig) -> None:
+    steps = reading(many_keys, [EVERY_VALUE], [])
     next(steps)
-    crowd.put(b"k02999", b"w")
-    crowd.write(COMPACT, crowd.machine.revision)
-    crowd.compact_physically()
+    many_keys.put(b"k02999", b"w")
+    many_keys.write(COMPACT, many_keys.machine.revision)
+    many_keys.compact_physically()
     with pytest.raises(Compacted):
         run(steps)

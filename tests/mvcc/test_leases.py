@@ -39,7 +39,7 @@ def test_revoke_deletes_in_order_at_one_revision() -> None:
     assert rig.write(REVOKE, 1).result == ("NotFound", "etcdserver: requested lease not found")
 
 
-def test_a_revoke_without_keys_moves_nothing() -> None:
+def test_a_revoke_without_keys_does_not_raise_the_revision() -> None:
     rig = Rig()
     rig.write(GRANT, 10, 1)
     assert rig.write(REVOKE, 1).revision == 1
@@ -79,7 +79,7 @@ def test_moving_a_key_leaves_no_empty_lists() -> None:
 # ---- checkpoints (S23)
 
 
-def test_a_checkpoint_stands_until_it_is_cleared_or_its_lease_goes() -> None:
+def test_a_checkpoint_stays_until_it_is_cleared_or_its_lease_ends() -> None:
     rig = Rig()
     rig.write(GRANT, 10, 1)
     rig.write(GRANT, 20, 2)
@@ -100,7 +100,7 @@ def test_a_checkpoint_stands_until_it_is_cleared_or_its_lease_goes() -> None:
     assert remaining(rig) == {}
 
 
-def test_a_checkpoint_of_another_term_or_lease_is_void() -> None:
+def test_a_checkpoint_of_another_term_or_lease_is_ignored() -> None:
     """S23: it may be older than a renewal, or belong to a revoked lease with the same id."""
     rig = Rig()
     rig.write(GRANT, 10, 1)

@@ -26,7 +26,7 @@ from coord.mvcc.machine import StateMachine
 from coord.mvcc.records import encode_record
 from tests.integration.releases import SECOND, Release, unpack
 
-from .drawn_logs import CLIENTS, RANGE_BYTES, Drawer, beginning, entry_of
+from .drawn_logs import CLIENTS, RANGE_BYTES, LogGenerator, beginning, entry_of
 from .outcomes import outcomes
 from .rig import DELETE, PUT, RANGE, TXN, frame
 
@@ -48,7 +48,7 @@ def outcomes_of(release: Release, logs: Sequence[Sequence[bytes]], range_bytes: 
 
 @pytest.fixture(scope="module")
 def drawn(release: Release) -> list[tuple[list[bytes], Outcomes]]:
-    logs = [Drawer(seed).draw(ENTRIES) for seed in SEEDS]
+    logs = [LogGenerator(seed).draw(ENTRIES) for seed in SEEDS]
     return list(zip(logs, outcomes_of(release, logs, RANGE_BYTES), strict=True))
 
 
@@ -71,7 +71,7 @@ def check_alike(today: Outcomes, before: Outcomes, *, all_fit: bool) -> int:
     return gone
 
 
-def test_the_drawn_logs_have_every_outcome(drawn: list[tuple[list[bytes], Outcomes]]) -> None:
+def test_the_random_logs_cover_every_outcome(drawn: list[tuple[list[bytes], Outcomes]]) -> None:
     answers = [answer for _, results in drawn for one in results for answer in one["answers"]]
     errors = Counter(decode(payload[1:])[1] for _, ok, payload in answers if not ok)
     for part in ("larger than 64 MiB", GONE_TEXT, "key not found", "compacted", "has keys that", "it may not"):
@@ -82,7 +82,7 @@ def test_the_drawn_logs_have_every_outcome(drawn: list[tuple[list[bytes], Outcom
 @pytest.mark.parametrize(
     ("slice_work", "buffer_bytes"), [(1, FULL_BUFFER), (7, 2_500), (1, 0), (slicing.SLICE_WORK, FULL_BUFFER)]
 )
-def test_drawn_logs(
+def test_random_logs_have_the_same_outcomes_as_in_release_0_2(
     drawn: list[tuple[list[bytes], Outcomes]], slice_work: int, buffer_bytes: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     all_fit = buffer_bytes == FULL_BUFFER

@@ -31,7 +31,7 @@ STEPS = ("flush", AlarmType.NOSPACE, AlarmType.CORRUPT)
 CLIENT, OTHER = 3, 4  # their ids are the indexes of the entries that register them
 
 
-def told(applied: ApplyResult) -> dict[str, Any]:
+def outcome_of(applied: ApplyResult) -> dict[str, Any]:
     """Return the whole outcome of an entry, in a form that does not depend on how it was stored."""
     kept = asdict(applied, recurse=False, filter=lambda field, _: field.name not in ("outcomes", "changes"))
     return kept | {"answers": applied.answers, "events": applied.events}
@@ -47,10 +47,10 @@ def frames(draw: st.DrawFn) -> Frame:
     for write in writes:
         number += draw(st.sampled_from((1, 1, 1, 1, 1, 1, 1, 1, 0, -1, 1100)))
         write[0] = max(number, 0) if client or not draw(st.integers(0, 9)) else 0
-    settled = draw(st.sampled_from(({}, {}, {}, {1: (1, 55, 10)})))
+    resolved = draw(st.sampled_from(({}, {}, {}, {1: (1, 55, 10)})))
     low = draw(st.integers(0, 8)) if client else 0
     body = encode_body(writes) if draw(st.integers(0, 19)) else draw(st.sampled_from((b"\x80", b"\x81\x01", b"\xff")))
-    return Frame(client, low, "", settled, body)
+    return Frame(client, low, "", resolved, body)
 
 
 def one_by_one(frame: Frame) -> Frame:
@@ -75,7 +75,7 @@ def entries() -> st.SearchStrategy[list[Frame]]:
         max_size=8,
     )
 )
-def test_many_at_once_is_the_same_as_one_by_one(script: list[Any]) -> None:
+def test_batched_puts_equal_puts_applied_one_by_one(script: list[Any]) -> None:
     rig, other = Rig(), Rig()
     for each in (rig, other):
         each.write(GRANT, 60, 1)
@@ -90,7 +90,7 @@ def test_many_at_once_is_the_same_as_one_by_one(script: list[Any]) -> None:
         else:
             header = WritesHeader(7, 1, 128)
             applied = rig.apply(encode_writes(header, step))
-            assert told(applied) == told(other.apply(encode_writes(header, list(map(one_by_one, step)))))
+            assert outcome_of(applied) == outcome_of(other.apply(encode_writes(header, list(map(one_by_one, step)))))
     assert rig.backend.records == other.backend.records
     assert rig.machine.applied_by_op == other.machine.applied_by_op
     assert rig.hash() == other.hash()
@@ -108,7 +108,7 @@ def test_many_at_once_is_the_same_as_one_by_one(script: list[Any]) -> None:
         (LeaseTable, ("move",), (1, 3), True),
     ],
 )
-def test_a_put_that_raises_changes_nothing_and_the_others_stand(
+def test_a_put_that_raises_changes_nothing_and_the_others_are_applied(
     owner: type, methods: Sequence[str], raising: tuple[int, int], is_late: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rig, other = Rig(), Rig()
@@ -130,7 +130,7 @@ def test_a_put_that_raises_changes_nothing_and_the_others_stand(
         return result
 
     puts = [[number, PUT, None, [b"k%d" % number, b"new"]] for number in range(1, 6)]
-    refused = frame(puts[0], settled={0: (0, ["Unavailable", "refused", []])})
+    refused = frame(puts[0], resolved={0: (0, ["Unavailable", "refused", []])})
     last = frame(*puts[3:], client=OTHER, low=1)
     with monkeypatch.context() as patch:
         for method in methods:
@@ -156,7 +156,7 @@ def test_a_put_that_raises_changes_nothing_and_the_others_stand(
         (Op.TXN, [[], [], [[PUT, [b"k", b"v" * 2000]]]], [[], [], [[PUT, [b"k", b"w" * 2000]]]]),
     ],
 )
-def test_a_write_is_known_by_itself_until_it_is_stored_and_by_its_digest_from_then_on(
+def test_a_retry_is_matched_by_content_until_the_flush_and_then_by_digest(
     op: int, arguments: list[Any], others: list[Any]
 ) -> None:
     """S18: the record gives the same answers before and after. Afterwards, the put value does not stay in memory."""
@@ -210,7 +210,7 @@ def test_a_put_is_the_same_in_a_run_and_by_itself(
     assert [rig.get(put[3][0])[3:] for put in puts] == [[1, 0, put[3][1]] for put in puts]
 
 
-def test_what_is_no_body_is_answered_in_its_place() -> None:
+def test_a_malformed_body_gets_an_error_in_its_position() -> None:
     rig = Rig()
     good = frame([0, PUT, None, [b"k", b""]])
     answers = rig.frames(good, Frame(0, 0, "", NOTHING, encode([1])), good)

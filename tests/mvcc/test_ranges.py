@@ -77,13 +77,13 @@ def test_compaction_between_any_two_slices_of_a_sorted_range_fails_it(slices: in
     compaction_fails_the_whole_range([0, 0, 2, 3], slices)
 
 
-def test_planted_reading_on_after_compaction_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_reading_on_after_compaction_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RangeReader, "_check_compacted", lambda self, revision: None)
     with pytest.raises(pytest.fail.Exception):
         compaction_fails_the_whole_range([])
 
 
-def test_a_page_reads_no_key_behind_it(filled: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_page_reads_no_key_beyond_its_limit(filled: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     """The count of a large interval need not visit each key, if nothing has changed since the revision."""
     visited = 0
     positions_at = KeyIndex.positions_at
@@ -101,7 +101,7 @@ def test_a_page_reads_no_key_behind_it(filled: Rig, monkeypatch: pytest.MonkeyPa
     assert filled.range(b"000010", b"000030", 5)[1:] == [True, 20]
 
 
-def test_a_count_is_of_its_revision() -> None:
+def test_a_count_reflects_the_requested_revision() -> None:
     rig = fill()
     page, count_only = [*ALL, 10], [*ALL, 0, 0, 0, 0, False, False, True]
     paging = rig.machine.range(parse_range(page))
@@ -133,13 +133,13 @@ def test_answers_are_bounded(filled: Rig, monkeypatch: pytest.MonkeyPatch) -> No
     assert len(filled.range(*ALL, MANY - 1)[0]) == MANY - 1
 
 
-def test_revisions_out_of_the_window(filled: Rig) -> None:
+def test_a_future_revision_is_refused_and_a_negative_one_means_the_newest(filled: Rig) -> None:
     with pytest.raises(OutOfRange, match="future revision"):
         filled.range(*ALL, 0, filled.machine.revision + 1)
     assert filled.range(*ALL, 1, -1)[1:] == [True, MANY]
 
 
-def test_the_cut_before_the_sort_is_etcds() -> None:
+def test_the_limit_is_applied_before_the_sort_as_in_etcd() -> None:
     """With a sort target other than the key and no order, etcd first takes limit + 1 keys, then sorts, then cuts."""
     rig = Rig()
     for key, versions in ((b"a", 3), (b"b", 2), (b"c", 1), (b"d", 1)):
@@ -196,12 +196,12 @@ def test_read_txns() -> None:
 @pytest.mark.parametrize(
     "arguments", [[[], [[1, [b"a", b""]]], []], [[], [[3, [[], [], [[2, [b"a"]]]]]], []], [[], []], None]
 )
-def test_read_txns_read_only(arguments: Any) -> None:
+def test_read_txns_do_not_write(arguments: Any) -> None:
     with pytest.raises(Exception, match="coord: "):
         Rig().machine.read_txn(arguments, 128)
 
 
-def test_who_asks_for_its_predecessor_in_a_crowd_has_one_record_read(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_finding_the_predecessor_among_many_lock_waiters_reads_one_record(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each waiter for a lock sends this request. It must read only one record, however many waiters there are."""
     rig = Rig()
     for number in range(50):

@@ -21,7 +21,7 @@ def test_slice_is_full_wherever_it_starts(start: int, count: int) -> None:
 
 
 @given(st.integers(0, 1_000), st.lists(st.binary(min_size=1, max_size=2), max_size=100))
-def test_keys_that_came_all_at_once_are_a_set_like_any_other(count: int, more: list[bytes]) -> None:
+def test_bulk_loaded_keys_behave_like_inserted_ones(count: int, more: list[bytes]) -> None:
     names = sorted({(number * 7919 % 65536).to_bytes(2, "big") for number in range(count)})
     keys = SortedKeys.of(names)
     assert len(keys) == len(names)
@@ -45,7 +45,7 @@ def test_keys_that_came_all_at_once_are_a_set_like_any_other(count: int, more: l
     st.sets(st.binary(min_size=1, max_size=2), max_size=400),
     st.lists(st.tuples(st.binary(max_size=2), st.none() | st.binary(max_size=2)), max_size=20),
 )
-def test_a_count_is_that_of_the_keys(names: set[bytes], intervals: list[tuple[bytes, bytes | None]]) -> None:
+def test_count_matches_the_keys_in_the_interval(names: set[bytes], intervals: list[tuple[bytes, bytes | None]]) -> None:
     keys = SortedKeys()
     for name in names:
         keys.add(name)
@@ -57,7 +57,7 @@ def test_a_count_is_that_of_the_keys(names: set[bytes], intervals: list[tuple[by
     st.sets(st.integers(0, 99), max_size=60),
     st.lists(st.tuples(st.integers(0, 99), st.integers(0, 99), st.integers(1, 5)), min_size=1, max_size=60),
 )
-def test_a_slice_between_changes_is_that_of_the_keys(names: set[int], steps: list[tuple[int, int, int]]) -> None:
+def test_slices_stay_correct_between_changes(names: set[int], steps: list[tuple[int, int, int]]) -> None:
     """This covers blocks that are still sorted, and the shortcut for a block whose keys are all below the start."""
     keys, expected = SortedKeys(), set()
     for name in sorted(names):

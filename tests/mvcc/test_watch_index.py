@@ -25,7 +25,7 @@ def holds(key: bytes, start: bytes, end: bytes) -> bool:
 
 @settings(max_examples=200, deadline=None, derandomize=True)
 @given(script=st.lists(st.tuples(st.booleans(), intervals(), st.integers(0, 100)), max_size=40))
-def test_match_against_a_list(script: list[tuple[bool, tuple[bytes, bytes], int]]) -> None:
+def test_matching_agrees_with_a_list_model(script: list[tuple[bool, tuple[bytes, bytes], int]]) -> None:
     index: WatchIndex[int] = WatchIndex()
     watchers: dict[int, tuple[bytes, bytes]] = {}
     for number, (adds, place, which) in enumerate(script):
@@ -47,7 +47,7 @@ def test_match_against_a_list(script: list[tuple[bool, tuple[bytes, bytes], int]
 
 
 @pytest.mark.parametrize("place", [(b"a", b""), (b"a", b"b"), (b"a", b"z")])
-def test_removing_what_is_not_there(place: tuple[bytes, bytes]) -> None:
+def test_removing_an_unknown_watcher(place: tuple[bytes, bytes]) -> None:
     index: WatchIndex[int] = WatchIndex()
     with pytest.raises(KeyError):
         index.remove(*place, 1)

@@ -22,7 +22,7 @@ NAMES = ("n1", "n2", "n3")
 
 
 @define(eq=False)
-class Trial:
+class ClusterRig:
     """A cluster under test; members are known by name."""
 
     nursery: trio.Nursery
@@ -35,8 +35,8 @@ class Trial:
 
     def add_host(self, name: str, names: tuple[str, ...] = NAMES, **settings: Any) -> SimHost:
         """Set up a machine."""
-        told = SimSettings(name=name, names=names, network=self.network, **settings)
-        self.hosts[name] = SimHost(len(self.hosts) + 1, told)
+        host_settings = SimSettings(name=name, names=names, network=self.network, **settings)
+        self.hosts[name] = SimHost(len(self.hosts) + 1, host_settings)
         return self.hosts[name]
 
     async def start(self, *names: str) -> None:
@@ -105,45 +105,45 @@ class Trial:
             self._ended[name].set()
 
 
-async def until(is_so: Callable[[], bool], within_s: float = 10.0, *, each_s: float = 0.005) -> None:
+async def until(condition: Callable[[], bool], within_s: float = 10.0, *, each_s: float = 0.005) -> None:
     """Wait until a condition holds, and poll each `each_s`."""
     with trio.fail_after(within_s):
         while True:
-            if is_so():
+            if condition():
                 return
             await trio.sleep(each_s)
 
 
-Story = Callable[[Trial], Awaitable[None]]
+Scenario = Callable[[ClusterRig], Awaitable[None]]
 
 
-def play_three(
-    story: Story,
+def play_on_cluster(
+    scenario: Scenario,
     *,
     names: tuple[str, ...] = NAMES,
     start: tuple[str, ...] | None = None,
     limit_s: float = 1_000.0,
     **settings: Any,
-) -> Trial:
-    """Run a story on three members, or on `names`, in virtual time. If all start, it begins when all have joined.
+) -> ClusterRig:
+    """Run a scenario on three members, or on `names`, in virtual time. If all start, it begins when all have joined.
 
     Before that, the loss of one member can be the loss of the quorum (S1).
     """
-    trials: list[Trial] = []
+    clusters: list[ClusterRig] = []
 
     async def main() -> None:
         with trio.fail_after(limit_s):
             async with trio.open_nursery() as nursery:
                 ping_timeouts = PingTimeouts(PEER_PING_IDLE_S, PEER_PING_TIMEOUT_S)
-                trial = Trial(nursery, SimNetwork(random.Random(1), ping_timeouts))
-                trials.append(trial)
+                cluster = ClusterRig(nursery, SimNetwork(random.Random(1), ping_timeouts))
+                clusters.append(cluster)
                 for name in names:
-                    trial.add_host(name, names, **settings)
-                await trial.start(*(names if start is None else start))
+                    cluster.add_host(name, names, **settings)
+                await cluster.start(*(names if start is None else start))
                 if start in (None, names):
-                    await trial.joined()
-                await story(trial)
+                    await cluster.joined()
+                await scenario(cluster)
                 nursery.cancel_scope.cancel()
 
     trio.run(main, clock=MockClock(autojump_threshold=0))
-    return trials[0]
+    return clusters[0]

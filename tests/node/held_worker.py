@@ -9,7 +9,7 @@ from coord.node.ports import Done, Job
 
 @define
 class HeldWorker:
-    """Runs its jobs only when told to."""
+    """Runs its jobs only on request."""
 
     jobs: list[tuple[Job, Done]] = field(factory=list)
     is_quick: bool = False

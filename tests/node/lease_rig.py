@@ -39,9 +39,9 @@ class LessorRig:
         return self.has_capacity
 
     def grant(self, first: int, ttl_s: int, count: int = 1) -> None:
-        settled = {place: (int(Resolved.LEASE), first + place, ttl_s) for place in range(count)}
+        resolved = {place: (int(Resolved.LEASE), first + place, ttl_s) for place in range(count)}
         writes = [[0, int(Op.LEASE_GRANT), None, [ttl_s]]] * count
-        self.apply(encode_writes(WritesHeader(1, 1, 128), [Frame(0, 0, "", settled, encode(writes))]))
+        self.apply(encode_writes(WritesHeader(1, 1, 128), [Frame(0, 0, "", resolved, encode(writes))]))
 
     def revoke(self, lease: int) -> None:
         body = encode([[0, int(Op.LEASE_REVOKE), None, [lease]]])

@@ -1,4 +1,4 @@
-"""Members without a node: real links over a simulated network, and handlers that record what they are told."""
+"""Members without a node: real links over a simulated network, and handlers that record their calls."""
 
 from __future__ import annotations
 
@@ -39,8 +39,8 @@ def beat(sender: int, to: int, round_id: int = 0) -> Heartbeat:
 
 
 @define(eq=False)
-class Place:
-    """What the members of a test share."""
+class PeerCluster:
+    """The members of a test, and the network between them."""
 
     network: SimNetwork
     nursery: trio.Nursery
@@ -67,7 +67,7 @@ class Place:
 class Rig:
     """A member: implements `PeerHandler`."""
 
-    place: Place
+    cluster: PeerCluster
     number: int
     boot: int
     incarnation: int = 0
@@ -75,11 +75,11 @@ class Rig:
     bootstrap_id: int = 0xB0
     removed: frozenset[int] = frozenset()
     known: Mapping[int, BootId] = field(factory=dict)
-    told_id: int = 0
+    assigned_id: int = 0
     joins: bool = False
     log: RecordingLog = field(factory=RecordingLog)
     events: list[tuple[Any, ...]] = field(factory=list)
-    """Everything that the handler was told. The time is the last item of each event."""
+    """Every call of the handler. The time is the last item of each event."""
     got: dict[int, list[PeerMessage]] = field(factory=dict)
     informed_by: dict[int, Knowledge | None] = field(factory=dict)
     scope: trio.CancelScope = field(factory=trio.CancelScope)
@@ -89,8 +89,8 @@ class Rig:
     def __attrs_post_init__(self) -> None:
         self.incarnation = self.incarnation or 0x1000 + self.number
         self.known = dict(self.known)
-        self.members = {number: member_row(number) for number in range(1, self.place.size + 1)}
-        endpoint = self.place.network.endpoint(self.name, PEER_SUBPROTOCOL)
+        self.members = {number: member_row(number) for number in range(1, self.cluster.size + 1)}
+        endpoint = self.cluster.network.endpoint(self.name, PEER_SUBPROTOCOL)
         self.peers = Peers(endpoint, self, self.log, trio.current_time, random.Random(self.number))
         others = {number: row.peer_urls for number, row in self.members.items() if number != self.number}
         self.peers.set_members(others, {number: f"n{number}" for number in others})
@@ -101,10 +101,10 @@ class Rig:
 
     @property
     def member_id(self) -> int:
-        return self.told_id if self.joins else self.number
+        return self.assigned_id if self.joins else self.number
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        port = self.place.network.listen(self.name, url_of(self.number))
+        port = self.cluster.network.listen(self.name, url_of(self.number))
         with self.scope:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self.peers.run)
@@ -123,7 +123,7 @@ class Rig:
 
     def time_of(self, *event: Any) -> float:
         """Return when this event was first recorded."""
-        return next(float(told[-1]) for told in self.events if told[:-1] == event)
+        return next(float(recorded[-1]) for recorded in self.events if recorded[:-1] == event)
 
     def _note(self, *event: Any) -> None:
         self.events.append((*event, trio.current_time()))
@@ -196,24 +196,24 @@ class Rig:
         """Do nothing: there is no Raft core that needs to know."""
 
 
-Story = Callable[[Place], Awaitable[None]]
+Scenario = Callable[[PeerCluster], Awaitable[None]]
 
 
-def play(story: Story, *, size: int = 2, ping_timeouts: PingTimeouts | None = PING_TIMEOUTS) -> None:
-    """Run a story in virtual time."""
+def play(scenario: Scenario, *, size: int = 2, ping_timeouts: PingTimeouts | None = PING_TIMEOUTS) -> None:
+    """Run a scenario in virtual time."""
 
     async def main() -> None:
         with trio.fail_after(100_000):
             async with trio.open_nursery() as nursery:
-                await story(Place(SimNetwork(random.Random(1), ping_timeouts), nursery, size))
+                await scenario(PeerCluster(SimNetwork(random.Random(1), ping_timeouts), nursery, size))
                 nursery.cancel_scope.cancel()
 
     trio.run(main, clock=MockClock(autojump_threshold=0))
 
 
-async def dial_as(place: Place, number: int, hello: Hello, to: int) -> Link:
+async def dial_as(cluster: PeerCluster, number: int, hello: Hello, to: int) -> Link:
     """Dial by hand and send a hello."""
-    link = await place.network.dial(f"n{number}", url_of(to), PEER_SUBPROTOCOL)
+    link = await cluster.network.dial(f"n{number}", url_of(to), PEER_SUBPROTOCOL)
     link.send(encode_hello(hello))
     return link
 

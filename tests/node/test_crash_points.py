@@ -47,21 +47,21 @@ class Moment:
 class WatchedEngine:
     """The store's engine. It reports before and after each change to what a power loss would leave."""
 
-    def __init__(self, engine: Any, tell: Callable[[str], None]) -> None:
-        self._engine, self._tell = engine, tell
+    def __init__(self, engine: Any, on_point: Callable[[str], None]) -> None:
+        self._engine, self._on_point = engine, on_point
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._engine, name)
 
     def commit(self, segments: Any) -> None:
-        self._tell("before a commit of the store")
+        self._on_point("before a commit of the store")
         self._engine.commit(segments)
-        self._tell("after a commit of the store")
+        self._on_point("after a commit of the store")
 
     def sync(self) -> None:
-        self._tell("before a sync of the store")
+        self._on_point("before a sync of the store")
         self._engine.sync()
-        self._tell("after a sync of the store")
+        self._on_point("after a sync of the store")
 
 
 @define

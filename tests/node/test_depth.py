@@ -74,7 +74,7 @@ def with_little_stack(call: Callable[[], None]) -> None:
         raise failures[0]
 
 
-def test_the_deepest_write_is_applied_undone_and_retried(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_txn_of_maximum_depth_is_applied_undone_and_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("simulators.model.store.MAX_OPS", MANY_OPS)
 
     def scenario() -> None:
@@ -91,7 +91,7 @@ def test_the_deepest_write_is_applied_undone_and_retried(monkeypatch: pytest.Mon
     with_little_stack(scenario)
 
 
-def test_the_deepest_write_passes_the_client_and_the_edge() -> None:
+def test_a_txn_of_maximum_depth_passes_the_client_and_the_server_protocol() -> None:
     def scenario() -> None:
         operation = coord.op.put("k", b"v")
         for _ in range(TXN_DEPTH_MAX - 1):
@@ -111,7 +111,7 @@ def test_the_deepest_write_passes_the_client_and_the_edge() -> None:
     with_little_stack(scenario)
 
 
-def test_a_node_serves_the_deepest_and_refuses_a_deeper_one() -> None:
+def test_a_node_serves_a_txn_of_maximum_depth_and_refuses_a_deeper_one() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         result = await client.write(Op.TXN, deep(TXN_DEPTH_MAX, PUT))
@@ -153,7 +153,7 @@ def test_depth_bombs_take_no_memory() -> None:
         assert peak < MIB
 
 
-def test_what_fits_the_depth_is_decoded() -> None:
+def test_input_within_the_depth_limit_is_decoded() -> None:
     for levels, fits in ((CBOR_DEPTH_MAX, True), (CBOR_DEPTH_MAX + 1, False)):
         data = b"\x81" * levels + b"\x00"
         if fits:

@@ -105,7 +105,7 @@ def test_the_leaders_answer_reaches_the_client_under_its_own_id() -> None:
     assert len(client.replies) == 1
 
 
-def test_a_change_that_was_sent_is_waited_for_and_nothing_else() -> None:
+def test_the_proxy_is_busy_only_while_a_sent_change_is_unanswered() -> None:
     rig = Rig()
     assert rig.leader_proxy.is_idle
     rig.ask(KEEP_ALIVE)
@@ -205,7 +205,7 @@ def test_a_member_that_becomes_leader_serves_its_own_calls() -> None:
     assert rig.sent == []
 
 
-def test_the_leader_serves_what_it_is_called_for_and_nothing_else() -> None:
+def test_the_leader_serves_only_the_methods_that_may_be_proxied() -> None:
     rig = Rig(leader=1)
     rig.leader_proxy.receive(Call(2, 1, 31, KEEP_ALIVE, 5000, [[11]]))
     rig.leader_proxy.receive(Call(3, 1, 32, int(Method.RANGE), 5000, [b"k"]))
@@ -223,7 +223,7 @@ def test_the_leader_serves_what_it_is_called_for_and_nothing_else() -> None:
     assert rig.leader_proxy.open_count == 0
 
 
-def test_a_member_that_does_not_lead_says_that_it_did_nothing() -> None:
+def test_a_non_leader_answers_that_the_call_was_not_handled() -> None:
     rig = Rig(leader=3)
     rig.leader_proxy.receive(Call(2, 1, 31, REMOVE, 5000, [[11]]))
     rig.leader_proxy.turn()
@@ -264,7 +264,7 @@ def test_calls_are_bounded_by_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     rig.leader_proxy.forward(Client(), 3, rig.now + 5, KEEP_ALIVE, leases)
 
 
-def test_ten_thousand_calls_time_out_in_no_time() -> None:
+def test_timing_out_ten_thousand_calls_is_cheap() -> None:
     rig = Rig(leader=0)
     clients = [rig.ask(KEEP_ALIVE) for _ in range(10_000)]
     rig.leader = 2

@@ -118,7 +118,7 @@ def test_leftover_work_of_a_turn_runs_in_the_loops_task() -> None:
     run(test)
 
 
-def test_a_failed_turn_ends_the_loop_and_nobody_else() -> None:
+def test_a_failed_turn_ends_only_the_loop() -> None:
     async def test(actor: Actor) -> None:
         await actor.connect(1)
         actor.error = OSError("the disk is gone")

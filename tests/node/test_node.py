@@ -65,7 +65,7 @@ def test_many_frames_share_one_write_to_the_log() -> None:
     play(scenario)
 
 
-def test_a_write_that_the_disk_holds_up_ends_as_unknown_and_may_still_happen() -> None:
+def test_a_write_on_a_stalled_disk_has_an_unknown_outcome_and_may_still_be_applied() -> None:
     """S14: a proposed write is never rejected as if it had not been proposed."""
 
     async def scenario(host: SimHost, node: Node) -> None:

@@ -60,7 +60,7 @@ def many(request: Request) -> Load:
 
 
 @frozen(kw_only=True)
-class Most:
+class MaxCosts:
     """The most that 1 000 requests may cost, summed over the three members and all clients."""
 
     syncs: int = 0
@@ -82,7 +82,7 @@ MOST: Final = {
     # the previous commit, and its answer.
     "puts one by one, to the leader": (
         Load(put, "leader"),
-        Most(
+        MaxCosts(
             syncs=2_050,
             member_frames=2_050,
             client_frames=2_050,
@@ -97,7 +97,7 @@ MOST: Final = {
     # other follower gets an append and answers it: the leader finds out only at the next tick that it is not needed.
     "puts one by one, to a follower": (
         Load(put, "follower"),
-        Most(
+        MaxCosts(
             syncs=3_050,
             member_frames=6_050,
             client_frames=2_050,
@@ -112,7 +112,7 @@ MOST: Final = {
     # again.
     "puts of 100 callers": (
         many(put),
-        Most(
+        MaxCosts(
             syncs=85,
             member_frames=160,
             client_frames=220,
@@ -125,26 +125,26 @@ MOST: Final = {
     # A ReadIndex round: the leader asks one follower, which completes the quorum.
     "linearizable gets one by one, from the leader": (
         Load(get, "leader"),
-        Most(member_frames=2_020, client_frames=2_050, member_steps=9_100, client_steps=3_050, passes=3_050),
+        MaxCosts(member_frames=2_020, client_frames=2_050, member_steps=9_100, client_steps=3_050, passes=3_050),
     ),
     # The follower's request to the leader is also its answer to the ReadIndex round.
     "linearizable gets one by one, from a follower": (
         Load(get, "follower"),
-        Most(member_frames=2_020, client_frames=2_050, member_steps=9_100, client_steps=3_050, passes=3_050),
+        MaxCosts(member_frames=2_020, client_frames=2_050, member_steps=9_100, client_steps=3_050, passes=3_050),
     ),
     # All reads that wait when a round begins share it (S8).
     "linearizable gets of 100 callers": (
         many(get),
-        Most(member_frames=70, client_frames=220, member_steps=450, client_steps=1_450, passes=90),
+        MaxCosts(member_frames=70, client_frames=220, member_steps=450, client_steps=1_450, passes=90),
     ),
     # Only the member that is asked does any work.
     "serializable gets one by one, from a follower": (
         Load(get_serializable, "follower"),
-        Most(client_frames=2_050, member_steps=3_050, client_steps=3_050, passes=1_020),
+        MaxCosts(client_frames=2_050, member_steps=3_050, client_steps=3_050, passes=1_020),
     ),
     "serializable gets of 100 callers": (
         many(get_serializable),
-        Most(client_frames=220, member_steps=260, client_steps=1_450, passes=35),
+        MaxCosts(client_frames=220, member_steps=260, client_steps=1_450, passes=35),
     ),
 }
 
@@ -157,24 +157,24 @@ class Tally(trio.abc.Instrument):
     counts: Counter[str] = field(factory=Counter)
 
     def begin(self) -> None:
-        self.counts.subtract(self.told())
+        self.counts.subtract(self.counters())
         self.cluster.network.on_send = self.sent
         trio.lowlevel.add_instrument(self)
 
     def end(self) -> None:
         trio.lowlevel.remove_instrument(self)
-        self.counts.update(self.told())
+        self.counts.update(self.counters())
 
-    def told(self) -> Counter[str]:
+    def counters(self) -> Counter[str]:
         """Return the members' own counters since their start."""
-        told: Counter[str] = Counter()
+        counters: Counter[str] = Counter()
         for name, member in self.cluster.members.items():
             node = self.cluster.node(name)
-            told["syncs"] += node.log_writer.syncs
-            told["transactions"] += node.flusher.flushes
-            told["passes"] += node.loop.passes
-            told["log_lines"] += len(member.host.log.records)
-        return told
+            counters["syncs"] += node.log_writer.syncs
+            counters["transactions"] += node.flusher.flushes
+            counters["passes"] += node.loop.passes
+            counters["log_lines"] += len(member.host.log.records)
+        return counters
 
     def before_task_step(self, task: trio.lowlevel.Task) -> None:
         if not task.name.endswith(STAND_INS):
@@ -217,12 +217,12 @@ async def counted(load: Load) -> Counter[str]:
 
 
 @pytest.mark.parametrize("name", MOST)
-def test_requests_cost_no_more_than_they_did(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_request_costs_stay_within_their_bounds(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.testing.sim.network.DELAY_S_MIN", 0.0)
     monkeypatch.setattr("coord.testing.sim.network.DELAY_S_MAX", 0.0)
     load, most = MOST[name]
     counts = run_seeded(1, lambda: counted(load))
-    found = {what.name: round(counts[what.name] * 1_000 / load.requests) for what in Most.__attrs_attrs__}
+    found = {what.name: round(counts[what.name] * 1_000 / load.requests) for what in MaxCosts.__attrs_attrs__}
     allowed = {what: getattr(most, what) for what in found}
     print(found)
     over = {what: f"{cost}, not {allowed[what]}" for what, cost in found.items() if cost > allowed[what]}

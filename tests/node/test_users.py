@@ -15,7 +15,7 @@ from coord.node.node import Node
 from coord.protocol.ops import Method, OldPassword, Op
 from coord.protocol.passwords import SALT_BYTES, hash_password
 from coord.testing.sim.node import SimClient, SimHost, SimSettings
-from tests.node.cluster_rig import Trial, play_three, until
+from tests.node.cluster_rig import ClusterRig, play_on_cluster, until
 from tests.node.conftest import play
 
 NEW = {"founds_newest": True}
@@ -157,7 +157,7 @@ def test_a_new_password_ends_the_logins_of_its_user_alone() -> None:
     play(scenario, host())
 
 
-def test_programs_change_to_a_new_password_one_by_one() -> None:
+def test_clients_switch_to_a_new_password_one_by_one() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         root = SimClient(node)
         await secure(root)
@@ -192,7 +192,7 @@ def test_each_user_may_see_its_own_clients_and_root_all() -> None:
     play(scenario, host())
 
 
-def test_a_token_outlives_a_restart_but_no_other_key_and_not_its_hour() -> None:
+def test_a_token_survives_a_restart_but_not_a_key_change_or_its_expiry() -> None:
     tokens: list[str] = []
 
     async def before(machine: SimHost, node: Node) -> None:
@@ -251,7 +251,7 @@ def checked(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return passwords
 
 
-def test_ten_thousand_guesses_at_once_are_five_tries(checked: list[str]) -> None:
+def test_only_five_of_ten_thousand_concurrent_guesses_are_checked(checked: list[str]) -> None:
     """A password that was right once is answered without a hash. That must not make guessing fast."""
 
     async def scenario(machine: SimHost, node: Node) -> None:
@@ -259,9 +259,9 @@ def test_ten_thousand_guesses_at_once_are_five_tries(checked: list[str]) -> None
         await user(node, "ann")
         checked.clear()
         guesses = [("ann", f"guess {number}") for number in range(10_000)]
-        told = await log_in_at_once(node, "10.0.0.9", [*guesses, ("ann", "secret")])
+        outcome = await log_in_at_once(node, "10.0.0.9", [*guesses, ("ann", "secret")])
         assert len(checked) == 5
-        assert all("too many wrong passwords" in text for text in told[5:])
+        assert all("too many wrong passwords" in text for text in outcome[5:])
         await user(node, "ann")
 
     play(scenario, host())
@@ -284,9 +284,9 @@ def test_guesses_count_also_if_there_is_no_capacity_to_hash_them(checked: list[s
         await user(node, "ann")
         others = [(f"user {number}", "x") for number in range(LOGINS_PENDING_MAX)]
         guesses = [("ann", f"guess {number}") for number in range(5)]
-        told = await log_in_at_once(node, "10.0.0.9", [*others, ("root", "secret"), *guesses, ("ann", "secret")])
-        assert told[-7] == "", "who knows the password gets in, also from this address"
-        assert "too many wrong passwords" in told[-1]
+        outcome = await log_in_at_once(node, "10.0.0.9", [*others, ("root", "secret"), *guesses, ("ann", "secret")])
+        assert outcome[-7] == "", "who knows the password gets in, also from this address"
+        assert "too many wrong passwords" in outcome[-1]
 
     play(scenario, host())
 
@@ -296,33 +296,33 @@ def test_thousands_of_unknown_users_cost_few_hashes_and_leave_no_queue_behind(ch
         await secure(SimClient(node))
         checked.clear()
         began = trio.current_time()
-        told = await log_in_at_once(node, "10.0.0.7", [(f"user {number}", "x") for number in range(2_000)])
+        outcome = await log_in_at_once(node, "10.0.0.7", [(f"user {number}", "x") for number in range(2_000)])
         assert WRONG_PER_S < len(checked) <= WRONG_PER_S * (trio.current_time() - began + 2)
-        assert told[-1] == "coord: too many passwords from this address wait to be checked: try again"
+        assert outcome[-1] == "coord: too many passwords from this address wait to be checked: try again"
         await user(node, "ann")
 
     play(scenario, host())
 
 
-def test_guesses_count_also_if_their_turn_never_comes(checked: list[str]) -> None:
+def test_guesses_count_also_if_they_are_never_dequeued(checked: list[str]) -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         await secure(SimClient(node))
         await user(node, "ann")
         others = [(f"user {number}", "x") for number in range(1_000)]
         await log_in_at_once(node, "10.0.0.9", [*others, *(("ann", f"guess {number}") for number in range(5))])
-        (told,) = await log_in_at_once(node, "10.0.0.9", [("ann", "secret")])
-        assert "too many wrong passwords" in told
+        (outcome,) = await log_in_at_once(node, "10.0.0.9", [("ann", "secret")])
+        assert "too many wrong passwords" in outcome
 
     play(scenario, host())
 
 
 @pytest.mark.parametrize("password", ["secret", "outdated"])
-def test_a_crowd_with_one_password_costs_one_hash(checked: list[str], password: str) -> None:
+def test_many_logins_with_one_password_cost_one_hash(checked: list[str], password: str) -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         await secure(SimClient(node))
         checked.clear()
-        (told,) = set(await log_in_at_once(node, "10.0.0.9", [("ann", password)] * 2_000))
-        assert (told == "") is (password == "secret")
+        (outcome,) = set(await log_in_at_once(node, "10.0.0.9", [("ann", password)] * 2_000))
+        assert (outcome == "") is (password == "secret")
         assert checked == [password]
 
     play(scenario, host())
@@ -331,27 +331,27 @@ def test_a_crowd_with_one_password_costs_one_hash(checked: list[str], password: 
 def test_an_unknown_user_leaves_no_long_name_in_the_memory() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         for login in (["x" * 257, "secret"], ["ann", "x" * 1_025]):
-            told = await refused(SimClient(node), Method.AUTHENTICATE, *login)
-            assert told == "coord: the user name or the password is too long"
+            outcome = await refused(SimClient(node), Method.AUTHENTICATE, *login)
+            assert outcome == "coord: the user name or the password is too long"
 
     play(scenario, host())
 
 
 def test_a_password_that_is_too_long_gets_its_reason() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
-        told = await refused(SimClient(node), Method.PASSWORD_HASH, "x" * 73)
-        assert told == "coord: a password has at most 72 bytes, not 73"
+        outcome = await refused(SimClient(node), Method.PASSWORD_HASH, "x" * 73)
+        assert outcome == "coord: a password has at most 72 bytes, not 73"
 
     play(scenario, host())
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "10.0.0.1"])
-def test_authentication_is_not_enabled_beside_an_open_peer_port(address: str) -> None:
-    """The member tells others a loopback address. What counts too is where it listens."""
+def test_auth_enable_is_refused_while_the_peer_port_is_exposed_without_tls(address: str) -> None:
+    """The member advertises a loopback address. Its listen address counts too."""
 
     async def scenario(machine: SimHost, node: Node) -> None:
-        told = "root user does not exist" if address == "127.0.0.1" else "members speak without TLS"
-        with pytest.raises(FailedPrecondition, match=told):
+        outcome = "root user does not exist" if address == "127.0.0.1" else "members speak without TLS"
+        with pytest.raises(FailedPrecondition, match=outcome):
             await SimClient(node).write(Op.AUTH_ENABLE, [])
 
     options = {**NEW, "listen_urls": (f"http://{address}:7380",)}
@@ -372,32 +372,32 @@ def test_a_client_may_name_its_user_before_authentication_is_enabled() -> None:
 
 
 def test_all_members_authorize_alike_and_forward_the_user() -> None:
-    async def story(trial: Trial) -> None:
-        await until(lambda: all(node.machine.version > 1 for node in trial.nodes.values()))
-        leader = await trial.leader()
+    async def scenario(cluster: ClusterRig) -> None:
+        await until(lambda: all(node.machine.version > 1 for node in cluster.nodes.values()))
+        leader = await cluster.leader()
         with pytest.raises(FailedPrecondition, match="members speak without TLS"):
-            await trial.client(leader).write(Op.AUTH_ENABLE, [])
-        root = trial.client(leader)
+            await cluster.client(leader).write(Op.AUTH_ENABLE, [])
+        root = cluster.client(leader)
         await secure(root)
-        ann = await user(trial.nodes[trial.followers()[0]], "ann")
+        ann = await user(cluster.nodes[cluster.followers()[0]], "ann")
         lease, _ = await ann.write(Op.LEASE_GRANT, [60])
         await ann.put(b"app/ann", b"mine", lease)
         assert (await ann.request(Method.LEASE_KEEP_ALIVE, [[lease]]))[0][1] == 60
         assert "permission denied: user 'ann'" in await refused(ann, Method.MOVE_LEADER, 0)
         with pytest.raises(PermissionDenied):
             await ann.put(b"secret", b"x")
-        await trial.agree()
-        assert len({node.machine.auth.copy() for node in trial.nodes.values()}) == 1
+        await cluster.agree()
+        assert len({node.machine.auth.copy() for node in cluster.nodes.values()}) == 1
         with pytest.raises(FailedPrecondition, match="has no users, and would let everybody in"):
             await root.request(Method.CLUSTER_VERSION, [1])
 
-    play_three(story, options=NEW)
+    play_on_cluster(scenario, options=NEW)
 
 
 def test_a_revocation_takes_effect_at_all_members_within_a_second() -> None:
-    async def story(trial: Trial) -> None:
-        await until(lambda: all(node.machine.version > 1 for node in trial.nodes.values()))
-        root = trial.client(await trial.leader())
+    async def scenario(cluster: ClusterRig) -> None:
+        await until(lambda: all(node.machine.version > 1 for node in cluster.nodes.values()))
+        root = cluster.client(await cluster.leader())
         await secure(root)
         for op, *arguments in (
             (Op.USER_ADD, "bob", HASH),
@@ -409,13 +409,13 @@ def test_a_revocation_takes_effect_at_all_members_within_a_second() -> None:
             await root.write(op, list(arguments))
         tokens = {}
         watchers = []
-        for name, node in trial.nodes.items():
+        for name, node in cluster.nodes.items():
             bob = await user(node, "bob")
             tokens[name] = await bob.request(Method.AUTHENTICATE, ["bob", "secret"])
             watchers.append(bob)
             for key in (b"app/1", b"bob/1"):
                 await bob.request(Method.WATCH_CREATE, [key])
-        ann = await user(trial.nodes[trial.followers()[0]], "ann")
+        ann = await user(cluster.nodes[cluster.followers()[0]], "ann")
 
         await root.write(Op.USER_REVOKE, ["bob", "app"])
         await until(lambda: all(bob.notifications for bob in watchers), within_s=1)
@@ -427,7 +427,7 @@ def test_a_revocation_takes_effect_at_all_members_within_a_second() -> None:
 
         def is_known(name: str) -> bool:
             try:
-                return trial.nodes[name].verify_token(tokens[name], "").name == "bob"
+                return cluster.nodes[name].verify_token(tokens[name], "").name == "bob"
             except Unauthenticated:
                 return False
 
@@ -436,19 +436,19 @@ def test_a_revocation_takes_effect_at_all_members_within_a_second() -> None:
         await until(lambda: not any(map(is_known, tokens)), within_s=1)
         await ann.put(b"app/ann", b"x")
 
-    play_three(story, options=NEW)
+    play_on_cluster(scenario, options=NEW)
 
 
-def test_members_hold_the_same_after_changes_that_race_with_writes_and_after_a_snapshot() -> None:
+def test_members_agree_after_auth_changes_race_with_writes_and_after_a_snapshot() -> None:
     """S15: etcd's members authorized by copies of their own, and so came to hold different keys."""
 
-    async def story(trial: Trial) -> None:
-        await until(lambda: all(node.machine.version > 1 for node in trial.nodes.values()))
-        root = trial.client(await trial.leader())
+    async def scenario(cluster: ClusterRig) -> None:
+        await until(lambda: all(node.machine.version > 1 for node in cluster.nodes.values()))
+        root = cluster.client(await cluster.leader())
         await secure(root)
-        away, through = trial.followers()
-        await trial.kill(away)
-        ann = await user(trial.nodes[through], "ann")
+        away, through = cluster.followers()
+        await cluster.kill(away)
+        ann = await user(cluster.nodes[through], "ann")
         outcomes = set()
 
         async def write() -> None:
@@ -465,18 +465,18 @@ def test_members_hold_the_same_after_changes_that_race_with_writes_and_after_a_s
                 await root.write(Op.ROLE_GRANT, ["app", 1, b"raced/", b"raced0"])
                 await root.write(Op.ROLE_REVOKE, ["app", b"raced/", b"raced0"])
         assert outcomes == {"done", "refused"}
-        await trial.start(away)
-        await trial.agree()
-        assert trial.hosts[away].log.of("snapshot.state.installed")
-        assert len({node.machine.auth.copy() for node in trial.nodes.values()}) == 1
+        await cluster.start(away)
+        await cluster.agree()
+        assert cluster.hosts[away].log.of("snapshot.state.installed")
+        assert len({node.machine.auth.copy() for node in cluster.nodes.values()}) == 1
         with pytest.raises(PermissionDenied):
-            await (await user(trial.nodes[away], "ann")).put(b"raced/1", b"x")
+            await (await user(cluster.nodes[away], "ann")).put(b"raced/1", b"x")
 
     few = {"catch_up_entries": 10, "catch_up_entries_max": 10}
-    play_three(story, options={**NEW, **few}, segment_bytes=16 * 1024)
+    play_on_cluster(scenario, options={**NEW, **few}, segment_bytes=16 * 1024)
 
 
-def test_a_cluster_of_the_release_before_says_what_is_missing() -> None:
+def test_a_cluster_of_the_previous_release_says_why_it_cannot_have_users() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         with pytest.raises(FailedPrecondition, match="run 'coord upgrade finish'"):
             await SimClient(node).write(Op.USER_ADD, ["root", ""])
@@ -484,7 +484,7 @@ def test_a_cluster_of_the_release_before_says_what_is_missing() -> None:
     play(scenario)
 
 
-def test_the_log_names_who_was_refused_a_read_a_write_or_a_login() -> None:
+def test_the_log_names_the_user_of_a_refused_read_write_or_login() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         await secure(SimClient(node))
         ann = await user(node, "ann")
@@ -511,19 +511,19 @@ def test_the_log_names_who_was_refused_a_read_a_write_or_a_login() -> None:
 
 
 def test_a_request_that_only_the_leader_can_authorize_is_logged_where_the_client_is() -> None:
-    async def story(trial: Trial) -> None:
-        await until(lambda: all(node.machine.version > 1 for node in trial.nodes.values()))
-        await secure(trial.client(await trial.leader()))
-        near, far = trial.followers()
-        await refused(await user(trial.nodes[near], "ann"), Method.MOVE_LEADER, 0)
-        (line,) = trial.hosts[near].log.of("client.read.denied")
+    async def scenario(cluster: ClusterRig) -> None:
+        await until(lambda: all(node.machine.version > 1 for node in cluster.nodes.values()))
+        await secure(cluster.client(await cluster.leader()))
+        near, far = cluster.followers()
+        await refused(await user(cluster.nodes[near], "ann"), Method.MOVE_LEADER, 0)
+        (line,) = cluster.hosts[near].log.of("client.read.denied")
         assert (line["peer"], line["user"], line["operation"]) == ("10.0.0.7", "ann", "move_leader")
-        assert not any(trial.hosts[name].log.of("client.read.denied") for name in (await trial.leader(), far))
+        assert not any(cluster.hosts[name].log.of("client.read.denied") for name in (await cluster.leader(), far))
 
-    play_three(story, options=NEW)
+    play_on_cluster(scenario, options=NEW)
 
 
-def test_the_audit_names_each_key_that_was_deleted_and_by_whom() -> None:
+def test_the_audit_names_each_deleted_key_and_the_user() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         await secure(SimClient(node))
         root = await user(node, "root")
@@ -567,7 +567,7 @@ def test_the_audit_names_the_keys_that_an_import_has_put_and_deleted() -> None:
     play(scenario, audited())
 
 
-def test_the_audit_names_who_copied_everything_or_changed_the_members() -> None:
+def test_the_audit_names_the_user_of_a_backup_or_a_membership_change() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         await secure(SimClient(node))
         root = await user(node, "root")
@@ -586,12 +586,12 @@ def test_the_audit_names_who_copied_everything_or_changed_the_members() -> None:
     play(scenario, audited())
 
 
-def test_nobody_escapes_the_audit_by_hanging_up() -> None:
-    async def story(trial: Trial) -> None:
-        await until(lambda: all(node.machine.version > 1 for node in trial.nodes.values()))
-        await secure(trial.client(await trial.leader()))
-        near = trial.followers()[0]
-        node = trial.nodes[near]
+def test_a_client_cannot_escape_the_audit_by_disconnecting() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        await until(lambda: all(node.machine.version > 1 for node in cluster.nodes.values()))
+        await secure(cluster.client(await cluster.leader()))
+        near = cluster.followers()[0]
+        node = cluster.nodes[near]
         ann = await user(node, "ann")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ann.put, b"app/ann", b"x")
@@ -601,7 +601,7 @@ def test_nobody_escapes_the_audit_by_hanging_up() -> None:
             assert not node.waiters.frames, "the member remembers nobody who waits"
             await until(lambda: node.machine.get(b"app/ann") is not None)
             nursery.cancel_scope.cancel()
-        line = trial.hosts[near].log.of("client.change.made")[-1]
+        line = cluster.hosts[near].log.of("client.change.made")[-1]
         assert (line["user"], line["keys"], line["outcome"]) == ("ann", ["app/ann"], "done")
 
-    play_three(story, options={**NEW, "is_audited": True})
+    play_on_cluster(scenario, options={**NEW, "is_audited": True})

@@ -48,7 +48,7 @@ def test_a_line_has_node_cluster_term_and_time() -> None:
     assert json.loads(output.lines[1])["seq"] == 2
 
 
-def test_term_and_role_of_a_decision_win_over_those_of_now() -> None:
+def test_an_events_own_term_and_role_override_the_current_context() -> None:
     log, output, _ = make()
     log.context = lambda: LogContext("n1", 1, 9, "leader")
     log("node.identity.created", member=0xAB, incarnation=1, term=8, role="follower")
@@ -56,7 +56,7 @@ def test_term_and_role_of_a_decision_win_over_those_of_now() -> None:
     assert (line["term"], line["role"], line["member"]) == (8, "follower", "ab")
 
 
-def test_what_does_not_apply_is_left_out() -> None:
+def test_inapplicable_fields_are_omitted() -> None:
     log, output, _ = make()
     log("wal.tail.torn", file="1", offset=0, bytes=None)
     assert "bytes" not in json.loads(output.lines[0])
@@ -101,7 +101,7 @@ def test_long_texts_and_keys_are_cut() -> None:
     assert len(RENDER[Kind.IDS](range(1, 1000))) == 65
 
 
-def test_a_mistake_in_a_call_loses_no_line() -> None:
+def test_a_wrong_log_call_loses_no_line() -> None:
     log, output, _ = make()
     log("no.such.event", error=ValueError("important"))
     log("wal.segment.rolled", segment="three", surprise=object)
@@ -187,7 +187,7 @@ def pipe():
             assert descriptor == reader  # one test closes it
 
 
-def test_a_stuck_reader_blocks_nobody_and_lost_lines_are_counted(pipe) -> None:
+def test_a_stuck_reader_does_not_block_logging_and_lost_lines_are_counted(pipe) -> None:
     reader, writer = pipe
     output = DescriptorOutput(writer, backlog_bytes_max=1000)
     log = Log(output)
@@ -219,7 +219,7 @@ def test_a_long_backlog_is_written_in_chunks(pipe) -> None:
     assert output.dropped == 0
 
 
-def test_a_reader_that_has_gone_ends_nothing(pipe) -> None:
+def test_a_closed_reader_does_not_stop_the_node(pipe) -> None:
     reader, writer = pipe
     os.close(reader)
     output = DescriptorOutput(writer)
@@ -227,22 +227,22 @@ def test_a_reader_that_has_gone_ends_nothing(pipe) -> None:
     assert output.dropped == 1
 
 
-def test_a_log_on_a_full_disk_ends_nothing_and_reports_lost_lines_later() -> None:
+def test_a_log_on_a_full_disk_continues_and_reports_lost_lines_later() -> None:
     reader, writer = os.pipe()
     log = Log(DescriptorOutput(writer))
     with open("/dev/full", "wb") as full:  # noqa: PTH123
-        room = os.dup(writer)
+        saved_writer = os.dup(writer)
         os.dup2(full.fileno(), writer)
         for index in range(3):
             log("wal.segment.rolled", segment=1, index=index)
-        os.dup2(room, writer)
+        os.dup2(saved_writer, writer)
     log("wal.segment.rolled", segment=1, index=3)
     lines = [json.loads(line) for line in drain(reader).splitlines()]
     assert [(line["event"], line.get("index", line.get("lines"))) for line in lines] == [
         ("wal.segment.rolled", 3),
         ("log.lines.dropped", 3),
     ]
-    for descriptor in (reader, writer, room):
+    for descriptor in (reader, writer, saved_writer):
         os.close(descriptor)
 
 

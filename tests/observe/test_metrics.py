@@ -20,7 +20,7 @@ def samples(text: str) -> dict[str, float]:
     }
 
 
-def test_every_line_is_of_the_format() -> None:
+def test_every_line_has_the_prometheus_format() -> None:
     metrics = Metrics()
     metrics.client_errors_total['odd "code"\\\n'] += 1
     metrics.server_id["abc"] = 1
@@ -79,7 +79,7 @@ def parsed(text: str) -> list[Metric]:
     return list(text_string_to_metric_families(text))
 
 
-def test_no_name_and_no_series_comes_twice() -> None:
+def test_metric_names_and_series_are_unique() -> None:
     metrics = Metrics()
     for attribute in fields(Metrics):
         if attribute.metadata.get("label"):

@@ -52,7 +52,7 @@ def test_a_watchdog_of_another_process_is_not_ours() -> None:
     assert Notifier.from_environ(environ).watchdog_interval_s is None
 
 
-def test_a_manager_that_has_gone_stops_nothing(tmp_path) -> None:
+def test_a_missing_service_manager_is_ignored(tmp_path) -> None:
     notifier = Notifier(str(tmp_path / "nobody"))
     notifier.ready("up")
     notifier.close()

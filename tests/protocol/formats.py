@@ -79,7 +79,7 @@ def store_parts() -> Iterator[tuple[str, bytes]]:
     """Yield the rows of each table after some entries, how records are stored, and a snapshot."""
     rig = Rig()
     client = rig.register()
-    rig.entry([0, GRANT, None, [30, 5]], settled={0: (1, 5, 30)})
+    rig.entry([0, GRANT, None, [30, 5]], resolved={0: (1, 5, 30)})
     rig.entry([1, PUT, None, [b"a", b"1", 5]], [2, TXN, None, [[], [[1, [b"b", b"2"]]], []]], client=client, low=1)
     rig.write(8, 1, 7, 1)
     with_users = Rig()

@@ -13,7 +13,7 @@ def test_every_change_of_a_format_is_a_feature_with_the_cluster_version_that_it_
     )
 
 
-def test_no_format_goes_while_a_release_may_write_it() -> None:
+def test_no_format_is_removed_while_a_release_may_write_it() -> None:
     assert written_down().keys() == fingerprints().keys()
 
 

@@ -67,7 +67,7 @@ def test_a_few_bytes_are_not_answered_by_many_refusals() -> None:
         [1, 0, 3 * REQUESTS_OPEN_PER_CONNECTION],
     ],
 )
-def test_what_is_no_run_of_ids_is_refused_without_ids(ids: list[Any]) -> None:
+def test_a_malformed_run_of_ids_is_refused_without_ids(ids: list[Any]) -> None:
     refused = message(ids, 1)
     assert isinstance(refused, Refused)
     assert refused.ids == []
@@ -75,7 +75,7 @@ def test_what_is_no_run_of_ids_is_refused_without_ids(ids: list[Any]) -> None:
 
 
 @given(st.integers(0, 2**40), st.integers(0, 2**40), st.integers(1, 300))
-def test_one_reply_stands_for_each(first: int, revision: int, count: int) -> None:
+def test_a_reply_to_a_run_equals_the_single_replies(first: int, revision: int, count: int) -> None:
     encoded = reply_run(range(first, first + count), revision)
     assert encoded[0] == REPLY_RUN_HEAD
     reply = decode(encoded)
@@ -90,11 +90,11 @@ def test_one_reply_stands_for_each(first: int, revision: int, count: int) -> Non
     assert each_reply([[*alone, 7], reply]) == [[*alone, 7], *each[1:-1]]
 
 
-def test_a_reply_to_more_than_can_be_open_is_no_message() -> None:
+def test_a_reply_to_more_ids_than_can_be_open_is_malformed() -> None:
     frame = [1, 2, 3, 4, 5, [[1, 2, None, None, REQUESTS_OPEN_PER_CONNECTION]]]
-    told = client_protocol.decode_message(encode(frame))
-    assert isinstance(told, client_protocol.Frame)
-    assert len(told.items) == REQUESTS_OPEN_PER_CONNECTION
+    decoded = client_protocol.decode_message(encode(frame))
+    assert isinstance(decoded, client_protocol.Frame)
+    assert len(decoded.items) == REQUESTS_OPEN_PER_CONNECTION
     frame[5] = [[1, 2, None, None, REQUESTS_OPEN_PER_CONNECTION + 1]]
     with pytest.raises(ProtocolViolation, match="can be open"):
         client_protocol.decode_message(encode(frame))

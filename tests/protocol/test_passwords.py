@@ -27,7 +27,7 @@ def test_users_of_etcd_keep_their_passwords(password: str, hashed: str) -> None:
     assert not is_password(password + "x", hashed)
 
 
-def test_etcd_can_take_the_hashes_back() -> None:
+def test_etcd_accepts_coords_password_hashes() -> None:
     assert hash_password("allmine", bytes.fromhex("65c9654b13e3c714efec85201e6df31e")) == OF_GO
 
 
@@ -49,7 +49,7 @@ def test_text_that_is_no_hash_is_recognized(text: str) -> None:
     assert not is_hash(text)
 
 
-def test_nobody_has_a_password_that_is_always_right() -> None:
+def test_empty_and_dummy_hashes_match_no_password() -> None:
     assert not is_password("", "")
     assert not is_password("", DUMMY_HASH)
     assert is_hash(DUMMY_HASH)

@@ -129,7 +129,7 @@ def test_entries_keep_index_term_and_bytes(previous: int, term: int, items: list
     assert decode_frame(encode_frame([message])) == [message]
 
 
-def test_the_knowledge_of_release_0_2_is_understood() -> None:
+def test_the_log_knowledge_of_release_0_2_is_decoded() -> None:
     sent = decode(encode_hello(HELLO))
     sent[16] = [2, 90, 3, 100, True, [5], [[8, 21, 80]]]
     assert decode_hello(encode(sent)).knowledge == Knowledge(
@@ -295,7 +295,7 @@ DECODERS = (decode_frame, decode_hello, decode_answer, decode_snapshot_frame)
 
 @settings(max_examples=300)
 @given(st.binary(max_size=200))
-def test_hostile_bytes_are_refused_and_nothing_else(data: bytes) -> None:
+def test_hostile_bytes_raise_only_decode_errors(data: bytes) -> None:
     for decoder in DECODERS:
         with pytest.raises(DecodeError):
             decoder(data)
@@ -310,7 +310,7 @@ items = st.recursive(
 
 @settings(max_examples=300)
 @given(st.integers(-1, 14), st.lists(items, max_size=7))
-def test_hostile_items_are_refused_or_mean_something(kind: int, rest: list[Any]) -> None:
+def test_hostile_items_are_refused_or_decoded(kind: int, rest: list[Any]) -> None:
     try:
         (message,) = decode_frame(frame_of([kind, *rest]))
     except DecodeError:
@@ -318,7 +318,7 @@ def test_hostile_items_are_refused_or_mean_something(kind: int, rest: list[Any])
     assert decode_frame(encode_frame([message])) == [message]
 
 
-def test_changed_frames_are_refused_or_mean_something() -> None:
+def test_mutated_frames_are_refused_or_decoded() -> None:
     rng = random.Random(5)
     frames = [(decode_frame, encode_frame(MESSAGES)), (decode_hello, encode_hello(HELLO))]
     frames += [(decode_answer, encode_answer(WELCOME)), (decode_snapshot_frame, encode_snapshot_frame(SNAPSHOT[0]))]
@@ -333,7 +333,7 @@ def test_changed_frames_are_refused_or_mean_something() -> None:
                 continue
 
 
-def test_a_frame_of_nothing_much_costs_no_memory() -> None:
+def test_a_frame_of_many_empty_arrays_is_refused_before_it_takes_memory() -> None:
     """A frame of the largest size could hold fifty million empty arrays, which would need gigabytes of memory."""
     bomb = b"\x84\x03\x07\x08" + b"\x9a\x02\x00\x00\x00" + b"\x80" * (1 << 25)
     assert len(bomb) < PEER_FRAME_BYTES_MAX

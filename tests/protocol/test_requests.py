@@ -18,7 +18,7 @@ def test_every_request_is_in_the_table() -> None:
     assert set(SHAPES) == {*map(int, Op), *map(int, Method)}
 
 
-def test_every_request_says_who_may_make_it() -> None:
+def test_every_request_declares_its_required_permission() -> None:
     """`Shape` has no default for this, so none is forgotten. What shows or changes nothing of others is for anybody."""
     assert all(isinstance(shape.privilege, Privilege) for shape in SHAPES.values())
     free = {shape.name for shape in SHAPES.values() if shape.privilege is Privilege.ANYBODY}

@@ -77,7 +77,7 @@ def test_requests_come_out_in_order() -> None:
     ("wire", "message"),
     [([0, 1, "me"], ClientHello(1, "me", 0)), ([0, 2, "me", 5], ClientHello(2, "me", 5))],
 )
-def test_hello(wire: list[Any], message: ClientHello) -> None:
+def test_hello_is_decoded(wire: list[Any], message: ClientHello) -> None:
     assert SCHEMA.allows("client-message", wire)
     assert decode_message(encode(wire)) == message
 
@@ -212,19 +212,19 @@ def check_total(data: bytes) -> None:
 
 @settings(max_examples=300, deadline=None)
 @given(_ITEMS)
-def test_any_tree(item: Any) -> None:
+def test_any_cbor_tree_is_decoded_or_answered(item: Any) -> None:
     check_total(cbor2.dumps(item))
 
 
 @settings(max_examples=300, deadline=None)
 @given(st.sampled_from([0, 1, 2]), st.lists(_ITEMS, max_size=6))
-def test_any_tree_behind_a_known_kind(kind: int, items: list[Any]) -> None:
+def test_any_cbor_tree_behind_a_known_kind_is_decoded_or_answered(kind: int, items: list[Any]) -> None:
     check_total(cbor2.dumps([kind, *items]))
 
 
 @settings(max_examples=400, deadline=None)
 @given(st.sampled_from(_VALID), st.data())
-def test_mutated_bytes(data: bytes, draw: st.DataObject) -> None:
+def test_mutated_bytes_are_decoded_or_answered(data: bytes, draw: st.DataObject) -> None:
     mutated = bytearray(data)
     for _ in range(draw.draw(st.integers(1, 4))):
         place = draw.draw(st.integers(0, len(mutated) - 1))
@@ -234,7 +234,7 @@ def test_mutated_bytes(data: bytes, draw: st.DataObject) -> None:
 
 @settings(max_examples=200, deadline=None)
 @given(st.binary(max_size=64))
-def test_any_bytes(data: bytes) -> None:
+def test_any_bytes_are_decoded_or_answered(data: bytes) -> None:
     check_total(data)
 
 

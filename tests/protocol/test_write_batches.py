@@ -37,7 +37,7 @@ def bodies(draw: st.DrawFn) -> list[Any]:
 
 @settings(max_examples=300, deadline=None, derandomize=True)
 @given(bodies())
-def test_whatever_the_form_the_writes_are_the_same(writes: list[Any]) -> None:
+def test_runs_and_lists_decode_to_the_same_writes(writes: list[Any]) -> None:
     body = decode(encode_body(writes))
     assert check_body(body) == len(writes)
     assert writes_of(body) == writes
@@ -70,7 +70,7 @@ def test_whatever_the_form_the_writes_are_the_same(writes: list[Any]) -> None:
         ([[1, 2, None, [K, V]]], None),
     ],
 )
-def test_what_is_a_run(writes: list[Any], run: list[Any] | None) -> None:
+def test_which_writes_are_encoded_as_a_run(writes: list[Any], run: list[Any] | None) -> None:
     assert decode(encode_body(writes)) == (run or writes)
 
 
@@ -101,13 +101,13 @@ def test_what_is_a_run(writes: list[Any], run: list[Any] | None) -> None:
         ([LAST, K, V, K, V], Code.INVALID_ARGUMENT),
     ],
 )
-def test_what_is_no_body(body: Any, code: Code) -> None:
+def test_malformed_bodies_are_refused(body: Any, code: Code) -> None:
     with pytest.raises(ApiError) as caught:
         check_body(body)
     assert caught.value.code is code
 
 
-def test_the_last_number_can_end_a_run() -> None:
+def test_the_largest_sequence_number_can_end_a_run() -> None:
     assert check_body([LAST - 1, K, V, K, V]) == 2
 
 

@@ -6,13 +6,13 @@ invariants are checked all the time.
 
     nodes 3 [learners 1]           machines 1, 2, 3 (and learner 4), started; links all stand
     options election=10 …          before `nodes`: fields of RaftOptions
-    settle                         deliver all that is not held, write, apply, until nothing is left
-    elect 1                        campaign, settle, and expect 1 to lead
+    stabilize                      deliver all that is not held, write, apply, until nothing is left
+    elect 1                        campaign, stabilize, and expect 1 to lead
     campaign 1 | tick 1 20 | propose 1 a b | read 2 | transfer 1 2
     configure 1 voters=1,2,4 learners=5 outgoing=1,2,3 blank=5
     deliver 1>2 [Kind] [count]     what waits on the link, in order; of one kind; so many
     drop 1>2 [Kind] | duplicate 1>2 Kind
-    hold 1>2 … | release 1>2 …     settle leaves held links alone; `*` stands for any member
+    hold 1>2 … | release 1>2 …     stabilize leaves held links alone; `*` stands for any member
     cut 1>2 2>1 | partition 1,2 | 3,4,5 | heal
     link-up 1 2 | refused 1 2 | reset 1 2      what 1 learns of its link to 2 (S10)
     manual disk 1 | manual apply 1 | automatic disk 1
@@ -69,7 +69,7 @@ class Interpreter:
     manual_disks: set[int] = field(factory=set)
     manual_applies: set[int] = field(factory=set)
     snapshots: dict[Link, tuple[SnapshotReceived, Image]] = field(factory=dict)
-    told: list[str] = field(factory=list)
+    logged: list[str] = field(factory=list)
     reads_seen: dict[int, int] = field(factory=dict)
     refused: bool = False
     _due: deque[Callable[[], None]] = field(factory=deque)
@@ -103,7 +103,7 @@ class Interpreter:
         self.snapshots[host.member, member] = (message, image)
 
     def on_notes(self, host: Host, notes: Sequence[tuple[str, dict[str, object]]]) -> None:
-        self.told += [f"n{host.member} {name} {describe(fields)}" for name, fields in notes]
+        self.logged += [f"n{host.member} {name} {describe(fields)}" for name, fields in notes]
 
     def _later(self, host: Host, call: Callable[[], None]) -> None:
         boot = host.boot
@@ -170,10 +170,10 @@ class Interpreter:
         log = host.raft.log
         if log.last_index == log.base_index:
             return []
-        told = []
+        entries = []
         for index, term, data in log.slice(log.base_index + 1, log.last_index):
-            told.append(f"{index}@{term}" + ("" if data == b"noop" else f":{data.decode()}"))
-        return told
+            entries.append(f"{index}@{term}" + ("" if data == b"noop" else f":{data.decode()}"))
+        return entries
 
     # Commands: the cluster.
 
@@ -197,10 +197,10 @@ class Interpreter:
         self.ledger.hosts[member] = host
         host.start()
 
-    def do_join(self, member: str, teller: str) -> None:
-        """Start a new member, which another one tells who the voters are."""
-        told = self.host(teller).image.configuration
-        self._add(int(member), evolve(told, blank=told.blank | {int(member)}))
+    def do_join(self, member: str, source: str) -> None:
+        """Start a new member with the configuration of another one."""
+        configuration = self.host(source).image.configuration
+        self._add(int(member), evolve(configuration, blank=configuration.blank | {int(member)}))
 
     def do_crash(self, member: str, *more: str) -> None:
         self.host(member).crash(int(more[1]) if more else 0)
@@ -242,14 +242,14 @@ class Interpreter:
 
     # Commands: the network.
 
-    def do_settle(self) -> None:
+    def do_stabilize(self) -> None:
         for _ in range(10_000):
             self._work()
             ready = [link for link, messages in self.links.items() if messages and link not in self.held]
             if not ready:
                 return
             self._deliver(ready[0], 1)
-        raise ScriptFailed("it does not settle")
+        raise ScriptFailed("it does not stabilize")
 
     def _deliver(self, link: Link, count: int, kind: str = "") -> int:
         delivered = 0
@@ -306,15 +306,15 @@ class Interpreter:
         self.cut.clear()
 
     def do_link_up(self, member: str, other: str) -> None:
-        self._tell(member, lambda raft: raft.link_up(int(other)))
+        self._call(member, lambda raft: raft.link_up(int(other)))
 
     def do_refused(self, member: str, other: str) -> None:
-        self._tell(member, lambda raft: raft.link_broken(int(other), True))
+        self._call(member, lambda raft: raft.link_broken(int(other), True))
 
     def do_reset(self, member: str, other: str) -> None:
-        self._tell(member, lambda raft: raft.link_broken(int(other), False))
+        self._call(member, lambda raft: raft.link_broken(int(other), False))
 
-    def _tell(self, member: str, call: Callable[..., object]) -> None:
+    def _call(self, member: str, call: Callable[..., object]) -> None:
         host = self.host(member)
         assert host.raft is not None
         call(host.raft)
@@ -334,9 +334,9 @@ class Interpreter:
         sender.transfers.discard(other)
         if is_sent:
             self.ledger.hosts[other].receive_snapshot(message, image)
-            self._tell(str(one), lambda raft: raft.snapshot_sent(other, message.index))
+            self._call(str(one), lambda raft: raft.snapshot_sent(other, message.index))
         else:
-            self._tell(str(one), lambda raft: raft.snapshot_failed(other))
+            self._call(str(one), lambda raft: raft.snapshot_failed(other))
 
     # Commands: requests to members.
 
@@ -345,11 +345,11 @@ class Interpreter:
             self.host(member).tick()
 
     def do_campaign(self, member: str) -> None:
-        self._tell(member, lambda raft: raft.campaign("the script says so"))
+        self._call(member, lambda raft: raft.campaign("the script says so"))
 
     def do_elect(self, member: str) -> None:
         self.do_campaign(member)
-        self.do_settle()
+        self.do_stabilize()
         self.do_expect(member, "leader")
 
     def do_propose(self, member: str, *texts: str) -> None:
@@ -368,7 +368,7 @@ class Interpreter:
         host.pump()
 
     def do_stop(self, member: str) -> None:
-        self._tell(member, lambda raft: raft.stop_campaigning())
+        self._call(member, lambda raft: raft.stop_campaigning())
 
     def do_read(self, member: str) -> None:
         self.host(member).read()

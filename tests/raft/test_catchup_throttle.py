@@ -1,4 +1,4 @@
-"""A leader sends a lagging follower its entries slowly, beside other work, unless somebody waits for that follower."""
+"""A leader sends a lagging follower its entries slowly, beside other work, unless commits need that follower."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ SLOW = evolve(OPTIONS, append_bytes_max=5, catch_up_bytes=10)
 MISSED = 40
 
 
-def late(options: RaftOptions = SLOW) -> Rig:
+def leader_with_lagging_follower(options: RaftOptions = SLOW) -> Rig:
     """Return a leader whose whole log is on member 2, while member 3 has only the first entry."""
     rig = Rig.make(options=options).lead(2)
     put(rig, MISSED)
@@ -37,7 +37,7 @@ def sent(rig: Rig, member: int) -> list[int]:
 
 
 def test_a_lagging_follower_is_throttled_while_clients_write() -> None:
-    rig = late()
+    rig = leader_with_lagging_follower()
     rig.ack(3, 1)
     assert sent(rig, 3) == [2, 3], "ten bytes"
     rig.ack(3, 3)
@@ -47,7 +47,7 @@ def test_a_lagging_follower_is_throttled_while_clients_write() -> None:
 
 
 def test_an_append_above_the_allowance_counts_in_the_next_ticks() -> None:
-    rig = late(evolve(SLOW, append_bytes_max=30))
+    rig = leader_with_lagging_follower(evolve(SLOW, append_bytes_max=30))
     rig.ack(3, 1)
     assert sent(rig, 3) == [2, 3, 4, 5, 6, 7], "thirty bytes are for three ticks"
     rig.ack(3, 7)
@@ -60,7 +60,7 @@ def test_an_append_above_the_allowance_counts_in_the_next_ticks() -> None:
 
 
 def test_a_follower_that_keeps_up_is_not_throttled() -> None:
-    rig = late()
+    rig = leader_with_lagging_follower()
     rig.ack(3, 1)
     rig.take(Append)
     for _ in range(9):
@@ -71,7 +71,7 @@ def test_a_follower_that_keeps_up_is_not_throttled() -> None:
 
 def test_a_lagging_follower_gains_at_any_write_rate() -> None:
     """It gets entries faster than new ones are written. Once it has caught up, it gets all entries at once again."""
-    rig = late()
+    rig = leader_with_lagging_follower()
     rig.ack(3, 1)
     behind = [MISSED]
     while behind[-1] > 0:
@@ -86,14 +86,14 @@ def test_a_lagging_follower_gains_at_any_write_rate() -> None:
 
 
 def test_nothing_is_throttled_while_nobody_writes() -> None:
-    rig = late()
+    rig = leader_with_lagging_follower()
     rig.tick(2)
     rig.ack(3, 1)
     assert sent(rig, 3) == list(range(2, rig.raft.log.last_index + 1))
 
 
 def test_nothing_is_throttled_while_commits_need_the_follower() -> None:
-    rig = late()
+    rig = leader_with_lagging_follower()
     put(rig, 4, acknowledging=())
     rig.tick(2)
     put(rig, 4, acknowledging=())

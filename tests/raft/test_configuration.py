@@ -23,7 +23,7 @@ def test_one_change_at_a_time() -> None:
     assert rig.raft.propose_configuration(b"two") == (1, 3)
 
 
-def test_no_change_before_a_commit_in_the_own_term() -> None:
+def test_no_change_before_a_commit_in_the_current_term() -> None:
     """This was the bug in single-server changes (Ongaro 2015)."""
     rig = Rig.make(terms=[1], state=HardState(1, 0, 1))
     rig.apply()
@@ -65,7 +65,7 @@ def test_a_smaller_quorum_commits_what_it_holds() -> None:
     assert rig.raft.log.committed == 2
 
 
-def test_what_a_blank_member_acknowledged_counts_for_nothing_once_it_is_published() -> None:
+def test_acknowledgements_of_a_blank_member_are_discarded_when_it_is_published() -> None:
     """S1: the acknowledgement may have come from another data directory."""
     rig = Rig.make(voters(1, 2, 3, blank=[3])).lead(2)
     rig.ack(2)

@@ -52,7 +52,7 @@ def test_own_vote_counts_only_when_it_is_durable() -> None:
     assert raft.role is Role.LEADER
 
 
-def test_vote_of_an_older_term_does_not_elect() -> None:
+def test_a_vote_of_an_older_term_is_not_counted() -> None:
     raft = make(state=HardState(4, 7, 0))
 
     raft.campaign("test")
@@ -84,7 +84,7 @@ def test_entry_commits_only_after_the_own_disk_has_it() -> None:
     assert list(take(raft).committed) == [(1, 1, NOOP), (2, 1, b"x")]
 
 
-def test_completion_of_an_overwritten_entry_counts_for_nothing() -> None:
+def test_the_disk_completion_of_an_overwritten_entry_is_ignored() -> None:
     """The ABA problem of asynchronous appends: the disk reports (term 1, index 1) when another entry has that index."""
     raft = make(state=HardState(5, 0, 0))
     lead(raft)
@@ -96,7 +96,7 @@ def test_completion_of_an_overwritten_entry_counts_for_nothing() -> None:
     assert raft.log.committed == 0
 
 
-def test_entries_of_earlier_terms_commit_only_with_one_of_the_own() -> None:
+def test_entries_of_earlier_terms_commit_only_with_one_of_the_current_term() -> None:
     """Thesis §3.6.2, figure 3.7."""
     log = RaftLog()
     log.append((1, 3, b"old"))
@@ -116,7 +116,7 @@ def test_entries_of_earlier_terms_commit_only_with_one_of_the_own() -> None:
     assert [entry[0] for entry in take(raft).committed] == [1, 2]
 
 
-def test_reads_wait_for_a_commit_in_the_own_term() -> None:
+def test_reads_wait_for_a_commit_in_the_current_term() -> None:
     raft = make()
     lead(raft)
 

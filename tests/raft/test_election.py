@@ -32,7 +32,7 @@ def test_an_isolated_member_does_not_raise_its_term() -> None:
     assert rig.role is Role.PRE_CANDIDATE
 
 
-def test_votes_are_asked_for_only_when_the_own_is_durable() -> None:
+def test_votes_are_requested_only_when_the_candidates_own_vote_is_durable() -> None:
     """After a crash the member could forget the term. A shorter log could then win with votes for the longer one."""
     rig = Rig.make(terms=[1])
     rig.tick(10)
@@ -65,7 +65,7 @@ def test_a_vote_counts_once() -> None:
     assert rig.role is Role.PRE_CANDIDATE
 
 
-def test_the_first_answer_of_a_voter_stands() -> None:
+def test_only_the_first_answer_of_a_voter_counts() -> None:
     rig = Rig.make()
     rig.tick(10)
 
@@ -114,7 +114,7 @@ def test_refusals_of_a_quorum_end_a_campaign() -> None:
     assert rig.noted("raft.election.lost")
 
 
-def test_one_vote_a_term_and_it_waits_for_the_disk() -> None:
+def test_one_vote_per_term_is_granted_after_it_is_durable() -> None:
     rig = Rig.make(terms=[1])
 
     rig.step(VoteRequest(2, 1, 2, 1, 1), VoteRequest(3, 1, 2, 1, 1))
@@ -147,7 +147,7 @@ def test_a_log_that_is_behind_gets_no_vote() -> None:
     assert [reply.refusal for reply in rig.take(VoteReply)] == ["", ""]
 
 
-def test_a_pre_vote_binds_nobody() -> None:
+def test_granting_a_pre_vote_changes_no_state() -> None:
     rig = Rig.make(terms=[1])
 
     rig.step(VoteRequest(2, 1, 2, 1, 1, is_pre=True), VoteRequest(3, 1, 2, 1, 1, is_pre=True))
@@ -206,7 +206,7 @@ def test_a_leader_without_a_quorum_steps_down() -> None:
     assert rig.noted("raft.quorum.lost")[0]["heard"] == [1]
 
 
-def test_learners_and_blank_voters_keep_no_leader_in_place() -> None:
+def test_learners_and_blank_voters_do_not_count_for_check_quorum() -> None:
     rig = Rig.make(voters(1, 2, 3, learners=[4], blank=[3]), terms=[1]).lead(2)
 
     for _ in range(10):
@@ -235,7 +235,7 @@ def test_a_stale_leader_is_sent_the_current_term() -> None:
     assert [(reply.term, reply.is_rejected) for reply in rig.take(AppendReply)] == [(5, True), (5, True)]
 
 
-def test_a_refused_pre_vote_of_a_higher_term_is_followed() -> None:
+def test_a_pre_vote_refusal_with_a_higher_term_raises_the_term() -> None:
     rig = Rig.make(terms=[1])
     rig.tick(10)
 

@@ -23,7 +23,7 @@ def following(member: int, leader: int, configuration_of: int = 5) -> Rig:
     return rig
 
 
-def test_a_refused_port_makes_the_leader_forgotten_and_pre_votes_granted() -> None:
+def test_a_refused_port_clears_the_leader_so_that_pre_votes_are_granted() -> None:
     rig = following(3, leader=1)
 
     rig.raft.link_broken(1, True)
@@ -49,7 +49,7 @@ def test_a_link_that_breaks_under_a_living_leader_changes_nothing() -> None:
 
 
 @pytest.mark.parametrize(("member", "leader", "ticks"), [(2, 1, 0), (3, 1, 1), (5, 1, 3), (1, 5, 0), (4, 2, 2)])
-def test_the_rank_is_the_place_among_the_voters_that_are_left(member: int, leader: int, ticks: int) -> None:
+def test_the_rank_is_the_position_among_the_remaining_voters(member: int, leader: int, ticks: int) -> None:
     rig = following(member, leader)
 
     rig.raft.link_broken(leader, True)
@@ -82,7 +82,7 @@ def test_hearing_a_leader_cancels_the_fast_election() -> None:
     assert rig.role is Role.FOLLOWER
 
 
-def test_a_split_is_seen_at_once_and_repeated_once() -> None:
+def test_a_split_vote_is_detected_at_once_and_retried_once() -> None:
     """The dead leader does not answer. After two refusals, at most two votes of five are left."""
     rig = following(2, leader=1)
     rig.raft.link_broken(1, True)
@@ -149,7 +149,7 @@ def test_a_split_of_real_votes_is_repeated_after_a_while() -> None:
     assert rig.role is Role.PRE_CANDIDATE
 
 
-def test_a_pre_vote_whose_answer_was_lost_leaves_its_repetition_to_a_split() -> None:
+def test_a_split_vote_is_retried_also_after_a_lost_pre_vote_answer() -> None:
     """Two of three members meet, the third is down, and each votes for itself. They must not wait for a timeout."""
     rig = Rig.make()
     rig.raft.link_up(2)
@@ -170,7 +170,7 @@ def test_a_pre_vote_whose_answer_was_lost_leaves_its_repetition_to_a_split() -> 
     assert (rig.role, rig.term) == (Role.CANDIDATE, 2)
 
 
-def test_one_fast_election_a_term() -> None:
+def test_at_most_one_fast_election_per_term() -> None:
     rig = following(2, leader=1)
     rig.raft.link_broken(1, True)
     rig.step(Heartbeat(1, 2, 1, 0, 0))
@@ -218,7 +218,7 @@ def test_a_link_that_makes_a_quorum_starts_a_pre_vote() -> None:
     assert len(rig.take(VoteRequest)) == 4
 
 
-def test_a_candidate_that_waits_alone_asks_again_when_somebody_comes() -> None:
+def test_an_isolated_candidate_asks_again_when_a_link_comes_up() -> None:
     """Example: the first of three nodes has been trying for a long time when the second one starts."""
     rig = Rig.make(member=2)
     rig.tick(11)
@@ -231,7 +231,7 @@ def test_a_candidate_that_waits_alone_asks_again_when_somebody_comes() -> None:
     assert [request.to for request in rig.take(VoteRequest)] == [1, 3]
 
 
-def test_a_link_under_a_leader_starts_nothing() -> None:
+def test_a_new_link_starts_no_campaign_while_there_is_a_leader() -> None:
     rig = Rig.make(terms=[1])
     rig.step(Heartbeat(2, 1, 1, 0, 0))
 

@@ -1,4 +1,4 @@
-"""Lazy replication: a follower outside the quorum gets new entries once a tick, unless somebody waits there."""
+"""Lazy replication: a follower outside the quorum gets new entries once a tick, unless it has waiters."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ HERE, FIRST, SECOND = 1, 2, 3
 WATCHED_TICKS = 2 * OPTIONS.heartbeat_ticks
 
 
-def settled(options: RaftOptions = OPTIONS) -> Rig:
+def steady_leader(options: RaftOptions = OPTIONS) -> Rig:
     """Return a leader that has watched its followers for long enough to know that all keep up."""
     rig = Rig.make(options=options).lead(FIRST, SECOND)
     # This is one tick more than the interval between two such checks.
@@ -55,8 +55,8 @@ def sent(rig: Rig) -> dict[int, list[int]]:
     return found
 
 
-def test_one_of_two_followers_has_an_entry_at_once_and_the_other_with_the_tick() -> None:
-    rig = settled()
+def test_one_of_two_followers_gets_an_entry_at_once_and_the_other_at_the_tick() -> None:
+    rig = steady_leader()
     first = put(rig)
     assert sent(rig) == {FIRST: [first]}
     rig.ack(FIRST)
@@ -77,14 +77,14 @@ def test_a_new_leader_has_no_lazy_follower_for_two_heartbeats() -> None:
 
 
 def test_a_lazy_follower_with_a_waiter_gets_the_entry_at_once() -> None:
-    rig = settled()
+    rig = steady_leader()
     index = put(rig, awaited_by=SECOND)
     assert sent(rig) == {FIRST: [index], SECOND: [index]}
 
 
 def test_a_follower_with_waiters_is_chosen_for_the_quorum() -> None:
-    """The follower where somebody waits gets the entries anyway, so the other one is not needed."""
-    rig = settled()
+    """The follower with a waiter gets the entries anyway, so the other one is not needed."""
+    rig = steady_leader()
     put(rig, awaited_by=SECOND)
     answer(rig, FIRST, SECOND)
     pass_ticks(rig, 1)
@@ -93,7 +93,7 @@ def test_a_follower_with_waiters_is_chosen_for_the_quorum() -> None:
 
 
 def test_a_watched_follower_gets_entries_at_once() -> None:
-    rig = settled()
+    rig = steady_leader()
     rig.step(HeartbeatReply(SECOND, HERE, rig.term, 0, True))
     index = put(rig)
     assert sent(rig) == {FIRST: [index], SECOND: [index]}
@@ -104,7 +104,7 @@ def test_a_watched_follower_gets_entries_at_once() -> None:
 
 
 def test_more_than_an_append_does_not_wait_for_the_tick() -> None:
-    rig = settled(options=evolve(OPTIONS, append_bytes_max=12))
+    rig = steady_leader(options=evolve(OPTIONS, append_bytes_max=12))
     first, second = put(rig), put(rig)
     assert sent(rig) == {FIRST: [first, second]}
     third = put(rig)
@@ -112,7 +112,7 @@ def test_more_than_an_append_does_not_wait_for_the_tick() -> None:
 
 
 def test_a_commit_that_takes_a_tick_suspends_lazy_replication() -> None:
-    rig = settled()
+    rig = steady_leader()
     first = put(rig)
     rig.tick()
     assert sent(rig) == {FIRST: [first], SECOND: [first]}, "everybody has it with the tick"
@@ -127,7 +127,7 @@ def test_a_commit_that_takes_a_tick_suspends_lazy_replication() -> None:
 
 
 def test_a_silent_follower_is_no_longer_chosen_for_the_quorum() -> None:
-    rig = settled()
+    rig = steady_leader()
     put(rig)
     pass_ticks(rig, 2 * WATCHED_TICKS, silent=[FIRST])
     index = put(rig)
@@ -135,7 +135,7 @@ def test_a_silent_follower_is_no_longer_chosen_for_the_quorum() -> None:
 
 
 def test_a_broken_link_to_the_chosen_follower_suspends_lazy_replication() -> None:
-    rig = settled()
+    rig = steady_leader()
     first = put(rig)
     rig.sent.clear()
     rig.raft.link_broken(FIRST, False)
@@ -155,7 +155,7 @@ def test_a_slow_follower_is_not_chosen_for_the_quorum() -> None:
 
 
 def test_a_follower_that_became_slow_is_detected_within_an_election_timeout() -> None:
-    rig = settled()
+    rig = steady_leader()
     sent_to: list[set[int]] = []
     for _ in range(2 * OPTIONS.election_ticks):
         put(rig)
@@ -195,7 +195,7 @@ def test_quorum_is_that_of_the_configuration(configuration: Configuration, neede
 
 
 def test_a_transferee_gets_all_entries_at_once() -> None:
-    rig = settled()
+    rig = steady_leader()
     index = put(rig)
     rig.sent.clear()
     assert rig.raft.transfer(SECOND) == SECOND

@@ -16,7 +16,7 @@ def sized(*sizes: int) -> RaftLog:
     return log
 
 
-def test_bytes_are_counted_from_anywhere_on() -> None:
+def test_bytes_are_counted_from_any_index() -> None:
     log = sized(5, 6, 7)
     log.committed = log.applied = log.persisted_index = 1
     assert [log.bytes_above(index) for index in range(4)] == [18, 13, 7, 0]
@@ -67,7 +67,7 @@ def test_the_hint_is_the_last_entry_whose_term_is_not_above() -> None:
     assert log.last_not_above(1, 2) == 1
 
 
-def test_truncation_takes_back_what_the_disk_was_given() -> None:
+def test_truncation_lowers_the_index_given_to_the_disk() -> None:
     log = log_of(1, 1, 1)
     log.persisted_index = log.handed_index = 3
 

@@ -131,12 +131,12 @@ def test_a_round_is_broadcast_only_once_between_heartbeats() -> None:
     rig.raft.read_index(1)
     assert asked(rig) == [2]
 
-    told = []
+    reported = []
     for _ in range(5):
         rig.tick()
-        told.append(asked(rig))
+        reported.append(asked(rig))
 
-    assert told == [[2, 3], [], [], [], [2, 3]]
+    assert reported == [[2, 3], [], [], [], [2, 3]]
 
 
 def test_when_a_link_breaks_others_are_asked_at_once() -> None:
@@ -167,7 +167,7 @@ def test_heartbeats_go_on_to_those_that_are_not_asked() -> None:
     assert beats == [2, 3] * 3
 
 
-def test_no_round_before_a_commit_in_the_own_term() -> None:
+def test_no_round_before_a_commit_in_the_current_term() -> None:
     """etcd #7331: the commit index of a new leader may be old."""
     rig = Rig.make(terms=[1]).win(2)
 
@@ -207,7 +207,7 @@ def test_joint_majorities_confirm_together() -> None:
     assert rig.reads == [(1, 1)]
 
 
-def test_a_leader_that_steps_down_gives_its_rounds_up() -> None:
+def test_a_leader_that_steps_down_drops_its_rounds() -> None:
     rig = Rig.make().lead(2)
     rig.raft.read_index(1)
     number = rounds(rig)[0]
@@ -271,7 +271,7 @@ def test_a_request_is_no_answer_to_another_round() -> None:
 @pytest.mark.parametrize(
     "configuration", [voters(1, 2, 3, learners=[4]), voters(1, 2, 3, 4, 5, blank=[4]), voters(1, 2, outgoing=[1, 4])]
 )
-def test_a_request_counts_as_its_sender_does(configuration: Configuration) -> None:
+def test_a_request_counts_only_toward_the_quorum_of_its_sender(configuration: Configuration) -> None:
     rig = Rig.make(configuration).lead(2, 3, 4)
 
     rig.step(ReadIndexRequest(4, 1, rig.term, 9))
@@ -325,7 +325,7 @@ def test_rounds_wait_for_a_leader_to_be_known() -> None:
     assert rig.take(ReadIndexRequest) == [ReadIndexRequest(1, 2, 4, 9)]
 
 
-def test_rounds_asked_of_a_leader_that_is_gone_are_lost() -> None:
+def test_rounds_sent_to_a_replaced_leader_are_lost() -> None:
     rig = Rig.make()
     rig.step(Heartbeat(2, 1, 4, 0, 0))
     rig.raft.read_index(9)

@@ -73,7 +73,7 @@ def test_entries_replaced_before_they_are_durable_are_never_acknowledged() -> No
     assert rig.take(AppendReply) == [AppendReply(1, 3, 2, 2)]
 
 
-def test_an_acknowledgement_waits_for_a_leader_that_was_given_up() -> None:
+def test_an_acknowledgement_waits_until_an_unreachable_leader_is_heard_again() -> None:
     rig = follow(1)
     rig.step(Append(2, 1, 1, 1, 1, 0, [(2, 1, b"a")]))
     rig.raft.link_broken(2, True)
@@ -145,7 +145,7 @@ def test_an_append_below_the_commit_is_answered_with_the_commit() -> None:
     assert rig.take(AppendReply) == [AppendReply(1, 2, 1, 2)]
 
 
-def test_an_append_across_the_commit_is_taken_from_there() -> None:
+def test_an_append_across_the_commit_index_is_accepted_from_there() -> None:
     rig = follow(1, 1)
     rig.step(Heartbeat(2, 1, 1, 2, 0))
 
@@ -192,7 +192,7 @@ def test_a_leader_of_an_earlier_term_gets_no_acknowledgement() -> None:
     assert not rig.take(AppendReply)
 
 
-def test_a_completion_of_before_a_replacement_counts_for_nothing() -> None:
+def test_a_disk_completion_from_before_a_truncation_is_ignored() -> None:
     """The ABA problem of asynchronous appends: one index gets terms 1, 2, 1, and the first write completes last."""
     rig = follow(1)
     rig.step(Append(2, 1, 1, 1, 1, 0, [(2, 1, b"a")]))
@@ -246,7 +246,7 @@ def test_what_was_sent_in_an_earlier_leadership_is_not_sent_again() -> None:
     assert [list(append.entries) for append in rig.take(Append)] == [[(3, 3, NOOP)], [(3, 3, NOOP)]]
 
 
-def test_appends_follow_each_other_without_waiting() -> None:
+def test_appends_are_pipelined() -> None:
     rig = Rig.make().lead(2, 3)
 
     for data in (b"a", b"b"):
@@ -347,7 +347,7 @@ def test_entries_of_earlier_terms_are_not_committed_by_counting() -> None:
     assert rig.raft.log.committed == 3
 
 
-def test_the_leader_commits_by_others_disks_too() -> None:
+def test_the_leader_commits_without_its_own_disk_if_a_quorum_has_the_entry() -> None:
     """Thesis §10.2.1: copies on two followers are a quorum, whatever the leader's own disk does."""
     rig = Rig.make().lead(2, 3)
     rig.raft.propose(b"a")
@@ -430,7 +430,7 @@ def test_heartbeats_are_answered_at_once_with_their_round() -> None:
     assert rig.take(HeartbeatReply) == [HeartbeatReply(1, 2, 4, 77, False)]
 
 
-def test_a_probe_goes_once_until_the_follower_is_heard_of() -> None:
+def test_a_probe_is_sent_once_until_the_follower_answers() -> None:
     rig = Rig.make(terms=[1]).win(2)
     assert [append.to for append in rig.sent if isinstance(append, Append)] == [2, 3]
     rig.take(Append)
@@ -442,7 +442,7 @@ def test_a_probe_goes_once_until_the_follower_is_heard_of() -> None:
     assert [(append.to, len(append.entries)) for append in rig.take(Append)] == [(3, 2)]
 
 
-def test_lost_acknowledgements_are_asked_for() -> None:
+def test_a_lost_acknowledgement_is_requested_again() -> None:
     """Nothing more is proposed, and the last acknowledgement was lost."""
     rig = Rig.make().lead(2, 3)
     rig.raft.propose(b"a")
@@ -487,21 +487,23 @@ def commit_one(rig: Rig, awaited_by: int | None) -> list[Append]:
     return rig.take(Append)
 
 
-@pytest.mark.parametrize(("awaited_by", "told"), [(None, [2, 3]), (1, []), (2, [2]), (3, [3])])
-def test_a_commit_notification_goes_at_once_to_followers_with_waiters(awaited_by: int | None, told: list[int]) -> None:
+@pytest.mark.parametrize(("awaited_by", "notified"), [(None, [2, 3]), (1, []), (2, [2]), (3, [3])])
+def test_a_commit_notification_goes_at_once_to_followers_with_waiters(
+    awaited_by: int | None, notified: list[int]
+) -> None:
     rig = lead_in_step()
 
-    assert [notification.to for notification in commit_one(rig, awaited_by)] == told
+    assert [notification.to for notification in commit_one(rig, awaited_by)] == notified
 
     rig.raft.tick()
     late = rig.take(Append)
-    assert [notification.to for notification in late] == [member for member in (2, 3) if member not in told]
+    assert [notification.to for notification in late] == [member for member in (2, 3) if member not in notified]
     assert all((notification.commit, notification.entries) == (rig.raft.log.committed, ()) for notification in late)
     rig.raft.tick()
     assert not rig.take(Append)
 
 
-def test_the_next_append_carries_the_commit_that_nobody_waited_for() -> None:
+def test_a_commit_without_waiters_is_sent_with_the_next_append() -> None:
     rig = lead_in_step()
     commit_one(rig, 1)
     rig.raft.propose(b"b", 1)
@@ -580,8 +582,8 @@ def test_the_leader_records_the_committed_entries_that_each_member_acknowledged(
         rig.step(Heartbeat(3, 1, rig.term + 1, 0, 0))
 
 
-def test_a_follower_takes_no_more_than_its_store_keeps_up_with(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Law 4: applying entries makes room, and entries that were not accepted are sent again."""
+def test_a_follower_accepts_no_more_entries_than_it_can_apply(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Law 4: applying entries frees capacity, and entries that were not accepted are sent again."""
     monkeypatch.setattr("coord.raft.follower.LOG_BYTES_UNAPPLIED_MAX", 8)
     rig = follow(1)
     rig.step(Append(2, 1, 1, 1, 1, 2, [(2, 1, b"8 bytes.")]))

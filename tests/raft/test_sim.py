@@ -51,12 +51,12 @@ def test_all_seeds_keep_the_invariants(outcome: Outcome) -> None:
 
 
 @pytest.mark.parametrize("what", SOMETIMES)
-def test_it_happens_sometimes(outcome: Outcome, what: str) -> None:
+def test_the_simulation_covers_the_event(outcome: Outcome, what: str) -> None:
     """A simulation in which these events never happen would find no bugs."""
     assert outcome.counts.get(what, 0) > 0
 
 
-def test_much_is_committed_and_little_is_excused(outcome: Outcome) -> None:
+def test_the_simulation_commits_much_and_few_seeds_are_exempt(outcome: Outcome) -> None:
     assert outcome.commits > 5000
     assert outcome.counts.get("orphaned by a removal", 0) < len(SEEDS) / 50
 
@@ -70,7 +70,7 @@ def trace_of(seed: int) -> list[str]:
     return list(trace.lines())
 
 
-def test_a_seed_replays_itself() -> None:
+def test_a_seed_is_deterministic() -> None:
     first, again, other = trace_of(7), trace_of(7), trace_of(8)
 
     assert first == again
@@ -89,15 +89,15 @@ def test_a_seed_is_the_same_in_another_process() -> None:
 def test_a_failure_is_reported_with_its_seed_and_its_last_steps(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    def look(*_: object) -> None:
+    def scan(*_: object) -> None:
         raise Violation("I12: planted")
 
-    monkeypatch.setattr("simulators.raft.invariants.Ledger.scan", look)
+    monkeypatch.setattr("simulators.raft.invariants.Ledger.scan", scan)
 
     assert main(["--seed", "3", "--steps", "1500"]) == 1
-    told = capsys.readouterr().out
-    assert "seed 3: I12: planted" in told
-    assert "tick" in told
+    output = capsys.readouterr().out
+    assert "seed 3: I12: planted" in output
+    assert "tick" in output
 
 
 def of(*voters: int, outgoing: tuple[int, ...] = (), blank: tuple[int, ...] = ()) -> Configuration:
@@ -113,7 +113,7 @@ def test_quorums_are_counted_as_the_thesis_says() -> None:
     assert not is_quorum(of(), {1})
 
 
-def test_quorums_of_lawful_steps_meet() -> None:
+def test_quorums_of_legal_configuration_changes_intersect() -> None:
     assert do_quorums_meet(of(1, 2, 3), of(1, 2, 3, 4))
     assert do_quorums_meet(of(1, 2, 3), of(4, 5, 6, outgoing=(1, 2, 3)))
     assert do_quorums_meet(of(4, 5, 6, outgoing=(1, 2, 3)), of(4, 5, 6))

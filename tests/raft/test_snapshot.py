@@ -59,14 +59,14 @@ def test_an_inactive_follower_gets_no_snapshot() -> None:
 
 
 def test_after_the_snapshot_entries_follow() -> None:
-    for is_told_first in (True, False):
+    for is_notified_first in (True, False):
         rig = leader_without_its_start()
         rig.step(AppendReply(3, 1, 2, 4, is_rejected=True, hint_index=0))
         rig.raft.propose(b"x")
         rig.sync()
         rig.take(Append)
 
-        if is_told_first:
+        if is_notified_first:
             rig.raft.snapshot_sent(3, 5)
             assert not [append for append in rig.take(Append) if append.to == 3]
         rig.ack(3, 5)
@@ -76,7 +76,7 @@ def test_after_the_snapshot_entries_follow() -> None:
         assert [(append.previous_index, len(append.entries)) for append in appends] == [(5, 1)]
 
 
-def test_a_snapshot_that_failed_is_wanted_again_when_the_member_is_heard() -> None:
+def test_a_failed_snapshot_is_requested_again_when_the_member_answers() -> None:
     rig = leader_without_its_start()
     rig.step(AppendReply(3, 1, 2, 4, is_rejected=True, hint_index=0))
 
@@ -88,7 +88,7 @@ def test_a_snapshot_that_failed_is_wanted_again_when_the_member_is_heard() -> No
     assert rig.snapshots_wanted == [3, 3]
 
 
-def test_a_snapshot_takes_the_place_of_the_log() -> None:
+def test_a_snapshot_replaces_the_log() -> None:
     rig = behind()
 
     assert rig.raft.install(SnapshotReceived(2, 1, 3, 9, 2))
@@ -105,7 +105,7 @@ def test_a_snapshot_takes_the_place_of_the_log() -> None:
     assert rig.raft.configuration == voters(1, 2, 3, 4)
 
 
-def test_nothing_of_another_log_stays() -> None:
+def test_a_snapshot_drops_a_conflicting_log() -> None:
     """In ScyllaDB #9551, the entries after the snapshot stayed."""
     rig = Rig.make(terms=[1, 1, 1, 1, 1])
     rig.step(Heartbeat(2, 1, 3, 0, 0))
@@ -138,7 +138,7 @@ def test_a_snapshot_below_the_commit_is_ignored() -> None:
     assert rig.take(AppendReply) == [AppendReply(1, 2, 3, 1)]
 
 
-def test_a_snapshot_of_an_earlier_leader_serves() -> None:
+def test_a_snapshot_of_an_earlier_leader_is_accepted() -> None:
     """A snapshot contains only committed entries, whoever sent it."""
     rig = behind()
 
@@ -149,7 +149,7 @@ def test_a_snapshot_of_an_earlier_leader_serves() -> None:
     assert rig.take(AppendReply) == [AppendReply(1, 2, 3, 9)]
 
 
-def test_a_snapshot_of_a_later_leader_makes_it_known() -> None:
+def test_a_snapshot_of_a_later_leader_sets_the_term_and_the_leader() -> None:
     rig = behind()
 
     assert rig.raft.install(SnapshotReceived(3, 1, 7, 9, 2))
@@ -167,7 +167,7 @@ def test_a_leader_installs_nothing() -> None:
     assert rig.role is Role.LEADER
 
 
-def test_no_entries_and_no_campaign_while_it_is_installed() -> None:
+def test_no_appends_and_no_campaign_during_an_installation() -> None:
     rig = behind()
     rig.raft.install(SnapshotReceived(2, 1, 3, 9, 2))
 
@@ -181,7 +181,7 @@ def test_no_entries_and_no_campaign_while_it_is_installed() -> None:
     assert rig.raft.log.last_index == 9
 
 
-def test_no_campaign_even_if_the_state_machine_is_as_far() -> None:
+def test_no_campaign_during_an_installation_even_if_its_index_is_applied() -> None:
     rig = behind()
     rig.raft.install(SnapshotReceived(2, 1, 3, 9, 2))
     rig.raft.applied(9)
@@ -191,7 +191,7 @@ def test_no_campaign_even_if_the_state_machine_is_as_far() -> None:
     assert rig.role is Role.FOLLOWER
 
 
-def test_a_completion_of_before_the_snapshot_counts_for_nothing() -> None:
+def test_a_disk_completion_from_before_the_snapshot_is_ignored() -> None:
     rig = behind()
     rig.raft.install(SnapshotReceived(2, 1, 3, 9, 2))
     rig.raft.installed(voters(1, 2, 3))

@@ -65,7 +65,7 @@ def test_learners_blank_members_and_non_members_cannot_take_over(to: int) -> Non
     assert rig.raft.transfer(to) == 0
 
 
-def test_nothing_is_proposed_meanwhile_and_it_ends_in_time() -> None:
+def test_a_transfer_blocks_proposals_and_times_out() -> None:
     rig = Rig.make().lead(2, 3)
     rig.raft.transfer(3)
     assert rig.raft.propose(b"x") is None

@@ -28,7 +28,7 @@ def ask(rig: Rig, sender: int, *, last_index: int, last_term: int, term: int = 2
     return replies[0].refusal if replies else None
 
 
-def test_it_votes_for_no_log_that_lacks_a_committed_entry() -> None:
+def test_a_guarded_voter_refuses_a_log_that_lacks_a_committed_entry() -> None:
     rig = Rig.make(terms=(1, 1))
     assert ask(rig, 2, last_index=2, last_term=1) == VOTE_GRANTED
     rig.raft.on_knowledge(3, Knowledge((1, 5), (1, 6)))
@@ -41,14 +41,14 @@ def test_it_votes_for_no_log_that_lacks_a_committed_entry() -> None:
     assert ask(rig, 2, last_index=5, last_term=1) == VOTE_GRANTED
 
 
-def test_it_does_not_stand_for_election_without_what_is_committed() -> None:
+def test_a_guarded_voter_does_not_campaign_without_the_committed_entries() -> None:
     rig = Rig.make(terms=(1, 1))
     rig.raft.on_knowledge(3, Knowledge((1, 5), (1, 5)))
     rig.raft.campaign("test")
     assert rig.role is Role.FOLLOWER
 
 
-def test_it_has_no_vote_in_a_term_that_had_a_leader() -> None:
+def test_a_guarded_voter_does_not_vote_in_a_term_that_had_a_leader() -> None:
     """Its disk may have forgotten a vote. A second leader in that term would write different entries."""
     rig = Rig.make(terms=(1, 1))
     rig.raft.on_knowledge(3, Knowledge((1, 2), (4, 3)))
@@ -67,7 +67,7 @@ def test_a_leader_that_lacks_a_committed_entry_steps_down() -> None:
     assert rig.role is Role.FOLLOWER
 
 
-def test_it_prefers_the_longest_log_of_a_reachable_voter() -> None:
+def test_a_guarded_voter_prefers_the_longest_log_of_a_reachable_voter() -> None:
     """The member with the longest log may not know what is committed. But a dead member must not block an election."""
     rig = Rig.make(terms=(1, 1))
     rig.raft.on_knowledge(3, Knowledge((0, 0), (1, 6)))
@@ -86,7 +86,7 @@ def test_the_preference_lasts_while_that_voter_answers() -> None:
     assert ask(rig, 2, last_index=4, last_term=1)
 
 
-def test_the_preference_is_for_no_more_than_the_voter_had_at_first_and_still_has() -> None:
+def test_the_preferred_log_is_capped_by_the_voters_first_and_current_last_index() -> None:
     rig = Rig.make(terms=(1, 1))
     rig.raft.on_knowledge(3, Knowledge(last=(1, 6)))
     rig.raft.on_knowledge(3, Knowledge(last=(1, 9)))
@@ -94,14 +94,14 @@ def test_the_preference_is_for_no_more_than_the_voter_had_at_first_and_still_has
     assert ask(rig, 3, last_index=3, last_term=1) == VOTE_GRANTED, "a leader has cut its log since"
 
 
-def test_it_prefers_a_voter_that_its_old_configuration_does_not_count() -> None:
+def test_a_guarded_voter_prefers_a_voter_that_its_old_configuration_lacks() -> None:
     rig = Rig.make(voters(1, 2, 3, learners=(4,)), terms=(1, 1))
     rig.raft.on_knowledge(4, Knowledge(last=(1, 6), is_voter=True))
     assert ask(rig, 2, last_index=4, last_term=1)
 
 
 @pytest.mark.parametrize("how", ["told", "time"])
-def test_it_confirms_nothing_before_it_has_heard_the_others(how: str) -> None:
+def test_a_guarded_voter_confirms_nothing_before_it_has_heard_the_others(how: str) -> None:
     rig = Rig.make(terms=(1, 1))
     rig.raft.await_peers()
     rig.raft.read_index(7)
@@ -133,7 +133,7 @@ def test_a_replaced_leader_is_rejected_instead_of_confirmed() -> None:
 
 
 @pytest.mark.parametrize("members", [(1,), (1, 2)])
-def test_one_of_few_voters_listens_for_members_that_it_has_forgotten(members: tuple[int, ...]) -> None:
+def test_a_voter_of_a_small_configuration_first_listens_for_forgotten_members(members: tuple[int, ...]) -> None:
     rig = Rig.make(voters(*members), terms=(1, 1))
     rig.raft.await_peers(listen_ticks=12)
     rig.raft.on_knowledge(2, Knowledge(last=(1, 2)))
@@ -157,7 +157,7 @@ def test_a_leader_finds_out_again_what_a_restarted_follower_holds() -> None:
     assert rig.raft.acknowledged()[2] == (2, 3), "what it has acknowledged is still known, with its term"
 
 
-def test_a_single_voter_waits_for_nobody() -> None:
+def test_a_single_voter_waits_for_no_peer() -> None:
     rig = Rig.make(voters(1, learners=(2,)))
     rig.raft.await_peers()
     rig.raft.campaign("test")
@@ -186,4 +186,4 @@ def test_a_forgotten_member_is_asked_again_where_its_log_ends() -> None:
 def test_planted_vote_without_the_guard(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(VoteGuard, "refusal", lambda self, last: "")
     with pytest.raises(AssertionError):
-        test_it_votes_for_no_log_that_lacks_a_committed_entry()
+        test_a_guarded_voter_refuses_a_log_that_lacks_a_committed_entry()

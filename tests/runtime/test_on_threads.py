@@ -34,15 +34,15 @@ def fill(one: socket.socket) -> None:
             one.send(bytes(65536))
 
 
-async def outcome(wait: Callable[[], Awaitable[object]], told: list[object]) -> None:
+async def outcome(wait: Callable[[], Awaitable[object]], outcomes: list[object]) -> None:
     try:
         await wait()
-        told.append("ready")
+        outcomes.append("ready")
     except (ClosedError, BusyError) as error:
-        told.append(type(error))
+        outcomes.append(type(error))
 
 
-async def settle(loop: Loop) -> None:
+async def run_pending(loop: Loop) -> None:
     for _ in range(5):
         await loop.checkpoint()
 
@@ -52,52 +52,52 @@ async def settle(loop: Loop) -> None:
 
 def test_a_reader_and_a_writer_wait_for_one_file_side_by_side() -> None:
     async def main() -> None:
-        loop, told = current_loop(), list[object]()
+        loop, outcomes = current_loop(), list[object]()
         with a_pair() as (one, other):
             fill(one)
             async with loop.nursery() as nursery:
-                nursery.start_soon(outcome, lambda: loop.wait_readable(one.fileno()), told)
-                nursery.start_soon(outcome, lambda: loop.wait_writable(one.fileno()), told)
-                await settle(loop)
-                assert told == []
+                nursery.start_soon(outcome, lambda: loop.wait_readable(one.fileno()), outcomes)
+                nursery.start_soon(outcome, lambda: loop.wait_writable(one.fileno()), outcomes)
+                await run_pending(loop)
+                assert outcomes == []
                 other.send(b"x")
-                await settle(loop)
-                assert told == ["ready"]
+                await run_pending(loop)
+                assert outcomes == ["ready"]
                 with suppress(BlockingIOError):
                     while True:
                         other.recv(1 << 20)
-            assert told == ["ready", "ready"]
+            assert outcomes == ["ready", "ready"]
 
     run_on_threads(main)
 
 
 def test_a_connection_that_breaks_wakes_its_reader_and_its_writer() -> None:
     async def main() -> None:
-        loop, told = current_loop(), list[object]()
+        loop, outcomes = current_loop(), list[object]()
         with a_pair() as (one, other):
             fill(one)
             async with loop.nursery() as nursery:
-                nursery.start_soon(outcome, lambda: loop.wait_readable(one.fileno()), told)
-                nursery.start_soon(outcome, lambda: loop.wait_writable(one.fileno()), told)
-                await settle(loop)
+                nursery.start_soon(outcome, lambda: loop.wait_readable(one.fileno()), outcomes)
+                nursery.start_soon(outcome, lambda: loop.wait_writable(one.fileno()), outcomes)
+                await run_pending(loop)
                 other.close()
-            assert told == ["ready", "ready"]
+            assert outcomes == ["ready", "ready"]
 
     run_on_threads(main)
 
 
 def test_a_second_reader_is_refused_and_closing_wakes_the_first() -> None:
     async def main() -> None:
-        loop, told = current_loop(), list[object]()
+        loop, outcomes = current_loop(), list[object]()
         with a_pair() as (one, _):
             fd = one.fileno()
             async with loop.nursery() as nursery:
-                nursery.start_soon(outcome, lambda: loop.wait_readable(fd), told)
-                nursery.start_soon(outcome, lambda: loop.wait_readable(fd), told)
-                await settle(loop)
-                assert told == [BusyError]
+                nursery.start_soon(outcome, lambda: loop.wait_readable(fd), outcomes)
+                nursery.start_soon(outcome, lambda: loop.wait_readable(fd), outcomes)
+                await run_pending(loop)
+                assert outcomes == [BusyError]
                 loop.notify_closing(fd)
-            assert told == [BusyError, ClosedError]
+            assert outcomes == [BusyError, ClosedError]
 
     run_on_threads(main)
 
@@ -141,7 +141,7 @@ def test_a_reader_runs_until_it_is_stopped_or_fails() -> None:
                 async with loop.nursery() as nursery:
 
                     async def say(word: bytes = word) -> None:
-                        await settle(loop)
+                        await run_pending(loop)
                         other.send(word)
 
                     nursery.start_soon(say)
@@ -154,7 +154,7 @@ def test_a_reader_runs_until_it_is_stopped_or_fails() -> None:
                 await files.run_reader(one.fileno(), read)
             assert scope.cancelled_caught
             other.send(b"to nobody")
-            await settle(loop)
+            await run_pending(loop)
         assert got == [b"first", b"last", b"first", b"bad"]
 
     run_on_threads(main)
@@ -251,7 +251,7 @@ def test_a_closed_loop_has_freed_its_files_and_ignores_posts() -> None:
 
 def test_a_task_whose_abort_fails_is_woken_and_then_cancelled() -> None:
     async def main() -> None:
-        loop, told = current_loop(), list[str]()
+        loop, outcomes = current_loop(), list[str]()
         with loop.scope() as scope:
             async with loop.nursery() as nursery:
 
@@ -259,7 +259,7 @@ def test_a_task_whose_abort_fails_is_woken_and_then_cancelled() -> None:
                     task = loop.task()
                     nursery.start_soon(wake, task)
                     await loop.wait(lambda _: loop.abort_failed)
-                    told.append("woken")
+                    outcomes.append("woken")
                     await loop.sleep_forever()
 
                 async def wake(task: object) -> None:
@@ -269,7 +269,7 @@ def test_a_task_whose_abort_fails_is_woken_and_then_cancelled() -> None:
                     loop.wake(task)
 
                 nursery.start_soon(stay)
-        assert told == ["woken"]
+        assert outcomes == ["woken"]
         assert loop.now() == 1
 
     run_on_threads(main)

@@ -27,7 +27,7 @@ from tests.transport.helpers import BINARY, aborting, cancelled_at, frame, link_
 
 
 @pytest.fixture(params=["poller", "no epoll"], autouse=True)
-def either_way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
+def with_and_without_poller(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
     """Run each test with the poller and without `epoll`. `Link.deliver` behaves the same in both."""
     if request.param == "no epoll":
         monkeypatch.setattr(socket_stream, "current_loop", lambda: evolve(TRIO, poller=lambda: None))
@@ -35,7 +35,7 @@ def either_way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.fixture
-def only_with_poller(either_way: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def only_with_poller(with_and_without_poller: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """For tests of the poller itself: both runs use it."""
     monkeypatch.setattr(socket_stream, "current_loop", lambda: TRIO)
 
@@ -79,7 +79,7 @@ def fail(_: object) -> None:
 # ---- delivery
 
 
-def test_every_message_is_delivered_and_then_how_the_link_ended() -> None:
+def test_every_message_is_delivered_before_the_links_close_reason() -> None:
     async def main() -> None:
         link, raw = server_and_raw(received=frame(BINARY, b"early"))
         served = Served(link)
@@ -129,12 +129,12 @@ def test_others_have_their_turn_between_many_sockets(monkeypatch: pytest.MonkeyP
     async def main() -> None:
         count = 48
         pairs = [link_pair() for _ in range(count)]
-        told: list[str] = []
-        served = [Served(server, lambda _: told.append("socket")) for server, _ in pairs]
+        order: list[str] = []
+        served = [Served(server, lambda _: order.append("socket")) for server, _ in pairs]
 
         async def other() -> None:
-            while told.count("socket") < count:
-                told.append("other")
+            while order.count("socket") < count:
+                order.append("other")
                 await trio.lowlevel.checkpoint()
 
         async with aborting(*(link for pair in pairs for link in pair)), trio.open_nursery() as nursery:
@@ -146,7 +146,7 @@ def test_others_have_their_turn_between_many_sockets(monkeypatch: pytest.MonkeyP
             nursery.start_soon(other)
             await wait_all_tasks_blocked()
             nursery.cancel_scope.cancel()
-        runs = "".join(one[0] for one in told).split("o")
+        runs = "".join(one[0] for one in order).split("o")
         # Trio runs the tasks of a pass in any order, so two turns of the poller can follow each other.
         assert max(map(len, runs)) in (8, 16)
         assert all(one.got == [b"message"] for one in served)
@@ -163,21 +163,21 @@ def test_tasks_that_were_woken_have_their_turn_before_the_rest_is_read(monkeypat
     monkeypatch.setattr(poller_module, "TASKS_AT_ONCE", 4)
 
     async def main() -> None:
-        story: list[str] = []
+        steps: list[str] = []
         parked: list[trio.lowlevel.Task] = []
 
         async def wait_to_be_woken() -> None:
             while True:
                 parked.append(trio.lowlevel.current_task())
                 await trio.lowlevel.wait_task_rescheduled(lambda _: trio.lowlevel.Abort.SUCCEEDED)
-                story.append("task")
+                steps.append("task")
 
         def on_messages(number: int) -> Callable[[list[bytes]], None]:
             def take(_: list[bytes]) -> None:
-                story.append(f"read {number}")
+                steps.append(f"read {number}")
                 for _ in range(2):
                     trio.lowlevel.reschedule(parked.pop())
-                if number < 2 and len(story) < 60:
+                if number < 2 and len(steps) < 60:
                     pairs[number][1].send(b"more")
 
             return take
@@ -194,11 +194,11 @@ def test_tasks_that_were_woken_have_their_turn_before_the_rest_is_read(monkeypat
                 client.send(b"x")
             await wait_all_tasks_blocked()
             nursery.cancel_scope.cancel()
-        reads = [what for what in story if what.startswith("read")]
+        reads = [what for what in steps if what.startswith("read")]
         assert len(reads) > 20
         assert set(reads[:6]) == {f"read {number}" for number in range(6)}
         # The poller may run last in one pass of Trio and first in the next, so two of its turns can follow each other.
-        in_a_row = [len(list(some)) for is_task, some in groupby(story, "task".__eq__) if not is_task]
+        in_a_row = [len(list(some)) for is_task, some in groupby(steps, "task".__eq__) if not is_task]
         assert max(in_a_row) <= 4
 
     run(main)
@@ -292,7 +292,7 @@ def test_an_error_is_raised_though_the_link_was_closed_or_cancelled_before_it() 
     run(main)
 
 
-def test_one_that_is_closed_by_another_in_the_same_pass_is_handled_no_more() -> None:
+def test_a_link_closed_by_another_in_the_same_pass_is_no_longer_handled() -> None:
     async def main() -> None:
         pairs = [link_pair() for _ in range(2)]
         served: list[Served] = []
@@ -351,7 +351,7 @@ def test_the_poller_forgets_a_socket_that_another_process_still_holds(how: str) 
     run(main)
 
 
-def test_a_descriptor_that_is_used_again_is_its_new_owners() -> None:
+def test_a_reused_descriptor_belongs_to_its_new_owner() -> None:
     async def main() -> None:
         older, other = link_pair()
         served = Served(older)
@@ -440,16 +440,16 @@ def test_a_socket_cannot_have_two_readers() -> None:
 
 @pytest.mark.usefixtures("only_with_poller")
 def test_after_reading_calls_back_once_all_sockets_are_read() -> None:
-    told: list[str] = []
+    order: list[str] = []
 
     async def main() -> None:
         pairs = [link_pair() for _ in range(3)]
 
         def on_messages(messages: list[bytes]) -> None:
-            assert current_poller().after_reading(lambda: told.append("after"))
-            told.append("read")
+            assert current_poller().after_reading(lambda: order.append("after"))
+            order.append("read")
 
-        assert not current_poller().after_reading(lambda: told.append("never"))
+        assert not current_poller().after_reading(lambda: order.append("never"))
         async with aborting(*(link for pair in pairs for link in pair)), trio.open_nursery() as nursery:
             for server, _ in pairs:
                 nursery.start_soon(Served(server, on_messages).serve)
@@ -460,7 +460,7 @@ def test_after_reading_calls_back_once_all_sockets_are_read() -> None:
             nursery.cancel_scope.cancel()
 
     run(main)
-    assert told == ["read"] * 3 + ["after"] * 3
+    assert order == ["read"] * 3 + ["after"] * 3
 
 
 # ---- waiting without Trio
@@ -541,7 +541,7 @@ def lingering(
 
 
 @pytest.mark.usefixtures("only_with_poller")
-def test_lingering_poller_reads_close_messages_without_trio(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lingering_poller_reads_back_to_back_messages_without_trio(monkeypatch: pytest.MonkeyPatch) -> None:
     waits = Waits()
 
     async def body(echo: Echo) -> None:
@@ -553,12 +553,12 @@ def test_lingering_poller_reads_close_messages_without_trio(monkeypatch: pytest.
 
 
 @define(eq=False)
-class Looks:
+class FakeEpoll:
     """A fake epoll and clock. The next message comes at poll `there_at_poll`, or else with the first sleep."""
 
     there_at_poll: int
-    look_s: float
-    looks: int = 0
+    poll_s: float
+    polls: int = 0
     sleeps: list[float] = field(factory=list)
     now_s: float = 0.0
 
@@ -567,14 +567,14 @@ class Looks:
             self.sleeps.append(wait_s)
             self.now_s += wait_s
             return [(7, 1)]
-        self.looks += 1
-        self.now_s += self.look_s
-        return [(7, 1)] if self.looks == self.there_at_poll else []
+        self.polls += 1
+        self.now_s += self.poll_s
+        return [(7, 1)] if self.polls == self.there_at_poll else []
 
 
 @pytest.mark.usefixtures("only_with_poller")
 @pytest.mark.parametrize(
-    ("there_at_poll", "look_s", "wait_s", "count", "sleeps"),
+    ("there_at_poll", "poll_s", "wait_s", "count", "sleeps"),
     [
         (5, 0.00001, 0.002, 5, 0),
         (1000, 0.00001, 0.002, 80, 1),
@@ -593,63 +593,63 @@ class Looks:
     ],
 )
 def test_poller_busy_polls_before_it_sleeps(
-    monkeypatch: pytest.MonkeyPatch, there_at_poll: int, look_s: float, wait_s: float, count: int, sleeps: int
+    monkeypatch: pytest.MonkeyPatch, there_at_poll: int, poll_s: float, wait_s: float, count: int, sleeps: int
 ) -> None:
-    looks = Looks(there_at_poll, look_s)
+    polls = FakeEpoll(there_at_poll, poll_s)
     poller = Poller()
     poller._poll.close()
     for _ in range(100):
         poller.busy_poll.found([(7, 1)])
         poller.busy_poll.waited(0.0001)
-    monkeypatch.setattr(poller, "_poll", looks)
-    monkeypatch.setattr(poller_module, "monotonic", lambda: looks.now_s)
+    monkeypatch.setattr(poller, "_poll", polls)
+    monkeypatch.setattr(poller_module, "monotonic", lambda: polls.now_s)
     assert poller._wait(wait_s, 0.0) == [(7, 1)]
-    assert looks.looks == pytest.approx(count, abs=1)
-    assert len(looks.sleeps) == sleeps
+    assert polls.polls == pytest.approx(count, abs=1)
+    assert len(polls.sleeps) == sleeps
     assert poller.busy_poll.is_active == (count > 1)
     poller.busy_poll.found([(8, 1)])
-    looks.looks = 0
-    poller._wait(wait_s, looks.now_s)
-    assert not looks.looks
+    polls.polls = 0
+    poller._wait(wait_s, polls.now_s)
+    assert not polls.polls
 
 
 @pytest.mark.usefixtures("only_with_poller")
 def test_poller_does_not_busy_poll_while_a_thread_wants_the_interpreter(monkeypatch: pytest.MonkeyPatch) -> None:
-    looks = Looks(1, look_s=0.00001)
+    polls = FakeEpoll(1, poll_s=0.00001)
     poller = Poller()
     poller._poll.close()
-    monkeypatch.setattr(poller, "_poll", looks)
-    monkeypatch.setattr(poller_module, "monotonic", lambda: looks.now_s)
+    monkeypatch.setattr(poller, "_poll", polls)
+    monkeypatch.setattr(poller_module, "monotonic", lambda: polls.now_s)
     poller.busy_poll.is_active = True
     poller.thread_jobs = 1
     poller._wait(0.002, 0.0)
-    assert (looks.looks, looks.sleeps) == (0, [0.002])
+    assert (polls.polls, polls.sleeps) == (0, [0.002])
     poller.thread_jobs = 0
-    poller._wait(0.002, looks.now_s)
-    assert (looks.looks, looks.sleeps) == (1, [0.002])
+    poller._wait(0.002, polls.now_s)
+    assert (polls.polls, polls.sleeps) == (1, [0.002])
 
 
 @pytest.mark.usefixtures("only_with_poller")
-def test_poller_learns_how_long_messages_take_to_come(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_poller_measures_the_gaps_between_messages(monkeypatch: pytest.MonkeyPatch) -> None:
     poller = Poller()
     poller._poll.close()
-    looks = Looks(1000, look_s=0.0002)
-    monkeypatch.setattr(poller, "_poll", looks)
-    monkeypatch.setattr(poller_module, "monotonic", lambda: looks.now_s)
+    polls = FakeEpoll(1000, poll_s=0.0002)
+    monkeypatch.setattr(poller, "_poll", polls)
+    monkeypatch.setattr(poller_module, "monotonic", lambda: polls.now_s)
 
     def wait(count: int, wait_s: float) -> None:
         for _ in range(count):
-            looks.there_at_poll = looks.looks + 1
+            polls.there_at_poll = polls.polls + 1
             poller.busy_poll.found([(7, 1)])
-            poller._wait(wait_s, looks.now_s)
+            poller._wait(wait_s, polls.now_s)
 
     wait(100, 0.0001)
     assert poller.busy_poll.is_active
     # A poll still finds each message, but after a longer time.
-    looks.look_s = 0.0009
+    polls.poll_s = 0.0009
     wait(20, 0.001)
     assert not poller.busy_poll.is_active
-    looks.look_s = 0.0001
+    polls.poll_s = 0.0001
     wait(20, 0.0001)
     assert poller.busy_poll.is_active
 

@@ -146,7 +146,7 @@ def test_hostile_client_is_closed_and_the_others_are_served(hostile: bytes) -> N
     trio.run(main)
 
 
-def test_client_that_never_reads_costs_bounded_memory_and_nobody_else() -> None:
+def test_a_client_that_never_reads_costs_bounded_memory_and_delays_no_other() -> None:
     async def main() -> None:
         async with served() as made, await made.connect() as bystander:
             await bystander.recv()
@@ -285,7 +285,7 @@ def test_graceful_shutdown() -> None:
     trio.run(main)
 
 
-def test_address_that_cannot_be_listened_on() -> None:
+def test_an_address_that_cannot_be_bound_is_reported() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         url = Url("127.0.0.1", taken.getsockname()[1])
         gateway = ClientListener(FakeNode(), RecordingLog(), Metrics())

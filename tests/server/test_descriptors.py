@@ -13,7 +13,7 @@ from coord.server.descriptors import shares_of
 
 
 @pytest.mark.parametrize("limit", [64, 100, 256, 1024, 4096, 20_000, 2**20])
-def test_a_part_is_left_to_the_node_itself(limit: int) -> None:
+def test_some_descriptors_are_reserved_for_the_node(limit: int) -> None:
     shares = shares_of(limit)
     taken = shares.connections + 2 * shares.handshakes + shares.peer_links
     assert limit - taken >= min(DESCRIPTORS_OWN // 2, limit // 3)
@@ -32,6 +32,6 @@ def test_a_low_soft_limit_is_raised() -> None:
         "from coord.server.descriptors import raise_descriptor_limit\n"
         "print(raise_descriptor_limit().limit, resource.getrlimit(resource.RLIMIT_NOFILE)[0])\n"
     )
-    told = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout.split()
-    assert told[0] == told[1]
-    assert int(told[0]) >= min(hard, CONNECTIONS_MAX)
+    output = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout.split()
+    assert output[0] == output[1]
+    assert int(output[0]) >= min(hard, CONNECTIONS_MAX)

@@ -33,11 +33,11 @@ from coord.transport.memory import MemoryWire
 from tests.transport.helpers import open_link
 
 from .fake_node import get
-from .test_connection import Bench, bench, on_a_bench
+from .test_connection import ConnectionRig, rig, with_rig
 from .test_peer_listener import members
 
 COUNT = 500
-CROWDS = {
+FLOODS = {
     "requests": [encode([1, [[number, 20, 0, [b"k"]] for number in range(1, COUNT + 1)]])],
     "malformed requests": [encode([1, [None] * COUNT])],
     "messages": [get(b"k", number) for number in range(1, COUNT + 1)],
@@ -46,8 +46,8 @@ CROWDS = {
 }
 
 
-@pytest.mark.parametrize("name", CROWDS)
-def test_others_get_their_turn_while_a_crowd_of_one_read_is_answered(
+@pytest.mark.parametrize("name", FLOODS)
+def test_other_tasks_run_while_a_flood_of_requests_from_one_read_is_answered(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock, reply, replies = MockClock(), Connection.reply, []
@@ -58,8 +58,8 @@ def test_others_get_their_turn_while_a_crowd_of_one_read_is_answered(
         reply(connection, data)
 
     async def main() -> None:
-        async with bench() as made:
-            made.client.send_many(CROWDS[name])
+        async with rig() as made:
+            made.client.send_many(FLOODS[name])
             longest = 0
             while (before := len(replies)) < COUNT:
                 await trio.lowlevel.checkpoint()
@@ -125,14 +125,14 @@ def test_large_messages_are_decoded_one_after_the_other_and_hold_up_no_others() 
     assert ends[0] == min(ends.values())
 
 
-@on_a_bench
-async def test_a_large_message_is_decoded_only_in_its_own_steps_and_keeps_its_place(bench: Bench) -> None:
+@with_rig
+async def test_a_large_message_is_decoded_only_in_its_own_steps_and_keeps_its_place(rig: ConnectionRig) -> None:
     large = get(bytes(LARGE_MESSAGE_BYTES), 2)
     assert not isinstance(next(Connection._handle_messages(Mock(), [large])), float | None)
-    bench.client.send_many([get(b"k", 1), large])
-    replies = await bench.replies(get(b"k", 3))
+    rig.client.send_many([get(b"k", 1), large])
+    replies = await rig.replies(get(b"k", 3))
     while len(replies) < 3:
-        replies += decode(await bench.client.recv())[5]
+        replies += decode(await rig.client.recv())[5]
     assert [reply[0] for reply in replies] == [1, 2, 3]
 
 
@@ -140,11 +140,11 @@ def refuse(login: Login) -> None:
     raise user_empty()
 
 
-@on_a_bench
-async def test_long_writes_without_a_login_are_refused_unread(bench: Bench) -> None:
-    bench.node.is_auth_on = True
-    bench.node.logins = SimpleNamespace(admit=refuse)  # type: ignore[attr-defined]
-    [[request_id, _, _, error]] = await bench.replies(encode([2, 0, 0, [[7, 0]], b"\xff" * (SHORT_MESSAGE_BYTES + 1)]))
+@with_rig
+async def test_long_writes_without_a_login_are_refused_unread(rig: ConnectionRig) -> None:
+    rig.node.is_auth_on = True
+    rig.node.logins = SimpleNamespace(admit=refuse)  # type: ignore[attr-defined]
+    [[request_id, _, _, error]] = await rig.replies(encode([2, 0, 0, [[7, 0]], b"\xff" * (SHORT_MESSAGE_BYTES + 1)]))
     assert (request_id, error[1]) == (7, user_empty().text)
 
 
@@ -157,7 +157,7 @@ def test_too_many_ids_get_one_answer(kind: str) -> None:
     assert f"not {count}: split it" in message.error.text
 
 
-def test_a_map_of_keys_with_one_hash_is_not_built() -> None:
+def test_a_map_with_colliding_key_hashes_is_not_built() -> None:
     # Python gives -1 and -2 the same hash, and so all of these arrays.
     keys = [encode(key) + b"\0" for key in product((-1, -2), repeat=11)]
     with pytest.raises(DecodeError, match="maps are not part"):
@@ -175,7 +175,7 @@ def test_a_map_of_keys_with_one_hash_is_not_built() -> None:
     ],
     ids=["long array", "long arrays", "long bytes", "tags", "depth"],
 )
-def test_what_only_claims_to_be_large_is_refused(data: bytes) -> None:
+def test_a_message_that_only_declares_a_large_size_is_refused(data: bytes) -> None:
     assert isinstance(decode_message(data), Refused)
 
 

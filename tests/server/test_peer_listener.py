@@ -1,4 +1,4 @@
-"""The peer port on real sockets: links, strangers, and how fast a dead process is noticed."""
+"""The peer port on real sockets: links, unknown callers, and how fast a dead process is noticed."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from coord.protocol.peer.messages import Append
 from coord.server.peer_listener import PeerListener, SocketNetwork
 from coord.testing.sim.network import SimNetwork
 from coord.transport.link import LinkFailed
-from tests.node.peer_rig import Place, Rig, beat
+from tests.node.peer_rig import PeerCluster, Rig, beat
 from tests.transport.helpers import open_link
 
 ROOT = Path(__file__).parent.parent.parent
@@ -31,8 +31,8 @@ ROOT = Path(__file__).parent.parent.parent
 class Member:
     """A member's links on real ports, without a node."""
 
-    def __init__(self, place: Place, number: int, boot: int = 1) -> None:
-        self.rig = Rig(place, number, boot)
+    def __init__(self, cluster: PeerCluster, number: int, boot: int = 1) -> None:
+        self.rig = Rig(cluster, number, boot)
         self.rig.peers.network = SocketNetwork()
         self.log = RecordingLog()
         self.listener = PeerListener(self.rig.peers, self.log, ())
@@ -51,8 +51,8 @@ class Member:
 async def members(count: int) -> AsyncIterator[list[Member]]:
     with trio.fail_after(30):
         async with trio.open_nursery() as nursery:
-            place = Place(SimNetwork(random.Random(1)), nursery, count)
-            made = [Member(place, number) for number in range(1, count + 1)]
+            cluster = PeerCluster(SimNetwork(random.Random(1)), nursery, count)
+            made = [Member(cluster, number) for number in range(1, count + 1)]
             for member in made:
                 others = {one.rig.number: (str(one.url),) for one in made if one is not member}
                 member.rig.peers.set_members(others)
@@ -62,7 +62,7 @@ async def members(count: int) -> AsyncIterator[list[Member]]:
 
 
 async def until(rig: Rig, *event: object) -> float:
-    """Wait until the handler was told this event, and return the time."""
+    """Wait until the handler has recorded this event, and return the time."""
     while event not in rig.names(str(event[0])):  # noqa: ASYNC110  # a handler has nothing to wait for
         await trio.sleep(0.001)
     return rig.time_of(*event)
@@ -199,7 +199,7 @@ def test_too_many_links_are_refused() -> None:
     trio.run(main)
 
 
-def test_port_that_is_taken() -> None:
+def test_a_port_in_use_is_reported() -> None:
     async def main() -> None:
         async with members(1) as (one,):
             with pytest.raises(ConfigError, match="cannot listen on"):

@@ -61,7 +61,7 @@ def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     assert process.wait(60) == 0, (directory / "log").read_text()
 
 
-def test_the_pages_example_runs(endpoint: str) -> None:
+def test_the_example_in_the_protocol_docs_runs(endpoint: str) -> None:
     [example] = re.findall(r"^```python\n(.*?)^```", PAGE, re.M | re.S)
     assert len([line for line in example.splitlines() if line.strip()]) <= 24
     command = [sys.executable, "-W", "error", "-c", example]

@@ -1,4 +1,4 @@
-"""What systemd's watchdog is told."""
+"""When a node feeds systemd's watchdog."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from coord.server.watchdog import Watchdog
 
 
 @pytest.mark.parametrize(("writing_s", "is_fed"), [(0.0, True), (0.5, True), (6.0, False)])
-def test_it_is_fed_unless_one_write_takes_seconds(writing_s: float, is_fed: bool) -> None:
+def test_the_watchdog_is_fed_unless_one_write_takes_seconds(writing_s: float, is_fed: bool) -> None:
     """The time is measured by the writer's clock: a member whose disk is only busy must not be restarted."""
     fed: list[float] = []
     now_s = 1000.0

@@ -36,7 +36,7 @@ def revisions(store: Store, first: int = 0, last: int = 1_000) -> list[int]:
     return [revision for revision, _, _ in store.scan(first, last)]
 
 
-def test_it_is_a_store_port(store: Store) -> None:
+def test_the_store_implements_the_store_port(store: Store) -> None:
     port: StorePort = store
     assert port.is_empty
     assert (port.applied_index, port.applied_term, port.synced_index) == (0, 0, 0)
@@ -121,13 +121,13 @@ def test_a_row_that_no_store_could_keep_is_refused_at_once(store: Store, key: by
         store.put_row(Table.META, key, b"")
 
 
-def test_a_record_that_should_be_there_and_is_not_is_damage(store: Store) -> None:
+def test_a_missing_record_is_damage(store: Store) -> None:
     fill(store)
     with pytest.raises(DamageError, match=r"lacks record 99\.0"):
         store.read(99, 0)
 
 
-def test_many_records_come_from_wherever_they_are(medium: Medium, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_batched_read_finds_records_wherever_they_are_stored(medium: Medium, monkeypatch: pytest.MonkeyPatch) -> None:
     store = medium.open()
     fill(store, 2, 50)
     store.seal(1, 1)
@@ -196,7 +196,7 @@ def test_an_index_never_goes_back(store: Store) -> None:
         store.seal(6, 2)
 
 
-def test_one_flush_job_at_a_time_and_taken_back_once(store: Store) -> None:
+def test_only_one_flush_job_is_pending_and_it_completes_once(store: Store) -> None:
     fill(store)
     store.seal(1, 1)
     job = store.flush_job(1)
@@ -252,7 +252,7 @@ def test_the_overlay_counts_its_bytes(store: Store) -> None:
     assert store.overlay_bytes == 0
 
 
-def test_space_follows_what_is_held(store: Store) -> None:
+def test_used_space_follows_the_stored_data(store: Store) -> None:
     before = store.space()
     for revision in range(2, 502):
         store.append(revision, 0, b"x" * 1_000)

@@ -59,7 +59,7 @@ def test_a_changed_record_is_found_by_read_scan_and_snapshot(open_lmdb: Open, di
     assert list((directory / "snapshots").iterdir()) == []
 
 
-def test_a_record_in_another_ones_place_is_found(open_lmdb: Open, directory: Path) -> None:
+def test_a_misplaced_record_is_detected(open_lmdb: Open, directory: Path) -> None:
     """If a page was not written, or written to another place, it holds an older record that is whole."""
     fill(open_lmdb())
     engine = open_lmdb().engine
@@ -116,7 +116,7 @@ def test_no_changed_byte_of_a_record_is_ever_served(open_lmdb: Open, directory: 
     assert set(served) < set(wanted)
 
 
-def test_a_cut_file_is_refused_instead_of_killing_the_process(open_lmdb: Open, directory: Path) -> None:
+def test_a_truncated_file_is_refused_instead_of_killing_the_process(open_lmdb: Open, directory: Path) -> None:
     fill(open_lmdb(), 5_000)
     open_lmdb().close()
     path = directory / "data.mdb"
@@ -143,9 +143,7 @@ def test_a_store_that_lost_its_format_is_refused(open_lmdb: Open) -> None:
 
 
 @pytest.mark.parametrize("made", [(), DATABASES[:2], DATABASES], ids=["none", "some", "all"])
-def test_a_store_whose_process_died_while_it_began_is_begun_again(
-    open_lmdb: Open, directory: Path, made: tuple[str, ...]
-) -> None:
+def test_an_interrupted_store_creation_is_repeated(open_lmdb: Open, directory: Path, made: tuple[str, ...]) -> None:
     """The store was still empty. If it were refused as damaged, a new member could never start."""
     directory.mkdir()
     with lmdb.open(str(directory), max_dbs=len(DATABASES)) as env:

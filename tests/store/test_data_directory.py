@@ -69,11 +69,11 @@ def test_a_boot_number_is_never_reused() -> None:
     """After a power loss at any point of the start, the next boot number is higher than all earlier ones."""
     for seed in range(60):
         rng = random.Random(seed)
-        disk, told, incarnations = simulated(), 0, set()
+        disk, durable, incarnations = simulated(), 0, set()
         for _ in range(4):
             opened = start(disk, random64=numbers(seed))
-            assert opened.identity.boot > told
-            told = opened.identity.boot
+            assert opened.identity.boot > durable
+            durable = opened.identity.boot
             incarnations.add(opened.identity.incarnation)
             disk.crash(rng.randrange)
         assert len(incarnations) == 1
@@ -85,7 +85,7 @@ def test_planted_boot_that_is_not_synced(monkeypatch: pytest.MonkeyPatch) -> Non
         test_a_boot_number_is_never_reused()
 
 
-def test_another_process_learns_who_holds_the_directory(tmp_path: Path) -> None:
+def test_a_second_process_learns_which_one_holds_the_directory(tmp_path: Path) -> None:
     code = (
         "import sys; from pathlib import Path; from coord.disk import RealDisk\n"
         "from coord.store.data_directory import open_data_directory\n"
@@ -254,29 +254,29 @@ def test_remembered_peers_survive_any_crash() -> None:
     """S1: when the call returns, what it stored is durable and whole, whatever a crash leaves on the disk."""
     for seed in range(60):
         rng = random.Random(seed)
-        disk, told = simulated(), {}
+        disk, durable = simulated(), {}
         opened = start(disk, member=0)
         opened.adopt(9)
         opened.decide(JoinMode.JOINED)
         for boot in range(1, 5):
             for member in (2, 3):
                 opened.remember_peer(member, 100 + member, boot, rng.getrandbits(63) | 1)
-                told[member] = opened.peers[member]
+                durable[member] = opened.peers[member]
             disk.crash(rng.randrange)
             opened = start(disk, member=0)
-            assert opened.peers == told
+            assert opened.peers == durable
             assert (opened.identity.member, opened.identity.join_mode) == (9, JoinMode.JOINED)
             opened.close()
             opened = start(disk, member=0)
 
 
-def test_planted_triple_that_is_not_synced(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_boot_id_that_is_not_synced(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(SimDisk, "sync_directory", lambda self, path: None)
     with pytest.raises((AssertionError, DamageError, DiskError)):
         test_remembered_peers_survive_any_crash()
 
 
-def test_a_peer_that_says_the_same_costs_no_write() -> None:
+def test_an_unchanged_peer_costs_no_write() -> None:
     disk = simulated()
     opened = start(disk)
     opened.remember_peer(2, 5, 1, 6)
@@ -285,7 +285,7 @@ def test_a_peer_that_says_the_same_costs_no_write() -> None:
     assert not disk.exists(ROOT / "peers")
 
 
-def test_a_peer_that_a_full_disk_did_not_take_is_not_remembered() -> None:
+def test_a_peer_is_not_remembered_if_its_write_meets_a_full_disk() -> None:
     """Otherwise, the member would take it for durable at the peer's next call (S1)."""
     disk = simulated()
     opened = start(disk)
@@ -299,7 +299,7 @@ def test_a_peer_that_a_full_disk_did_not_take_is_not_remembered() -> None:
     assert start(disk).peers == {2: (5, 1, 6)}
 
 
-def test_changed_peers_are_damage() -> None:
+def test_a_corrupted_peers_file_is_damage() -> None:
     disk = simulated()
     opened = start(disk)
     opened.remember_peer(2, 5, 1, 6)
@@ -323,7 +323,7 @@ def test_a_mount_point_with_lost_and_found_counts_as_empty(tmp_path: Path) -> No
     opened.close()
 
 
-def test_a_changed_identity_is_damage() -> None:
+def test_a_corrupted_identity_is_damage() -> None:
     clean = simulated()
     start(clean).close()
     size = clean.open(ROOT / "identity").size()

@@ -1,4 +1,4 @@
-"""A store goes on with a full map or disk (S16). Its reserve keeps deletes possible, which make room for writes."""
+"""A store goes on with a full map or disk (S16). Its reserve keeps deletes possible, which free space for writes."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def remove(store: Store, index: int, first: int, last: int) -> FlushJob:
 
 
 def fill_up(store: Store) -> tuple[int, FlushJob]:
-    """Write until there is no room. Return the index and the job that did not fit."""
+    """Write until there is no space. Return the index and the job that did not fit."""
     for index in range(1, 1_000):
         job = write(store, index, 100)
         try:
@@ -64,7 +64,7 @@ def outlive_a_full_map(store: Store) -> None:
     deletion.run()
     store.flushed(deletion)
     assert [revision for revision, _, _ in store.scan(0, 10_000)] == [index + 1] * 100
-    # Once there is room, the reserve is kept free again.
+    # Once there is space, the reserve is kept free again.
     job = write(store, index + 2, 1)
     job.run()
     store.flushed(job)
@@ -111,7 +111,7 @@ def test_a_map_without_any_page_left_is_a_full_disk_and_changes_nothing(
 
 
 def test_an_io_error_on_a_full_disk_is_a_full_disk(open_lmdb: Open, monkeypatch: pytest.MonkeyPatch) -> None:
-    """LMDB reports EIO for a write that was cut short. It is a real I/O error only if the disk has room."""
+    """LMDB reports EIO for a write that was cut short. It is a real I/O error only if the disk has space."""
     store = open_lmdb()
     monkeypatch.setattr(type(store.engine), "_write", _cut_short)
     job = write(store, 1, 10)
@@ -149,7 +149,9 @@ def _cut_short(_engine: object, _txn: object, _segment: object) -> None:
     raise lmdb.Error("mdb_txn_commit: Input/output error")
 
 
-def test_a_sync_after_a_failed_commit_vouches_for_nothing_new(open_lmdb: Open, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_sync_after_a_failed_commit_does_not_advance_the_synced_index(
+    open_lmdb: Open, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """S4: the failed commit's sync may have lost the page that refers to the commit before it."""
     store = open_lmdb()
     job = write(store, 1, 10)
@@ -157,7 +159,7 @@ def test_a_sync_after_a_failed_commit_vouches_for_nothing_new(open_lmdb: Open, m
     store.flushed(job)
     job = write(store, 2, 10)
     with monkeypatch.context() as patch:
-        patch.setattr(type(store.engine), "commit", _no_room)
+        patch.setattr(type(store.engine), "commit", _no_space)
         with pytest.raises(DiskFullError):
             job.run()
     sync(store)
@@ -168,7 +170,7 @@ def test_a_sync_after_a_failed_commit_vouches_for_nothing_new(open_lmdb: Open, m
     assert store.synced_index == 2
 
 
-def _no_room(_engine: object, _segments: object) -> None:
+def _no_space(_engine: object, _segments: object) -> None:
     raise DiskFullError("full")
 
 

@@ -9,7 +9,7 @@ from coord.store.throttle import BUSY_S, PAUSE_S_MAX, Throttle
 
 
 @define
-class Machine:
+class FakeClock:
     """A clock that only the test moves."""
 
     now: float = 0.0
@@ -30,7 +30,7 @@ class Machine:
 
 
 def test_work_with_a_full_share_and_its_own_cpu_never_pauses() -> None:
-    machine = Machine()
+    machine = FakeClock()
     throttle = machine.throttle()
     for _ in range(10):
         throttle.pause()
@@ -47,7 +47,7 @@ def test_work_with_a_full_share_and_its_own_cpu_never_pauses() -> None:
     ],
 )
 def test_the_pause_follows_the_share_and_the_time_waited(share: float, cpu: float, pause: float) -> None:
-    machine = Machine()
+    machine = FakeClock()
     throttle = machine.throttle(share)
     for _ in range(4):
         throttle.pause()
@@ -57,7 +57,7 @@ def test_the_pause_follows_the_share_and_the_time_waited(share: float, cpu: floa
 
 
 def test_a_pause_is_bounded() -> None:
-    machine = Machine()
+    machine = FakeClock()
     throttle = machine.throttle()
     throttle.pause()
     machine.work(1.0, share=0.01)
@@ -66,13 +66,13 @@ def test_a_pause_is_bounded() -> None:
 
 
 def test_time_before_the_first_slice_causes_no_pause() -> None:
-    machine = Machine(now=1_000.0)
+    machine = FakeClock(now=1_000.0)
     machine.throttle().pause()
     assert not machine.pauses
 
 
 def test_low_priority_work_pauses_long_only_while_others_make_progress() -> None:
-    machine, written = Machine(), 0
+    machine, written = FakeClock(), 0
     throttle = evolve(machine.throttle(1 / 2), busy_share=1 / 20, progress=lambda: written)
     throttle.pause()
     for writes, later_s in ((0, 0), (3, 0), (0, 0), (0, BUSY_S)):

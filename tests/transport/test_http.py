@@ -135,7 +135,7 @@ def test_handshake_is_accepted_without_extensions() -> None:
         head().replace(b"\r\n", b"\n"),
     ],
 )
-def test_handshakes_that_are_fine(data: bytes) -> None:
+def test_valid_handshakes_are_accepted(data: bytes) -> None:
     assert one(data).admitted
 
 
@@ -249,7 +249,7 @@ def test_head_has_no_body_and_http_1_0_needs_no_host() -> None:
         (b"/livez?next=http://evil.example/", b"/livez next=http://evil.example/"),
     ],
 )
-def test_targets_in_all_their_spellings(target: bytes, path: bytes) -> None:
+def test_all_forms_of_request_target_are_understood(target: bytes, path: bytes) -> None:
     seen = one(b"GET " + target + b" HTTP/1.1\r\nhost: localhost\r\n\r\n")
     assert seen.reply.partition(b"\r\n\r\n")[2].rstrip() == b"GET " + path
 
@@ -263,7 +263,7 @@ def test_targets_in_all_their_spellings(target: bytes, path: bytes) -> None:
         head(Upgrade=b"h2c"),
     ],
 )
-def test_what_asks_for_no_websocket_is_a_plain_request(data: bytes) -> None:
+def test_a_request_without_a_websocket_upgrade_is_a_plain_request(data: bytes) -> None:
     seen = one(data)
     assert not seen.admitted
     assert seen.reply.endswith(b"\r\n\r\nGET /  ")
@@ -279,7 +279,7 @@ def test_what_asks_for_no_websocket_is_a_plain_request(data: bytes) -> None:
     ],
     ids=["kept", "1.0 kept", "expects", "has a body"],
 )
-def test_each_connection_has_one_answer_that_says_so(data: bytes) -> None:
+def test_each_connection_gets_one_response_with_connection_close(data: bytes) -> None:
     seen = one(data)
     assert seen.reply.count(b"HTTP/1.1 200 OK\r\n") == 1
     assert b"\r\nConnection: close\r\n" in seen.reply
@@ -294,7 +294,7 @@ def test_an_upgrade_that_is_required_is_named() -> None:
 TAIL = b"Connection: close\r\nX-Content-Type-Options: nosniff\r\nX-Coord: yes\r\n\r\n"
 
 
-def test_client_that_leaves_without_a_word_is_no_event() -> None:
+def test_a_client_that_disconnects_without_a_request_is_not_reported() -> None:
     async def main() -> None:
         refused: list[object] = []
         router = Router("coord.v1", answer, hosts=(), on_refused=lambda *what: refused.append(what))
@@ -308,7 +308,7 @@ def test_client_that_leaves_without_a_word_is_no_event() -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"GET / HT", head()[:-2]], ids=["nothing", "a line", "no end"])
-def test_slow_handshake_is_given_up(data: bytes) -> None:
+def test_a_slow_handshake_times_out(data: bytes) -> None:
     clock = MockClock()
 
     async def main() -> None:
@@ -393,12 +393,12 @@ def test_a_client_that_hangs_up_after_its_refusal_is_refused_once() -> None:
         def shutdown(self, how: int) -> None:
             raise OSError(errno.ENOTCONN, "Transport endpoint is not connected")
 
-    told: list[str] = []
-    router = Router("x", lambda _: HttpResponse(200, b""), (), on_refused=lambda peer, status, why: told.append(why))
+    reasons: list[str] = []
+    router = Router("x", lambda _: HttpResponse(200, b""), (), on_refused=lambda peer, status, why: reasons.append(why))
     router.allows_plain = False
     ours, theirs = socket.socketpair()
     with theirs, HungUp(fileno=ours.detach()) as sock:
         sock.setblocking(False)
         theirs.sendall(b"GET / HTTP/1.1\r\n\r\n")
         trio.run(router.route, sock)
-    assert told == ["this port takes only TLS: use https://"]
+    assert reasons == ["this port takes only TLS: use https://"]

@@ -58,7 +58,7 @@ class Exhausted:
         return self.real.accept()
 
 
-def test_goes_on_when_descriptors_are_back() -> None:
+def test_accepting_resumes_when_descriptors_are_free_again() -> None:
     clock = MockClock()
 
     async def main() -> None:
@@ -108,15 +108,15 @@ def taken_at(count: int) -> list[float]:
     return times
 
 
-def test_a_crowd_is_throttled_and_a_few_are_accepted_at_once() -> None:
+def test_a_burst_of_connections_is_throttled_and_a_few_are_accepted_at_once() -> None:
     assert set(taken_at(10)) == {0}
     together = Counter(taken_at(100))
-    # Only Linux tells how many wait.
+    # Only Linux reports the length of the accept queue.
     assert len(together) > 20 if sys.platform == "linux" else len(together) == 1
 
 
 @pytest.mark.parametrize("pass_s", [0.001, 0.005])
-def test_the_last_of_a_large_crowd_is_in_before_a_client_gives_up(pass_s: float) -> None:
+def test_the_last_connection_of_a_large_burst_is_accepted_before_its_client_times_out(pass_s: float) -> None:
     taken = Counter(int(at) for at in admitted(2_000, pass_s))
     assert max(taken) < 4
     assert max(taken.values()) < 600, "it does not begin with a rush"

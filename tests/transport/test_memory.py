@@ -68,7 +68,7 @@ def test_break_wakes_both_sides(how: str) -> None:
     run(main)
 
 
-def test_reader_that_does_not_read_leaves_the_rest_with_the_sender() -> None:
+def test_unread_messages_stay_buffered_at_the_sender() -> None:
     async def main() -> None:
         wire = MemoryWire()
         for _ in range(4):
@@ -137,7 +137,7 @@ def test_receiving_cancelled_at_any_step_loses_nothing() -> None:
     run(main)
 
 
-def test_end_that_hears_nothing_pings_and_gives_up() -> None:
+def test_a_link_end_that_receives_nothing_pings_and_times_out() -> None:
     async def main() -> None:
         wire = MemoryWire(ping_timeouts=PingTimeouts(1.0, 3.0))
         async with trio.open_nursery() as nursery:
@@ -163,7 +163,7 @@ def test_end_that_hears_nothing_pings_and_gives_up() -> None:
     trio.run(main, clock=MockClock(autojump_threshold=0))
 
 
-def test_end_that_nobody_reads_answers_no_pings() -> None:
+def test_an_unread_link_end_answers_no_pings() -> None:
     async def main() -> None:
         wire = MemoryWire(ping_timeouts=PingTimeouts(1.0, 3.0))
         with pytest.raises(LinkClosed) as ended:

@@ -46,7 +46,7 @@ def test_a_batch_is_read_as_it_was_written(
 
 
 @given(ENTRIES, st.data())
-def test_a_batch_with_any_bit_changed_is_none(entries: list[Entry], data: st.DataObject) -> None:
+def test_a_batch_with_any_bit_changed_is_invalid(entries: list[Entry], data: st.DataObject) -> None:
     good = framed(1, HardState(1, 1, 0), entries)
     bit = data.draw(st.integers(0, len(good) * 8 - 1))
     bad = bytearray(good)
@@ -55,19 +55,19 @@ def test_a_batch_with_any_bit_changed_is_none(entries: list[Entry], data: st.Dat
 
 
 @given(st.binary(max_size=2048), st.integers(0, 4))
-def test_random_bytes_are_no_batch(noise: bytes, block: int) -> None:
+def test_random_bytes_are_not_a_valid_batch(noise: bytes, block: int) -> None:
     view = memoryview(noise.ljust(2560, b"\x55"))
     assert read_batch(view, block * 512, SALT, SEGMENT) is None
 
 
-def test_a_batch_of_another_use_of_the_file_is_none() -> None:
+def test_a_batch_from_an_earlier_use_of_a_recycled_file_is_invalid() -> None:
     data = memoryview(framed(1, HardState(1, 1, 0), [(1, 1, b"x")]))
     assert read_batch(data, 0, SALT, SEGMENT) is not None
     assert read_batch(data, 0, SALT + 1, SEGMENT) is None
     assert read_batch(data, 0, SALT, SEGMENT + 1) is None
 
 
-def test_a_cut_off_batch_is_none() -> None:
+def test_a_truncated_batch_is_invalid() -> None:
     data = framed(1, HardState(1, 1, 0), [(1, 1, b"x" * 2000)])
     for length in range(0, len(data), 256):
         assert read_batch(memoryview(data[:length]), 0, SALT, SEGMENT) is None

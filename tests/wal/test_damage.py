@@ -130,7 +130,7 @@ def test_a_batch_out_of_order(rig: Rig) -> None:
     refuses(rig, match="batch 1 stands where batch 2 belongs")
 
 
-def test_entries_that_do_not_join(rig: Rig) -> None:
+def test_entries_that_are_not_contiguous_are_damage(rig: Rig) -> None:
     """Each batch is whole, but there is a gap between the entries."""
     rig.append(10)
     rig.wal._shape.last_index = 5
@@ -145,7 +145,7 @@ def test_a_header_with_the_wrong_last_entry(rig: Rig) -> None:
     refuses(rig, match="but it ends at 1 of term 1")
 
 
-def test_files_that_are_not_the_logs_are_left_alone(log: Rig) -> None:
+def test_foreign_files_are_left_alone(log: Rig) -> None:
     log.disk.create(DIRECTORY / "notes.txt").close()
     log.recover()
     assert "notes.txt" in log.disk.list(DIRECTORY)

@@ -75,7 +75,7 @@ def test_zeros_are_synced_in_small_chunks(place: tuple[Disk, Path], monkeypatch:
     file.close()
 
 
-def test_names(place: tuple[Disk, Path]) -> None:
+def test_file_names_are_listed_renamed_and_removed(place: tuple[Disk, Path]) -> None:
     disk, directory = place
     disk.make_directory(directory)
     assert disk.list(directory) == []
@@ -286,7 +286,7 @@ def test_unsynced_blocks_are_kept_lost_and_reordered(sim: SimDisk) -> None:
     assert contents(sim)[::512] == b"abba"
 
 
-def test_every_version_of_a_block_may_be_the_one_that_stays(sim: SimDisk) -> None:
+def test_any_written_version_of_a_block_may_survive_a_crash(sim: SimDisk) -> None:
     file = sim.open(DATA / "f")
     file.write(0, (b"b" * 512,))
     file.write(0, (b"c" * 512,))
@@ -295,14 +295,14 @@ def test_every_version_of_a_block_may_be_the_one_that_stays(sim: SimDisk) -> Non
     assert {contents(image)[:1] for image in crash_states(sim)} == {b"c"}
 
 
-def test_a_synced_write_vouches_for_itself_alone(sim: SimDisk) -> None:
+def test_a_synced_write_makes_only_itself_durable(sim: SimDisk) -> None:
     file = sim.open(DATA / "f")
     file.write(0, (b"b" * 512,))
     file.write_synced(512, (b"c" * 512,))
     assert {contents(image)[::512] for image in crash_states(sim)} == {b"acaa", b"bcaa"}
 
 
-def test_sizes_are_metadata_of_their_own(sim: SimDisk) -> None:
+def test_file_sizes_are_persisted_separately_from_data(sim: SimDisk) -> None:
     file = sim.open(DATA / "f")
     file.write(2048, (b"d" * 512,))
     assert {contents(image)[2048:2049] for image in crash_states(sim)} == {b"", b"\0", b"d"}
@@ -310,7 +310,7 @@ def test_sizes_are_metadata_of_their_own(sim: SimDisk) -> None:
     assert {len(contents(image)) for image in crash_states(sim)} == {2048, 2560, 512}
 
 
-def test_names_are_lost_and_kept_one_by_one(sim: SimDisk) -> None:
+def test_directory_entries_are_lost_or_kept_independently(sim: SimDisk) -> None:
     sim.create(DATA / "g").close()
     sim.rename(DATA / "f", DATA / "h")
     names = {tuple(image.list(DATA)) for image in crash_states(sim)}
@@ -347,7 +347,7 @@ def test_a_process_that_ended_cannot_use_its_files(sim: SimDisk) -> None:
     assert contents(sim)[:1] == b"a"
 
 
-def test_one_seed_is_one_run() -> None:
+def test_a_seed_is_deterministic() -> None:
     def run(seed: int) -> list[bytes]:
         disk = SimDisk(seed)
         disk.make_directory(DATA)

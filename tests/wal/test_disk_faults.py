@@ -17,7 +17,7 @@ STYLES = list(SyncFailure)
 
 
 @pytest.mark.parametrize("style", STYLES)
-def test_after_a_failed_sync_the_log_is_never_asked_again(rig: Rig, style: SyncFailure) -> None:
+def test_after_a_failed_sync_the_log_never_syncs_again(rig: Rig, style: SyncFailure) -> None:
     rig.disk.sync_failure, rig.disk.fail_sync_at = style, 1
     job = rig.wal.plan([(1, 1, b"x")], HardState(1, 0, 0))
     with pytest.raises(DiskError, match="Input/output error"):

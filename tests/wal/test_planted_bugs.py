@@ -53,7 +53,7 @@ def test_a_forgotten_sync_is_caught(bug: str, after: str) -> None:
         check_all_crash_states(Rig(disk=LaxDisk(after)), random_states=10)
 
 
-def test_a_lax_disk_that_forgets_nothing_is_fine() -> None:
+def test_a_lax_disk_that_skips_no_sync_passes() -> None:
     assert check_all_crash_states(Rig(disk=LaxDisk("nothing")), random_states=0)
 
 

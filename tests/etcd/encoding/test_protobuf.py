@@ -87,7 +87,7 @@ def fill(message: Message, name: str, values: list[Any]) -> Message:
 
 
 @given(st.data())
-def test_google_reads_what_is_written_and_the_other_way_round(data: st.DataObject) -> None:
+def test_encoding_round_trips_with_googles_protobuf_library(data: st.DataObject) -> None:
     full_name = data.draw(st.sampled_from(NAMES))
     name = full_name.rpartition(".")[2]
     values = data.draw(values_of(name))

@@ -45,7 +45,7 @@ def test_what_allows_nothing_in_etcd_allows_nothing_here() -> None:
     assert permissions_of([[READ, b"", b"\0"], [3, b"a", b""], [-1, b"a", b""]]) == {}
 
 
-def test_a_user_without_a_password_gains_none(tmp_path: Path) -> None:
+def test_a_user_without_a_password_is_imported_without_one(tmp_path: Path) -> None:
     user = write("User", [b"ci", b"$2a$10$" + b"." * 53, [], [True]])
     view = EtcdView(opened(etcd_file(tmp_path / "file", authUsers=[(b"ci", user)])), 1)
     assert view.auth().users["ci"].password == ""
@@ -61,11 +61,11 @@ def test_a_user_without_a_password_gains_none(tmp_path: Path) -> None:
         ("lease", b"\x08", "damaged in its leases"),
     ],
 )
-def test_rows_that_coord_cannot_have_are_named(tmp_path: Path, bucket: str, row: bytes, message: str) -> None:
+def test_unsupported_auth_rows_are_named(tmp_path: Path, bucket: str, row: bytes, message: str) -> None:
     assert message in refused(etcd_file(tmp_path / "file", **{bucket: [(b"k", row)]}))
 
 
-def test_etcd_gets_the_role_backup_and_intervals_that_it_reads_alike() -> None:
+def test_exported_roles_mean_the_same_in_etcd_including_the_backup_role() -> None:
     role = {(b"", b"b"): READ, (b"\0", b"b"): WRITE, (b"", b""): READ, (b"c", b"c"): READ}
     auth = StoredAuth(users={"job": User(1, "new", ("backup",), 1, "old")}, roles={"app": dict(role)})
     assert [read("Role", row) for _, row in role_rows(auth)] == [
@@ -77,7 +77,7 @@ def test_etcd_gets_the_role_backup_and_intervals_that_it_reads_alike() -> None:
     assert password.endswith("the old one is left out: job.")
 
 
-def brought(permissions: dict[tuple[bytes, bytes], int]) -> list[tuple[Any, ...]]:
+def imported_writes(permissions: dict[tuple[bytes, bytes], int]) -> list[tuple[Any, ...]]:
     """Return the writes of an import into a cluster whose role `app` may write `a`."""
     client = SimpleNamespace(
         role_list=lambda: SimpleNamespace(names=["app"]),
@@ -93,10 +93,10 @@ def brought(permissions: dict[tuple[bytes, bytes], int]) -> list[tuple[Any, ...]
 
 
 def test_an_import_removes_no_permission_and_leaves_none_out() -> None:
-    assert brought({(b"a", b""): READ}) == [(Op.ROLE_GRANT, "app", READWRITE, b"a", b"")]
-    assert brought({(b"a", b""): WRITE}) == []
+    assert imported_writes({(b"a", b""): READ}) == [(Op.ROLE_GRANT, "app", READWRITE, b"a", b"")]
+    assert imported_writes({(b"a", b""): WRITE}) == []
     with pytest.raises(CommandError, match=f"there would be {PERMISSIONS_MAX + 1} permissions in the role 'app'"):
-        brought({(b"%d" % number, b""): READ for number in range(PERMISSIONS_MAX)})
+        imported_writes({(b"%d" % number, b""): READ for number in range(PERMISSIONS_MAX)})
 
 
 GRANTS: list[list[tuple[int, bytes, bytes]]] = [
@@ -144,7 +144,7 @@ def coord(*words: str) -> None:
 
 
 @pytest.mark.conformance
-def test_users_of_a_real_etcd_may_do_the_same_here_and_back_in_etcd(tmp_path: Path) -> None:
+def test_users_keep_their_permissions_from_etcd_to_coord_and_back(tmp_path: Path) -> None:
     nodes: list[NodeProcess] = []
     with sides(tmp_path, "etcd", "coord") as (old, ours):
         fill(old, GRANTS)

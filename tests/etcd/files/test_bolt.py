@@ -124,7 +124,7 @@ def test_a_tree_with_a_cycle_is_refused(tmp_path: Path) -> None:
         contents(of(bytes(data)))
 
 
-def test_no_other_file_is_taken_for_bbolt(tmp_path: Path) -> None:
+def test_a_file_of_another_format_is_not_accepted_as_bbolt(tmp_path: Path) -> None:
     with pytest.raises(AssertionError):
         opened(written(tmp_path / "file", b"coord-snapshot\r\n" + bytes(9000)))
 
@@ -132,7 +132,7 @@ def test_no_other_file_is_taken_for_bbolt(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("key_bytes", "sizes"), [(17, (0, 1, 2, *range(121, 127))), (900, range(40)), (5000, range(12))]
 )
-def test_trees_of_all_sizes_are_as_bbolt_needs_them(tmp_path: Path, key_bytes: int, sizes: Iterable[int]) -> None:
+def test_trees_of_all_sizes_keep_bbolts_invariants(tmp_path: Path, key_bytes: int, sizes: Iterable[int]) -> None:
     for leaves in sizes:
         rows = list(rows_for(leaves, key_bytes))
         data = made(tmp_path / "file", {b"key": rows, b"meta": []}).read_bytes()
@@ -140,7 +140,7 @@ def test_trees_of_all_sizes_are_as_bbolt_needs_them(tmp_path: Path, key_bytes: i
         assert contents(of(data)) == {b"key": rows, b"meta": []}
 
 
-def test_rows_that_share_their_bytes_are_damage(tmp_path: Path) -> None:
+def test_overlapping_rows_are_damage(tmp_path: Path) -> None:
     """A page of some MiB could else become rows of many GiB."""
     data = bytearray(made(tmp_path / "file", {b"key": [(b"a", b"1"), (b"b", b"2")]}).read_bytes())
     bolt_pages.ROW.pack_into(data, 3 * PAGE_BYTES + HEAD.size, 0, 2 * bolt_pages.ROW.size, 1, 3)

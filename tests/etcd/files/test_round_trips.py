@@ -99,7 +99,7 @@ def etcd_file(path: Path, **buckets: list[Pair]) -> Path:
     return made(path, {b"key": [(KEY, write("KeyValue", [b"a", 2, 2, 1, b"1", 0]))], b"meta": [], **given})
 
 
-def test_a_revision_that_only_a_compaction_shows_counts(tmp_path: Path) -> None:
+def test_the_imported_revision_is_at_least_the_compacted_revision(tmp_path: Path) -> None:
     """A delete can be compacted away. An empty row is what `--bump-revision` of etcd leaves."""
     compacted = b"\0\0\0\0\0\0\0\x09_" + bytes(8)
     source = snapshot(etcd_file(tmp_path / "file", meta=[(b"finishedCompactRev", compacted)]))
@@ -116,7 +116,7 @@ def refused(path: Path) -> str:
     return str(caught.value)
 
 
-def test_what_coord_cannot_take_is_refused_by_name(tmp_path: Path) -> None:
+def test_unsupported_data_is_refused_by_name(tmp_path: Path) -> None:
     file = made(tmp_path / "file", {b"other": []})
     assert refused(file) == "file is a file of bbolt, but not of etcd: it has no keys"
     file = etcd_file(tmp_path / "file", key=[(KEY, b"\x0a\x05a")])
@@ -126,7 +126,7 @@ def test_what_coord_cannot_take_is_refused_by_name(tmp_path: Path) -> None:
     assert "cannot check the password of user 'bob'" in refused(file)
 
 
-def test_a_user_without_a_password_stays_one(tmp_path: Path) -> None:
+def test_a_user_without_a_password_still_has_none_after_a_round_trip(tmp_path: Path) -> None:
     """etcd would let everybody in who gives an empty password, if the option were missing."""
     source = snapshot(etcd_file(tmp_path / "file", authUsers=[(b"ci", write("User", [b"ci", b"", [], [True]]))]))
     write_etcd(source, "etcd", RealDisk().create(tmp_path / "back"))
@@ -134,7 +134,7 @@ def test_a_user_without_a_password_stays_one(tmp_path: Path) -> None:
     assert read("User", user) == [b"ci", b"", [], [True]]
 
 
-def test_counts_differ_for_different_files(tmp_path: Path) -> None:
+def test_a_view_of_an_etcd_file_counts_its_changes(tmp_path: Path) -> None:
     with etcd_file(tmp_path / "file").open("rb") as file:
         bolt = open_bolt(file, "file")
         assert bolt is not None

@@ -1,4 +1,4 @@
-"""S42: a password authenticates only if somebody has set just that one. `make conformance` asks etcd the same."""
+"""S42: a password authenticates only if exactly that one was set. `make conformance` asks etcd the same."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def test_only_the_password_that_was_set_authenticates(accepted: dict[str, list[s
 
 
 @pytest.mark.conformance
-def test_etcd_does_what_the_cases_say(tmp_path: Any) -> None:
+def test_etcd_has_the_expected_outcome_in_each_password_case(tmp_path: Any) -> None:
     with (
         EtcdServer(tmp_path, "--bcrypt-cost=4") as server,
         closing(http.client.HTTPConnection("127.0.0.1", server.port)) as link,
@@ -126,5 +126,5 @@ def test_no_api_accepts_an_empty_password(node: NodeProcess, channel: grpc.Chann
             call("Authenticate", name, password)
 
 
-def test_a_stored_hash_of_the_empty_password_authenticates_nobody() -> None:
+def test_a_stored_hash_of_the_empty_password_never_authenticates() -> None:
     assert not is_password("", bcrypt.hashpw(b"", bcrypt.gensalt(4)).decode())

@@ -127,7 +127,7 @@ def test_a_waiter_that_cancels_leaves_no_key(
     ask("KV/DeleteRange", b"left/", b"left0")
 
 
-def test_a_caller_that_retried_elsewhere_keeps_its_place(begin: Begin, grant: Grant, ask: Ask) -> None:
+def test_a_caller_that_retried_elsewhere_keeps_its_queue_position(begin: Begin, grant: Grant, ask: Ask) -> None:
     owner, lease, last = (grant() for _ in range(3))
     _, key = begin(LOCK + "Lock", b"again", owner).result()
     first = begin(LOCK + "Lock", b"again", lease)
@@ -143,7 +143,9 @@ def test_a_caller_that_retried_elsewhere_keeps_its_place(begin: Begin, grant: Gr
     assert second.result()[1] == b"again/%x" % lease
 
 
-def test_locks_of_coord_s_own_clients_are_the_same(begin: Begin, grant: Grant, node: NodeProcess, ask: Ask) -> None:
+def test_the_lock_service_shares_its_locks_with_coords_own_clients(
+    begin: Begin, grant: Grant, node: NodeProcess, ask: Ask
+) -> None:
     with coord.connect_sync(node.endpoint) as client, client.session(ttl=30) as session:
         with session.lock("shared"):
             waiting = begin(LOCK + "Lock", b"shared", grant())
@@ -181,7 +183,7 @@ def test_a_leader_is_elected_observed_and_followed(begin: Begin, grant: Grant, a
     observing.cancel()
 
 
-def test_errors_are_etcds_to_the_letter(begin: Begin, grant: Grant, ask: Ask) -> None:
+def test_error_texts_equal_etcds(begin: Begin, grant: Grant, ask: Ask) -> None:
     unknown = grpc.StatusCode.UNKNOWN
     no_lease = unknown, "etcdserver: requested lease not found"
     assert refusal(begin(LOCK + "Lock", b"x", 7)) == no_lease

@@ -92,14 +92,16 @@ def pairs(ask: Ask) -> list[Any]:
 
 
 @pytest.fixture
-def roomy(node: NodeProcess) -> Iterator[grpc.Channel]:
+def unlimited_channel(node: NodeProcess) -> Iterator[grpc.Channel]:
     with grpc.insecure_channel(node.endpoint, [("grpc.max_receive_message_length", -1)]) as channel:
         yield channel
 
 
-def test_a_range_above_the_size_of_a_reply_is_whole(pairs: list[Any], roomy: grpc.Channel) -> None:
+def test_a_range_above_the_size_of_a_reply_is_whole(pairs: list[Any], unlimited_channel: grpc.Channel) -> None:
     def call(method: str, *fields: Any) -> list[Any]:
-        answer = roomy.unary_unary(f"/etcdserverpb.KV/{method}")(write(f"{method}Request", fields), timeout=60)
+        answer = unlimited_channel.unary_unary(f"/etcdserverpb.KV/{method}")(
+            write(f"{method}Request", fields), timeout=60
+        )
         return read(f"{method}Response", answer)
 
     is_same = call("Range", *RANGE[:2], COUNT - 1)[1:] == [pairs[:-1], True, COUNT]
@@ -114,9 +116,9 @@ def test_a_range_above_the_size_of_a_reply_is_whole(pairs: list[Any], roomy: grp
     assert is_same
 
 
-def test_a_range_in_a_nested_transaction_is_whole(pairs: list[Any], roomy: grpc.Channel) -> None:
+def test_a_range_in_a_nested_transaction_is_whole(pairs: list[Any], unlimited_channel: grpc.Channel) -> None:
     request = write("TxnRequest", [[], [[None, None, None, [[], [[RANGE]], []]]], []])
-    _, _, (outer,) = read("TxnResponse", roomy.unary_unary("/etcdserverpb.KV/Txn")(request, timeout=60))
+    _, _, (outer,) = read("TxnResponse", unlimited_channel.unary_unary("/etcdserverpb.KV/Txn")(request, timeout=60))
     (inner,) = outer[3][2]
     is_same = inner[0][1:] == [pairs, False, COUNT]
     assert is_same

@@ -31,7 +31,9 @@ def save(channel: grpc.Channel) -> Any:
     return channel.unary_stream(PATH)(write("SnapshotRequest", []), timeout=60)
 
 
-def test_the_file_is_whole_and_says_how_much_is_left(channel: grpc.Channel, ask: Ask, tmp_path: Path) -> None:
+def test_a_snapshot_is_complete_and_reports_its_remaining_bytes(
+    channel: grpc.Channel, ask: Ask, tmp_path: Path
+) -> None:
     large = bytes(range(256)) * 2000
     ask("KV/Put", b"small", b"1")
     ask("KV/Put", b"large", large)
@@ -47,7 +49,7 @@ def test_the_file_is_whole_and_says_how_much_is_left(channel: grpc.Channel, ask:
     assert [(key, value) for key, _, _, _, value, _ in rows][-2:] == [(b"small", b"1"), (b"large", large)]
 
 
-def test_the_json_gateway_sends_the_same(node: NodeProcess, ask: Ask, tmp_path: Path) -> None:
+def test_the_json_gateway_sends_the_same_snapshot(node: NodeProcess, ask: Ask, tmp_path: Path) -> None:
     ask("KV/Put", b"small", b"1")
     request = urllib.request.Request(f"http://{node.endpoint}/v3/maintenance/snapshot", data=b"{}")
     with urllib.request.urlopen(request, timeout=60) as answer:

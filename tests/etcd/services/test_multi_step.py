@@ -123,7 +123,7 @@ def assert_leaves(node: ManualNode) -> None:
     assert not node.asked
 
 
-def test_a_call_that_is_cancelled_before_its_key_is_written_leaves_none(node: ManualNode) -> None:
+def test_a_call_cancelled_before_its_key_is_written_leaves_no_key(node: ManualNode) -> None:
     call = begin(node, Lock, b"lock", LEASE)
     call.end()
     node.answer(Op.TXN, entered(OTHER))

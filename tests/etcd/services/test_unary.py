@@ -92,9 +92,7 @@ def test_an_alarm_is_activated_listed_and_deactivated(ask: Ask) -> None:
         ("Cluster/MemberRemove", [7], grpc.StatusCode.NOT_FOUND, "etcdserver: member not found"),
     ],
 )  # fmt: skip
-def test_errors_are_etcds_to_the_letter(
-    ask: Ask, method: str, fields: list[Any], code: grpc.StatusCode, text: str
-) -> None:
+def test_error_texts_equal_etcds(ask: Ask, method: str, fields: list[Any], code: grpc.StatusCode, text: str) -> None:
     with pytest.raises(grpc.RpcError) as caught:
         ask(method, *fields)
     assert (caught.value.code(), caught.value.details()) == (code, text)
@@ -136,7 +134,7 @@ def test_there_are_no_users_and_roles(channel: grpc.Channel, method: str, text: 
     assert channel.unary_unary("/etcdserverpb.Auth/UserList")(b"", timeout=30)
 
 
-def test_what_etcd_answers_without_a_header_has_none(channel: grpc.Channel, ask: Ask) -> None:
+def test_responses_have_no_header_where_etcds_have_none(channel: grpc.Channel, ask: Ask) -> None:
     member = ask("Maintenance/Status")[3]
     assert ask("Maintenance/MoveLeader", member) == [None]
     assert channel.unary_unary("/etcdserverpb.Maintenance/Defragment")(b"", timeout=30) == b""
@@ -159,7 +157,7 @@ def test_a_range_of_any_size_equals_its_pages(channel: grpc.Channel, ask: Ask) -
     assert ask("KV/Range", b"many/", b"many0", 2000)[1:] == [pages[:2000], True, 3000]
 
 
-def test_a_cancelled_large_range_disturbs_nobody(ask: Ask, channel: grpc.Channel) -> None:
+def test_a_cancelled_large_range_does_not_affect_other_calls(ask: Ask, channel: grpc.Channel) -> None:
     for part in range(30):
         puts = [[None, [b"given_up/%d/%d" % (part, n), bytes(100), 0, *[False] * 3], None, None] for n in range(100)]
         ask("KV/Txn", [], puts, [])

@@ -52,7 +52,9 @@ def is_allowed(auth: AuthStore, op: int, arguments: list[Any]) -> bool:
 
 
 @pytest.mark.parametrize(("reads", "writes"), list(product(GRANTS, repeat=2)))
-def test_the_first_check_of_a_user_is_like_all_later_ones(reads: tuple[bytes, ...], writes: tuple[bytes, ...]) -> None:
+def test_the_first_permission_check_of_a_user_equals_later_ones(
+    reads: tuple[bytes, ...], writes: tuple[bytes, ...]
+) -> None:
     for op, arguments in requests():
         auth = state(reads, writes)
         assert is_allowed(auth, op, arguments) == is_allowed(auth, op, arguments), (op, arguments)

@@ -20,7 +20,7 @@ KEY = {0: (2, b"a key for tokens")}
 
 
 def change(rig: Rig, op: Op, *arguments: Any, user: str = "root") -> Answer:
-    return rig.entry([0, int(op), None, list(arguments)], settled=KEY, user=user)[0]
+    return rig.entry([0, int(op), None, list(arguments)], resolved=KEY, user=user)[0]
 
 
 def must(answer: Answer) -> None:
@@ -105,7 +105,7 @@ def test_a_fence_shows_whether_a_key_exists_and_so_needs_read_permission(rig: Ri
     assert write(rig, PUT, OWN, b"x", guard=[b"app/1", 2]).ok
 
 
-def test_who_cannot_write_a_key_cannot_end_or_prolong_its_lease(rig: Rig) -> None:
+def test_a_user_who_cannot_write_a_key_cannot_revoke_or_renew_its_lease(rig: Rig) -> None:
     must(write(rig, GRANT, 60, 5))
     must(write(rig, PUT, b"secret", b"x", 5, user="root"))
     for op, arguments in ((REVOKE, [5]), (PUT, [OWN, b"x", 5]), (TXN, [[], [[PUT, [OWN, b"x", 5]]], []])):
@@ -115,7 +115,7 @@ def test_who_cannot_write_a_key_cannot_end_or_prolong_its_lease(rig: Rig) -> Non
     assert write(rig, COMPACT, 3, user=SYSTEM.name).ok
 
 
-def test_nobody_gets_the_recorded_answers_of_another_user(rig: Rig) -> None:
+def test_a_user_never_gets_the_recorded_answers_of_another_user(rig: Rig) -> None:
     """S18: clients have small numbers that can be guessed."""
     client = rig.entry([0, 7, None, []], user="root")[0].result
     deletion = [1, DELETE, None, [b"secret", b"", True]]
@@ -139,7 +139,7 @@ def test_permissions_are_lost_and_gained_at_once(rig: Rig) -> None:
     assert write(rig, PUT, OWN, b"x", user="").ok
 
 
-def test_a_restart_changes_nothing(rig: Rig) -> None:
+def test_users_and_roles_survive_a_restart(rig: Rig) -> None:
     before = rig.machine.auth.copy()
     rig.reload()
     assert rig.machine.auth.copy() == before
@@ -160,7 +160,7 @@ def test_a_restart_changes_nothing(rig: Rig) -> None:
         (Op.USER_REVOKE, ["root", "root"], "invalid auth management"),
     ],
 )
-def test_mistakes_have_etcd_s_words(rig: Rig, op: Op, arguments: list[Any], text: str) -> None:
+def test_auth_errors_have_etcds_texts(rig: Rig, op: Op, arguments: list[Any], text: str) -> None:
     before = rig.machine.auth.copy()
     assert change(rig, op, *arguments).result[1] == f"etcdserver: {text}"
     assert rig.machine.auth.copy() == before
@@ -174,7 +174,7 @@ def test_authentication_is_enabled_only_with_a_root_that_can_disable_it() -> Non
     assert change(rig, Op.AUTH_ENABLE).result[1] == "etcdserver: root user does not have root role"
 
 
-def test_a_release_without_users_cannot_come_back_while_there_are_some(rig: Rig) -> None:
+def test_the_cluster_version_cannot_be_lowered_while_users_exist(rig: Rig) -> None:
     rig.apply(encode_version(1))
     assert rig.machine.version == NEWEST
     must(change(rig, Op.AUTH_DISABLE))
@@ -186,7 +186,7 @@ def test_a_release_without_users_cannot_come_back_while_there_are_some(rig: Rig)
     assert change(rig, Op.ROLE_ADD, "app").result == ("Unimplemented", "coord: this release knows no write with op 16")
 
 
-def test_two_passwords_count_until_the_old_one_is_ended(rig: Rig) -> None:
+def test_both_passwords_are_valid_until_the_old_one_is_revoked(rig: Rig) -> None:
     old, new, newest = (hash_password(word, bytes(SALT_BYTES)) for word in ("old", "new", "newest"))
     auth = rig.machine.auth
     must(change(rig, Op.USER_PASSWORD, "ann", old))
@@ -206,7 +206,7 @@ def test_two_passwords_count_until_the_old_one_is_ended(rig: Rig) -> None:
     assert "unknown order 3" in change(rig, Op.USER_PASSWORD, "ann", "", 3).result[1]
 
 
-def test_a_plain_change_of_the_password_ends_both(rig: Rig) -> None:
+def test_a_plain_password_change_revokes_both_passwords(rig: Rig) -> None:
     """Whoever changes a stolen password must not have to think of an older one."""
     for word, old in (("1", OldPassword.ENDS), ("2", OldPassword.STAYS), ("3", OldPassword.ENDS)):
         must(change(rig, Op.USER_PASSWORD, "ann", hash_password(word, bytes(SALT_BYTES)), old))
@@ -228,7 +228,7 @@ def test_the_role_backup_reads_and_saves_everything_and_changes_nothing(rig: Rig
         auth.check("ann", Method.SNAPSHOT, [])
 
 
-def test_a_role_of_the_users_own_named_backup_means_what_it_says(rig: Rig) -> None:
+def test_a_user_defined_role_named_backup_has_only_its_own_permissions(rig: Rig) -> None:
     """An imported etcd may have one, and its users must not gain permissions by the move."""
     must(change(rig, Op.ROLE_ADD, "backup"))
     must(change(rig, Op.ROLE_GRANT, "backup", READ, b"app/1"))

@@ -1,4 +1,4 @@
-"""Who is connected to a member, and who was lately."""
+"""The clients that are connected to a member, and those that were recently."""
 
 from __future__ import annotations
 

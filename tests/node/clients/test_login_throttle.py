@@ -1,4 +1,4 @@
-"""Whoever tries thousands of passwords keeps nobody else from logging in."""
+"""A client that tries thousands of passwords keeps no other from logging in."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from coord.node.clients.login_throttle import WRONG_PER_S, LoginThrottle
 from tests.node.held_worker import HeldWorker
 
 
-def test_addresses_take_turns() -> None:
+def test_login_attempts_are_served_round_robin_by_address() -> None:
     worker, order = HeldWorker(), list[str]()
     throttle = LoginThrottle(worker)
 

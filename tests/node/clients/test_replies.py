@@ -14,7 +14,7 @@ HEADS = (0, 1, 23, 24, 0xFF, 0x100, 1023, 1024, 0xFFFF, 0x10000, 0xFFFFFFFF, 0x1
 
 
 @pytest.mark.parametrize("request_id", HEADS)
-def test_the_reply_that_carries_an_answer(request_id: int) -> None:
+def test_a_recorded_answer_is_encoded_as_its_reply(request_id: int) -> None:
     refusal = InvalidArgument("no")
     for revision in HEADS:
         for payload in (NULL, encode([7, 10])):

@@ -1,4 +1,4 @@
-"""S1, S2: which members are accepted, and what the others are told to do."""
+"""S1, S2: which members are accepted, and which remedy the refused ones get."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def welcomed(hello: Hello, local: LocalView) -> Welcome:
     return answer
 
 
-def test_a_member_is_welcomed_by_whom_it_called() -> None:
+def test_a_valid_hello_gets_a_welcome_from_the_dialed_member() -> None:
     assert welcomed(HELLO, LOCAL) == Welcome(CLUSTER, N1, N2, (member(N1), member(N2), member(N3)), 101, 5, 55, N3)
 
 
@@ -76,7 +76,7 @@ def test_a_member_is_welcomed_by_whom_it_called() -> None:
         pytest.param({"purpose": Purpose.SNAPSHOT}, {}, id="a snapshot"),
     ],
 )
-def test_welcome(hello: dict[str, Any], local: dict[str, Any]) -> None:
+def test_valid_hellos_are_welcomed(hello: dict[str, Any], local: dict[str, Any]) -> None:
     welcomed(evolve(HELLO, **hello), evolve(LOCAL, **local))
 
 
@@ -138,7 +138,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("hello", "local", "code", "text"), REFUSED)
-def test_refusal(hello: dict[str, Any], local: dict[str, Any], code: RefusalCode, text: str) -> None:
+def test_invalid_hellos_are_refused(hello: dict[str, Any], local: dict[str, Any], code: RefusalCode, text: str) -> None:
     answer = check_hello(evolve(HELLO, **hello), evolve(LOCAL, **local))
     assert isinstance(answer, Refusal), answer
     assert answer.code is code
@@ -165,14 +165,14 @@ def test_the_published_incarnation_overrides_the_one_that_was_seen() -> None:
     welcomed(HELLO, local)
 
 
-def test_before_there_is_a_cluster_equal_flags_are_proof() -> None:
+def test_before_bootstrap_equal_flags_identify_the_cluster() -> None:
     hello = evolve(HELLO, cluster_id=0)
     assert welcomed(hello, UNFOUNDED) == Welcome(0, N1, N2, (), 101, 5, 55, N3)
     known = evolve(UNFOUNDED, peers={N2: (102, 3, 33)})
     assert isinstance(check_hello(evolve(hello, incarnation=9), known), Refusal), "S1: it may have voted before"
 
 
-# ---- a member that waits to be told its id
+# ---- a member that waits to be assigned its id
 
 
 def test_a_joiner_is_assigned_its_id() -> None:
@@ -198,7 +198,7 @@ def test_a_joiner_is_refused(local: LocalView, code: RefusalCode, text: str) -> 
     assert text in answer.text
 
 
-def test_what_may_pass_and_what_does_not() -> None:
+def test_only_some_refusal_codes_are_temporary() -> None:
     assert {code for code in RefusalCode if not code.is_final} == {
         RefusalCode.NOT_READY,
         RefusalCode.RETURNING,
@@ -269,7 +269,7 @@ def test_a_rolled_back_member_is_refused_until_it_takes_a_new_incarnation() -> N
     assert code_of(check_hello(HELLO, local)) is RefusalCode.OLD_BOOT
 
 
-def test_when_all_count_a_rolled_back_member_is_accepted_but_no_clone_of_it() -> None:
+def test_when_rolled_back_members_count_they_are_accepted_but_their_clones_are_not() -> None:
     """It still lacks what it had acknowledged, and is not refused for that again."""
     hello = evolve(
         HELLO, incarnation=112, last_index=9, knowledge=Knowledge(last=(3, 9), is_rejoining=True, former=(102,))
@@ -281,8 +281,8 @@ def test_when_all_count_a_rolled_back_member_is_accepted_but_no_clone_of_it() ->
 
 def test_a_member_with_another_history_is_refused_whatever_it_has_learned_since() -> None:
     local = evolve(LOCAL, went_on_without=lambda term, index: (term, index) == (2, 100))
-    told = Knowledge(committed=(3, 120), last=(2, 100), held=(2, 100))
-    assert code_of(check_hello(evolve(HELLO, knowledge=told), local)) is RefusalCode.OTHER_INCARNATION
+    knowledge = Knowledge(committed=(3, 120), last=(2, 100), held=(2, 100))
+    assert code_of(check_hello(evolve(HELLO, knowledge=knowledge), local)) is RefusalCode.OTHER_INCARNATION
 
 
 # ---- the dialer's side
@@ -295,7 +295,7 @@ def test_a_welcome_is_accepted() -> None:
     assert check_welcome(WELCOME, N2, LOCAL) is None
     assert check_welcome(WELCOME, 0, LOCAL) is None
     assert check_welcome(evolve(WELCOME, cluster_id=0), N2, LOCAL) is None
-    assert check_welcome(evolve(WELCOME, member=0, incarnation=9), 0, LOCAL) is None, "it waits to be told its id"
+    assert check_welcome(evolve(WELCOME, member=0, incarnation=9), 0, LOCAL) is None, "it waits to be assigned its id"
 
 
 @pytest.mark.parametrize(

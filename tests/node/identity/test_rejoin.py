@@ -10,155 +10,155 @@ from coord.limits import PEER_LINKS_MAX
 from coord.protocol.entries import Member
 from coord.protocol.ops import Method
 from coord.testing.cluster import leaves
-from tests.node.cluster_rig import Trial, play_three, until
+from tests.node.cluster_rig import ClusterRig, play_on_cluster, until
 
 
-async def roll_back(trial: Trial, *names: str) -> None:
+async def roll_back(cluster: ClusterRig, *names: str) -> None:
     """Let members acknowledge writes, then roll their disks back to the state before these writes."""
-    copies = {name: trial.hosts[name].image() for name in names}
-    witness = next(name for name in trial.nodes if name not in names)
+    copies = {name: cluster.hosts[name].image() for name in names}
+    witness = next(name for name in cluster.nodes if name not in names)
     for number in range(5):
-        await trial.client(witness).put(b"acknowledged/%d" % number, b"yes")
+        await cluster.client(witness).put(b"acknowledged/%d" % number, b"yes")
     await trio.sleep(0.5)
     for name, copy in copies.items():
-        await trial.kill(name)
-        trial.hosts[name].roll_back(copy)
+        await cluster.kill(name)
+        cluster.hosts[name].roll_back(copy)
 
 
 def test_a_rolled_back_member_rejoins_by_itself() -> None:
-    async def story(trial: Trial) -> None:
-        await trial.leader()
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.leader()
         await trio.sleep(1)
-        await roll_back(trial, "n3")
-        await trial.start("n3")
-        node = trial.nodes["n3"]
+        await roll_back(cluster, "n3")
+        await cluster.start("n3")
+        node = cluster.nodes["n3"]
         await until(lambda: bool(node.env.directory.history.former) and not node.rejoin.is_rejoining)
         await until(lambda: not node.publication.is_blank)
-        await trial.kill("n1")
-        await trial.leader()
-        await trial.client("n3").put(b"a", b"1")
-        assert await trial.client("n3").get(b"acknowledged/4") == b"yes"
+        await cluster.kill("n1")
+        await cluster.leader()
+        await cluster.client("n3").put(b"a", b"1")
+        assert await cluster.client("n3").get(b"acknowledged/4") == b"yes"
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_several_refusals_at_once_make_one_new_incarnation() -> None:
     """Otherwise the others would know one incarnation while the member already uses the next."""
 
-    async def story(trial: Trial) -> None:
-        await trial.leader()
-        rejoin = trial.nodes["n3"].rejoin
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.leader()
+        rejoin = cluster.nodes["n3"].rejoin
         about = rejoin.incarnation
         for _ in range(2):
             rejoin.on_own_rollback("told by each of the others", about)
         assert rejoin.directory.history.former == (about,)
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_a_cluster_with_most_disks_rolled_back_continues_with_what_is_left() -> None:
     """This happens when all machines are restored. If all these members were rejected, no quorum could form again."""
 
-    async def story(trial: Trial) -> None:
-        await trial.leader()
-        await roll_back(trial, "n1", "n2")
-        await trial.kill("n3")
-        await trial.start("n1", "n2", "n3")
-        await trial.leader(within_s=30.0)
-        await trial.agree()
-        assert await trial.client("n1").get(b"acknowledged/0") == b"yes"
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.leader()
+        await roll_back(cluster, "n1", "n2")
+        await cluster.kill("n3")
+        await cluster.start("n1", "n2", "n3")
+        await cluster.leader(within_s=30.0)
+        await cluster.agree()
+        assert await cluster.client("n1").get(b"acknowledged/0") == b"yes"
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
-def test_a_restarted_member_that_waits_for_a_dead_one_misses_no_leader() -> None:
-    async def story(trial: Trial) -> None:
-        await trial.leader()
-        await trial.kill("n3")
-        await trial.kill("n2")
-        await trial.start("n2")
+def test_a_restarted_member_that_waits_for_a_dead_one_logs_no_missing_leader() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.leader()
+        await cluster.kill("n3")
+        await cluster.kill("n2")
+        await cluster.start("n2")
         await trio.sleep(0.9)
-        assert not trial.nodes["n2"].raft.leader_id
+        assert not cluster.nodes["n2"].raft.leader_id
         await trio.sleep(1.0)
-        assert trial.nodes["n2"].raft.leader_id
-        assert not trial.hosts["n2"].log.of("cluster.leader.missing")
+        assert cluster.nodes["n2"].raft.leader_id
+        assert not cluster.hosts["n2"].log.of("cluster.leader.missing")
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_a_rolled_back_member_of_two_still_counts() -> None:
-    async def story(trial: Trial) -> None:
-        await trial.leader()
-        [row] = [row for row in trial.nodes["n1"].machine.members.values() if row.name == "n3"]
-        await trial.client("n1").request(Method.MEMBER_REMOVE, [[row.id]])
-        await trial.kill("n3")
-        await roll_back(trial, "n2")
-        await trial.start("n2")
-        await trial.leader(within_s=30.0)
-        await trial.agree()
-        assert await trial.client("n2").get(b"acknowledged/4") == b"yes"
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.leader()
+        [row] = [row for row in cluster.nodes["n1"].machine.members.values() if row.name == "n3"]
+        await cluster.client("n1").request(Method.MEMBER_REMOVE, [[row.id]])
+        await cluster.kill("n3")
+        await roll_back(cluster, "n2")
+        await cluster.start("n2")
+        await cluster.leader(within_s=30.0)
+        await cluster.agree()
+        assert await cluster.client("n2").get(b"acknowledged/4") == b"yes"
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_a_member_stops_if_only_it_has_what_the_others_lost() -> None:
     """No guarantee covers this loss, but it must be noticed: the member would give other answers than the rest."""
 
-    async def story(trial: Trial) -> None:
-        await trial.leader()
-        await trial.kill("n1")
-        await trial.leader()
-        await roll_back(trial, "n3")
-        await trial.kill("n2")
-        await trial.start("n1", "n3")
-        await trial.client(await trial.leader(within_s=30.0)).put(b"a", b"1")
-        await trial.start("n2")
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.leader()
+        await cluster.kill("n1")
+        await cluster.leader()
+        await roll_back(cluster, "n3")
+        await cluster.kill("n2")
+        await cluster.start("n1", "n3")
+        await cluster.client(await cluster.leader(within_s=30.0)).put(b"a", b"1")
+        await cluster.start("n2")
         await trio.sleep(30)
 
     with pytest.raises(BaseExceptionGroup) as caught:
-        play_three(story)
+        play_on_cluster(scenario)
     [error] = leaves(caught.value)
     assert isinstance(error, DataDirError)
     assert "the others went on without it" in str(error)
     assert "Keep a copy of its --data-dir" in str(error)
 
 
-def test_a_hello_that_is_overtaken_by_acknowledgements_is_no_sign_of_a_lost_disk() -> None:
-    """The hello tells where the log ended when it was sent. Meanwhile its sender has taken more from the leader."""
+def test_a_hello_overtaken_by_acknowledgements_does_not_indicate_a_disk_rollback() -> None:
+    """The hello says where the log ended when it was sent. Meanwhile its sender has taken more from the leader."""
 
-    async def story(trial: Trial) -> None:
-        leader = await trial.leader()
-        slow, receiver = trial.followers()
-        trial.network.reset(slow, receiver)
-        trial.network.slow(slow, receiver, 0.15)
-        before = trial.nodes[slow].rejoin.incarnation
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = await cluster.leader()
+        slow, receiver = cluster.followers()
+        cluster.network.reset(slow, receiver)
+        cluster.network.slow(slow, receiver, 0.15)
+        before = cluster.nodes[slow].rejoin.incarnation
         for number in range(100):
-            await trial.client(leader).put(b"k", b"%d" % number)
-            trial.nodes[receiver].rejoin.on_knowledge(
-                trial.nodes[leader].member_id, trial.nodes[leader].rejoin.knowledge()
+            await cluster.client(leader).put(b"k", b"%d" % number)
+            cluster.nodes[receiver].rejoin.on_knowledge(
+                cluster.nodes[leader].member_id, cluster.nodes[leader].rejoin.knowledge()
             )
             await trio.sleep(0.02)
-        await until(lambda: trial.nodes[slow].peers.is_linked(trial.nodes[receiver].member_id))
-        assert not trial.hosts[slow].log.of("node.past.lost")
-        assert trial.nodes[slow].rejoin.incarnation == before
-        assert not trial.nodes[receiver].rejoin.blank()
+        await until(lambda: cluster.nodes[slow].peers.is_linked(cluster.nodes[receiver].member_id))
+        assert not cluster.hosts[slow].log.of("node.past.lost")
+        assert cluster.nodes[slow].rejoin.incarnation == before
+        assert not cluster.nodes[receiver].rejoin.blank()
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_a_leader_publishes_a_new_incarnation_that_its_disk_already_knows() -> None:
     """S35: it has accepted the member while all counted, or before it had a cluster, and may have restarted since."""
 
-    async def story(trial: Trial) -> None:
-        leader = trial.nodes[await trial.leader()]
-        node = trial.nodes[trial.followers()[0]]
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = cluster.nodes[await cluster.leader()]
+        node = cluster.nodes[cluster.followers()[0]]
         node.rejoin.on_own_rollback("refused by a member", node.rejoin.incarnation)
         options = node.options
         leader.env.directory.remember_peer(node.member_id, options.incarnation, options.boot, options.nonce)
         assert node.rejoin.is_rejoining
         await until(lambda: not node.rejoin.is_rejoining)
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 @pytest.mark.parametrize("remedy", ["start the fifth", "stop the rolled-back member"])
@@ -168,46 +168,46 @@ def test_three_of_five_wait_while_a_rolled_back_member_has_the_longest_log(remed
     And S33 lets it count only when every voter answers. So either remedy is the operator's.
     """
 
-    async def story(trial: Trial) -> None:
-        longest = await trial.leader()
+    async def scenario(cluster: ClusterRig) -> None:
+        longest = await cluster.leader()
         await trio.sleep(1)
-        *three, fifth = trial.followers()
+        *three, fifth = cluster.followers()
         for name in (*three, fifth):
-            await trial.kill(name)
+            await cluster.kill(name)
         with trio.move_on_after(0.2):
-            await trial.client(longest).put(b"tail", b"yes")
-        await trial.kill(longest)
-        copy = trial.hosts[longest].image()
+            await cluster.client(longest).put(b"tail", b"yes")
+        await cluster.kill(longest)
+        copy = cluster.hosts[longest].image()
         # One member sees a later start, and so detects the rollback.
-        await trial.start(longest, three[0])
+        await cluster.start(longest, three[0])
         await trio.sleep(0.5)
-        await trial.kill(longest)
-        trial.hosts[longest].roll_back(copy)
-        await trial.start(longest, *three[1:])
-        await until(lambda: trial.nodes[longest].rejoin.is_rejoining)
+        await cluster.kill(longest)
+        cluster.hosts[longest].roll_back(copy)
+        await cluster.start(longest, *three[1:])
+        await until(lambda: cluster.nodes[longest].rejoin.is_rejoining)
         with pytest.raises(trio.TooSlowError):
-            await until(lambda: any(node.raft.leader_id for node in trial.nodes.values()), 6.0, each_s=0.05)
+            await until(lambda: any(node.raft.leader_id for node in cluster.nodes.values()), 6.0, each_s=0.05)
         if remedy == "start the fifth":
-            await trial.start(fifth)
+            await cluster.start(fifth)
         else:
-            await trial.kill(longest)
-            await trial.leader()
-            await trial.start(longest)
-        await trial.leader()
-        await until(lambda: not trial.nodes[longest].rejoin.is_rejoining)
-        assert await trial.client(longest).get(b"tail") == (b"yes" if remedy == "start the fifth" else None)
+            await cluster.kill(longest)
+            await cluster.leader()
+            await cluster.start(longest)
+        await cluster.leader()
+        await until(lambda: not cluster.nodes[longest].rejoin.is_rejoining)
+        assert await cluster.client(longest).get(b"tail") == (b"yes" if remedy == "start the fifth" else None)
 
-    play_three(story, names=("n1", "n2", "n3", "n4", "n5"))
+    play_on_cluster(scenario, names=("n1", "n2", "n3", "n4", "n5"))
 
 
 def test_a_node_dials_a_bounded_number_of_members_that_its_log_does_not_know() -> None:
     """The newest stay, because one of them may be the leader of a member whose disk is older than it."""
 
-    async def story(trial: Trial) -> None:
-        node = trial.nodes["n1"]
+    async def scenario(cluster: ClusterRig) -> None:
+        node = cluster.nodes["n1"]
         unknown = range(1, PEER_LINKS_MAX + 11)
         for member in unknown:
             node.discover(Member(member, f"x{member}", (f"http://x{member}:7380",), ()))
         assert node.peers.traffic().keys() == {*unknown[10:], *node.members()} - {node.member_id}
 
-    play_three(story)
+    play_on_cluster(scenario)

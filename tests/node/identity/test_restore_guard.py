@@ -25,5 +25,7 @@ ALONE = tuple(evolve(member, incarnation=0) if member.id != 2 else member for me
         (restored_id(OLD, 2000), ALONE, "one restored node is enough, but there is also n2"),
     ],
 )
-def test_the_reason_fits_the_other_cluster(cluster_id: int, members: tuple[Member, ...], told: str) -> None:
+def test_the_reason_for_waiting_describes_the_other_cluster(
+    cluster_id: int, members: tuple[Member, ...], told: str
+) -> None:
     assert why_waiting(OWN, {"n2": Welcome(cluster_id, 2, 1, members, 2, 1, 1, 0)}).startswith(told)

@@ -36,7 +36,7 @@ def left_ms(rig: LessorRig, lease: int) -> list[int]:
     return [left for entry in rig.checkpointed() for one, left in entry if one == lease]
 
 
-def test_only_a_lease_that_missed_a_renewal_is_checkpointed_and_again_as_it_grows_old() -> None:
+def test_only_a_lease_that_missed_a_renewal_is_checkpointed_and_then_periodically() -> None:
     """S23: the first checkpoint comes below half of the TTL, and the next ones every max(TTL/8, 1 s)."""
     rig = leading(ttl_s=20)
     rig.grant(9, 5)
@@ -50,7 +50,7 @@ def test_only_a_lease_that_missed_a_renewal_is_checkpointed_and_again_as_it_grow
     assert [left // 1000 for left in left_ms(rig, 9)] == [2, 1, 0]
 
 
-def test_a_new_leader_counts_what_a_checkpoint_left_and_else_the_full_ttl() -> None:
+def test_a_new_leader_uses_the_checkpointed_time_or_else_the_full_ttl() -> None:
     rig = leading(ttl_s=20)
     rig.wait(13)
     rig.commit()
@@ -111,7 +111,7 @@ def test_a_renewal_waits_for_the_entry_that_clears_a_checkpoint() -> None:
         assert rig.lessor.remaining_s(8) == 20
 
 
-def test_time_is_given_before_the_entry_is_applied_and_nothing_is_written_down_meanwhile() -> None:
+def test_a_renewal_extends_the_lease_while_its_checkpoint_is_being_cleared() -> None:
     """A renewal that came in time must not fail because its entry takes long."""
     rig = leading(ttl_s=20)
     rig.wait(19.5)
@@ -125,7 +125,7 @@ def test_time_is_given_before_the_entry_is_applied_and_nothing_is_written_down_m
     assert left_ms(rig, 8) == [], "a checkpoint behind the clearing would stand when the renewal is acknowledged"
 
 
-def test_a_checkpoint_that_is_not_cleared_is_found_by_a_leader_that_leads_again() -> None:
+def test_a_reelected_leader_sees_a_checkpoint_that_was_not_cleared() -> None:
     """Its earlier requests to clear the checkpoint ended with its term. Callers that still wait make it ask again."""
     rig = leading(ttl_s=20)
     rig.wait(11)
@@ -144,7 +144,7 @@ def test_a_checkpoint_that_is_not_cleared_is_found_by_a_leader_that_leads_again(
     assert rig.machine.lease_remaining_ms(8) == 0
 
 
-def test_a_full_queue_only_delays() -> None:
+def test_a_full_proposal_queue_only_delays_checkpoints() -> None:
     rig = leading(ttl_s=20)
     rig.wait(9)
     rig.has_capacity = False
@@ -162,7 +162,7 @@ def test_a_full_queue_only_delays() -> None:
     assert left_ms(rig, 8) == [0]
 
 
-def test_a_lease_that_goes_while_its_checkpoint_is_under_way_leaves_nothing() -> None:
+def test_a_lease_revoked_during_its_checkpoint_leaves_no_state() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         for _ in range(3):
@@ -179,7 +179,7 @@ def test_a_lease_that_goes_while_its_checkpoint_is_under_way_leaves_nothing() ->
     play(scenario)
 
 
-def test_what_is_left_is_rounded_up() -> None:
+def test_the_remaining_time_is_rounded_up() -> None:
     """Even by a fraction of a millisecond, a lease must not expire early."""
     rig = leading(ttl_s=20)
     rig.now = 100.0004
@@ -199,7 +199,7 @@ def test_nothing_is_cleared_for_a_lease_that_was_revoked_meanwhile() -> None:
     assert rig.proposed == []
 
 
-def test_a_lease_that_is_renewed_when_its_time_was_over_is_checked_as_before() -> None:
+def test_a_lease_renewed_after_its_deadline_is_checkpointed_as_before() -> None:
     """Its ReadIndex finds it renewed, and no second one begins. The next missed renewal gets a checkpoint."""
     rig = leading(ttl_s=20)
     rig.wait(20.2)
@@ -218,7 +218,7 @@ def test_a_lease_that_is_renewed_when_its_time_was_over_is_checked_as_before() -
     assert len(left_ms(rig, 8)) == 1
 
 
-def test_a_stall_is_not_in_what_is_left() -> None:
+def test_a_leader_stall_is_not_deducted_from_the_checkpointed_time() -> None:
     """S22: the leader adds its own stalls to every deadline, and so to the time in each checkpoint."""
     rig = leading(ttl_s=20)
     rig.wait(9)
@@ -255,7 +255,7 @@ def test_sessions_that_renew_in_time_cost_no_entries() -> None:
     assert checks < 31 * 10_000
 
 
-def test_ten_thousand_leases_that_miss_are_batched() -> None:
+def test_checkpoints_of_ten_thousand_leases_are_batched() -> None:
     rig = leading(ttl_s=9, count=10_000)
     rig.wait(5)
     entries = rig.checkpointed()
@@ -287,7 +287,7 @@ def test_a_late_keep_alive_is_answered_after_its_checkpoint_is_cleared() -> None
     play(scenario)
 
 
-def test_a_restart_counts_from_a_checkpoint() -> None:
+def test_a_restart_resumes_the_ttl_from_a_checkpoint() -> None:
     leases: list[int] = []
 
     async def before(host: SimHost, node: Node) -> None:

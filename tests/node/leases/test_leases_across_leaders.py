@@ -12,7 +12,7 @@ from coord.protocol.entries import decode_entry
 from coord.protocol.ops import EntryKind, Method, Op
 from coord.testing.cluster import Cluster
 from simulators.nodes.convergence import state_of
-from tests.node.members.test_clients_of_members import client, play, settled
+from tests.node.members.test_clients_of_members import client, play, stable_roles
 
 TTL_S = 20
 
@@ -46,7 +46,7 @@ def expired_at(cluster: Cluster, lease: int) -> float | None:
 @pytest.mark.parametrize("seed", range(4))
 def test_a_renewal_whose_leader_dies_before_its_checkpoint_is_cleared_is_answered_by_the_next(seed: int) -> None:
     async def scenario(cluster: Cluster) -> None:
-        leader, (one, _) = await settled(cluster)
+        leader, (one, _) = await stable_roles(cluster)
         lease = await grant(cluster, one)
         await trio.sleep(TTL_S * 0.7)
         assert cluster.node(one).machine.lease_remaining_ms(lease)
@@ -79,7 +79,7 @@ def test_a_renewal_whose_leader_dies_before_its_checkpoint_is_cleared_is_answere
 
 def test_a_leader_that_is_cut_off_acknowledges_no_renewal_that_waits() -> None:
     async def scenario(cluster: Cluster) -> None:
-        leader, followers = await settled(cluster)
+        leader, followers = await stable_roles(cluster)
         lease = await grant(cluster, leader)
         await trio.sleep(TTL_S * 0.7)
         for name in followers:
@@ -105,9 +105,9 @@ def test_a_leader_that_is_cut_off_acknowledges_no_renewal_that_waits() -> None:
     play(scenario)
 
 
-def test_sessions_that_renew_in_time_leave_nothing_in_the_log_over_leaders() -> None:
+def test_timely_renewals_add_no_log_entries_across_leader_changes() -> None:
     async def scenario(cluster: Cluster) -> None:
-        _, (one, _) = await settled(cluster)
+        _, (one, _) = await stable_roles(cluster)
         leases = [await grant(cluster, one, 9) for _ in range(20)]
         followed = client(cluster, one)
         applied = cluster.node(one).machine.applied_index
@@ -125,7 +125,7 @@ def test_sessions_that_renew_in_time_leave_nothing_in_the_log_over_leaders() -> 
 @pytest.mark.parametrize("seed", range(4))
 def test_a_dead_holders_lease_lasts_less_than_half_its_ttl_longer_for_each_leader(seed: int) -> None:
     async def scenario(cluster: Cluster) -> None:
-        leader, _ = await settled(cluster)
+        leader, _ = await stable_roles(cluster)
         lease = await grant(cluster, leader)
         granted_at = trio.current_time()
         allowed_s = TTL_S + 0.5
@@ -153,7 +153,7 @@ def test_a_leader_that_is_paused_for_longer_than_the_ttl_writes_nothing_stale() 
     """When it resumes, it still believes that it leads, and that a renewal it has not seen was missed."""
 
     async def scenario(cluster: Cluster) -> None:
-        leader, (one, _) = await settled(cluster)
+        leader, (one, _) = await stable_roles(cluster)
         lease = await grant(cluster, one)
         await trio.sleep(TTL_S / 2 - 0.05)
         cluster.pause(leader)

@@ -69,7 +69,7 @@ def test_keep_alive_renews_and_an_unknown_lease_answers_zero() -> None:
     play(scenario)
 
 
-def test_a_renewal_that_meets_a_proposed_expiry_waits_and_fails() -> None:
+def test_a_renewal_during_a_proposed_expiry_waits_and_fails() -> None:
     """S22: a renewal is never acknowledged while an expiry of the lease is in the log."""
 
     async def scenario(host: SimHost, node: Node) -> None:
@@ -92,7 +92,7 @@ def test_a_renewal_that_meets_a_proposed_expiry_waits_and_fails() -> None:
     play(scenario)
 
 
-def test_time_to_live_counts_down_and_misses_with_minus_one() -> None:
+def test_time_to_live_counts_down_and_is_minus_one_for_an_unknown_lease() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         lease = await grant(client, 10)
@@ -166,7 +166,7 @@ def test_leases_are_listed_by_expiry() -> None:
     play(scenario)
 
 
-def test_leases_that_come_and_go_leave_nothing_behind() -> None:
+def test_granted_and_revoked_leases_leave_no_state() -> None:
     """Jobs may each take a lock on a lease of one day. A revoked lease must not use memory until that day is over."""
 
     async def scenario(host: SimHost, node: Node) -> None:
@@ -213,7 +213,7 @@ def test_a_lease_granted_again_expires_once_and_at_its_new_deadline() -> None:
     play(scenario)
 
 
-def test_a_node_that_starts_late_in_its_machines_life_logs_no_stall() -> None:
+def test_a_large_clock_value_at_start_is_not_logged_as_a_stall() -> None:
     lessor = Lessor(
         machine=StateMachine(MemoryBackend()),
         clock=lambda: 5_000_000.0,
@@ -248,7 +248,7 @@ def test_a_lessor_that_no_longer_leads_proposes_and_counts_nothing() -> None:
     rig.wait(4.8)
     assert len(rig.rounds) == 1, "the whole TTL from the new beginning (S23)"
     rig.wait(0.5)
-    # Raft has seen a higher term, but has not told the lessor yet.
+    # Raft has seen a higher term, but has not notified the lessor yet.
     rig.term = 5
     rig.rounds[1]()
     assert rig.expired() == []
@@ -273,7 +273,7 @@ def test_a_lease_that_falls_due_during_a_read_index_waits_for_the_next() -> None
     assert rig.expired() == [[7], [8]]
 
 
-def test_a_keep_alive_whose_leader_was_deposed_before_it_was_served_is_asked_again() -> None:
+def test_a_keep_alive_is_retried_if_its_leader_is_deposed_before_serving_it() -> None:
     """S9: a deposed leader's view of the leases does not count, even if its last ReadIndex succeeded."""
 
     async def scenario(host: SimHost, node: Node) -> None:
@@ -297,7 +297,7 @@ def test_a_keep_alive_whose_leader_was_deposed_before_it_was_served_is_asked_aga
     play(scenario)
 
 
-def test_a_lease_that_an_alarm_kept_from_ending_ends_behind_it() -> None:
+def test_an_expiry_blocked_by_an_alarm_happens_after_the_alarm() -> None:
     """Its expiry was proposed before the CORRUPT alarm was raised, and applied after it."""
     rig = LessorRig()
     rig.lessor.promote()

@@ -47,7 +47,7 @@ async def renewed(client: SimClient, lease: int) -> int | str:
         ("root", [Op.ROLE_DELETE, "unused"], LEASE, 60, 60),
     ],
 )
-def test_a_renewal_waits_only_for_what_concerns_it(
+def test_a_renewal_waits_only_for_entries_that_affect_its_lease(
     writer: str, write: list[Any], lease: int, before: int | str, after: int | str
 ) -> None:
     async def scenario(_: SimHost, node: Node) -> None:

@@ -30,7 +30,7 @@ def test_nothing_is_due_early_and_all_within_a_tick() -> None:
     assert not wheel._buckets
 
 
-def test_what_is_late_or_too_much_at_once_is_due_at_the_next_call() -> None:
+def test_overdue_and_excess_timers_are_due_at_the_next_call() -> None:
     wheel = TimerWheel(0.1)
     wheel.reset(50.0)
     for lease in range(10):
@@ -46,7 +46,7 @@ def test_what_is_late_or_too_much_at_once_is_due_at_the_next_call() -> None:
     assert sorted([*first[1:], *rest[0], *rest[1]]) == list(range(10))
 
 
-def test_a_new_beginning_forgets_all() -> None:
+def test_reset_drops_all_timers() -> None:
     wheel = TimerWheel(0.1)
     wheel.reset(50.0)
     wheel.set(1, 51.0)

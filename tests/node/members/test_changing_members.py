@@ -15,15 +15,15 @@ from coord.node.node import REMOVED_LINK_GRACE_S, Node
 from coord.protocol.ops import Method
 from coord.protocol.peer.messages import PeerMessage
 from coord.testing.sim.node import SimClient, peer_url
-from tests.node.cluster_rig import NAMES, Trial, play_three, until
+from tests.node.cluster_rig import NAMES, ClusterRig, play_on_cluster, until
 
 ADD, REMOVE, UPDATE, PROMOTE = Method.MEMBER_ADD, Method.MEMBER_REMOVE, Method.MEMBER_UPDATE, Method.MEMBER_PROMOTE
 
 
 @asynccontextmanager
-async def writing(trial: Trial, *names: str) -> AsyncIterator[list[SimClient]]:
+async def writing(cluster: ClusterRig, *names: str) -> AsyncIterator[list[SimClient]]:
     """Write through these members during the block. A write that fails fails the test."""
-    clients = [trial.client(name) for name in names]
+    clients = [cluster.client(name) for name in names]
 
     async def write(client: SimClient) -> None:
         for number in range(1_000_000):
@@ -36,25 +36,25 @@ async def writing(trial: Trial, *names: str) -> AsyncIterator[list[SimClient]]:
         nursery.cancel_scope.cancel()
 
 
-async def grow(trial: Trial, name: str, *, through: str) -> None:
+async def grow(cluster: ClusterRig, name: str, *, through: str) -> None:
     """Add a member, start it, and wait until it votes."""
-    await trial.client(through).request(ADD, [[peer_url(name)]], timeout_ms=20_000)
-    known = tuple(row.peer_urls[0][7:-5] for row in trial.nodes[through].machine.members.values())
-    trial.add_host(name, known, is_existing=True)
-    await trial.start(name)
-    await until(lambda: voters(trial.nodes[name]) >= {trial.nodes[name].member_id}, 30)
+    await cluster.client(through).request(ADD, [[peer_url(name)]], timeout_ms=20_000)
+    known = tuple(row.peer_urls[0][7:-5] for row in cluster.nodes[through].machine.members.values())
+    cluster.add_host(name, known, is_existing=True)
+    await cluster.start(name)
+    await until(lambda: voters(cluster.nodes[name]) >= {cluster.nodes[name].member_id}, 30)
 
 
 def voters(node: Node) -> frozenset[int]:
     return node.raft.configuration.voters
 
 
-def name_of(trial: Trial, member: int) -> str:
-    return next(name for name, node in trial.nodes.items() if node.member_id == member)
+def name_of(cluster: ClusterRig, member: int) -> str:
+    return next(name for name, node in cluster.nodes.items() if node.member_id == member)
 
 
-def events(trial: Trial, name: str, event: str) -> list[dict[str, Any]]:
-    return trial.hosts[name].log.of(event)
+def events(cluster: ClusterRig, name: str, event: str) -> list[dict[str, Any]]:
+    return cluster.hosts[name].log.of(event)
 
 
 def leaves(group: BaseExceptionGroup[BaseException]) -> Iterator[BaseException]:
@@ -65,54 +65,54 @@ def leaves(group: BaseExceptionGroup[BaseException]) -> Iterator[BaseException]:
             yield error
 
 
-def test_three_become_five_and_one_under_load() -> None:
+def test_the_cluster_grows_from_three_to_five_and_shrinks_to_one_under_load() -> None:
     """No write fails, whichever member receives it, and even if the leader is removed."""
 
-    async def story(trial: Trial) -> None:
-        await trial.leader()
-        async with writing(trial, "n1") as clients:
-            await grow(trial, "n4", through="n2")
-            await grow(trial, "n5", through="n3")
-            assert len(voters(trial.nodes["n1"])) == 5
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.leader()
+        async with writing(cluster, "n1") as clients:
+            await grow(cluster, "n4", through="n2")
+            await grow(cluster, "n5", through="n3")
+            assert len(voters(cluster.nodes["n1"])) == 5
             for name in ("n5", "n2"):
-                node = trial.nodes.pop(name)
-                await trial.client("n1").request(REMOVE, [[node.member_id]], timeout_ms=20_000)
+                node = cluster.nodes.pop(name)
+                await cluster.client("n1").request(REMOVE, [[node.member_id]], timeout_ms=20_000)
                 await until(node.removed.is_set, 20)
-            both = [trial.nodes.pop(name).member_id for name in ("n3", "n4")]
-            await trial.client("n1").request(REMOVE, [both], timeout_ms=20_000)
-            alone = frozenset({trial.nodes["n1"].member_id})
-            await until(lambda: trial.nodes["n1"].raft.configuration.all_voters == alone, 20)
+            both = [cluster.nodes.pop(name).member_id for name in ("n3", "n4")]
+            await cluster.client("n1").request(REMOVE, [both], timeout_ms=20_000)
+            alone = frozenset({cluster.nodes["n1"].member_id})
+            await until(lambda: cluster.nodes["n1"].raft.configuration.all_voters == alone, 20)
             written = len(clients[0].acknowledged)
             await until(lambda: len(clients[0].acknowledged) > written + 20, 20)
-        told = [fields["member"] for fields in events(trial, "n1", "cluster.member.removed")]
-        assert len(told) == 4
+        logged = [fields["member"] for fields in events(cluster, "n1", "cluster.member.removed")]
+        assert len(logged) == 4
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 @pytest.mark.parametrize("through", ["leader", "follower"])
 def test_a_leader_is_removed_by_its_successor(through: str) -> None:
-    async def story(trial: Trial) -> None:
-        leader = await trial.leader()
-        gone, followers = trial.nodes[leader], trial.followers()
-        async with writing(trial, *followers):
-            asked = trial.client(leader if through == "leader" else followers[0])
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = await cluster.leader()
+        gone, followers = cluster.nodes[leader], cluster.followers()
+        async with writing(cluster, *followers):
+            asked = cluster.client(leader if through == "leader" else followers[0])
             answer = await asked.request(REMOVE, [[gone.member_id]], timeout_ms=20_000)
             assert gone.member_id not in {row[0] for row in answer}
             await until(gone.removed.is_set, 20)
-        trial.nodes.pop(leader)
-        assert len(voters(trial.nodes[await trial.leader()])) == 2
+        cluster.nodes.pop(leader)
+        assert len(voters(cluster.nodes[await cluster.leader()])) == 2
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 @asynccontextmanager
-async def removed_by_itself(trial: Trial) -> AsyncIterator[tuple[Node, Node, list[Any], Callable[[], None]]]:
+async def removed_by_itself(cluster: ClusterRig) -> AsyncIterator[tuple[Node, Node, list[Any], Callable[[], None]]]:
     """Ask a member to remove itself, and delay the leader's answer until after the entry.
 
     Yields both nodes, the client's replies, and a function that releases the answer.
     """
-    leading, gone = trial.nodes[await trial.leader()], trial.nodes.pop(trial.followers()[0])
+    leading, gone = cluster.nodes[await cluster.leader()], cluster.nodes.pop(cluster.followers()[0])
     send, held, answers = leading.leader_proxy.send, list[PeerMessage](), list[Any]()
     leading.leader_proxy.send = held.extend
 
@@ -136,114 +136,114 @@ async def removed_by_itself(trial: Trial) -> AsyncIterator[tuple[Node, Node, lis
 def test_a_member_that_removes_itself_does_not_end_before_its_client_has_the_answer() -> None:
     """S14: it learns of its removal from the log entry, which may come before or after the leader's answer."""
 
-    async def story(trial: Trial) -> None:
-        async with removed_by_itself(trial) as (_, gone, answers, let_go), trio.open_nursery() as nursery:
+    async def scenario(cluster: ClusterRig) -> None:
+        async with removed_by_itself(cluster) as (_, gone, answers, let_go), trio.open_nursery() as nursery:
             nursery.start_soon(gone.stop)
             await trio.sleep(gone.options.election_s)
             assert not answers
             let_go()
         assert gone.member_id not in {row[0] for row in answers[0]}
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
-def test_a_member_that_waits_in_vain_for_an_answer_ends_all_the_same() -> None:
-    """Its client is told that the outcome is unknown."""
+def test_a_removed_member_stops_even_if_its_answer_never_comes() -> None:
+    """Its client gets an unknown outcome."""
 
-    async def story(trial: Trial) -> None:
-        async with removed_by_itself(trial) as (leading, gone, answers, _):
+    async def scenario(cluster: ClusterRig) -> None:
+        async with removed_by_itself(cluster) as (leading, gone, answers, _):
             leading._disconnect_at = float("inf")
             with trio.fail_after(4 * gone.options.election_s):
                 await gone.stop()
         assert type(answers[0]) is OutcomeUnknown
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_the_link_to_a_removed_member_stays_up_for_the_grace_period() -> None:
-    async def story(trial: Trial) -> None:
-        async with removed_by_itself(trial) as (leading, gone, answers, _):
+    async def scenario(cluster: ClusterRig) -> None:
+        async with removed_by_itself(cluster) as (leading, gone, answers, _):
             was_removed_at = trio.current_time()
             await until(lambda: not leading.peers.is_linked(gone.member_id))
             stood_s = trio.current_time() - was_removed_at
         assert 0.9 * REMOVED_LINK_GRACE_S < stood_s < 3 * REMOVED_LINK_GRACE_S
         assert type(answers[0]) is OutcomeUnknown
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_a_member_that_is_not_published_yet_is_not_ready() -> None:
     """An operator may stop another member once this one is ready. So its vote must count by then (S1)."""
 
-    async def story(trial: Trial) -> None:
-        leader = await trial.leader()
-        for node in trial.nodes.values():
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = await cluster.leader()
+        for node in cluster.nodes.values():
             await until(lambda node=node: node.health()["joined"] is None)
             assert not node.status()["errors"]
-        node = trial.nodes[trial.followers()[0]]
+        node = cluster.nodes[cluster.followers()[0]]
         let_in = node.raft.configuration
         node.raft.apply_configuration(evolve(let_in, blank=frozenset((node.member_id,))))
         error = node.health()["joined"]
         assert error is not None
         assert error.text == "etcdserver: this member's vote does not count yet: the cluster has not accepted it"
         assert node.status()["errors"] == [error.text]
-        node.raft.apply_configuration(evolve(let_in, blank=frozenset((trial.nodes[leader].member_id,))))
+        node.raft.apply_configuration(evolve(let_in, blank=frozenset((cluster.nodes[leader].member_id,))))
         assert node.health()["joined"] is None, "it is another one's vote"
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_a_member_without_a_cluster_is_not_ready() -> None:
-    async def story(trial: Trial) -> None:
-        await trial.leader()
-        node = trial.nodes["n1"]
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.leader()
+        node = cluster.nodes["n1"]
         node.machine._cluster.cluster_id = 0
         assert node.health()["joined"] is not None
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_a_learner_says_that_it_is_not_ready() -> None:
     """As in etcd: a learner holds the data, but clients should not be sent to it."""
 
-    async def story(trial: Trial) -> None:
-        await trial.leader()
-        client = trial.client("n1")
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.leader()
+        client = cluster.client("n1")
         new, _ = await client.request(ADD, [[peer_url("n4")], True], timeout_ms=20_000)
-        trial.add_host("n4", (*NAMES, "n4"), is_existing=True)
-        await trial.start("n4")
-        health = trial.nodes["n4"].health
+        cluster.add_host("n4", (*NAMES, "n4"), is_existing=True)
+        await cluster.start("n4")
+        health = cluster.nodes["n4"].health
         await until(lambda: health()["linearizable_read"] is None)
         error = health()["non_learner"]
         assert error is not None
         assert error.text == "not supported for learner"
-        leading = trial.nodes[await trial.leader(but="n4")]
+        leading = cluster.nodes[await cluster.leader(but="n4")]
         await until(lambda: leading.raft.match_of(new[0]) == leading.raft.log.last_index)
         await client.request(PROMOTE, [new[0]], timeout_ms=20_000)
         await until(lambda: health()["non_learner"] is None)
-        assert trial.nodes["n1"].health()["non_learner"] is None
+        assert cluster.nodes["n1"].health()["non_learner"] is None
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 @pytest.mark.parametrize("through", ["leader", "follower"])
 def test_move_leader_transfers_leadership_to_the_named_member(through: str) -> None:
-    async def story(trial: Trial) -> None:
-        leader = await trial.leader()
-        to, other = trial.followers()
-        async with writing(trial, leader, to, other):
-            asked = trial.client(leader if through == "leader" else other)
-            member = trial.nodes[to].member_id
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = await cluster.leader()
+        to, other = cluster.followers()
+        async with writing(cluster, leader, to, other):
+            asked = cluster.client(leader if through == "leader" else other)
+            member = cluster.nodes[to].member_id
             assert await asked.request(Method.MOVE_LEADER, [member], timeout_ms=20_000) == member
-            assert await trial.leader() == to
+            assert await cluster.leader() == to
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
-def test_members_are_changed_whoever_is_asked() -> None:
-    async def story(trial: Trial) -> None:
-        await trial.leader()
-        client = trial.client(trial.followers()[0])
+def test_membership_can_be_changed_through_any_member() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.leader()
+        client = cluster.client(cluster.followers()[0])
         new, everybody = await client.request(ADD, [[peer_url("n4")], True])
         assert [new[4], len(everybody)] == [True, 4]
         await client.request(UPDATE, [new[0], [peer_url("n5")]])
@@ -253,76 +253,76 @@ def test_members_are_changed_whoever_is_asked() -> None:
         with pytest.raises(ApiError, match="etcdserver: member not found"):
             await client.request(PROMOTE, [new[0]])
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_a_wiped_member_is_refused_until_it_is_removed_and_added_again() -> None:
     """S1: it may have forgotten acknowledged entries that a quorum depends on."""
 
-    async def story(trial: Trial) -> None:
-        await trial.leader()
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.leader()
         await trio.sleep(1)
-        await trial.client("n1").put(b"k", b"v")
-        old = trial.nodes["n3"].member_id
-        await trial.kill("n3")
-        trial.hosts["n3"].wipe()
+        await cluster.client("n1").put(b"k", b"v")
+        old = cluster.nodes["n3"].member_id
+        await cluster.kill("n3")
+        cluster.hosts["n3"].wipe()
         texts: list[str] = []
         try:
-            await trial.start("n3")
+            await cluster.start("n3")
         except* DataDirError as errors:
             texts = [str(error) for error in leaves(errors)]
         (text,) = texts
         assert f"remove it with 'coord member remove {old:x}', empty its --data-dir, and add it again" in text
         for name in ("n1", "n2"):
-            assert [told["code"] for told in events(trial, name, "peer.hello.refused")] == ["other-incarnation"]
+            assert [logged["code"] for logged in events(cluster, name, "peer.hello.refused")] == ["other-incarnation"]
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_a_dead_member_is_replaced() -> None:
-    async def story(trial: Trial) -> None:
-        await trial.leader()
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.leader()
         await trio.sleep(1)
-        old = trial.nodes["n3"].member_id
-        await trial.kill("n3")
-        async with writing(trial, "n1", "n2"):
-            await trial.client("n1").request(REMOVE, [[old]], timeout_ms=20_000)
-            await trial.client("n1").request(ADD, [[peer_url("n3")]], timeout_ms=20_000)
-            trial.add_host("n3", is_existing=True)
-            await trial.start("n3")
-            new = trial.nodes["n3"]
+        old = cluster.nodes["n3"].member_id
+        await cluster.kill("n3")
+        async with writing(cluster, "n1", "n2"):
+            await cluster.client("n1").request(REMOVE, [[old]], timeout_ms=20_000)
+            await cluster.client("n1").request(ADD, [[peer_url("n3")]], timeout_ms=20_000)
+            cluster.add_host("n3", is_existing=True)
+            await cluster.start("n3")
+            new = cluster.nodes["n3"]
             assert new.member_id != old
             await until(lambda: new.member_id in voters(new), 30)
-        await trial.agree()
+        await cluster.agree()
         assert old in new.machine.removed
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_another_members_directory_is_refused() -> None:
-    async def story(trial: Trial) -> None:
-        await trial.leader()
-        await trial.kill("n2")
-        trial.hosts["n2"].disk, disk = trial.hosts["n1"].disk.image(), trial.hosts["n2"].disk
-        trial.hosts["n2"].open_directory()
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.leader()
+        await cluster.kill("n2")
+        cluster.hosts["n2"].disk, disk = cluster.hosts["n1"].disk.image(), cluster.hosts["n2"].disk
+        cluster.hosts["n2"].open_directory()
         with pytest.raises(DataDirError, match="set --name and the peer URLs as they were"):
-            trial.hosts["n2"].recover_node(trial.hosts["n2"].workers())
-        trial.hosts["n2"].disk = disk
-        await trial.start("n2")
-        assert len(trial.nodes) == len(NAMES)
+            cluster.hosts["n2"].recover_node(cluster.hosts["n2"].workers())
+        cluster.hosts["n2"].disk = disk
+        await cluster.start("n2")
+        assert len(cluster.nodes) == len(NAMES)
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
-async def ends_with(trial: Trial, name: str) -> str:
+async def ends_with(cluster: ClusterRig, name: str) -> str:
     """Start a member that should end by itself, and return the reason that it gives."""
     texts: list[str] = []
     with trio.fail_after(10):
         try:
             async with trio.open_nursery() as nursery:
-                await nursery.start(trial.hosts[name].run)
+                await nursery.start(cluster.hosts[name].run)
         except* DataDirError as errors:
             texts = [str(error) for error in leaves(errors)]
-    trial.network.kill(name)
+    cluster.network.kill(name)
     (text,) = texts
     return text

@@ -32,7 +32,7 @@ def play(scenario: Scenario, seed: int = 1, **options: Any) -> None:
     run_seeded(seed, main)
 
 
-async def settled(cluster: Cluster) -> tuple[str, list[str]]:
+async def stable_roles(cluster: Cluster) -> tuple[str, list[str]]:
     """Return the leader and the others, once all know the leader and have caught up."""
     leader = await cluster.leader()
     for name in cluster.names:
@@ -59,7 +59,7 @@ def revisions(sink: SimClient, watch_id: int) -> list[int]:
 
 def test_a_lease_is_kept_alive_through_a_follower_and_counts_down_there() -> None:
     async def scenario(cluster: Cluster) -> None:
-        leader, (one, other) = await settled(cluster)
+        leader, (one, other) = await stable_roles(cluster)
         follower = client(cluster, one)
         lease, _ = await follower.write(Op.LEASE_GRANT, [4])
         await follower.put(b"k", b"v", lease)
@@ -67,8 +67,8 @@ def test_a_lease_is_kept_alive_through_a_follower_and_counts_down_there() -> Non
             await trio.sleep(2.5)
             assert await follower.request(Method.LEASE_KEEP_ALIVE, [[lease, 99]]) == [[lease, 4], [99, 0]]
         await trio.sleep(2.5)
-        told = await client(cluster, other).request(Method.LEASE_TIME_TO_LIVE, [lease, True])
-        assert told == [lease, 1, 4, [b"k"]]
+        answer = await client(cluster, other).request(Method.LEASE_TIME_TO_LIVE, [lease, True])
+        assert answer == [lease, 1, 4, [b"k"]]
         assert await client(cluster, other).request(Method.LEASE_TIME_TO_LIVE, [99]) == [99, -1, 0, []]
         await trio.sleep(2.5)
         assert await follower.get(b"k") is None
@@ -83,7 +83,7 @@ def test_a_leader_change_never_shortens_a_lease(seed: int) -> None:
     """S23: the new leader counts the whole TTL. The clock of the former leader does not matter (P10)."""
 
     async def scenario(cluster: Cluster) -> None:
-        leader, (one, _) = await settled(cluster)
+        leader, (one, _) = await stable_roles(cluster)
         follower = client(cluster, one)
         lease, _ = await follower.write(Op.LEASE_GRANT, [5])
         await follower.put(b"k", b"v", lease)
@@ -108,7 +108,7 @@ def test_a_leader_that_is_cut_off_acknowledges_no_keep_alive() -> None:
     """S9, S22: it may still believe that it leads, while a new leader already counts the TTL."""
 
     async def scenario(cluster: Cluster) -> None:
-        leader, followers = await settled(cluster)
+        leader, followers = await stable_roles(cluster)
         old = client(cluster, leader)
         lease, _ = await old.write(Op.LEASE_GRANT, [5])
         cluster.partition([leader], followers)
@@ -126,7 +126,7 @@ def test_a_leader_that_is_cut_off_acknowledges_no_keep_alive() -> None:
 
 def test_a_keep_alive_that_waits_while_the_leader_changes_is_answered_by_the_new_one() -> None:
     async def scenario(cluster: Cluster) -> None:
-        leader, (one, _) = await settled(cluster)
+        leader, (one, _) = await stable_roles(cluster)
         follower = client(cluster, one)
         lease, _ = await follower.write(Op.LEASE_GRANT, [5])
         await cluster.kill(leader)
@@ -135,10 +135,10 @@ def test_a_keep_alive_that_waits_while_the_leader_changes_is_answered_by_the_new
     play(scenario)
 
 
-def test_a_lease_that_was_granted_again_and_again_over_leaders_expires_once() -> None:
+def test_a_lease_granted_repeatedly_across_leader_changes_expires_once() -> None:
     async def scenario(cluster: Cluster) -> None:
         for _ in range(3):
-            leader, (one, _) = await settled(cluster)
+            leader, (one, _) = await stable_roles(cluster)
             follower = client(cluster, one)
             lease, _ = await follower.write(Op.LEASE_GRANT, [2])
             await follower.put(b"k", b"v", lease)
@@ -157,7 +157,7 @@ def test_a_lease_that_was_granted_again_and_again_over_leaders_expires_once() ->
 
 def test_reads_on_followers_see_what_was_acknowledged_anywhere_while_leaders_change() -> None:
     async def scenario(cluster: Cluster) -> None:
-        leader, (one, other) = await settled(cluster)
+        leader, (one, other) = await stable_roles(cluster)
         writer, reader = client(cluster, one), client(cluster, other)
         done = 0
         stop = trio.Event()
@@ -193,7 +193,7 @@ def test_reads_on_followers_see_what_was_acknowledged_anywhere_while_leaders_cha
 
 def test_a_member_alone_refuses_reads_with_the_reason_and_serves_serializable_ones() -> None:
     async def scenario(cluster: Cluster) -> None:
-        _, followers = await settled(cluster)
+        _, followers = await stable_roles(cluster)
         alone = client(cluster, followers[0])
         await alone.put(b"k", b"v")
         rest = [name for name in cluster.names if name != followers[0]]
@@ -222,7 +222,7 @@ def test_a_member_is_not_ready_before_it_has_caught_up_once() -> None:
     """S29."""
 
     async def scenario(cluster: Cluster) -> None:
-        leader, (one, other) = await settled(cluster)
+        leader, (one, other) = await stable_roles(cluster)
         await client(cluster, leader).put(b"k", b"1")
         await cluster.kill(one)
         await client(cluster, leader).put(b"k", b"2")
@@ -245,7 +245,7 @@ def test_a_member_is_not_ready_before_it_has_caught_up_once() -> None:
 
 def test_the_members_are_listed_by_a_follower_as_by_the_leader() -> None:
     async def scenario(cluster: Cluster) -> None:
-        leader, (one, _) = await settled(cluster)
+        leader, (one, _) = await stable_roles(cluster)
         await trio.sleep(1)
         lists = [await client(cluster, name).request(Method.MEMBER_LIST, [True]) for name in (leader, one)]
         assert lists[0] == lists[1]
@@ -264,7 +264,7 @@ def test_the_members_are_listed_by_a_follower_as_by_the_leader() -> None:
 
 def test_a_watch_on_a_follower_sees_everything_in_order_over_a_leader_change() -> None:
     async def scenario(cluster: Cluster) -> None:
-        leader, (one, other) = await settled(cluster)
+        leader, (one, other) = await stable_roles(cluster)
         watcher, writer = client(cluster, one), client(cluster, other)
         one_watch = await watch(watcher, b"k")
         for number in range(20):
@@ -284,7 +284,7 @@ def test_a_member_without_a_leader_ends_its_watches_and_they_go_on_elsewhere() -
     """S30: its watches are silent for little more than an election timeout."""
 
     async def scenario(cluster: Cluster) -> None:
-        leader, (one, other) = await settled(cluster)
+        leader, (one, other) = await stable_roles(cluster)
         watcher, writer = client(cluster, one), client(cluster, leader)
         ids = [await watch(watcher, b"k"), await watch(watcher, b"a", b"z")]
         await writer.put(b"k", b"1")
@@ -314,7 +314,7 @@ def test_a_member_without_a_leader_ends_its_watches_and_they_go_on_elsewhere() -
 
 def test_progress_on_a_follower_comes_after_the_events_that_it_covers() -> None:
     async def scenario(cluster: Cluster) -> None:
-        leader, (one, _) = await settled(cluster)
+        leader, (one, _) = await stable_roles(cluster)
         watcher, writer = client(cluster, one), client(cluster, leader)
         one_watch = await watch(watcher, b"k")
         async with trio.open_nursery() as nursery:
@@ -329,9 +329,9 @@ def test_progress_on_a_follower_comes_after_the_events_that_it_covers() -> None:
     play(scenario)
 
 
-def test_metrics_show_who_leads_who_is_linked_and_who_lags() -> None:
+def test_metrics_show_the_leader_the_links_and_lagging_members() -> None:
     async def scenario(cluster: Cluster) -> None:
-        leader, (one, other) = await settled(cluster)
+        leader, (one, other) = await stable_roles(cluster)
         await cluster.kill(other)
         await client(cluster, leader).put(b"k", b"v")
         await trio.sleep(5)
@@ -359,7 +359,7 @@ def test_watches_continue_after_a_snapshot_that_replaced_the_state() -> None:
     """S30: a member that was paused for long gets a snapshot. Its watches get the missed events from the history."""
 
     async def scenario(cluster: Cluster) -> None:
-        leader, (one, _) = await settled(cluster)
+        leader, (one, _) = await stable_roles(cluster)
         writer, watcher = client(cluster, leader), client(cluster, one)
         await writer.put(b"k", b"0")
         goes_on = await watch(watcher, b"k")
@@ -381,9 +381,9 @@ def test_watches_continue_after_a_snapshot_that_replaced_the_state() -> None:
     play(scenario, catch_up_entries=20, catch_up_entries_max=20)
 
 
-def test_a_watch_whose_history_a_snapshot_no_longer_holds_ends_and_says_so() -> None:
+def test_a_watch_is_cancelled_if_a_snapshot_lacks_its_history() -> None:
     async def scenario(cluster: Cluster) -> None:
-        leader, (one, _) = await settled(cluster)
+        leader, (one, _) = await stable_roles(cluster)
         writer, watcher = client(cluster, leader), client(cluster, one)
         ends = await watch(watcher, b"k")
         cluster.pause(one)

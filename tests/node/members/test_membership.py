@@ -139,7 +139,7 @@ class Rig:
     def configuration(self) -> Configuration:
         return configuration_of(self.machine, None, N1)
 
-    def told(self, name: str) -> list[dict[str, Any]]:
+    def logged(self, name: str) -> list[dict[str, Any]]:
         return [fields for event, fields in self.events if event == f"cluster.member.{name}"]
 
 
@@ -150,14 +150,14 @@ def ids(*numbers: int) -> frozenset[int]:
 # ---- who votes
 
 
-def test_flags_say_who_votes_until_there_is_a_cluster() -> None:
+def test_flags_define_the_voters_until_the_cluster_is_bootstrapped() -> None:
     machine = StateMachine(MemoryBackend())
     flags = Configuration(ids(N1, N2, N3))
     assert configuration_of(machine, flags, N1) == flags
     assert configuration_of(machine, None, N4) == Configuration(blank=ids(N4)), "S1: who joined is blank"
 
 
-def test_planted_counting_a_blank_member_is_seen() -> None:
+def test_planted_counting_a_blank_member_is_caught() -> None:
     """S1: until the log has its incarnation, a voter counts for a quorum's size, but never towards a quorum."""
     rig = Rig(member(N1), member(N2), member(N3, 0))
     configuration = rig.configuration()
@@ -185,7 +185,7 @@ def test_a_single_voter_from_before_incarnations_is_not_blank() -> None:
     assert rig.machine.members[N1].incarnation == 101
 
 
-def test_who_belongs_to_the_cluster() -> None:
+def test_which_ids_belong_to_the_cluster() -> None:
     rig = Rig(member(N1), member(N2, 0))
     rig.apply(encode_members(Membership((member(N1), member(N2, 0), member(N3)), ids(N1, N2, N3), ids(N3, N5))))
 
@@ -216,7 +216,7 @@ def test_initial_members_are_those_of_the_flags() -> None:
 # ---- what members report about themselves is published
 
 
-def test_founders_that_were_met_have_joined() -> None:
+def test_initial_members_that_sent_a_hello_are_bootstrapped_as_joined() -> None:
     rig = Rig()
     rig.membership.introduced(N2, 102, "n2", ("http://n2:7379",))
     unmet = [member(number, 0) for number in (N1, N2, N3)]
@@ -231,7 +231,7 @@ def test_a_hello_is_published_once() -> None:
     rig.membership.introduced(N3, 103, "n3", ("http://n3:7379",))
     rig.turn()
     assert rig.machine.members[N3] == member(N3)
-    assert rig.told("published") == [
+    assert rig.logged("published") == [
         {"member": N3, "name": "n3", "incarnation": 103, "client_urls": ["http://n3:7379"]}
     ]
     rig.membership.introduced(N3, 103, "n3", ("http://new:7379",))
@@ -251,7 +251,7 @@ def test_another_incarnation_is_never_published() -> None:
     assert 77 not in rig.machine.members
 
 
-def test_a_follower_publishes_when_it_leads() -> None:
+def test_a_follower_publishes_incarnations_once_it_becomes_leader() -> None:
     rig = Rig(member(N1), member(N2), member(N3, 0))
     rig.raft.role = Role.FOLLOWER
     rig.membership.introduced(N3, 103, "n3", ("http://n3:7379",))
@@ -299,8 +299,8 @@ def test_a_new_member_begins_as_a_learner_and_votes_when_it_has_caught_up() -> N
     rig.now += 1.0
     rig.turn()
     assert rig.configuration() == Configuration(ids(N1, N2, N3, 50))
-    assert [fields["member"] for fields in rig.told("promoted")] == [50]
-    assert rig.told("added") == [{"member": 50, "name": "", "peer_urls": ["http://n4:7380"], "learner": True}]
+    assert [fields["member"] for fields in rig.logged("promoted")] == [50]
+    assert rig.logged("added") == [{"member": 50, "name": "", "peer_urls": ["http://n4:7380"], "learner": True}]
 
 
 def test_a_member_added_as_a_learner_stays_one() -> None:
@@ -356,7 +356,7 @@ def test_add_is_refused_while_a_voter_is_missing() -> None:
     rig = Rig()
     rig.raft.inactive.add(N2)
     assert rig.refused(ADD, ["http://n4:7380"]).startswith("Unavailable: etcdserver: unhealthy cluster: n2 cannot be")
-    assert rig.told("refused")[0]["change"] == "member_add"
+    assert rig.logged("refused")[0]["change"] == "member_add"
 
 
 def test_add_is_refused_while_too_few_have_started() -> None:
@@ -381,7 +381,7 @@ def with_learner(**more: Any) -> Rig:
     return Rig(member(N1), member(N2), member(N3), member(N4, is_learner=True, **more))
 
 
-def test_promote() -> None:
+def test_promote_makes_a_learner_a_voter() -> None:
     rig = with_learner()
     rig.raft.last_index, rig.raft.matches[N4] = 100, 90
     assert [row[4] for row in rig.change(PROMOTE, N4)] == [False] * 4
@@ -412,14 +412,14 @@ def test_promote_is_refused_for_an_inactive_or_unpublished_learner() -> None:
 # ---- removing
 
 
-def test_remove() -> None:
+def test_remove_drops_a_member() -> None:
     rig = Rig()
     assert [row[0] for row in rig.change(REMOVE, [N3])] == [N1, N2]
     assert rig.current() == Membership((member(N1), member(N2)), frozenset(), ids(N3))
-    assert rig.told("removed") == [{"member": N3, "name": "n3"}]
+    assert rig.logged("removed") == [{"member": N3, "name": "n3"}]
 
 
-def test_several_leave_by_a_joint_configuration() -> None:
+def test_several_members_are_removed_through_a_joint_configuration() -> None:
     """Thesis §4.3: changing two voters in one plain step could allow two quorums without a common member."""
     rig = Rig(*(member(number) for number in (N1, N2, N3, N4, N5)), member(6, is_learner=True))
     rig.ask(REMOVE, [N4, 6, N5, N4])
@@ -471,7 +471,7 @@ def test_remove_of_a_started_member_is_refused_if_the_rest_has_not_started() -> 
     assert Rig(member(N1), member(N2), member(N3, 0)).refused(REMOVE, [N2]) == NOT_ENOUGH
 
 
-def test_remove_is_refused_if_the_rest_is_not_heard_but_the_dead_may_go() -> None:
+def test_remove_is_refused_without_an_active_quorum_unless_it_removes_the_dead_member() -> None:
     rig = Rig()
     rig.raft.inactive.add(N3)
     assert rig.refused(REMOVE, [N2]).startswith("Unavailable: etcdserver: unhealthy cluster: of the 2 voters")
@@ -523,12 +523,12 @@ def test_a_leader_that_cannot_transfer_leadership_is_not_removed() -> None:
 # ---- updating
 
 
-def test_update() -> None:
+def test_update_changes_the_peer_urls() -> None:
     rig = Rig()
     answer = rig.change(UPDATE, N2, ["http://new:7380"])
     assert [row[2] for row in answer] == [["http://n1:7380"], ["http://new:7380"], ["http://n3:7380"]]
     assert rig.machine.members[N2] == evolve(member(N2), peer_urls=("http://new:7380",))
-    assert rig.told("updated") == [{"member": N2, "peer_urls": ["http://new:7380"]}]
+    assert rig.logged("updated") == [{"member": N2, "peer_urls": ["http://new:7380"]}]
 
 
 @pytest.mark.parametrize(
@@ -558,7 +558,7 @@ def moved(rig: Rig, to: int, leader_id: int) -> Any:
     return rig.answers.pop()
 
 
-def test_move_leader() -> None:
+def test_move_leader_returns_the_new_leader() -> None:
     rig = Rig()
     assert moved(rig, N3, N3) == N3
     assert rig.raft.transferees == [N3]
@@ -597,7 +597,7 @@ def test_the_next_change_waits_until_the_last_is_applied() -> None:
     assert [len(answer) for answer in rig.answers] == [2, 1]
 
 
-def test_a_change_that_raft_puts_off_is_tried_again() -> None:
+def test_a_change_that_raft_defers_is_retried() -> None:
     rig = Rig()
     rig.raft.is_busy = True
     rig.ask(REMOVE, [N2])
@@ -608,7 +608,7 @@ def test_a_change_that_raft_puts_off_is_tried_again() -> None:
     assert len(rig.answers.pop()) == 2
 
 
-def test_nothing_is_done_where_nobody_leads() -> None:
+def test_nothing_is_changed_without_a_leader() -> None:
     rig = Rig()
     rig.raft.role = Role.FOLLOWER
     assert rig.refused(REMOVE, [N2]) == "FailedPrecondition: etcdserver: not leader"
@@ -642,7 +642,7 @@ def test_a_change_may_still_be_answered_after_leadership_is_lost() -> None:
     assert len(rig.answers.pop()) == 2
 
 
-def test_changes_that_wait_are_bounded() -> None:
+def test_queued_changes_are_bounded() -> None:
     rig = Rig()
     rig.raft.is_busy = True
     for _ in range(MEMBER_CHANGES_PENDING_MAX + 1):

@@ -1,4 +1,4 @@
-"""What a member reports while there is no leader. It names the same missing members to everybody."""
+"""What a member reports while there is no leader. It names the same missing members to every client."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class Rig:
     others: dict[int, str] = field(factory=lambda: {2: "n2", 3: "n3"})
     now: float = 50.0
     log: RecordingLog = field(factory=RecordingLog)
-    told: list[str] = field(factory=list)
+    reported: list[str] = field(factory=list)
     readiness: Readiness = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -29,7 +29,7 @@ class Rig:
             clock=lambda: self.now,
             log=self.log,
             election_s=1.0,
-            on_leaderless=self.told.append,
+            on_leaderless=self.reported.append,
         )
         self.readiness.start()
 
@@ -39,7 +39,7 @@ class Rig:
             self.readiness.tick()
 
 
-def test_the_error_names_whom_a_member_without_a_quorum_waits_for() -> None:
+def test_the_no_quorum_error_names_the_missing_members() -> None:
     rig = Rig()
     assert rig.readiness.no_leader().text == "etcdserver: no leader: n1 waits for n2, n3"
     rig.linked = {2}
@@ -50,7 +50,7 @@ def test_the_error_names_whom_a_member_without_a_quorum_waits_for() -> None:
     assert rig.readiness.no_leader().text == "etcdserver: no leader: an election is under way"
 
 
-def test_two_of_four_are_no_quorum_and_a_member_without_a_name_has_its_id() -> None:
+def test_two_of_four_are_no_quorum_and_an_unnamed_member_is_shown_by_id() -> None:
     rig = Rig(others={2: "n2", 3: "n3", 0xBEEF: ""}, linked={2})
     assert rig.readiness.no_leader().text == "etcdserver: no leader: n1 waits for beef, n3"
 
@@ -69,23 +69,23 @@ def test_a_member_is_ready_once_it_has_caught_up_and_while_it_has_a_leader() -> 
     assert rig.readiness.why_not_ready() is None
 
 
-def test_no_leader_for_an_election_timeout_is_reported_at_every_tick_and_logged_now_and_then() -> None:
+def test_a_missing_leader_is_reported_every_tick_and_logged_periodically() -> None:
     """S30."""
     rig = Rig()
     rig.tick(0.9)
-    assert rig.told == []
+    assert rig.reported == []
     rig.tick(0.5)
-    assert set(rig.told) == {"etcdserver: no leader"}
-    assert len(rig.told) >= 3
+    assert set(rig.reported) == {"etcdserver: no leader"}
+    assert len(rig.reported) >= 3
     assert [event["missing"] for event in rig.log.of("cluster.leader.missing")] == [["n2", "n3"]]
     rig.tick(60)
     assert len(rig.log.of("cluster.leader.missing")) == 3
     rig.leader = 2
     rig.tick(1)
-    rig.told.clear()
+    rig.reported.clear()
     rig.leader = 0
     rig.tick(0.9)
-    assert rig.told == [], "a new time without a leader is counted again"
+    assert rig.reported == [], "a new time without a leader is counted again"
 
 
 def test_a_rolled_back_member_makes_no_quorum_and_is_named() -> None:
@@ -98,7 +98,7 @@ def test_a_rolled_back_member_makes_no_quorum_and_is_named() -> None:
     )
 
 
-def test_a_member_that_nobody_dials_reports_why() -> None:
+def test_a_member_without_incoming_links_reports_why() -> None:
     """It may have moved: the others answer its calls, but send their own messages to its old address."""
     rig = Rig()
     rig.readiness.why_unheard = lambda: "the others do not reach n1"

@@ -14,7 +14,7 @@ from coord.protocol.ops import Method, Op
 from coord.protocol.release import FIRST, Release
 from coord.testing.sim.node import SimClient, SimHost
 from coord.wal.recovery import read_log
-from tests.node.cluster_rig import NAMES, Trial, play_three, until
+from tests.node.cluster_rig import NAMES, ClusterRig, play_on_cluster, until
 from tests.node.conftest import play
 
 DAY_S = 12.0
@@ -22,278 +22,282 @@ DAY_S = 12.0
 OPTIONS = {"finish_upgrade_after_s": DAY_S}
 
 
-async def restart_as(trial: Trial, name: str, release: object) -> None:
-    await trial.kill(name)
-    trial.hosts[name].release = release  # type: ignore[assignment]
-    await trial.start(name)
-    await trial.leader()
-    await trial.joined()
+async def restart_as(cluster: ClusterRig, name: str, release: object) -> None:
+    await cluster.kill(name)
+    cluster.hosts[name].release = release  # type: ignore[assignment]
+    await cluster.start(name)
+    await cluster.leader()
+    await cluster.joined()
 
 
-def versions(trial: Trial) -> set[tuple[int, int]]:
+def versions(cluster: ClusterRig) -> set[tuple[int, int]]:
     """Return each member's cluster version, and the version that its data directory requires."""
-    return {(node.machine.version, trial.hosts[name].directory.identity.needs) for name, node in trial.nodes.items()}
+    return {
+        (node.machine.version, cluster.hosts[name].directory.identity.needs) for name, node in cluster.nodes.items()
+    }
 
 
-async def ask(trial: Trial, name: str, version: int = 0) -> int:
-    answer: int = await trial.client(name).request(Method.CLUSTER_VERSION, [version])
+async def request_version(cluster: ClusterRig, name: str, version: int = 0) -> int:
+    answer: int = await cluster.client(name).request(Method.CLUSTER_VERSION, [version])
     return answer
 
 
 @pytest.mark.parametrize("through", ["leader", "follower"])
-def test_the_version_rises_when_somebody_asks_for_it_and_all_members_know_it(through: str) -> None:
-    async def story(trial: Trial) -> None:
-        leader = await trial.leader()
-        name = leader if through == "leader" else trial.followers()[0]
-        assert versions(trial) == {(1, 1)}
-        assert await ask(trial, name) == NEWEST
-        await until(lambda: versions(trial) == {(NEWEST, NEWEST)})
-        assert await ask(trial, name) == NEWEST, "asked again, it changes nothing"
+def test_the_cluster_version_rises_on_request_if_all_members_support_it(through: str) -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = await cluster.leader()
+        name = leader if through == "leader" else cluster.followers()[0]
+        assert versions(cluster) == {(1, 1)}
+        assert await request_version(cluster, name) == NEWEST
+        await until(lambda: versions(cluster) == {(NEWEST, NEWEST)})
+        assert await request_version(cluster, name) == NEWEST, "asked again, it changes nothing"
         for name in NAMES:
-            (changed,) = trial.hosts[name].log.of("cluster.version.changed")
+            (changed,) = cluster.hosts[name].log.of("cluster.version.changed")
             assert changed["version"] == NEWEST
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
-def test_users_are_added_as_soon_as_all_members_of_a_new_cluster_have_come() -> None:
-    async def story(trial: Trial) -> None:
-        await trial.leader()
+def test_users_can_be_added_once_all_members_of_a_new_cluster_have_joined() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.leader()
         for name in ("n1", "n2"):
             with pytest.raises(Unavailable, match="some have not come yet"):
-                await trial.client(name).write(Op.ROLE_ADD, ["app"])
-        await trial.start("n3")
-        await until(lambda: versions(trial) == {(NEWEST, NEWEST)})
-        await trial.client("n1").write(Op.ROLE_ADD, ["app"])
+                await cluster.client(name).write(Op.ROLE_ADD, ["app"])
+        await cluster.start("n3")
+        await until(lambda: versions(cluster) == {(NEWEST, NEWEST)})
+        await cluster.client("n1").write(Op.ROLE_ADD, ["app"])
 
-    play_three(story, start=("n1", "n2"), options={"founds_newest": True})
+    play_on_cluster(scenario, start=("n1", "n2"), options={"founds_newest": True})
 
 
 @pytest.mark.parametrize("late_s", [0.1, 0.35, 0.6, 0.85])
 def test_a_new_cluster_has_its_version_by_the_time_that_its_last_member_has_joined(late_s: float) -> None:
     """A restart of all members before that would leave the cluster at the first version."""
 
-    async def story(trial: Trial) -> None:
-        await trial.leader()
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.leader()
         await trio.sleep(late_s)
-        await trial.start("n3")
-        await trial.joined()
-        await until(lambda: versions(trial) == {(NEWEST, NEWEST)}, within_s=0.05)
+        await cluster.start("n3")
+        await cluster.joined()
+        await until(lambda: versions(cluster) == {(NEWEST, NEWEST)}, within_s=0.05)
 
-    play_three(story, start=("n1", "n2"), options={"founds_newest": True})
+    play_on_cluster(scenario, start=("n1", "n2"), options={"founds_newest": True})
 
 
-def test_a_cluster_of_the_release_before_is_not_new_though_only_its_log_was_written() -> None:
+def test_a_cluster_of_the_previous_release_is_not_treated_as_new_if_only_its_log_was_written() -> None:
     async def write(machine: SimHost, node: Node) -> None:
         await SimClient(node).put(b"k", b"v")
 
-    async def look(machine: SimHost, node: Node) -> None:
+    async def check_version(machine: SimHost, node: Node) -> None:
         await trio.sleep(5)
         assert node.machine.version == 1
 
     host = play(write)
     host.settings.options["founds_newest"] = True
-    play(look, host)
+    play(check_version, host)
 
 
-def test_it_does_not_rise_while_a_member_runs_the_previous_release_or_is_down() -> None:
-    async def story(trial: Trial) -> None:
-        await restart_as(trial, "n2", FIRST)
+def test_the_cluster_version_does_not_rise_while_a_member_is_old_or_down() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        await restart_as(cluster, "n2", FIRST)
         with pytest.raises(FailedPrecondition, match=r"n2 \(.*\) runs coord 0.1"):
-            await ask(trial, "n1")
-        await trial.kill("n2")
-        await trial.leader()
+            await request_version(cluster, "n1")
+        await cluster.kill("n2")
+        await cluster.leader()
         await trio.sleep(5)
         with pytest.raises(FailedPrecondition, match=r"n2 \(.*\) cannot be reached"):
-            await ask(trial, "n1")
-        assert versions(trial) == {(1, 1)}
+            await request_version(cluster, "n1")
+        assert versions(cluster) == {(1, 1)}
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
-def test_it_does_not_rise_while_members_differ() -> None:
-    async def story(trial: Trial) -> None:
-        name = trial.followers()[0]
-        node = trial.nodes[name]
+def test_the_cluster_version_does_not_rise_while_member_states_differ() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        name = cluster.followers()[0]
+        node = cluster.nodes[name]
         node.machine._leases.grant(5, 60, 1)
         with pytest.raises(FailedPrecondition, match=rf"states differ at index \d+: {name} \("):
-            await ask(trial, "n1")
-        assert versions(trial) == {(1, 1)}
-        await until(lambda: all(one.machine.alarms == {(node.member_id, 2)} for one in trial.nodes.values()))
+            await request_version(cluster, "n1")
+        assert versions(cluster) == {(1, 1)}
+        await until(lambda: all(one.machine.alarms == {(node.member_id, 2)} for one in cluster.nodes.values()))
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
-def test_a_day_after_the_last_member_came_up_it_rises_by_itself() -> None:
-    async def story(trial: Trial) -> None:
+def test_the_cluster_version_rises_automatically_a_day_after_the_last_member_started() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
         await trio.sleep(DAY_S / 2)
-        await restart_as(trial, "n3", trial.hosts["n3"].release)
+        await restart_as(cluster, "n3", cluster.hosts["n3"].release)
         await trio.sleep(DAY_S / 2 + DAY_S / 4)
-        assert versions(trial) == {(1, 1)}, "the last one came up half a day ago"
+        assert versions(cluster) == {(1, 1)}, "the last one came up half a day ago"
         await trio.sleep(DAY_S / 2)
-        assert versions(trial) == {(NEWEST, NEWEST)}
+        assert versions(cluster) == {(NEWEST, NEWEST)}
 
-    play_three(story, options=OPTIONS)
+    play_on_cluster(scenario, options=OPTIONS)
 
 
-def test_where_it_is_put_off_it_does_not_rise_by_itself() -> None:
-    async def story(trial: Trial) -> None:
+def test_the_cluster_version_does_not_rise_automatically_if_that_is_disabled() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
         await trio.sleep(2 * DAY_S)
-        assert versions(trial) == {(1, 1)}
+        assert versions(cluster) == {(1, 1)}
 
-    play_three(story, options={"finish_upgrade_after_s": 0.0})
+    play_on_cluster(scenario, options={"finish_upgrade_after_s": 0.0})
 
 
 def test_a_full_disk_is_logged_and_records_the_version_when_it_has_space() -> None:
-    async def story(trial: Trial) -> None:
-        name = trial.followers()[0]
-        host = trial.hosts[name]
+    async def scenario(cluster: ClusterRig) -> None:
+        name = cluster.followers()[0]
+        host = cluster.hosts[name]
         host.disk.capacity_bytes = 1000
-        assert await ask(trial, "n1") == NEWEST
+        assert await request_version(cluster, "n1") == NEWEST
         await until(lambda: bool(host.log.of("node.directory.full")))
-        await until(lambda: versions(trial) == {(NEWEST, NEWEST), (NEWEST, 1)})
+        await until(lambda: versions(cluster) == {(NEWEST, NEWEST), (NEWEST, 1)})
         host.disk.capacity_bytes = None
-        await until(lambda: versions(trial) == {(NEWEST, NEWEST)})
+        await until(lambda: versions(cluster) == {(NEWEST, NEWEST)})
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
-def test_a_downgrade_works_until_then_and_is_refused_by_the_directory_afterwards() -> None:
-    async def story(trial: Trial) -> None:
-        await restart_as(trial, "n1", FIRST)
-        await restart_as(trial, "n1", trial.hosts["n2"].release)
+def test_a_downgrade_works_until_the_upgrade_is_finished_and_is_then_refused() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        await restart_as(cluster, "n1", FIRST)
+        await restart_as(cluster, "n1", cluster.hosts["n2"].release)
         await trio.sleep(5)  # until the leader has heard of it
-        await ask(trial, "n2")
-        await until(lambda: versions(trial) == {(NEWEST, NEWEST)})
-        await trial.kill("n1")
-        host = trial.hosts["n1"]
+        await request_version(cluster, "n2")
+        await until(lambda: versions(cluster) == {(NEWEST, NEWEST)})
+        await cluster.kill("n1")
+        host = cluster.hosts["n1"]
         host.release = FIRST
         with pytest.raises(DataDirError, match=r"it needs coord 0.3 or later"):
             host.open_directory()
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
-def test_it_is_lowered_when_somebody_asks_and_then_the_older_release_starts() -> None:
-    async def story(trial: Trial) -> None:
-        await trial.client("n1").put(b"k", b"v")
-        await ask(trial, "n1")
-        await until(lambda: versions(trial) == {(NEWEST, NEWEST)})
-        assert await ask(trial, "n1", 1) == 1
-        await until(lambda: versions(trial) == {(1, 1)})
+def test_the_cluster_version_is_lowered_on_request_and_the_older_release_starts() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.client("n1").put(b"k", b"v")
+        await request_version(cluster, "n1")
+        await until(lambda: versions(cluster) == {(NEWEST, NEWEST)})
+        assert await request_version(cluster, "n1", 1) == 1
+        await until(lambda: versions(cluster) == {(1, 1)})
         for name in NAMES:
-            await restart_as(trial, name, FIRST)
-        assert await trial.client("n1").get(b"k") == b"v"
-        await trial.agree()
+            await restart_as(cluster, name, FIRST)
+        assert await cluster.client("n1").get(b"k") == b"v"
+        await cluster.agree()
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
-async def use_a_role_and_lower(trial: Trial, version: int = 1) -> int:
+async def use_a_role_and_lower(cluster: ClusterRig, version: int = 1) -> int:
     """Return the index of the last entry that the first release does not know."""
-    await ask(trial, "n1")
-    await until(lambda: versions(trial) == {(NEWEST, NEWEST)})
-    await trial.client("n1").write(Op.ROLE_ADD, ["app"])
-    await trial.client("n1").write(Op.ROLE_DELETE, ["app"])
-    index = trial.nodes["n1"].machine.applied_index
-    await ask(trial, "n1", version)
+    await request_version(cluster, "n1")
+    await until(lambda: versions(cluster) == {(NEWEST, NEWEST)})
+    await cluster.client("n1").write(Op.ROLE_ADD, ["app"])
+    await cluster.client("n1").write(Op.ROLE_DELETE, ["app"])
+    index = cluster.nodes["n1"].machine.applied_index
+    await request_version(cluster, "n1", version)
     return index
 
 
-def log_starts(trial: Trial) -> set[int]:
+def log_starts(cluster: ClusterRig) -> set[int]:
     """Return where the members' logs begin, in memory and on disk."""
-    on_disk = [read_log(host.disk, Path("/data/wal"), host.directory.identity.member) for host in trial.hosts.values()]
-    return {log.start_index for log in on_disk} | {node.raft.log.base_index for node in trial.nodes.values()}
+    on_disk = [
+        read_log(host.disk, Path("/data/wal"), host.directory.identity.member) for host in cluster.hosts.values()
+    ]
+    return {log.start_index for log in on_disk} | {node.raft.log.base_index for node in cluster.nodes.values()}
 
 
 @pytest.mark.parametrize("version", [1, 2])
 @pytest.mark.parametrize("killed_after_s", [None, 0.0, 0.5, 1.5])
-def test_a_directory_lets_an_older_release_in_only_when_its_log_has_no_newer_entries(
+def test_an_older_release_can_open_a_directory_only_if_its_log_has_no_newer_entries(
     version: int, killed_after_s: float | None
 ) -> None:
-    async def story(trial: Trial) -> None:
-        index = await use_a_role_and_lower(trial, version)
+    async def scenario(cluster: ClusterRig) -> None:
+        index = await use_a_role_and_lower(cluster, version)
         if killed_after_s is not None:
             await trio.sleep(killed_after_s)
-            await restart_as(trial, "n1", trial.hosts["n1"].release)
-        await until(lambda: versions(trial) == {(version, version)})
-        assert min(log_starts(trial)) > index
-        await trial.agree()
+            await restart_as(cluster, "n1", cluster.hosts["n1"].release)
+        await until(lambda: versions(cluster) == {(version, version)})
+        assert min(log_starts(cluster)) > index
+        await cluster.agree()
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
-def test_a_log_that_the_second_release_has_left_after_lowering_is_truncated(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story(trial: Trial) -> None:
+def test_a_log_left_by_release_0_2_after_lowering_is_truncated(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(cluster: ClusterRig) -> None:
         with monkeypatch.context() as patch:
             patch.setattr("coord.node.storage.log_writer.LogWriter.roll", lambda *_: None)
-            index = await use_a_role_and_lower(trial)
+            index = await use_a_role_and_lower(cluster)
             await trio.sleep(3)
-            for host in trial.hosts.values():
+            for host in cluster.hosts.values():
                 host.directory.need(1)
             for name in NAMES:
-                await trial.kill(name)
+                await cluster.kill(name)
         for name in NAMES:
-            await trial.start(name)
-        await until(lambda: min(log_starts(trial)) > index)
+            await cluster.start(name)
+        await until(lambda: min(log_starts(cluster)) > index)
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
-def test_members_that_differ_only_in_what_deleted_users_have_left_start_over_from_a_higher_revision() -> None:
-    async def story(trial: Trial) -> None:
-        await use_a_role_and_lower(trial)
-        await until(lambda: versions(trial) == {(1, 1)})
-        before = trial.nodes["n1"].machine.auth.revision
-        trial.nodes["n2"].machine.auth.revision = 1  # as after a snapshot from the first release
+def test_members_that_differ_only_in_the_auth_revision_of_deleted_users_get_a_higher_one() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        await use_a_role_and_lower(cluster)
+        await until(lambda: versions(cluster) == {(1, 1)})
+        before = cluster.nodes["n1"].machine.auth.revision
+        cluster.nodes["n2"].machine.auth.revision = 1  # as after a snapshot from the first release
         with pytest.raises(FailedPrecondition, match="differ in what deleted users have left"):
-            await ask(trial, "n1", 2)
-        await ask(trial, "n1")
-        await until(lambda: versions(trial) == {(NEWEST, NEWEST)})
-        await restart_as(trial, "n2", trial.hosts["n2"].release)
-        await until(lambda: versions(trial) == {(NEWEST, NEWEST)})
-        (revision,) = {node.machine.auth.revision for node in trial.nodes.values()}
+            await request_version(cluster, "n1", 2)
+        await request_version(cluster, "n1")
+        await until(lambda: versions(cluster) == {(NEWEST, NEWEST)})
+        await restart_as(cluster, "n2", cluster.hosts["n2"].release)
+        await until(lambda: versions(cluster) == {(NEWEST, NEWEST)})
+        (revision,) = {node.machine.auth.revision for node in cluster.nodes.values()}
         assert revision > before, "an earlier login must not fit a later user"
-        assert not any(node.machine.alarms for node in trial.nodes.values())
+        assert not any(node.machine.alarms for node in cluster.nodes.values())
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
-def test_with_a_member_of_the_second_release_it_rises_to_that_version() -> None:
-    async def story(trial: Trial) -> None:
-        name = trial.followers()[0]
-        await restart_as(trial, name, Release("0.2.0", 2))
+def test_with_a_member_of_release_0_2_the_cluster_version_rises_to_that_releases() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        name = cluster.followers()[0]
+        await restart_as(cluster, name, Release("0.2.0", 2))
         await trio.sleep(2 * DAY_S)
-        assert versions(trial) == {(2, 2)}
+        assert versions(cluster) == {(2, 2)}
 
-    play_three(story, options=OPTIONS)
+    play_on_cluster(scenario, options=OPTIONS)
 
 
 def test_a_member_joins_a_cluster_whose_upgrade_is_finished() -> None:
-    async def story(trial: Trial) -> None:
-        await ask(trial, "n1")
-        await until(lambda: versions(trial) == {(NEWEST, NEWEST)})
-        await trial.client(await trial.leader()).request(Method.MEMBER_ADD, [["http://n4:7380"]])
-        trial.add_host("n4", names=(*NAMES, "n4"), is_existing=True)
-        await trial.start("n4")
-        await until(lambda: versions(trial) == {(NEWEST, NEWEST)} and len(trial.nodes) == 4)
+    async def scenario(cluster: ClusterRig) -> None:
+        await request_version(cluster, "n1")
+        await until(lambda: versions(cluster) == {(NEWEST, NEWEST)})
+        await cluster.client(await cluster.leader()).request(Method.MEMBER_ADD, [["http://n4:7380"]])
+        cluster.add_host("n4", names=(*NAMES, "n4"), is_existing=True)
+        await cluster.start("n4")
+        await until(lambda: versions(cluster) == {(NEWEST, NEWEST)} and len(cluster.nodes) == 4)
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_a_blank_member_of_an_old_release_is_refused_and_both_sides_name_the_release() -> None:
-    async def story(trial: Trial) -> None:
-        await ask(trial, "n1")
-        await until(lambda: versions(trial) == {(NEWEST, NEWEST)})
-        leader = await trial.leader()
-        member, _ = await trial.client(leader).request(Method.MEMBER_ADD, [["http://n4:7380"]])
+    async def scenario(cluster: ClusterRig) -> None:
+        await request_version(cluster, "n1")
+        await until(lambda: versions(cluster) == {(NEWEST, NEWEST)})
+        leader = await cluster.leader()
+        member, _ = await cluster.client(leader).request(Method.MEMBER_ADD, [["http://n4:7380"]])
         assert member
-        host = trial.add_host("n4", names=(*NAMES, "n4"), is_existing=True)
+        host = cluster.add_host("n4", names=(*NAMES, "n4"), is_existing=True)
         host.release = FIRST
         with pytest.raises(BaseExceptionGroup) as error:
-            await trial.start("n4")
+            await cluster.start("n4")
         assert error.group_contains(DataDirError, match="needs coord 0.3 or later")
-        refused = [event for name in NAMES for event in trial.hosts[name].log.of("peer.hello.refused")]
+        refused = [event for name in NAMES for event in cluster.hosts[name].log.of("peer.hello.refused")]
         assert any("needs coord 0.3 or later" in event["reason"] for event in refused)
 
-    play_three(story)
+    play_on_cluster(scenario)

@@ -17,7 +17,7 @@ from coord.protocol.peer.hello import Purpose, Refusal, RefusalCode, Welcome, de
 from coord.protocol.peer.messages import Append, Heartbeat
 from coord.transport.link import CLOSE_INVALID_DATA, Link, LinkClosed, LinkEnd, LinkFailed
 from coord.transport.memory import WINDOW_BYTES, MemoryLink, MemoryWire
-from tests.node.peer_rig import CLUSTER, Place, Rig, beat, dial_as, member_row, of_kind, play, url_of
+from tests.node.peer_rig import CLUSTER, PeerCluster, Rig, beat, dial_as, member_row, of_kind, play, url_of
 from tests.transport.helpers import cancelled_at
 
 
@@ -26,8 +26,8 @@ def append(sender: int, to: int, index: int, size: int) -> Append:
 
 
 def test_each_dials_the_other_and_messages_keep_their_order() -> None:
-    async def story(place: Place) -> None:
-        one, two = await place.start(1, 2)
+    async def scenario(cluster: PeerCluster) -> None:
+        one, two = await cluster.start(1, 2)
         await sleep(0.1)
         for rig, other in ((one, 2), (two, 1)):
             assert rig.names("up", "broken") == [("up", other)]
@@ -44,60 +44,60 @@ def test_each_dials_the_other_and_messages_keep_their_order() -> None:
         [opened] = one.log.of("peer.link.opened")
         assert (opened["member"], opened["name"], opened["url"], opened["boot"]) == (2, "n2", url_of(2), 1)
 
-    play(story)
+    play(scenario)
 
 
-def test_both_remember_the_other_before_anything_rests_on_it() -> None:
-    async def story(place: Place) -> None:
-        one, two = await place.start(1, 2)
+def test_both_members_persist_the_peers_boot_id_before_the_link_is_up() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        one, two = await cluster.start(1, 2)
         await sleep(0.1)
         for rig, other in ((one, 2), (two, 1)):
             assert rig.names("remembered", "up", "introduced")[0] == ("remembered", other, 1)
             assert dict(rig.known)[other][:2] == (0x1000 + other, 1)
 
-    play(story)
+    play(scenario)
 
 
-def test_disk_that_cannot_remember_ends_the_node() -> None:
-    async def story(place: Place) -> None:
-        [one] = await place.start(1)
+def test_a_failure_to_persist_a_peer_ends_the_node() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        [one] = await cluster.start(1)
 
         def fail(*_: int) -> None:
             raise DiskError("no")
 
         one.remember_peer = fail  # type: ignore[assignment]
-        await place.start(2)
+        await cluster.start(2)
         await sleep(1)
 
     with pytest.RaisesGroup(DiskError, flatten_subgroups=True):
-        play(story)
+        play(scenario)
 
 
 def test_refusal_is_logged_on_both_sides_with_the_remedy() -> None:
-    async def story(place: Place) -> None:
-        [one] = await place.start(1, known={2: (0xBAD, 4, 4)})
-        [two] = await place.start(2)
+    async def scenario(cluster: PeerCluster) -> None:
+        [one] = await cluster.start(1, known={2: (0xBAD, 4, 4)})
+        [two] = await cluster.start(2)
         await sleep(20)
         assert not one.names("introduced")
         assert not two.names("up")
         assert {event[2] for event in two.names("refused")} == {"other-incarnation"}
-        told = two.log.of("peer.link.refused")
-        assert 1 <= len(told) <= 4, "repeated refusals are not repeated in the log"
-        assert told[0]["name"] == "n1"
-        assert "coord member remove 2" in told[0]["reason"]
+        reported = two.log.of("peer.link.refused")
+        assert 1 <= len(reported) <= 4, "repeated refusals are not repeated in the log"
+        assert reported[0]["name"] == "n1"
+        assert "coord member remove 2" in reported[0]["reason"]
         assert one.log.of("peer.hello.refused")[0]["code"] == "other-incarnation"
 
-    play(story)
+    play(scenario)
 
 
 def test_removed_member_is_refused_as_removed() -> None:
-    async def story(place: Place) -> None:
-        await place.start(1, removed=frozenset({2}))
-        [two] = await place.start(2)
+    async def scenario(cluster: PeerCluster) -> None:
+        await cluster.start(1, removed=frozenset({2}))
+        [two] = await cluster.start(2)
         await sleep(1)
         assert ("refused", 1, str(RefusalCode.REMOVED)) in two.names("refused")
 
-    play(story)
+    play(scenario)
 
 
 def test_a_node_hears_of_a_bounded_number_of_members_that_it_does_not_know(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -121,31 +121,31 @@ def test_a_node_hears_of_a_bounded_number_of_members_that_it_does_not_know(monke
 
 
 def test_dialer_that_reaches_another_member_closes_the_link() -> None:
-    async def story(place: Place) -> None:
-        [one] = await place.start(1)
+    async def scenario(cluster: PeerCluster) -> None:
+        [one] = await cluster.start(1)
         # Member 3 answers at the URL of member 2.
-        [three] = await place.start(3)
-        place.network.ports[url_of(2)] = place.network.ports[url_of(3)]
+        [three] = await cluster.start(3)
+        cluster.network.ports[url_of(2)] = cluster.network.ports[url_of(3)]
         await sleep(1)
         assert ("up", 3) in one.names("up")
         assert ("up", 2) not in one.names("up")
         assert ("refused", 2, "other-name") in one.names("refused")
         assert three.log.of("peer.hello.refused")[0]["code"] == "other-name"
 
-    play(story, size=3)
+    play(scenario, size=3)
 
 
 def test_killed_process_is_seen_at_once() -> None:
-    async def story(place: Place) -> None:
-        [_, two, three] = await place.start(1, 2, 3)
+    async def scenario(cluster: PeerCluster) -> None:
+        [_, two, three] = await cluster.start(1, 2, 3)
         await sleep(5)
         killed_at = trio.current_time()
-        place.kill(1)
+        cluster.kill(1)
         await sleep(5)
         for rig in (two, three):
-            told = rig.names("broken")
-            assert told[0] == ("broken", 1, False)
-            assert told.count(("broken", 1, True)) == 1
+            reported = rig.names("broken")
+            assert reported[0] == ("broken", 1, False)
+            assert reported.count(("broken", 1, True)) == 1
             # A round trip to the dead process's host: the links of this network take up to 3 ms each way.
             assert rig.time_of("broken", 1, True) - killed_at < 0.02
             assert not rig.peers.is_linked(1)
@@ -153,7 +153,7 @@ def test_killed_process_is_seen_at_once() -> None:
             [gone] = rig.log.of("peer.process.gone")
             assert (gone["member"], gone["name"]) == (1, "n1")
 
-    play(story, size=3)
+    play(scenario, size=3)
 
 
 class Resetting:
@@ -170,25 +170,25 @@ class Resetting:
         return await self.network.dial(url)
 
 
-def test_dying_process_that_still_takes_links_is_seen_soon() -> None:
-    async def story(place: Place) -> None:
-        _, two = await place.start(1, 2)
+def test_a_dying_process_that_still_accepts_connections_is_detected_soon() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        _, two = await cluster.start(1, 2)
         await sleep(5)
         two.peers.network = Resetting(two.peers.network, 2)
         killed_at = trio.current_time()
-        place.kill(1)
+        cluster.kill(1)
         await sleep(1)
         assert two.names("broken").count(("broken", 1, True)) == 1
         assert two.time_of("broken", 1, True) - killed_at < 0.04
 
-    play(story)
+    play(scenario)
 
 
-def test_break_of_the_others_link_alone_is_checked_at_once_too() -> None:
-    async def story(place: Place) -> None:
-        [one] = await place.start(1)
+def test_a_break_of_only_the_incoming_link_is_probed_at_once_too() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        [one] = await cluster.start(1)
         await sleep(10)
-        link = await dial_as(place, 2, Rig(place, 2, boot=1).hello(1, Purpose.MESSAGES), 1)
+        link = await dial_as(cluster, 2, Rig(cluster, 2, boot=1).hello(1, Purpose.MESSAGES), 1)
         await sleep(0.4)
         assert one.names("introduced", "broken") == [("introduced", 2, 1)]
         broke_at = trio.current_time()
@@ -197,15 +197,15 @@ def test_break_of_the_others_link_alone_is_checked_at_once_too() -> None:
         assert one.names("broken") == [("broken", 2, False), ("broken", 2, True)]
         assert one.time_of("broken", 2, True) - broke_at < 0.05
 
-    play(story)
+    play(scenario)
 
 
-def test_break_under_a_living_process_is_only_a_break() -> None:
-    async def story(place: Place) -> None:
-        one, two = await place.start(1, 2)
+def test_a_broken_link_to_a_live_process_is_not_reported_as_refused() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        one, two = await cluster.start(1, 2)
         await sleep(5)
         broke_at = trio.current_time()
-        place.network.reset("n1", "n2")
+        cluster.network.reset("n1", "n2")
         await sleep(5)
         for rig, other in ((one, 2), (two, 1)):
             assert ("broken", other, True) not in rig.names("broken")
@@ -214,55 +214,55 @@ def test_break_under_a_living_process_is_only_a_break() -> None:
             assert again - broke_at < 0.02
             assert len(rig.log.of("peer.link.lost")) >= 2
 
-    play(story)
+    play(scenario)
 
 
-def test_link_that_flaps_is_dialed_ever_more_rarely() -> None:
-    async def story(place: Place) -> None:
-        [one] = await place.start(1)
-        await place.start(2)
-        before = place.network.dialed
+def test_a_flapping_link_is_redialed_with_backoff() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        [one] = await cluster.start(1)
+        await cluster.start(2)
+        before = cluster.network.dialed
         for _ in range(1_000):
-            place.network.reset("n1", "n2")
+            cluster.network.reset("n1", "n2")
             await sleep(0.01)
         # Ten seconds, in which each of the two may dial every 25 ms; a hot loop would dial 2000 times.
-        assert place.network.dialed - before < 810
+        assert cluster.network.dialed - before < 810
         assert ("broken", 2, True) not in one.names("broken")
 
-    play(story)
+    play(scenario)
 
 
-def test_port_that_never_answered_is_no_break() -> None:
-    async def story(place: Place) -> None:
-        [one] = await place.start(1)
+def test_a_port_that_never_answered_is_not_reported_as_a_broken_link() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        [one] = await cluster.start(1)
         await sleep(30)
         assert not one.names("broken")
 
-    play(story)
+    play(scenario)
 
 
-def test_isolated_node_logs_now_and_then_whom_it_misses() -> None:
-    async def story(place: Place) -> None:
-        [one] = await place.start(1)
+def test_an_isolated_node_periodically_logs_unreachable_members() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        [one] = await cluster.start(1)
         await sleep(3_600)
-        told = one.log.of("peer.link.failed")
-        assert {event["name"] for event in told} == {"n2", "n3"}
-        assert 2 * 50 <= len(told) <= 2 * 70
-        assert told[-1]["attempts"] > 3_000
-        assert told[-1]["is_refused"]
-        await place.start(2)
+        reported = one.log.of("peer.link.failed")
+        assert {event["name"] for event in reported} == {"n2", "n3"}
+        assert 2 * 50 <= len(reported) <= 2 * 70
+        assert reported[-1]["attempts"] > 3_000
+        assert reported[-1]["is_refused"]
+        await cluster.start(2)
         await sleep(1.1)
         assert one.peers.missing() == [3]
 
-    play(story, size=3)
+    play(scenario, size=3)
 
 
 @pytest.mark.parametrize(("sender", "receiver"), [("n1", "n2"), ("n2", "n1")])
-def test_silence_is_no_break(sender: str, receiver: str) -> None:
-    async def story(place: Place) -> None:
-        one, two = await place.start(1, 2)
+def test_a_silent_peer_is_not_reported_as_a_broken_link(sender: str, receiver: str) -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        one, two = await cluster.start(1, 2)
         await sleep(5)
-        place.network.cut(sender, receiver)
+        cluster.network.cut(sender, receiver)
         await sleep(3)
         assert not one.names("broken")
         await sleep(4)
@@ -271,43 +271,43 @@ def test_silence_is_no_break(sender: str, receiver: str) -> None:
             assert ("broken", other, True) not in rig.names("broken")
         assert {event["end"] for rig in (one, two) for event in rig.log.of("peer.link.lost")} >= {"silent"}
         await sleep(60)
-        place.network.heal()
+        cluster.network.heal()
         await sleep(4)
         assert one.peers.is_linked(2)
         assert two.peers.is_linked(1)
         assert not one.log.of("peer.process.gone") + two.log.of("peer.process.gone")
 
-    play(story)
+    play(scenario)
 
 
-def test_silence_is_no_break_though_the_port_refuses() -> None:
+def test_a_silent_peer_is_not_reported_as_broken_though_its_port_refuses() -> None:
     """S10: a middlebox may drop packets and also refuse connections, so the leader may still be alive."""
 
-    async def story(place: Place) -> None:
-        [_, two] = await place.start(1, 2)
+    async def scenario(cluster: PeerCluster) -> None:
+        [_, two] = await cluster.start(1, 2)
         await sleep(5)
-        place.network.stop("n1")
-        del place.network.ports[url_of(1)]
+        cluster.network.stop("n1")
+        del cluster.network.ports[url_of(1)]
         await sleep(10)
         assert two.log.of("peer.link.failed")[0]["is_refused"]
         assert ("broken", 1, False) in two.names("broken")
         assert ("broken", 1, True) not in two.names("broken")
 
-    play(story)
+    play(scenario)
 
 
-def test_newer_boot_takes_the_place_of_the_older() -> None:
-    async def story(place: Place) -> None:
-        one, two = await place.start(1, 2)
+def test_a_newer_boot_replaces_the_older_one() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        one, two = await cluster.start(1, 2)
         await sleep(2)
         # The process of member 2 is gone, but nothing of it reached member 1: its links are half open.
-        place.network.cut("n2", "n1")
-        place.network.kill("n2")
+        cluster.network.cut("n2", "n1")
+        cluster.network.kill("n2")
         two.scope.cancel()
         await sleep(0.2)
         assert one.peers.is_linked(2)
-        place.network.heal()
-        [again] = await place.start(2, boot=2)
+        cluster.network.heal()
+        [again] = await cluster.start(2, boot=2)
         await sleep(0.5)
         assert one.names("introduced")[-1] == ("introduced", 2, 2)
         one.say(beat(1, 2, 77))
@@ -316,15 +316,15 @@ def test_newer_boot_takes_the_place_of_the_older() -> None:
         assert again.got[1][-1] == beat(1, 2, 77)
         assert one.got[2][-1] == beat(2, 1, 88)
 
-    play(story, ping_timeouts=None)
+    play(scenario, ping_timeouts=None)
 
 
-def test_newer_boot_at_the_same_address_ends_links_that_still_stand() -> None:
-    async def story(place: Place) -> None:
-        [one, two] = await place.start(1, 2)
+def test_a_newer_boot_at_the_same_address_closes_the_old_links() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        [one, two] = await cluster.start(1, 2)
         await sleep(2)
         # The newer process now has the port. The older one still runs.
-        [newer] = await place.start(2, boot=2)
+        [newer] = await cluster.start(2, boot=2)
         await sleep(2)
         assert two.names("broken").count(("broken", 1, False)) >= 2
         assert ("refused", 1, "copied") in two.names("refused")
@@ -333,13 +333,13 @@ def test_newer_boot_at_the_same_address_ends_links_that_still_stand() -> None:
         await sleep(0.1)
         assert one.got[2] == [beat(2, 1, 5)]
 
-    play(story)
+    play(scenario)
 
 
-async def call_as_copy(place: Place, copied: Rig, to: int, **life: int) -> tuple[Link, Welcome | Refusal]:
+async def call_as_copy(cluster: PeerCluster, copied: Rig, to: int, **life: int) -> tuple[Link, Welcome | Refusal]:
     """Send a hello as a member, from another process than the one at the member's address."""
     hello = evolve(copied.hello(to, Purpose.MESSAGES), client_urls=("http://elsewhere:7379",), **life)
-    link = await place.network.dial("elsewhere", url_of(to), PEER_SUBPROTOCOL)
+    link = await cluster.network.dial("elsewhere", url_of(to), PEER_SUBPROTOCOL)
     link.send(encode_hello(hello))
     return link, decode_answer(await link.recv())
 
@@ -356,52 +356,52 @@ async def call_as_copy(place: Place, copied: Rig, to: int, **life: int) -> tuple
 def test_clone_never_replaces_a_running_member(life: dict[str, int]) -> None:
     """S1: the process that answers at a member's address is the member, whatever the copy's boot number is."""
 
-    async def story(place: Place) -> None:
-        one, two = await place.start(1, 2, boot=5)
+    async def scenario(cluster: PeerCluster) -> None:
+        one, two = await cluster.start(1, 2, boot=5)
         await sleep(1)
-        told = len(two.events)
-        link, answer = await call_as_copy(place, two, 1, **life)
+        reported = len(two.events)
+        link, answer = await call_as_copy(cluster, two, 1, **life)
         assert isinstance(answer, Refusal)
         assert answer.code is RefusalCode.COPIED
         assert f"lives at {url_of(2)}" in answer.text
         await sleep(5)
-        assert len(two.events) == told, "the member itself does not even lose a link"
+        assert len(two.events) == reported, "the member itself does not even lose a link"
         assert one.known[2][:2] == (two.incarnation, 5)
         [copied] = two.log.of("peer.member.copied")
         assert copied["address"] == "elsewhere (serves clients at http://elsewhere:7379)"
         link.abort()
 
-    play(story)
+    play(scenario)
 
 
 @pytest.mark.parametrize("is_paused", [True, False])
 def test_member_that_was_down_when_its_clone_came_is_accepted_again(is_paused: bool) -> None:
     """While it is away, nobody can check its address. Only a process that was found there is remembered."""
 
-    async def story(place: Place) -> None:
-        one, two = await place.start(1, 2, boot=5)
+    async def scenario(cluster: PeerCluster) -> None:
+        one, two = await cluster.start(1, 2, boot=5)
         await sleep(1)
         if is_paused:
-            place.network.stop("n2")
+            cluster.network.stop("n2")
         else:
-            place.network.cut("n2", "n1")
-            place.network.cut("n1", "n2")
+            cluster.network.cut("n2", "n1")
+            cluster.network.cut("n1", "n2")
         await sleep(10)
-        link, answer = await call_as_copy(place, two, 1, boot=6, nonce=99)
+        link, answer = await call_as_copy(cluster, two, 1, boot=6, nonce=99)
         assert isinstance(answer, Welcome), "the address that is known here may be outdated, and the caller right"
         await sleep(1)
-        place.network.resume("n2")
-        place.network.heal()
+        cluster.network.resume("n2")
+        cluster.network.heal()
         await sleep(5)
         assert one.peers.is_linked(2)
         assert two.peers.is_linked(1)
         assert one.known[2][:2] == (two.incarnation, 5)
         assert not two.names("refused")
         assert link.closed is not None or await _has_ended(link)
-        _, answer = await call_as_copy(place, two, 1, boot=6, nonce=99)
+        _, answer = await call_as_copy(cluster, two, 1, boot=6, nonce=99)
         assert isinstance(answer, Refusal)
 
-    play(story)
+    play(scenario)
 
 
 async def _has_ended(link: Link) -> bool:
@@ -416,18 +416,18 @@ async def _has_ended(link: Link) -> bool:
 def test_members_that_start_together_do_not_wait_for_each_other() -> None:
     """Each asks at the other's address who is there, and has to answer the same question meanwhile."""
 
-    async def story(place: Place) -> None:
+    async def scenario(cluster: PeerCluster) -> None:
         for boot in (1, 2):
-            rigs = await place.start(1, 2, 3, boot=boot)
+            rigs = await cluster.start(1, 2, 3, boot=boot)
             await sleep(0.1)
             for rig in rigs:
                 assert not rig.peers.missing()
                 assert not rig.log.of("peer.member.copied")
                 assert len(rig.names("introduced")) == 2
             for number in (1, 2, 3):
-                place.kill(number)
+                cluster.kill(number)
 
-    play(story, size=3)
+    play(scenario, size=3)
 
 
 @pytest.mark.parametrize(
@@ -439,11 +439,11 @@ def test_members_that_start_together_do_not_wait_for_each_other() -> None:
         b"",
     ],
 )
-def test_message_that_is_not_the_peers_ends_its_link(frame: bytes) -> None:
-    async def story(place: Place) -> None:
-        [one] = await place.start(1)
-        hello = Rig(place, 2, boot=1).hello(1, Purpose.MESSAGES)
-        link = await dial_as(place, 2, hello, 1)
+def test_a_message_with_another_sender_closes_its_link(frame: bytes) -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        [one] = await cluster.start(1)
+        hello = Rig(cluster, 2, boot=1).hello(1, Purpose.MESSAGES)
+        link = await dial_as(cluster, 2, hello, 1)
         assert isinstance(decode_answer(await link.recv()), Welcome)
         link.send(encode_frame([beat(2, 1, 1)]))
         link.send(frame)
@@ -454,35 +454,35 @@ def test_message_that_is_not_the_peers_ends_its_link(frame: bytes) -> None:
         assert one.log.of("peer.message.refused")[0]["member"] == 2
         link.abort()
 
-    play(story, size=3)
+    play(scenario, size=3)
 
 
 @pytest.mark.parametrize("first", [b"", b"rubbish", encode_frame([beat(2, 1)])])
 def test_link_that_does_not_begin_with_a_hello_is_closed(first: bytes) -> None:
-    async def story(place: Place) -> None:
-        [one] = await place.start(1)
-        link = await place.network.dial("n2", url_of(1), "coord-peer.v1")
+    async def scenario(cluster: PeerCluster) -> None:
+        [one] = await cluster.start(1)
+        link = await cluster.network.dial("n2", url_of(1), "coord-peer.v1")
         link.send(first)
         with pytest.raises(LinkClosed):
             await link.recv()
-        quiet = await place.network.dial("n2", url_of(1), "coord-peer.v1")
+        quiet = await cluster.network.dial("n2", url_of(1), "coord-peer.v1")
         with fail_after(5), pytest.raises(LinkClosed):
             await quiet.recv()
         assert len(one.log.of("peer.hello.refused")) == 2
         assert not one.log.of("peer.hello.missing")
-        (await place.network.dial("n2", url_of(1), "coord-peer.v1")).abort()
+        (await cluster.network.dial("n2", url_of(1), "coord-peer.v1")).abort()
         await sleep(1)
         assert one.log.of("peer.hello.missing")
         assert len(one.log.of("peer.hello.refused")) == 2, "nobody was turned away"
         assert not one.names("introduced", "received")
 
-    play(story)
+    play(scenario)
 
 
-def test_answer_that_never_comes_is_given_up() -> None:
-    async def story(place: Place) -> None:
-        port = place.network.listen("n2", url_of(2))
-        [one] = await place.start(1)
+def test_an_unanswered_hello_times_out() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        port = cluster.network.listen("n2", url_of(2))
+        [one] = await cluster.start(1)
         link = await port.accept()
         await link.recv()
         with fail_after(5), pytest.raises(LinkClosed):
@@ -490,31 +490,31 @@ def test_answer_that_never_comes_is_given_up() -> None:
         await sleep(0.1)
         assert "within 2 s" in one.log.of("peer.link.failed")[0]["error"]
 
-    play(story)
+    play(scenario)
 
 
 def test_entries_are_dropped_above_the_high_water_mark_and_heartbeats_are_not() -> None:
-    async def story(place: Place) -> None:
-        one, two = await place.start(1, 2)
+    async def scenario(cluster: PeerCluster) -> None:
+        one, two = await cluster.start(1, 2)
         await sleep(1)
-        place.network.cut("n1", "n2")
+        cluster.network.cut("n1", "n2")
         size = PEER_FRAME_BYTES // 2
         count = 2 * PEER_SEND_BUFFER_HIGH_BYTES // size
         for index in range(1, count + 1):
             one.say(beat(1, 2, index), append(1, 2, index, size))
-        place.network.heal()
+        cluster.network.heal()
         await sleep(1)
         arrived = of_kind(two.got[1], Append)
         assert PEER_SEND_BUFFER_HIGH_BYTES // size <= len(arrived) <= PEER_SEND_BUFFER_HIGH_BYTES // size + 1
         assert [message.round for message in of_kind(two.got[1], Heartbeat)] == list(range(1, count + 1))
         assert one.log.of("peer.link.congested")
 
-    play(story)
+    play(scenario)
 
 
-def test_much_is_split_into_frames_and_little_shares_one() -> None:
-    async def story(place: Place) -> None:
-        one, two = await place.start(1, 2)
+def test_large_batches_are_split_into_frames_and_small_messages_share_one() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        one, two = await cluster.start(1, 2)
         await sleep(1)
         small = [append(1, 2, index, 1_000) for index in range(1, 21)]
         large = [append(1, 2, index, PEER_FRAME_BYTES) for index in range(21, 24)]
@@ -526,25 +526,25 @@ def test_much_is_split_into_frames_and_little_shares_one() -> None:
         assert two.names("received") == [("received", 1, 20), *[("received", 1, 1)] * 3]
         assert two.got[1] == [*small, *large]
 
-    play(story)
+    play(scenario)
 
 
 def test_messages_without_a_link_are_dropped() -> None:
-    async def story(place: Place) -> None:
-        [one] = await place.start(1)
+    async def scenario(cluster: PeerCluster) -> None:
+        [one] = await cluster.start(1)
         one.say(beat(1, 2, 1), beat(1, 7, 1))
-        [two] = await place.start(2)
+        [two] = await cluster.start(2)
         await sleep(2)
         one.say(beat(1, 2, 2))
         await sleep(1)
         assert two.got[1] == [beat(1, 2, 2)]
 
-    play(story)
+    play(scenario)
 
 
-def test_members_come_go_and_move() -> None:
-    async def story(place: Place) -> None:
-        one, two, three = await place.start(1, 2, 3)
+def test_links_follow_added_removed_and_updated_members() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        one, two, three = await cluster.start(1, 2, 3)
         await sleep(1)
         one.peers.set_members({2: (url_of(2),)})
         await sleep(0.1)
@@ -555,32 +555,32 @@ def test_members_come_go_and_move() -> None:
         await sleep(1.1)
         assert one.peers.is_linked(3), "the second of its URLs serves"
         assert ("broken", 2, False) not in one.names("broken")
-        place.network.reset("n1", "n2")
+        cluster.network.reset("n1", "n2")
         del two
         await sleep(1)
         assert one.peers.missing() == []
 
-    play(story, size=3)
+    play(scenario, size=3)
 
 
 def test_node_without_a_cluster_learns_of_one() -> None:
-    async def story(place: Place) -> None:
-        await place.start(1)
-        [two] = await place.start(2, cluster_id=0)
-        [three] = await place.start(3, cluster_id=0, bootstrap_id=0, joins=True)
+    async def scenario(cluster: PeerCluster) -> None:
+        await cluster.start(1)
+        [two] = await cluster.start(2, cluster_id=0)
+        [three] = await cluster.start(3, cluster_id=0, bootstrap_id=0, joins=True)
         await sleep(1)
         assert ("told", CLUSTER, 2) in two.names("told")
         assert ("told", CLUSTER, 3) in three.names("told")
 
-    play(story, size=3)
+    play(scenario, size=3)
 
 
-def test_probe_gathers_the_answers_of_those_that_can_be_reached() -> None:
-    async def story(place: Place) -> None:
-        await place.start(1)
-        await place.start(2, known={4: (0xBAD, 1, 1)})
-        [four] = await place.start(4, cluster_id=0)
-        place.network.listen("n5", url_of(5))
+def test_a_probe_collects_the_answers_of_reachable_members() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        await cluster.start(1)
+        await cluster.start(2, known={4: (0xBAD, 1, 1)})
+        [four] = await cluster.start(4, cluster_id=0)
+        cluster.network.listen("n5", url_of(5))
         began = trio.current_time()
         answers = await four.peers.probe([url_of(number) for number in (1, 2, 3, 5)], 1.0)
         assert trio.current_time() - began == pytest.approx(1.0)
@@ -589,13 +589,13 @@ def test_probe_gathers_the_answers_of_those_that_can_be_reached() -> None:
         [refusal] = [answer for answer in answers if isinstance(answer, Refusal)]
         assert refusal.code is RefusalCode.OTHER_INCARNATION
 
-    play(story, size=5)
+    play(scenario, size=5)
 
 
-def test_probe_is_no_link() -> None:
-    async def story(place: Place) -> None:
-        [one] = await place.start(1)
-        [two] = await place.start(2)
+def test_a_probe_does_not_count_as_a_link() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        [one] = await cluster.start(1)
+        [two] = await cluster.start(2)
         await sleep(1)
         introduced = len(one.names("introduced"))
         await two.peers.probe([url_of(1)], 1.0)
@@ -603,12 +603,12 @@ def test_probe_is_no_link() -> None:
         assert len(one.names("introduced")) == introduced
         assert not one.names("broken")
 
-    play(story)
+    play(scenario)
 
 
-def test_mistake_in_a_handler_ends_its_link_alone() -> None:
-    async def story(place: Place) -> None:
-        one, two, three = await place.start(1, 2, 3)
+def test_an_exception_in_a_handler_closes_only_its_link() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        one, two, three = await cluster.start(1, 2, 3)
         await sleep(1)
 
         def stumble(*_: object) -> None:
@@ -624,15 +624,15 @@ def test_mistake_in_a_handler_ends_its_link_alone() -> None:
         assert two.peers.is_linked(1)
         del three
 
-    play(story, size=3)
+    play(scenario, size=3)
 
 
 def test_cancelled_at_any_step_nothing_is_left_open() -> None:
-    async def story(place: Place) -> None:
-        _, two = await place.start(1, 2)
+    async def scenario(cluster: PeerCluster) -> None:
+        _, two = await cluster.start(1, 2)
         await sleep(1)
         for step in range(1, 30):
-            before = {id(link) for link in place.network._links}
+            before = {id(link) for link in cluster.network._links}
 
             async def open_and_close() -> None:
                 link, _, _ = await two.peers.open(1, [url_of(1)], Purpose.PROBE)
@@ -640,7 +640,7 @@ def test_cancelled_at_any_step_nothing_is_left_open() -> None:
 
             was_cancelled = await cancelled_at(step, open_and_close)
             await sleep(3)
-            left = [link for link in place.network._links if id(link) not in before and link.closed is None]
+            left = [link for link in cluster.network._links if id(link) not in before and link.closed is None]
             assert not left, f"step {step}"
             if not was_cancelled:
                 break
@@ -648,13 +648,13 @@ def test_cancelled_at_any_step_nothing_is_left_open() -> None:
             raise AssertionError("never ran to its end")
         assert step >= 2
 
-    play(story)
+    play(scenario)
 
 
 def test_serving_cancelled_at_any_step_closes_the_link() -> None:
-    async def story(place: Place) -> None:
-        [one] = await place.start(1)
-        hello = Rig(place, 2, boot=1).hello(1, Purpose.MESSAGES)
+    async def scenario(cluster: PeerCluster) -> None:
+        [one] = await cluster.start(1)
+        hello = Rig(cluster, 2, boot=1).hello(1, Purpose.MESSAGES)
         for step in range(1, 6):
             wire = MemoryWire()
             wire.client.send(encode_hello(hello))
@@ -673,21 +673,21 @@ def test_serving_cancelled_at_any_step_closes_the_link() -> None:
         assert 1 <= len(one.got[2]) < 5
         assert not one.peers.is_linked(2)
 
-    play(story)
+    play(scenario)
 
 
 def test_stopping_closes_the_links() -> None:
-    async def story(place: Place) -> None:
-        one, two = await place.start(1, 2)
+    async def scenario(cluster: PeerCluster) -> None:
+        one, two = await cluster.start(1, 2)
         await sleep(1)
         one.scope.cancel()
         await sleep(0.05)
         assert {event["end"] for event in two.log.of("peer.link.lost")} == {"peer"}
 
-    play(story)
+    play(scenario)
 
 
-def test_constants_fit() -> None:
+def test_peer_link_limits_are_consistent() -> None:
     assert PEER_FRAME_BYTES > WINDOW_BYTES
     assert BREAK_CHECK_S < 1.0
     assert decode_frame(encode_frame([beat(1, 2)])) == [beat(1, 2)]
@@ -697,8 +697,8 @@ def test_constants_fit() -> None:
 def test_link_with_another_directory_than_the_published_one_ends(published: int) -> None:
     """S1: it was accepted before the publication. From then on, only the published directory is the member."""
 
-    async def story(place: Place) -> None:
-        one, two = await place.start(1, 2)
+    async def scenario(cluster: PeerCluster) -> None:
+        one, two = await cluster.start(1, 2)
         await sleep(1)
         one.members[2] = member_row(2, published)
         one.peers.set_members({2: (url_of(2),)}, None, {2: published})
@@ -709,7 +709,7 @@ def test_link_with_another_directory_than_the_published_one_ends(published: int)
         assert one.got.get(2, []) == ([beat(2, 1, 5)] if is_the_member else [])
         assert (("refused", 1, "other-incarnation") in two.names("refused")) is not is_the_member
 
-    play(story)
+    play(scenario)
 
 
 class _Lingering(MemoryLink):
@@ -731,16 +731,16 @@ class _Lingering(MemoryLink):
 def test_link_that_was_replaced_is_read_no_more() -> None:
     """S2: its unread messages are older than those of the newer link, but would be handled after them."""
 
-    async def story(place: Place) -> None:
-        [one] = await place.start(1)
-        two = Rig(place, 2, 1)
+    async def scenario(cluster: PeerCluster) -> None:
+        [one] = await cluster.start(1)
+        two = Rig(cluster, 2, 1)
 
         async def dial() -> MemoryLink:
             near = MemoryLink("n2", "n1", PEER_SUBPROTOCOL)
             far = _Lingering("n1", "n2", PEER_SUBPROTOCOL)
             near.other, far.other = far, near
             far.late = encode_frame([beat(2, 1, 1)])
-            place.nursery.start_soon(one.peers.accept, far)
+            cluster.nursery.start_soon(one.peers.accept, far)
             near.send(encode_hello(two.hello(1, Purpose.MESSAGES)))
             await sleep(0.1)
             return near
@@ -757,4 +757,4 @@ def test_link_that_was_replaced_is_read_no_more() -> None:
         assert not one.log.of("peer.task.failed")
         assert one.names("broken").count(("broken", 2, False)) == 2
 
-    play(story)
+    play(scenario)

@@ -39,7 +39,7 @@ def test_gets_of_a_large_value_are_answered_as_their_client_reads_and_small_ones
     play(scenario)
 
 
-def test_a_slow_client_of_etcd_gets_a_view_for_a_range_and_any_time_for_a_get() -> None:
+def test_a_slow_etcd_client_gets_a_view_for_a_range_and_no_deadline_for_a_get() -> None:
     views: list[View] = []
 
     class EtcdClient(SimClient, SlicedSink):

@@ -36,7 +36,7 @@ class Client:
         return self.unread > 0
 
 
-def test_few_long_reads_collect_at_a_time_and_none_for_a_client_that_does_not_read() -> None:
+def test_concurrent_long_reads_are_bounded_and_none_runs_for_a_client_that_does_not_read() -> None:
     rig, clients = Rig(), [Client() for _ in range(10)]
     collecting: list[Client] = []
     most = 0
@@ -95,7 +95,7 @@ def test_a_long_list_is_sorted_in_steps_and_bounded() -> None:
         run(sorted_list(items, 1_000))
 
 
-def test_a_view_holds_up_the_removal_of_its_records_but_not_for_ever() -> None:
+def test_a_view_delays_the_compaction_of_its_records_for_a_bounded_time() -> None:
     rig, now = Machine(), [0.0]
     for _ in range(5):
         rig.put(b"k")

@@ -1,4 +1,4 @@
-"""The reader under load: it blocks nobody, answers everybody, and keeps nothing for clients that left."""
+"""The reader under load: it blocks no other work, answers every read, and keeps nothing for clients that left."""
 
 from __future__ import annotations
 
@@ -176,7 +176,7 @@ def test_a_cancel_that_comes_too_late_does_not_affect_the_next_request_of_that_i
     play(scenario)
 
 
-def test_leaving_and_timing_out_take_time_in_proportion_to_the_reads(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disconnects_and_timeouts_cost_time_linear_in_the_reads(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         clients = [SimClient(node) for _ in range(200)]
         hold_rounds(node)
@@ -222,7 +222,7 @@ def behind(revision: int) -> list[object]:
     return [b"a", b"", 0, 0, 0, 0, True, False, False, 0, 0, 0, 0, revision]
 
 
-def test_a_serializable_txn_does_not_go_back_either() -> None:
+def test_a_serializable_txn_never_reads_an_older_revision_than_the_client_has_seen() -> None:
     """S29."""
 
     async def scenario(host: SimHost, node: Node) -> None:

@@ -15,7 +15,7 @@ from coord.protocol.ops import Method
 from coord.protocol.peer.frames import PeerMessage
 from coord.protocol.peer.messages import HeartbeatReply, ReadIndexRequest, SpaceReport
 from coord.testing.sim.node import SimClient
-from tests.node.cluster_rig import Trial, play_three
+from tests.node.cluster_rig import ClusterRig, play_on_cluster
 
 STEPS, STEP_S, READS_A_STEP = 1_000, 0.01, 10
 IDLE = {HeartbeatReply, SpaceReport, ReadIndexRequest}
@@ -75,18 +75,18 @@ def test_a_leader_does_not_notice_serializable_reads_on_a_follower(monkeypatch: 
 
     monkeypatch.setattr(NodePeerHandler, "received", count)
 
-    async def story(trial: Trial) -> None:
-        name = await trial.leader()
-        leaders.append(leader := trial.nodes[name])
-        await trial.joined()
-        follower = trial.followers()[0]
-        await trial.client(name).put(b"k", b"v")
-        await trial.agree()
-        client = trial.client(follower)
+    async def scenario(cluster: ClusterRig) -> None:
+        name = await cluster.leader()
+        leaders.append(leader := cluster.nodes[name])
+        await cluster.joined()
+        follower = cluster.followers()[0]
+        await cluster.client(name).put(b"k", b"v")
+        await cluster.agree()
+        client = cluster.client(follower)
         quiet = await cost_of(nothing, 0, client, leader, heard)
         reading = await cost_of(local, READS_A_STEP, client, leader, heard)
         asked = await cost_of(linearizable, 1, client, leader, heard)
-        assert trial.nodes[follower].reader.ranges_served >= READS_A_STEP * STEPS
+        assert cluster.nodes[follower].reader.ranges_served >= READS_A_STEP * STEPS
         assert set(reading.heard) <= IDLE
         # S41: each of two followers asks for a round once a second, whether it is read from or not.
         assert max(quiet.heard[ReadIndexRequest], reading.heard[ReadIndexRequest]) <= 2 * STEPS * STEP_S
@@ -98,4 +98,4 @@ def test_a_leader_does_not_notice_serializable_reads_on_a_follower(monkeypatch: 
         assert asked.heard[ReadIndexRequest] > quiet.heard[ReadIndexRequest] + SLACK
         assert asked.passes > quiet.passes + SLACK
 
-    play_three(story)
+    play_on_cluster(scenario)

@@ -18,7 +18,7 @@ from coord.node.node import Node
 from coord.store.snapshot.contents import Contents, inspect
 from coord.testing.sim.disk import SimDisk
 from coord.testing.sim.worker import SimWorker
-from tests.node.cluster_rig import NAMES, Trial, play_three
+from tests.node.cluster_rig import NAMES, ClusterRig, play_on_cluster
 
 DIRECTORY = Path("/backups")
 INTERVAL_S = 200.0
@@ -27,7 +27,7 @@ BACKUP_S = 5.0
 
 
 @define(eq=False)
-class Diary:
+class BackupRecorder:
     """Notes who makes a backup when. It stands for the log of a schedule."""
 
     making: set[str] = field(factory=set)
@@ -61,25 +61,25 @@ def with_directory(_: str, node: Node) -> None:
     node.env.disk.make_directory(DIRECTORY)
 
 
-def play(story: Callable[[Trial], Awaitable[None]], **settings: Any) -> Trial:
+def play(scenario: Callable[[ClusterRig], Awaitable[None]], **settings: Any) -> ClusterRig:
     # Slow heartbeats, because an hour of them takes long.
     options = {"heartbeat_s": 1.0, "election_s": 10.0, "hash_check_interval_s": 0.0, "founds_newest": True}
     options |= {"backup_directory": DIRECTORY, "backup_interval_s": INTERVAL_S, "backups_kept": 2}
-    return play_three(story, limit_s=1e6, **{"options": options, "on_node": with_directory, **settings})
+    return play_on_cluster(scenario, limit_s=1e6, **{"options": options, "on_node": with_directory, **settings})
 
 
-def slow_down(trial: Trial, diary: Diary, *names: str) -> None:
+def slow_down(cluster: ClusterRig, recorder: BackupRecorder, *names: str) -> None:
     """Let backups take long."""
     for name in names:
         worker = SimWorker(random.Random(name), BACKUP_S)
-        trial.nursery.start_soon(worker.run)
-        trial.nodes[name].backup_schedule.worker = worker
-        diary.follow(name, trial.nodes[name])
+        cluster.nursery.start_soon(worker.run)
+        cluster.nodes[name].backup_schedule.worker = worker
+        recorder.follow(name, cluster.nodes[name])
 
 
-def contents(trial: Trial, name: str, file: str) -> Contents:
+def contents(cluster: ClusterRig, name: str, file: str) -> Contents:
     """Check a backup, and return what it holds."""
-    opened, offset = trial.hosts[name].disk.open(DIRECTORY / file), 0
+    opened, offset = cluster.hosts[name].disk.open(DIRECTORY / file), 0
 
     def read(length: int) -> bytes:
         nonlocal offset
@@ -90,62 +90,62 @@ def contents(trial: Trial, name: str, file: str) -> Contents:
 
 
 def test_members_make_backups_one_after_the_other_though_the_leader_dies() -> None:
-    diary = Diary()
+    recorder = BackupRecorder()
 
-    async def story(trial: Trial) -> None:
-        slow_down(trial, diary, *NAMES)
-        await until(lambda: len(diary.made) == 3, INTERVAL_S)
-        assert sorted(diary.made) == list(NAMES)
-        leader = await trial.leader()
-        await until(lambda: bool(diary.making), 2 * INTERVAL_S)
-        await trial.kill(leader)
-        diary.making.discard(leader)
-        before = len(diary.made)
-        await until(lambda: set(diary.made[before:]) == set(NAMES) - {leader}, 2 * INTERVAL_S)
-        await trial.start(leader)
-        slow_down(trial, diary, leader)
-        before = len(diary.made)
-        await until(lambda: set(diary.made[before:]) == set(NAMES), 3 * INTERVAL_S)
+    async def scenario(cluster: ClusterRig) -> None:
+        slow_down(cluster, recorder, *NAMES)
+        await until(lambda: len(recorder.made) == 3, INTERVAL_S)
+        assert sorted(recorder.made) == list(NAMES)
+        leader = await cluster.leader()
+        await until(lambda: bool(recorder.making), 2 * INTERVAL_S)
+        await cluster.kill(leader)
+        recorder.making.discard(leader)
+        before = len(recorder.made)
+        await until(lambda: set(recorder.made[before:]) == set(NAMES) - {leader}, 2 * INTERVAL_S)
+        await cluster.start(leader)
+        slow_down(cluster, recorder, leader)
+        before = len(recorder.made)
+        await until(lambda: set(recorder.made[before:]) == set(NAMES), 3 * INTERVAL_S)
 
-    play(story)
-    assert diary.most == 1
+    play(scenario)
+    assert recorder.most == 1
 
 
 def test_a_member_keeps_its_last_backups_and_all_other_files() -> None:
     others = ["coord-0000000000000001-n1-20260101T000000Z-5.snapshot", "notes.txt", "snapshot-1.snapshot", "x.part"]
 
-    async def story(trial: Trial) -> None:
-        disk, node = trial.hosts["n1"].disk, trial.nodes["n1"]
+    async def scenario(cluster: ClusterRig) -> None:
+        disk, node = cluster.hosts["n1"].disk, cluster.nodes["n1"]
         for name in others:
             disk.create(DIRECTORY / name).close()
         for number in range(4):
-            await trial.client("n1").put(b"key/%d" % number, b"value")
-            made = len(trial.hosts["n1"].log.of("backup.file.finished"))
-            await until(lambda: len(trial.hosts["n1"].log.of("backup.file.finished")) > made, 2 * INTERVAL_S)  # noqa: B023
-        files = trial.hosts["n1"].log.of("backup.file.finished")
+            await cluster.client("n1").put(b"key/%d" % number, b"value")
+            made = len(cluster.hosts["n1"].log.of("backup.file.finished"))
+            await until(lambda: len(cluster.hosts["n1"].log.of("backup.file.finished")) > made, 2 * INTERVAL_S)  # noqa: B023
+        files = cluster.hosts["n1"].log.of("backup.file.finished")
         assert set(disk.list(DIRECTORY)) == {*others, *(fields["file"] for fields in files[-2:])}
-        found = contents(trial, "n1", files[-1]["file"])
+        found = contents(cluster, "n1", files[-1]["file"])
         assert (found.keys, found.meta.revision) == (4, files[-1]["revision"])
         assert found.meta.revision == node.revision
         assert 0 <= node.status()["backupAgeSeconds"] < INTERVAL_S
         assert not node.warnings
 
-    play(story)
+    play(scenario)
 
 
 def test_a_restarted_member_counts_from_its_last_backup() -> None:
-    async def story(trial: Trial) -> None:
-        log = trial.hosts["n2"].log
+    async def scenario(cluster: ClusterRig) -> None:
+        log = cluster.hosts["n2"].log
         await until(lambda: bool(log.of("backup.file.finished")), 60)
-        await trial.kill("n2", power=False)
+        await cluster.kill("n2", power=False)
         await trio.sleep(INTERVAL_S / 2)
-        await trial.start("n2")
-        await until(lambda: trial.nodes["n2"].backup_schedule.age_s >= INTERVAL_S / 2, 10)
+        await cluster.start("n2")
+        await until(lambda: cluster.nodes["n2"].backup_schedule.age_s >= INTERVAL_S / 2, 10)
         await trio.sleep(INTERVAL_S / 3)
         assert len(log.of("backup.file.finished")) == 1
         await until(lambda: len(log.of("backup.file.finished")) == 2, INTERVAL_S / 3)
 
-    play(story)
+    play(scenario)
 
 
 def forbid(disk: SimDisk, patch: pytest.MonkeyPatch) -> None:
@@ -169,8 +169,8 @@ def test_a_backup_that_fails_is_reported_and_made_later(
 ) -> None:
     """The data of these nodes is on another disk than the backups."""
 
-    async def story(trial: Trial) -> None:
-        schedule, log = trial.nodes["n1"].backup_schedule, trial.hosts["n1"].log
+    async def scenario(cluster: ClusterRig) -> None:
+        schedule, log = cluster.nodes["n1"].backup_schedule, cluster.hosts["n1"].log
         await until(lambda: bool(log.of("backup.file.finished")), 60)
         disk = schedule.disk = schedule.store.disk = SimDisk()  # type: ignore[attr-defined]
         disk.make_directory(DIRECTORY)
@@ -178,19 +178,19 @@ def test_a_backup_that_fails_is_reported_and_made_later(
             harm(disk, patch)
             await until(lambda: schedule.is_missed, INTERVAL_S + 60)
             assert remedy in log.of("backup.file.failed")[-1]["error"]
-            assert remedy in trial.nodes["n1"].status()["errors"][0]
-            await trial.client("n1").put(b"clients", b"go on")
+            assert remedy in cluster.nodes["n1"].status()["errors"][0]
+            await cluster.client("n1").put(b"clients", b"go on")
             assert disk.list(DIRECTORY) == []
         await until(lambda: not schedule.is_missed, INTERVAL_S + 60)
-        assert trial.nodes["n1"].status()["errors"] == []
+        assert cluster.nodes["n1"].status()["errors"] == []
         assert len(disk.list(DIRECTORY)) == 1
 
-    play(story)
+    play(scenario)
 
 
 def test_a_missing_directory_is_not_made_because_its_disk_may_be_missing() -> None:
-    async def story(trial: Trial) -> None:
-        node = trial.nodes["n3"]
+    async def scenario(cluster: ClusterRig) -> None:
+        node = cluster.nodes["n3"]
         await until(lambda: node.backup_schedule.is_missed, 60)
         assert node.status()["errors"] == [
             f"there is no backup: {DIRECTORY} does not exist: mount or create it, and let this node's user write there"
@@ -199,18 +199,18 @@ def test_a_missing_directory_is_not_made_because_its_disk_may_be_missing() -> No
         node.env.disk.make_directory(DIRECTORY)
         await until(lambda: not node.backup_schedule.is_missed and node.backup_schedule.age_s >= 0, 2 * INTERVAL_S)
 
-    play(story, on_node=lambda name, node: None)
+    play(scenario, on_node=lambda name, node: None)
 
 
-def test_a_stalled_disk_is_reported_and_blocks_no_other_member() -> None:
-    async def story(trial: Trial) -> None:
-        hanging = trial.nodes["n1"]
-        await until(lambda: all(node.backup_schedule.age_s >= 0 for node in trial.nodes.values()), 60)
+def test_a_stalled_backup_disk_is_reported_and_blocks_no_other_member() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        hanging = cluster.nodes["n1"]
+        await until(lambda: all(node.backup_schedule.age_s >= 0 for node in cluster.nodes.values()), 60)
         hanging.backup_schedule.worker = SimWorker(random.Random(1))  # nobody runs its jobs
         await trio.sleep(1.9 * INTERVAL_S)
         assert hanging.backup_schedule.is_missed
         assert "a disk that does not answer" in hanging.status()["errors"][0]
-        assert trial.hosts["n1"].log.of("backup.schedule.late")
-        assert not any(trial.nodes[name].backup_schedule.is_missed for name in ("n2", "n3"))
+        assert cluster.hosts["n1"].log.of("backup.schedule.late")
+        assert not any(cluster.nodes[name].backup_schedule.is_missed for name in ("n2", "n3"))
 
-    play(story)
+    play(scenario)

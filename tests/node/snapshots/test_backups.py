@@ -66,7 +66,7 @@ class Client:
 
 
 @define(eq=False)
-class Bench:
+class BackupRig:
     store: Store
     now: float = 0.0
     flushes: list[Callable[[], None]] = field(factory=list)
@@ -120,102 +120,102 @@ class Bench:
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> Bench:
-    return Bench(open_store(RealDisk(), tmp_path, reserve_bytes=0))
+def rig(tmp_path: Path) -> BackupRig:
+    return BackupRig(open_store(RealDisk(), tmp_path, reserve_bytes=0))
 
 
-def test_a_backup_has_all_that_was_applied_when_it_began(bench: Bench) -> None:
-    bench.put(1, 3 * BACKUP_FRAGMENT_BYTES)
-    backup = bench.begin()
-    assert bench.ask(backup) == (0, b""), "the store lacks what is applied"
-    bench.flush()
-    bench.put(2, 10)
-    bench.flush()
-    data = bench.fetch(backup)
+def test_a_backup_has_all_that_was_applied_when_it_began(rig: BackupRig) -> None:
+    rig.put(1, 3 * BACKUP_FRAGMENT_BYTES)
+    backup = rig.begin()
+    assert rig.ask(backup) == (0, b""), "the store lacks what is applied"
+    rig.flush()
+    rig.put(2, 10)
+    rig.flush()
+    data = rig.fetch(backup)
     left = [data]
     head = scan_snapshot(lambda length: _take(left, length), "backup")
     assert (head.index, head.size_bytes) == (1, len(data))
-    assert bench.ask(backup, len(data)) == (len(data), b"")
+    assert rig.ask(backup, len(data)) == (len(data), b"")
     with pytest.raises(FailedPrecondition, match="begin a new one"):
-        bench.ask(backup, len(data))
+        rig.ask(backup, len(data))
 
 
-def test_a_backup_takes_no_space_on_the_node(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_backup_takes_no_space_on_the_node(rig: BackupRig, monkeypatch: pytest.MonkeyPatch) -> None:
     def create(path: Path) -> Any:
         raise DiskFullError(f"create {path}: no space")
 
-    bench.put(1, 3 * BACKUP_FRAGMENT_BYTES)
-    backup = bench.begin()
-    bench.flush()
-    monkeypatch.setattr(bench.store.disk, "create", create)
-    assert len(bench.fetch(backup)) > 3 * BACKUP_FRAGMENT_BYTES
+    rig.put(1, 3 * BACKUP_FRAGMENT_BYTES)
+    backup = rig.begin()
+    rig.flush()
+    monkeypatch.setattr(rig.store.disk, "create", create)
+    assert len(rig.fetch(backup)) > 3 * BACKUP_FRAGMENT_BYTES
 
 
-def test_the_size_is_estimated_early_and_the_last_fragment_can_be_fetched_again(bench: Bench) -> None:
+def test_the_size_is_estimated_early_and_the_last_fragment_can_be_fetched_again(rig: BackupRig) -> None:
     for index in range(1, 201):
-        bench.put(index, 10_000)
-    backup = bench.begin()
-    bench.flush()
+        rig.put(index, 10_000)
+    backup = rig.begin()
+    rig.flush()
     offsets = [0]
     for _ in range(4):
-        size, fragment = bench.ask(backup, offsets[-1])
-        assert bench.ask(backup, offsets[-1]) == (size, fragment), "its answer was lost"
+        size, fragment = rig.ask(backup, offsets[-1])
+        assert rig.ask(backup, offsets[-1]) == (size, fragment), "its answer was lost"
         offsets.append(offsets[-1] + len(fragment))
     assert size == pytest.approx(2_000_000, rel=0.05)
     for offset in (offsets[1], offsets[-1] + 1):
         with pytest.raises(InvalidArgument, match=f"next fragment is at offset {offsets[-1]}"):
-            bench.ask(backup, offset)
-    assert bench.ask(backup, offsets[-1])[1], "a mistake does not end it"
+            rig.ask(backup, offset)
+    assert rig.ask(backup, offsets[-1])[1], "a mistake does not end it"
 
 
-def test_a_client_gets_an_empty_fragment_while_the_worker_is_busy(bench: Bench) -> None:
-    bench.put(1, 10)
-    backup = bench.begin()
-    bench.flush()
-    size, first = bench.ask(backup)
-    copier, later = bench.backups.copier, LaterWorker()
-    bench.backups.copier, bench.client.last = later, []
-    bench.backups.fetch(bench.client, 1, backup, len(first))
-    bench.backups.check()
-    assert not bench.client.last
-    bench.now += WAIT_S
-    bench.backups.check()
-    assert bench.client.last[2] == [backup, size, b""]
-    assert bench.ask(backup, len(first)) == (size, b"")
+def test_a_client_gets_an_empty_fragment_while_the_worker_is_busy(rig: BackupRig) -> None:
+    rig.put(1, 10)
+    backup = rig.begin()
+    rig.flush()
+    size, first = rig.ask(backup)
+    copier, later = rig.backups.copier, LaterWorker()
+    rig.backups.copier, rig.client.last = later, []
+    rig.backups.fetch(rig.client, 1, backup, len(first))
+    rig.backups.check()
+    assert not rig.client.last
+    rig.now += WAIT_S
+    rig.backups.check()
+    assert rig.client.last[2] == [backup, size, b""]
+    assert rig.ask(backup, len(first)) == (size, b"")
     ((job, done),) = later.jobs
     copier.submit(job, done)
-    assert b"head" in bench.ask(backup, len(first))[1]
+    assert b"head" in rig.ask(backup, len(first))[1]
 
 
-def test_a_backup_learns_of_each_write_and_not_only_of_flushes(bench: Bench) -> None:
+def test_a_backup_learns_of_each_write_and_not_only_of_flushes(rig: BackupRig) -> None:
     """Between two flushes, it would else run at full speed."""
     given: list[Callable[[], int]] = []
-    bench.store.new_backup_pause = lambda progress: given.append(progress) or no_pause  # type: ignore[func-returns-value]
-    bench.store.backup_stream()
+    rig.store.new_backup_pause = lambda progress: given.append(progress) or no_pause  # type: ignore[func-returns-value]
+    rig.store.backup_stream()
     (progress,) = given
     before = progress()
-    bench.store.append(2, 0, b"record")
+    rig.store.append(2, 0, b"record")
     assert progress() != before
 
 
-def test_a_dropped_backup_releases_its_view(bench: Bench) -> None:
-    bench.put(1, 10)
-    bench.begin()
-    bench.flush()
-    assert isinstance(bench.store.engine, LmdbEngine)
-    assert bench.store.engine._views
-    bench.now += BACKUP_IDLE_S + 1
-    bench.backups.check()
-    assert not bench.store.engine._views
+def test_a_dropped_backup_releases_its_view(rig: BackupRig) -> None:
+    rig.put(1, 10)
+    rig.begin()
+    rig.flush()
+    assert isinstance(rig.store.engine, LmdbEngine)
+    assert rig.store.engine._views
+    rig.now += BACKUP_IDLE_S + 1
+    rig.backups.check()
+    assert not rig.store.engine._views
 
 
-def test_a_store_that_was_closed_meanwhile_is_reported(bench: Bench) -> None:
-    bench.put(1, 10)
-    backup = bench.begin()
-    bench.flush()
-    bench.store.close()
+def test_a_store_that_was_closed_meanwhile_is_reported(rig: BackupRig) -> None:
+    rig.put(1, 10)
+    backup = rig.begin()
+    rig.flush()
+    rig.store.close()
     with pytest.raises(FailedPrecondition, match=r"no backup: .*take it again"):
-        bench.fetch(backup)
+        rig.fetch(backup)
 
 
 def _take(left: list[bytes], length: int) -> bytes:
@@ -223,44 +223,44 @@ def _take(left: list[bytes], length: int) -> bytes:
     return data
 
 
-def test_few_backups_are_open_and_none_for_long(bench: Bench) -> None:
-    first, *_ = [bench.begin() for _ in range(BACKUPS_MAX)]
+def test_open_backups_are_bounded_and_idle_ones_expire(rig: BackupRig) -> None:
+    first, *_ = [rig.begin() for _ in range(BACKUPS_MAX)]
     with pytest.raises(ResourceExhausted):
-        bench.begin()
-    bench.flush()
-    bench.now = BACKUP_IDLE_S
-    assert bench.ask(first)[0] > 0
-    bench.now += 1
-    bench.backups.check()
-    assert bench.ask(first)[0] > 0, "somebody still asks for it"
-    bench.begin()
+        rig.begin()
+    rig.flush()
+    rig.now = BACKUP_IDLE_S
+    assert rig.ask(first)[0] > 0
+    rig.now += 1
+    rig.backups.check()
+    assert rig.ask(first)[0] > 0, "somebody still asks for it"
+    rig.begin()
 
 
-def test_a_store_that_cannot_flush_is_reported(bench: Bench) -> None:
-    backup = bench.begin()
-    bench.now = BACKUP_IDLE_S
-    assert bench.ask(backup) == (0, b"")
-    bench.now += 1
+def test_a_store_that_cannot_flush_is_reported(rig: BackupRig) -> None:
+    backup = rig.begin()
+    rig.now = BACKUP_IDLE_S
+    assert rig.ask(backup) == (0, b"")
+    rig.now += 1
     with pytest.raises(FailedPrecondition, match="takes no changes"):
-        bench.ask(backup)
-    bench.flush()
-    assert isinstance(bench.store.engine, LmdbEngine)
-    assert not bench.store.engine._views, "nothing is read for nobody"
+        rig.ask(backup)
+    rig.flush()
+    assert isinstance(rig.store.engine, LmdbEngine)
+    assert not rig.store.engine._views, "nothing is read for nobody"
 
 
-def test_a_full_disk_is_reported(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_disk_is_reported(rig: BackupRig, monkeypatch: pytest.MonkeyPatch) -> None:
     def create(path: Path) -> Any:
         raise DiskFullError(f"create {path}: no space")
 
-    backup = decode(bench.backups.begin(is_for_etcd=True))[0]
-    monkeypatch.setattr(bench.store.disk, "create", create)
-    bench.flush()
+    backup = decode(rig.backups.begin(is_for_etcd=True))[0]
+    monkeypatch.setattr(rig.store.disk, "create", create)
+    rig.flush()
     with pytest.raises(FailedPrecondition, match=r"no backup: .*no space"):
-        bench.ask(backup)
-    assert bench.begin() != backup
+        rig.ask(backup)
+    assert rig.begin() != backup
 
 
-def test_a_file_for_etcd_is_written_only_while_its_client_waits(bench: Bench) -> None:
+def test_a_file_for_etcd_is_written_only_while_its_client_waits(rig: BackupRig) -> None:
     written: list[str] = []
 
     def write(view: View, file: File, rest: Callable[[], object]) -> None:
@@ -268,15 +268,15 @@ def test_a_file_for_etcd_is_written_only_while_its_client_waits(bench: Bench) ->
         rest()
         written.append("all")
 
-    bench.backups.write_for_etcd = write
-    backup = decode(bench.backups.begin(is_for_etcd=True))[0]
-    bench.flush()
-    assert bench.ask(backup) == (8, b"for etcd")
-    gone = decode(bench.backups.begin(is_for_etcd=True))[0]
-    copier, bench.backups.copier = bench.backups.copier, LaterWorker()
-    bench.flush()
-    assert bench.ask(gone, 1) == (0, b""), "who asks for what is not there gives up"
-    for job, done in bench.backups.copier.jobs:
+    rig.backups.write_for_etcd = write
+    backup = decode(rig.backups.begin(is_for_etcd=True))[0]
+    rig.flush()
+    assert rig.ask(backup) == (8, b"for etcd")
+    gone = decode(rig.backups.begin(is_for_etcd=True))[0]
+    copier, rig.backups.copier = rig.backups.copier, LaterWorker()
+    rig.flush()
+    assert rig.ask(gone, 1) == (0, b""), "who asks for what is not there gives up"
+    for job, done in rig.backups.copier.jobs:
         copier.submit(job, done)
     assert written == ["all"]
-    assert not list((bench.store.directory / "backups").iterdir())
+    assert not list((rig.store.directory / "backups").iterdir())

@@ -21,7 +21,7 @@ from coord.protocol.peer.messages import AppendReply, RaftMessage, VoteReply
 from coord.raft.types import Entry, HardState
 from coord.testing.sim.node import SimHost
 from tests.long_runs import long_run
-from tests.node.cluster_rig import Trial, play_three
+from tests.node.cluster_rig import ClusterRig, play_on_cluster
 from tests.node.test_crash_points import IMAGES, Moment, check, states_by_index
 
 POINTS = 120
@@ -106,33 +106,33 @@ class Follower:
 
 
 @define
-class Story:
+class InstallScenario:
     """One member is away during many writes, comes back, and gets a snapshot under load."""
 
-    observe: Callable[[Trial, str], None]
+    observe: Callable[[ClusterRig, str], None]
     """Called at every point of the member that was away."""
-    until_back: Callable[[Trial], Awaitable[None]]
+    until_back: Callable[[ClusterRig], Awaitable[None]]
     entries: dict[int, Entry] = field(factory=dict)
     away: str = ""
     follower: Follower = field(init=False)
 
-    async def play(self, trial: Trial) -> None:
-        leader = await trial.leader()
-        for node in trial.nodes.values():
+    async def play(self, cluster: ClusterRig) -> None:
+        leader = await cluster.leader()
+        for node in cluster.nodes.values():
             self._record(node)
-        self.away = trial.followers()[0]
-        await trial.client(leader).put(b"before", b"v")
-        await trial.agree()
-        await trial.kill(self.away)
-        assert await trial.leader() == leader
-        await self._write(trial, leader, range(150))
-        self.follower = Follower(self.entries, lambda where: self.observe(trial, where))
-        host = trial.hosts[self.away]
+        self.away = cluster.followers()[0]
+        await cluster.client(leader).put(b"before", b"v")
+        await cluster.agree()
+        await cluster.kill(self.away)
+        assert await cluster.leader() == leader
+        await self._write(cluster, leader, range(150))
+        self.follower = Follower(self.entries, lambda where: self.observe(cluster, where))
+        host = cluster.hosts[self.away]
         host.settings.on_node = lambda name, node: self.follower.follow(host, node)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._write, trial, leader, range(150, 300))
-            await trial.start(self.away)
-            await self.until_back(trial)
+            nursery.start_soon(self._write, cluster, leader, range(150, 300))
+            await cluster.start(self.away)
+            await self.until_back(cluster)
 
     def _record(self, node: Node) -> None:
         log = node.raft.log
@@ -146,40 +146,40 @@ class Story:
         node.consensus.handlers.to_log = record
 
     @staticmethod
-    async def _write(trial: Trial, leader: str, numbers: range) -> None:
-        client = trial.client(leader)
+    async def _write(cluster: ClusterRig, leader: str, numbers: range) -> None:
+        client = cluster.client(leader)
         lease = 0
         for number in numbers:
             if number % 40 == 0:
                 lease, _ = await client.write(Op.LEASE_GRANT, [3600])
             await client.put(b"k%02d" % (number % 50), b"v" * 300, lease if number % 2 else 0)
             if number % 30 == 29:
-                await client.write(Op.COMPACT, [trial.nodes[leader].revision - 10, False])
+                await client.write(Op.COMPACT, [cluster.nodes[leader].revision - 10, False])
             await trio.sleep(0.01)
 
 
-async def agree_for_a_while(trial: Trial) -> None:
-    await trial.agree()
+async def agree_for_a_while(cluster: ClusterRig) -> None:
+    await cluster.agree()
     await trio.sleep(2)
 
 
 def test_every_crash_point_of_an_installation_recovers() -> None:
     moments: list[tuple[Moment, int]] = []
 
-    def take(trial: Trial, where: str) -> None:
-        follower = story.follower
+    def take(cluster: ClusterRig, where: str) -> None:
+        follower = scenario.follower
         for _ in range(IMAGES):
-            image = trial.hosts[story.away].image()
+            image = cluster.hosts[scenario.away].image()
             image.settings.on_node = lambda name, node: None
             moments.append((Moment(where, image, follower.index), follower.term))
 
-    story = Story(take, agree_for_a_while)
-    trial = play_three(story.play, **SETTINGS)
-    log = trial.hosts[story.away].log
+    scenario = InstallScenario(take, agree_for_a_while)
+    cluster = play_on_cluster(scenario.play, **SETTINGS)
+    log = cluster.hosts[scenario.away].log
     assert log.of("snapshot.state.installed")
-    states = states_by_index(story.entries)
+    states = states_by_index(scenario.entries)
     for moment, term in moments:
-        check(moment, story.entries, states)
+        check(moment, scenario.entries, states)
         assert moment.host.recover(moment.host.workers()).raft.term >= term
     seen = {moment.where for moment, _ in moments}
     assert {"before a switch of the store", "after the end of a stage"} <= seen
@@ -200,28 +200,28 @@ def test_a_member_that_lost_power_in_an_installation_catches_up(at: int) -> None
     lost = trio.Event()
     count = 0
 
-    def observe(trial: Trial, where: str) -> None:
+    def observe(cluster: ClusterRig, where: str) -> None:
         nonlocal count
         count += 1
         if count == at:
-            host = trial.hosts[story.away]
+            host = cluster.hosts[scenario.away]
             # Nothing leaves it from here on.
-            trial.network.stop(story.away)
+            cluster.network.stop(scenario.away)
             images.append(host.image())
             lost.set()
 
-    async def come_back(trial: Trial) -> None:
+    async def come_back(cluster: ClusterRig) -> None:
         await lost.wait()
-        await trial.kill(story.away)
-        image = trial.hosts[story.away] = images[0]
+        await cluster.kill(scenario.away)
+        image = cluster.hosts[scenario.away] = images[0]
         image.settings.on_node = lambda name, node: None
-        await trial.start(story.away)
-        await trial.agree()
-        client = trial.client(story.away)
+        await cluster.start(scenario.away)
+        await cluster.agree()
+        client = cluster.client(scenario.away)
         await client.put(b"after", b"v")
-        await trial.agree()
+        await cluster.agree()
         assert await client.get(b"before") == b"v"
 
-    story = Story(observe, come_back)
-    play_three(story.play, **SETTINGS)
+    scenario = InstallScenario(observe, come_back)
+    play_on_cluster(scenario.play, **SETTINGS)
     assert lost.is_set()

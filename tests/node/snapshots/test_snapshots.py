@@ -31,7 +31,7 @@ from coord.testing.sim.backend import SimBackend
 from coord.testing.sim.disk import SimDisk, SimFile
 from coord.testing.sim.worker import SimWorker
 from coord.transport.link import Link, LinkClosed
-from tests.node.peer_rig import Place, Rig, dial_as, play
+from tests.node.peer_rig import PeerCluster, Rig, dial_as, play
 from tests.store.hashes import state_hash
 from tests.transport.helpers import cancelled_at
 
@@ -56,7 +56,7 @@ def fill(store: Store, entries: int, size: int) -> None:
 
 
 @define(eq=False)
-class Site:
+class SnapshotMember:
     """A member with a store. It implements `SnapshotNode`, and installs each snapshot at once."""
 
     rig: Rig
@@ -73,23 +73,23 @@ class Site:
     worker: SimWorker = field(init=False)
 
     @classmethod
-    async def start(cls, place: Place, number: int, *, entries: int = 0, size: int = 1_000) -> Site:
-        [rig] = await place.start(number)
+    async def start(cls, cluster: PeerCluster, number: int, *, entries: int = 0, size: int = 1_000) -> SnapshotMember:
+        [rig] = await cluster.start(number)
         disk = SimDisk(number)
         disk.make_directory(Path("/data"))
         store = SimBackend(disk, Path("/data/store"), number).open()
         if entries:
             fill(store, entries, size)
-        site = cls(rig, disk, store)
-        site.worker = SimWorker(random.Random(number))
+        member = cls(rig, disk, store)
+        member.worker = SimWorker(random.Random(number))
         store_worker = SimWorker(random.Random(number + 100))
-        site.snapshotter = Snapshotter(
-            site, rig.peers, store, disk, DIRECTORY, site.worker, store_worker, trio.current_time, rig.log
+        member.snapshotter = Snapshotter(
+            member, rig.peers, store, disk, DIRECTORY, member.worker, store_worker, trio.current_time, rig.log
         )
-        rig.peers.snapshots = site.snapshotter
-        for run in (site.worker.run, store_worker.run, site.snapshotter.run):
-            place.nursery.start_soon(run)
-        return site
+        rig.peers.snapshots = member.snapshotter
+        for run in (member.worker.run, store_worker.run, member.snapshotter.run):
+            cluster.nursery.start_soon(run)
+        return member
 
     @property
     def member_id(self) -> int:
@@ -112,7 +112,7 @@ class Site:
                 self.store.switch()
             done(self.is_useful)
 
-        self.rig.place.nursery.start_soon(install)
+        self.rig.cluster.nursery.start_soon(install)
 
     def snapshot_sent(self, member: int, index: int) -> None:
         self.sent.append((member, index))
@@ -124,9 +124,9 @@ class Site:
         return [name for name in self.rig.log.names if name.startswith("snapshot.")]
 
 
-async def pair(place: Place, **settings: Any) -> tuple[Site, Site]:
-    leader = await Site.start(place, 1, **({"entries": 100} | settings))
-    follower = await Site.start(place, 2)
+async def pair(cluster: PeerCluster, **settings: Any) -> tuple[SnapshotMember, SnapshotMember]:
+    leader = await SnapshotMember.start(cluster, 1, **({"entries": 100} | settings))
+    follower = await SnapshotMember.start(cluster, 2)
     await sleep(0.5)
     return leader, follower
 
@@ -138,8 +138,8 @@ async def until(condition: Callable[[], object], limit_s: float = 60.0) -> None:
 
 
 def test_member_that_lags_gets_the_whole_state() -> None:
-    async def story(place: Place) -> None:
-        leader, follower = await pair(place)
+    async def scenario(cluster: PeerCluster) -> None:
+        leader, follower = await pair(cluster)
         leader.snapshotter.send_to(2)
         leader.snapshotter.send_to(2)
         await until(lambda: leader.sent)
@@ -159,7 +159,7 @@ def test_member_that_lags_gets_the_whole_state() -> None:
         assert not leader.rig.names("broken") + follower.rig.names("broken")
         assert leader.snapshotter.held_index is None
 
-    play(story)
+    play(scenario)
 
 
 def test_files_are_synced_chunk_by_chunk(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -173,43 +173,43 @@ def test_files_are_synced_chunk_by_chunk(monkeypatch: pytest.MonkeyPatch) -> Non
 
     monkeypatch.setattr(SimFile, "write", watched)
 
-    async def story(place: Place) -> None:
-        leader, follower = await pair(place)
+    async def scenario(cluster: PeerCluster) -> None:
+        leader, follower = await pair(cluster)
         leader.snapshotter.send_to(2)
         await until(lambda: leader.sent)
         assert state_hash(follower.store) == state_hash(leader.store)
         assert not [path for path in unsynced if path.is_relative_to(DIRECTORY)]
 
-    play(story)
+    play(scenario)
 
 
 def test_a_transfer_requested_before_the_start_is_not_forgotten() -> None:
-    async def story(place: Place) -> None:
-        leader = await Site.start(place, 1, entries=100)
+    async def scenario(cluster: PeerCluster) -> None:
+        leader = await SnapshotMember.start(cluster, 1, entries=100)
         leader.snapshotter.send_to(2)
-        await Site.start(place, 2)
+        await SnapshotMember.start(cluster, 2)
         await until(lambda: leader.sent or leader.failed)
 
-    play(story)
+    play(scenario)
 
 
 def test_the_log_is_held_while_the_file_is_made() -> None:
     """Making the file takes seconds under load. It is useless if the log has lost the entries that follow it."""
 
-    async def story(place: Place) -> None:
-        leader, _ = await pair(place)
+    async def scenario(cluster: PeerCluster) -> None:
+        leader, _ = await pair(cluster)
         leader.worker.delay_s_max = 100.0
         leader.snapshotter.send_to(2)
         await until(lambda: "snapshot.file.started" in leader.events())
         assert "snapshot.file.finished" not in leader.events()
         assert leader.snapshotter.held_index == 100
 
-    play(story)
+    play(scenario)
 
 
 def test_index_and_term_are_those_of_the_data_in_the_file() -> None:
-    async def story(place: Place) -> None:
-        leader, follower = await pair(place)
+    async def scenario(cluster: PeerCluster) -> None:
+        leader, follower = await pair(cluster)
         # The applier is ahead of what the store has flushed.
         leader.store.append(102, 0, b"later")
         leader.store.seal(101, 9)
@@ -217,13 +217,13 @@ def test_index_and_term_are_those_of_the_data_in_the_file() -> None:
         await until(lambda: leader.sent)
         assert [(one.index, one.log_term) for one in follower.received] == [(100, 3)]
 
-    play(story)
+    play(scenario)
 
 
 def test_two_members_share_one_file() -> None:
-    async def story(place: Place) -> None:
-        leader, follower = await pair(place)
-        third = await Site.start(place, 3)
+    async def scenario(cluster: PeerCluster) -> None:
+        leader, follower = await pair(cluster)
+        third = await SnapshotMember.start(cluster, 3)
         await sleep(0.5)
         leader.snapshotter.send_to(2)
         leader.snapshotter.send_to(3)
@@ -236,13 +236,13 @@ def test_two_members_share_one_file() -> None:
         await sleep(0.1)
         assert leader.files == []
 
-    play(story, size=3)
+    play(scenario, size=3)
 
 
-def test_file_that_the_log_has_left_behind_is_not_shared() -> None:
-    async def story(place: Place) -> None:
-        leader, follower = await pair(place)
-        third = await Site.start(place, 3)
+def test_a_snapshot_file_older_than_the_log_is_not_shared() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        leader, follower = await pair(cluster)
+        third = await SnapshotMember.start(cluster, 3)
         await sleep(0.5)
         follower.install_s = 5.0
         leader.snapshotter.send_to(2)
@@ -256,16 +256,16 @@ def test_file_that_the_log_has_left_behind_is_not_shared() -> None:
         await sleep(0.1)
         assert leader.files == []
 
-    play(story, size=3)
+    play(scenario, size=3)
 
 
-def test_transfer_that_breaks_is_reported_and_leaves_nothing() -> None:
-    async def story(place: Place) -> None:
-        leader, follower = await pair(place, entries=400)
+def test_a_broken_transfer_is_reported_and_leaves_no_file() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        leader, follower = await pair(cluster, entries=400)
         leader.snapshotter.send_to(2)
         await until(lambda: follower.files)
         broke_at = trio.current_time()
-        place.network.reset("n1", "n2")
+        cluster.network.reset("n1", "n2")
         await until(lambda: leader.failed)
         # It waits before it tries again, because consensus would ask without a pause.
         assert trio.current_time() - broke_at >= RETRY_S
@@ -278,13 +278,13 @@ def test_transfer_that_breaks_is_reported_and_leaves_nothing() -> None:
         await until(lambda: leader.sent)
         assert state_hash(follower.store) == state_hash(leader.store)
 
-    play(story)
+    play(scenario)
 
 
 @pytest.mark.parametrize("offset", [100, 30_000, -50])
-def test_damage_on_the_way_is_found(offset: int) -> None:
-    async def story(place: Place) -> None:
-        leader, follower = await pair(place)
+def test_corruption_in_transit_is_detected(offset: int) -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        leader, follower = await pair(cluster)
         follower.disk.observer = lambda operation: damage(operation)
         size = 0
 
@@ -308,12 +308,12 @@ def test_damage_on_the_way_is_found(offset: int) -> None:
         await until(lambda: leader.sent)
         assert state_hash(follower.store) == state_hash(leader.store)
 
-    play(story)
+    play(scenario)
 
 
-def test_slow_receiver_is_waited_for_and_messages_go_on() -> None:
-    async def story(place: Place) -> None:
-        leader, follower = await pair(place)
+def test_a_slow_receiver_does_not_block_raft_messages() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        leader, follower = await pair(cluster)
         follower.worker._delay_s_max = 2.0
         follower.install_s = 20.0
         leader.snapshotter.send_to(2)
@@ -321,13 +321,13 @@ def test_slow_receiver_is_waited_for_and_messages_go_on() -> None:
         assert state_hash(follower.store) == state_hash(leader.store)
         assert not leader.rig.names("broken")
 
-    play(story)
+    play(scenario)
 
 
 def test_all_transfers_share_one_rate(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story(place: Place) -> None:
-        leader, _ = await pair(place)
-        await Site.start(place, 3)
+    async def scenario(cluster: PeerCluster) -> None:
+        leader, _ = await pair(cluster)
+        await SnapshotMember.start(cluster, 3)
         await sleep(0.5)
         leader.snapshotter.send_to(2)
         leader.snapshotter.send_to(3)
@@ -341,12 +341,12 @@ def test_all_transfers_share_one_rate(monkeypatch: pytest.MonkeyPatch) -> None:
         assert size > 100_000
 
     monkeypatch.setattr(snapshots_module, "SNAPSHOT_BYTES_PER_S", 100 * KIB)
-    play(story, size=3)
+    play(scenario, size=3)
 
 
 def test_full_disk_is_reported_before_anything_is_sent() -> None:
-    async def story(place: Place) -> None:
-        leader, follower = await pair(place)
+    async def scenario(cluster: PeerCluster) -> None:
+        leader, follower = await pair(cluster)
         follower.disk.capacity_bytes = 64 * MIB
         leader.snapshotter.send_to(2)
         await until(lambda: leader.failed)
@@ -356,12 +356,12 @@ def test_full_disk_is_reported_before_anything_is_sent() -> None:
         leader.snapshotter.send_to(2)
         await until(lambda: leader.sent)
 
-    play(story)
+    play(scenario)
 
 
-def test_disk_that_fills_up_or_breaks_meanwhile() -> None:
-    async def story(place: Place) -> None:
-        leader, follower = await pair(place)
+def test_a_disk_that_fills_up_or_fails_during_a_transfer() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        leader, follower = await pair(cluster)
         follower.disk.write_budget_bytes = 20_000
         leader.snapshotter.send_to(2)
         await until(lambda: leader.failed)
@@ -378,15 +378,15 @@ def test_disk_that_fills_up_or_breaks_meanwhile() -> None:
         await sleep(60)
 
     with pytest.RaisesGroup(DiskError, flatten_subgroups=True):
-        play(story)
+        play(scenario)
 
 
 @pytest.mark.parametrize(
     ("term", "applied", "why"), [(6, 0, "its term 6 is over"), (7, 100, "entries up to 100 are applied")]
 )
 def test_outdated_snapshot_is_not_fetched(term: int, applied: int, why: str) -> None:
-    async def story(place: Place) -> None:
-        leader, follower = await pair(place)
+    async def scenario(cluster: PeerCluster) -> None:
+        leader, follower = await pair(cluster)
         if applied:
             fill(follower.store, applied, 10)
         leader.raft_term = term
@@ -395,47 +395,47 @@ def test_outdated_snapshot_is_not_fetched(term: int, applied: int, why: str) -> 
         assert why in follower.rig.log.of("snapshot.receipt.refused")[0]["reason"]
         assert not follower.received
 
-    play(story)
+    play(scenario)
 
 
 def test_snapshot_that_becomes_outdated_is_reported() -> None:
-    async def story(place: Place) -> None:
-        leader, follower = await pair(place)
+    async def scenario(cluster: PeerCluster) -> None:
+        leader, follower = await pair(cluster)
         follower.is_useful = False
         leader.snapshotter.send_to(2)
         await until(lambda: leader.failed)
         assert follower.received
         assert not follower.snapshotter._receiver.is_installing
 
-    play(story)
+    play(scenario)
 
 
-def test_second_leader_takes_the_place_of_the_first() -> None:
-    async def story(place: Place) -> None:
-        leader, follower = await pair(place, entries=400)
-        other = await Site.start(place, 3, entries=500)
+def test_a_new_leaders_transfer_replaces_the_old_leaders() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        leader, follower = await pair(cluster, entries=400)
+        other = await SnapshotMember.start(cluster, 3, entries=500)
         await sleep(0.5)
         leader.snapshotter.send_to(2)
         await until(lambda: follower.files)
         # The old leader falls silent in the middle.
-        place.network.stop("n1")
+        cluster.network.stop("n1")
         other.raft_term = follower.raft_term = 8
         other.snapshotter.send_to(2)
         await until(lambda: other.sent)
         assert other.sent == [(2, 500)]
         assert [one.sender for one in follower.received] == [3]
-        place.network.resume("n1")
+        cluster.network.resume("n1")
         await until(lambda: leader.failed)
         assert follower.store.applied_index == 500
         assert follower.files == []
 
-    play(story, size=3)
+    play(scenario, size=3)
 
 
-def test_one_that_is_being_installed_is_not_disturbed() -> None:
-    async def story(place: Place) -> None:
-        leader, follower = await pair(place)
-        other = await Site.start(place, 3, entries=500)
+def test_a_second_snapshot_is_refused_during_an_installation() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        leader, follower = await pair(cluster)
+        other = await SnapshotMember.start(cluster, 3, entries=500)
         await sleep(0.5)
         follower.install_s = 10.0
         leader.snapshotter.send_to(2)
@@ -446,26 +446,26 @@ def test_one_that_is_being_installed_is_not_disturbed() -> None:
         await until(lambda: leader.sent)
         assert follower.store.applied_index == 100
 
-    play(story, size=3)
+    play(scenario, size=3)
 
 
-def test_sender_that_dies_while_it_is_installed_changes_nothing() -> None:
-    async def story(place: Place) -> None:
-        leader, follower = await pair(place)
+def test_the_senders_death_does_not_affect_an_installation() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        leader, follower = await pair(cluster)
         follower.install_s = 5.0
         leader.snapshotter.send_to(2)
         await until(lambda: follower.received)
         hash_before = state_hash(leader.store)
-        place.kill(1)
+        cluster.kill(1)
         await sleep(10)
         assert state_hash(follower.store) == hash_before
 
-    play(story)
+    play(scenario)
 
 
 def test_leader_that_steps_down_cancels_its_transfers() -> None:
-    async def story(place: Place) -> None:
-        leader, follower = await pair(place, entries=400)
+    async def scenario(cluster: PeerCluster) -> None:
+        leader, follower = await pair(cluster, entries=400)
         leader.snapshotter.send_to(2)
         await until(lambda: follower.files)
         leader.snapshotter.stop_sending()
@@ -473,30 +473,30 @@ def test_leader_that_steps_down_cancels_its_transfers() -> None:
         await sleep(0.1)
         assert leader.files == follower.files == []
 
-    play(story)
+    play(scenario)
 
 
-def test_member_that_cannot_be_reached_is_a_failure() -> None:
-    async def story(place: Place) -> None:
-        leader = await Site.start(place, 1, entries=10)
+def test_a_transfer_to_an_unreachable_member_fails() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        leader = await SnapshotMember.start(cluster, 1, entries=10)
         await sleep(0.5)
         leader.snapshotter.send_to(2)
         leader.snapshotter.send_to(9)
         await until(lambda: len(leader.failed) == 2)
         assert leader.files == []
 
-    play(story)
+    play(scenario)
 
 
 def test_transfer_to_a_silent_member_times_out() -> None:
-    async def story(place: Place) -> None:
-        leader, follower = await pair(place, entries=400)
+    async def scenario(cluster: PeerCluster) -> None:
+        leader, follower = await pair(cluster, entries=400)
         leader.snapshotter.send_to(2)
         await until(lambda: follower.files)
-        place.network.stop("n2")
+        cluster.network.stop("n2")
         await until(lambda: leader.failed, PEER_PING_TIMEOUT_S + RETRY_S + 3)
 
-    play(story)
+    play(scenario)
 
 
 HEAD = SnapshotHead(1, 2, 7, 100, 3, 5_000)
@@ -518,10 +518,10 @@ HEAD = SnapshotHead(1, 2, 7, 100, 3, 5_000)
     ],
 )
 def test_hostile_frames_end_the_transfer_alone(frames: list[bytes]) -> None:
-    async def story(place: Place) -> None:
-        follower = await Site.start(place, 2)
+    async def scenario(cluster: PeerCluster) -> None:
+        follower = await SnapshotMember.start(cluster, 2)
         await sleep(0.1)
-        link = await dial_as(place, 1, Rig(place, 1, boot=1).hello(2, Purpose.SNAPSHOT), 2)
+        link = await dial_as(cluster, 1, Rig(cluster, 1, boot=1).hello(2, Purpose.SNAPSHOT), 2)
         await link.recv()
         for frame in frames:
             link.send(frame)
@@ -532,7 +532,7 @@ def test_hostile_frames_end_the_transfer_alone(frames: list[bytes]) -> None:
         assert not follower.received
         assert not follower.rig.log.of("peer.task.failed")
 
-    play(story, size=3)
+    play(scenario, size=3)
 
 
 async def refused_or_closed(link: Link) -> None:
@@ -546,8 +546,8 @@ async def refused_or_closed(link: Link) -> None:
 
 
 def test_start_removes_what_an_earlier_process_left() -> None:
-    async def story(place: Place) -> None:
-        leader = await Site.start(place, 1)
+    async def scenario(cluster: PeerCluster) -> None:
+        leader = await SnapshotMember.start(cluster, 1)
         leader.disk.make_directory(DIRECTORY)
         for name in ("received-7.part", "snapshot.part", f"snapshot-{1:020d}-{1:020d}.snapshot"):
             leader.disk.create(DIRECTORY / name).close()
@@ -555,7 +555,7 @@ def test_start_removes_what_an_earlier_process_left() -> None:
         await sleep(1)
         assert leader.files == []
 
-    play(story)
+    play(scenario)
 
 
 @define(eq=False)
@@ -572,9 +572,9 @@ class CutShort:
 
 
 def test_receiving_cancelled_at_any_step_leaves_nothing() -> None:
-    async def story(place: Place) -> None:
-        leader = await Site.start(place, 1, entries=30, size=1_000)
-        follower = await Site.start(place, 2)
+    async def scenario(cluster: PeerCluster) -> None:
+        leader = await SnapshotMember.start(cluster, 1, entries=30, size=1_000)
+        follower = await SnapshotMember.start(cluster, 2)
         await sleep(0.5)
         cut = CutShort(follower.snapshotter)
         follower.rig.peers.snapshots = cut
@@ -588,4 +588,4 @@ def test_receiving_cancelled_at_any_step_leaves_nothing() -> None:
         # A transfer that was cancelled late had already reached the node, which installs it even if the link ends.
         assert follower.store.applied_index == 30
 
-    play(story)
+    play(scenario)

@@ -19,7 +19,7 @@ from coord.testing.sim.node import SimClient, SimHost, SimSettings
 from coord.wal.archive.file import EntryChunk, fingerprint, fingerprints_match
 from coord.wal.archive.reader import ArchiveReader
 from coord.wal.archive.writer import list_files, open_file
-from tests.node.cluster_rig import Trial, play_three
+from tests.node.cluster_rig import ClusterRig, play_on_cluster
 from tests.node.conftest import play
 
 ARCHIVE = Path("/data/archive")
@@ -136,7 +136,7 @@ def test_the_log_keeps_its_segments_until_their_entries_are_archived() -> None:
     assert host.log.of("archive.entries.missing") == []
 
 
-def test_a_full_disk_of_the_log_does_not_wait_for_an_archive_that_hangs() -> None:
+def test_a_full_log_disk_does_not_wait_for_a_hanging_archive() -> None:
     """S16: a log without space takes no entries, so the archive would never give up."""
 
     async def scenario(host: SimHost, node: Node) -> None:
@@ -152,7 +152,7 @@ def test_a_full_disk_of_the_log_does_not_wait_for_an_archive_that_hangs() -> Non
     play(scenario, SimHost(1, SimSettings(options=OPTIONS, segment_bytes=SEGMENT_BYTES)))
 
 
-def test_a_broken_disk_of_the_archive_is_reported_and_stops_nobody() -> None:
+def test_a_broken_archive_disk_is_reported_and_does_not_stop_the_node() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         archiver = node.archiver
         assert archiver is not None
@@ -182,7 +182,7 @@ def errors_of(node: Node) -> list[str]:
     return errors
 
 
-def test_a_node_goes_on_in_a_new_file_when_somebody_removes_its_files() -> None:
+def test_the_archiver_starts_a_new_file_when_its_files_are_removed() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         await write(node, 10)
         await trio.sleep(3 * ARCHIVE_INTERVAL_S)
@@ -221,18 +221,18 @@ def test_an_archive_that_hangs_too_long_gets_a_gap_that_is_reported() -> None:
 
 
 def test_a_member_that_gets_a_snapshot_has_a_gap_that_is_reported() -> None:
-    async def story(trial: Trial) -> None:
-        late = trial.followers()[0]
+    async def scenario(cluster: ClusterRig) -> None:
+        late = cluster.followers()[0]
         await trio.sleep(2 * ARCHIVE_INTERVAL_S)
-        await trial.kill(late)
-        before = archived(trial.hosts[late])[-1]
-        await write(trial.nodes[await trial.leader()], 300)
-        await trial.start(late)
-        await trial.agree()
-        await write(trial.nodes[await trial.leader()], 10)
-        await trial.agree()
+        await cluster.kill(late)
+        before = archived(cluster.hosts[late])[-1]
+        await write(cluster.nodes[await cluster.leader()], 300)
+        await cluster.start(late)
+        await cluster.agree()
+        await write(cluster.nodes[await cluster.leader()], 10)
+        await cluster.agree()
         await trio.sleep(3 * ARCHIVE_INTERVAL_S)
-        node, host = trial.nodes[late], trial.hosts[late]
+        node, host = cluster.nodes[late], cluster.hosts[late]
         assert node.installation.installed == 1
         assert node.archiver is not None
         (gap,) = host.log.of("archive.entries.missing")
@@ -240,7 +240,7 @@ def test_a_member_that_gets_a_snapshot_has_a_gap_that_is_reported() -> None:
         assert node.archiver.missing == gap["last_index"] - before[0] > 200
         assert "it got a snapshot instead of them" in errors_of(node)[0]
         # What it has after the gap fits the archives of the others.
-        others = archived(trial.hosts[await trial.leader()])
+        others = archived(cluster.hosts[await cluster.leader()])
         chunks = chunks_of(host)
         assert [entry for chunk in chunks for entry in chunk.entries] == [
             entry for entry in others if not gap["first_index"] <= entry[0] <= gap["last_index"]
@@ -249,7 +249,7 @@ def test_a_member_that_gets_a_snapshot_has_a_gap_that_is_reported() -> None:
         assert fingerprints_match(after.before, fingerprint(others[gap["last_index"] - 1]))
 
     options = {**OPTIONS, "catch_up_entries": 20, "catch_up_entries_max": 40}
-    play_three(story, options=options, segment_bytes=SEGMENT_BYTES)
+    play_on_cluster(scenario, options=options, segment_bytes=SEGMENT_BYTES)
 
 
 def test_a_chunk_names_the_revision_after_it_even_if_a_snapshot_follows_at_once() -> None:

@@ -130,7 +130,7 @@ def test_removal_waits_for_the_store_like_apply(monkeypatch: pytest.MonkeyPatch)
     play(scenario)
 
 
-class Paced:
+class CompactorRig:
     """A compactor alone: each slice of the state takes a millisecond, each flush 50."""
 
     def __init__(self, slices: int, removed_a_slice: int = 0) -> None:
@@ -176,56 +176,56 @@ class Paced:
 
 
 def test_compaction_takes_a_share_of_the_time_while_there_is_other_work() -> None:
-    paced = Paced(slices=1_000)
-    assert paced.run(is_busy=True) * COMPACTION_SHARE >= 0.99 * paced.worked_s
+    rig = CompactorRig(slices=1_000)
+    assert rig.run(is_busy=True) * COMPACTION_SHARE >= 0.99 * rig.worked_s
 
 
-def test_what_the_commits_of_removals_take_belongs_to_the_share() -> None:
-    paced = Paced(slices=100, removed_a_slice=COMPACTION_FLUSH_RECORDS // 4)
-    assert paced.run(is_busy=True) * COMPACTION_SHARE >= 0.9 * (paced.worked_s + paced.flushed_s)
+def test_commit_time_counts_toward_the_compactions_time_share() -> None:
+    rig = CompactorRig(slices=100, removed_a_slice=COMPACTION_FLUSH_RECORDS // 4)
+    assert rig.run(is_busy=True) * COMPACTION_SHARE >= 0.9 * (rig.worked_s + rig.flushed_s)
 
 
 def test_compaction_takes_all_of_the_time_while_there_is_no_other_work() -> None:
-    paced = Paced(slices=1_000)
-    assert paced.run(is_busy=False) <= 1.01 * paced.worked_s
+    rig = CompactorRig(slices=1_000)
+    assert rig.run(is_busy=False) <= 1.01 * rig.worked_s
 
 
-def test_compaction_takes_its_share_alone_while_the_member_is_behind_its_leader() -> None:
-    paced = Paced(slices=1_000)
-    paced.is_caught_up = False
-    assert paced.run(is_busy=False) * COMPACTION_SHARE >= 0.99 * paced.worked_s
+def test_compaction_keeps_to_its_time_share_while_the_member_lags() -> None:
+    rig = CompactorRig(slices=1_000)
+    rig.is_caught_up = False
+    assert rig.run(is_busy=False) * COMPACTION_SHARE >= 0.99 * rig.worked_s
 
 
 def test_compaction_takes_a_larger_share_while_the_next_one_waits() -> None:
-    paced = Paced(slices=1_000)
-    paced.compactor.turn()
-    paced.compact_revision = 2
-    paced.compactor.compacted(2)
-    took_s = paced.run(is_busy=True)
+    rig = CompactorRig(slices=1_000)
+    rig.compactor.turn()
+    rig.compact_revision = 2
+    rig.compactor.compacted(2)
+    took_s = rig.run(is_busy=True)
     # The first one has the larger share of the time. Nobody waits for the next one, so it has the small share.
-    assert paced.worked_s == pytest.approx(2, abs=0.01)
+    assert rig.worked_s == pytest.approx(2, abs=0.01)
     assert took_s == pytest.approx(1 / COMPACTION_SHARE_BEHIND + 1 / COMPACTION_SHARE, rel=0.02)
 
 
 def test_compaction_ends_on_a_slow_disk_too(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.node.storage.compactor.COMPACTION_PAUSE_S_MAX", 0.1)
-    paced = Paced(slices=100, removed_a_slice=COMPACTION_FLUSH_RECORDS)
-    assert paced.run(is_busy=True) < 100 * (0.001 + 0.05 + 0.1 + 0.002)
+    rig = CompactorRig(slices=100, removed_a_slice=COMPACTION_FLUSH_RECORDS)
+    assert rig.run(is_busy=True) < 100 * (0.001 + 0.05 + 0.1 + 0.002)
 
 
 def test_repeating_a_finished_compaction_waits_for_no_other() -> None:
-    paced = Paced(slices=10)
+    rig = CompactorRig(slices=10)
     answered: list[str] = []
-    paced.compactor.after_removal(lambda: answered.append("during it"))
-    assert not paced.flushing
-    paced.run(is_busy=False)
+    rig.compactor.after_removal(lambda: answered.append("during it"))
+    assert not rig.flushing
+    rig.run(is_busy=False)
     assert answered == ["during it"]
-    paced.compactor.after_removal(lambda: answered.append("after it"))
-    paced.flushing.pop()()
+    rig.compactor.after_removal(lambda: answered.append("after it"))
+    rig.flushing.pop()()
     assert answered == ["during it", "after it"]
 
 
-def test_few_removals_wait_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pending_removals_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every scan has to check the rows that wait for their removal."""
     monkeypatch.setattr("coord.mvcc.compaction.COMPACTION_SLICE_KEYS", 10)
     monkeypatch.setattr("coord.node.storage.compactor.COMPACTION_FLUSH_RECORDS", 30)
@@ -264,20 +264,20 @@ def compactions(mode: str, retention: float, hours: float, revisions_per_minute:
     return found
 
 
-def test_a_window_of_minutes_is_compacted_once_a_period_and_first_after_one() -> None:
+def test_a_retention_of_minutes_compacts_once_per_period_starting_after_one() -> None:
     found = compactions("periodic", 10 * MINUTE_S, 1)
     assert [round(minute) for minute, _ in found] == [10, 20, 30, 40, 50]
     # At least the retention window is kept, and at most one sample more.
     assert all(9 <= minute + 101 - revision <= 12 for minute, revision in found), found
 
 
-def test_a_window_of_hours_moves_hourly_and_first_after_the_whole_of_it() -> None:
+def test_a_retention_of_hours_compacts_hourly_starting_after_the_full_retention() -> None:
     found = compactions("periodic", 5 * HOUR_S, 8)
     assert [round(minute) for minute, _ in found] == [300, 360, 420]
     assert all(299 <= minute + 101 - revision <= 307 for minute, revision in found), found
 
 
-def test_a_window_without_changes_is_not_compacted_again() -> None:
+def test_periodic_compaction_skips_an_unchanged_revision() -> None:
     revision = 7
     auto = AutoCompaction("periodic", 10.0 * MINUTE_S, lambda: revision)
     assert [target for second in range(2 * HOUR_S) if (target := auto.due(float(second)))] == [7]

@@ -1,7 +1,7 @@
 """A node on a disk that fails, and on one that is full (law 7, S16), in virtual time.
 
 A failed sync ends the node. What it answered before is there after the restart. A full disk does not end the node: the
-alarm rejects writes that grow the store. Writes that make room go on, and the alarm then clears by itself.
+alarm rejects writes that grow the store. Writes that free space go on, and the alarm then clears by itself.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from coord.node.node import Node
 from coord.protocol.ops import Method, Op
 from coord.testing.sim.disk import SyncFailure
 from coord.testing.sim.node import SimClient, SimHost, SimSettings
-from tests.node.cluster_rig import Trial, play_three
+from tests.node.cluster_rig import ClusterRig, play_on_cluster
 from tests.node.conftest import Scenario, play
 
 NO_SPACE = "etcdserver: mvcc: database space exceeded"
@@ -185,13 +185,13 @@ async def fill(client: SimClient, value_bytes: int = 1000) -> int:
     raise AssertionError("never full")
 
 
-async def make_room(client: SimClient) -> None:
-    """Delete all and compact: neither needs more room than a full disk has."""
+async def free_space(client: SimClient) -> None:
+    """Delete all and compact: neither needs more space than a full disk has."""
     await client.write(Op.DELETE_RANGE, [b"fill", b"film"])
     await client.write(Op.COMPACT, [client.node.revision, True])
 
 
-def test_quota_refuses_what_grows_and_clears_by_itself() -> None:
+def test_the_quota_refuses_growing_writes_and_its_alarm_clears_automatically() -> None:
     """S16: it is raised at the quota, and cleared below 90 % of it. Reads, deletes, revokes and compaction go on."""
 
     async def scenario(host: SimHost, node: Node) -> None:
@@ -210,7 +210,7 @@ def test_quota_refuses_what_grows_and_clears_by_itself() -> None:
         await trio.sleep(5)
         assert await alarms(client), "nothing was compacted yet"
 
-        await make_room(client)
+        await free_space(client)
         await until_alarm(client, raised=False)
         await client.put(b"more", b"x")
         assert len(host.log.of("alarm.state.raised")) == len(host.log.of("alarm.state.cleared")) == 1
@@ -218,7 +218,7 @@ def test_quota_refuses_what_grows_and_clears_by_itself() -> None:
     play(scenario, SimHost(1, SimSettings(options={"quota_bytes": 200_000})))
 
 
-def test_a_delete_in_a_frame_with_a_refused_put_goes_on() -> None:
+def test_a_delete_in_a_frame_with_a_refused_put_succeeds() -> None:
     """A client puts the writes of many callers into one frame. Each write succeeds or fails by itself."""
 
     async def scenario(host: SimHost, node: Node) -> None:
@@ -246,8 +246,8 @@ def test_what_the_alarm_refuses_takes_no_space_in_the_log() -> None:
 
 
 @pytest.mark.parametrize("left_bytes", [0, 100])
-def test_the_alarm_of_a_full_disk_is_raised_while_the_log_can_still_carry_it(left_bytes: int) -> None:
-    """S16: the current segment has room for the alarm's entry, for deletes, and for whatever else makes room."""
+def test_the_nospace_alarm_is_raised_while_the_log_still_has_space_for_it(left_bytes: int) -> None:
+    """S16: the current segment has space for the alarm's entry, for deletes, and for whatever else frees space."""
     host = SimHost(2, SimSettings(segment_bytes=2**20))
 
     async def scenario(host: SimHost, node: Node) -> None:
@@ -263,7 +263,7 @@ def test_the_alarm_of_a_full_disk_is_raised_while_the_log_can_still_carry_it(lef
         await assert_refused(client)
         assert await client.get(b"a") == b"1"
         await client.write(Op.LEASE_REVOKE, [lease])
-        await make_room(client)
+        await free_space(client)
         assert await client.get(b"a") is None
         assert await client.get(b"fill00000") is None
 
@@ -275,7 +275,7 @@ def test_the_alarm_of_a_full_disk_is_raised_while_the_log_can_still_carry_it(lef
 
 
 @pytest.mark.parametrize("snapshot_count", [20, 10_000])
-def test_a_full_disk_never_stops_a_log_that_its_own_segments_can_serve(snapshot_count: int) -> None:
+def test_a_full_disk_does_not_stop_a_log_that_can_recycle_its_segments(snapshot_count: int) -> None:
     """S16: released segments are used again while no new file can be made, however long that lasts.
 
     With many entries between two syncs of the store, the full log starts the next sync.
@@ -355,7 +355,7 @@ def test_a_full_store_raises_the_alarm_and_deletes_free_space_on_its_reserve() -
         for number in (0, taken - 1):
             assert await client.get(b"fill%05d" % number) == bytes(1000), "acknowledged, if only in memory"
 
-        await make_room(client)
+        await free_space(client)
         await until_alarm(client, raised=False)
         await client.put(b"more", b"x")
         assert await client.get(b"fill00000") is None
@@ -363,7 +363,7 @@ def test_a_full_store_raises_the_alarm_and_deletes_free_space_on_its_reserve() -
     play(scenario, host, limit_s=120)
 
 
-def test_a_store_that_stays_full_is_not_tried_without_pause() -> None:
+def test_flushes_of_a_full_store_are_retried_with_a_pause() -> None:
     """A physical compaction waits for the flush. It must not make the node repeat the flush without a pause."""
     host = SimHost(8)
     host.medium.capacity_bytes = 300_000
@@ -381,7 +381,7 @@ def test_a_store_that_stays_full_is_not_tried_without_pause() -> None:
 
 
 def test_an_acknowledged_write_survives_power_loss_on_a_full_store() -> None:
-    """Entries that the store has no room for are still in the log."""
+    """Entries that the store has no space for are still in the log."""
     host = SimHost(9)
     host.medium.capacity_bytes = 200_000
     taken = 0
@@ -421,24 +421,24 @@ def test_a_node_that_cannot_start_for_lack_of_space_says_so() -> None:
     play(put, host)
 
 
-def test_a_full_disk_keeps_a_restarted_member_out_and_ends_nobody() -> None:
-    """S1: members record who calls, which needs disk space. The others go on, and accept it when they have room."""
+def test_a_full_disk_keeps_a_restarted_member_out_and_stops_no_node() -> None:
+    """S1: recording a peer needs disk space. The others go on, and accept the member when they have space."""
 
-    async def story(trial: Trial) -> None:
-        await trial.leader()
-        await trial.kill("n3")
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.leader()
+        await cluster.kill("n3")
         for name in ("n1", "n2"):
-            take_all_space(trial.hosts[name])
-        await trial.start("n3")
+            take_all_space(cluster.hosts[name])
+        await cluster.start("n3")
         await trio.sleep(5)
-        third = trial.nodes["n3"].member_id
-        assert not any(trial.nodes[name].peers.is_linked(third) for name in ("n1", "n2"))
-        assert "free space" in trial.hosts["n3"].log.of("peer.link.refused")[0]["reason"]
-        assert await trial.client("n1").get(b"a") is None
+        third = cluster.nodes["n3"].member_id
+        assert not any(cluster.nodes[name].peers.is_linked(third) for name in ("n1", "n2"))
+        assert "free space" in cluster.hosts["n3"].log.of("peer.link.refused")[0]["reason"]
+        assert await cluster.client("n1").get(b"a") is None
         for name in ("n1", "n2"):
-            trial.hosts[name].disk.capacity_bytes = None
-        await trial.leader()
-        await trial.agree()
-        assert await trial.client("n3").get(b"a") is None
+            cluster.hosts[name].disk.capacity_bytes = None
+        await cluster.leader()
+        await cluster.agree()
+        assert await cluster.client("n3").get(b"a") is None
 
-    play_three(story)
+    play_on_cluster(scenario)

@@ -12,7 +12,7 @@ from coord.node.storage import hash_check
 from coord.node.storage.hash_check import GAP_S, RESTART_DELAY_S, Comparison, compare
 from coord.protocol.ops import AlarmAction, Op
 from coord.types import AlarmType, Role
-from tests.node.cluster_rig import Trial, play_three, until
+from tests.node.cluster_rig import ClusterRig, play_on_cluster, until
 
 MEMBERS = (1, 2, 3)
 
@@ -37,23 +37,25 @@ def found(agree: set[int], differ: set[int], silent: set[int]) -> Comparison:
         ({1: [5], 2: [5], 3: [5], 4: [6]}, found({1, 2, 3}, set(), set())),
     ],
 )
-def test_members_without_the_state_of_the_majority_differ(hashes: dict[int, list[int]], expected: Comparison) -> None:
+def test_members_outside_the_majority_hash_are_reported_as_different(
+    hashes: dict[int, list[int]], expected: Comparison
+) -> None:
     assert compare(7, MEMBERS, hashes) == expected
 
 
-async def check(trial: Trial) -> Comparison:
+async def check(cluster: ClusterRig) -> Comparison:
     """Run a check on the leader and return its result."""
     results: list[Comparison] = []
-    trial.nodes[await trial.leader()].hash_check.begin(results.append)
+    cluster.nodes[await cluster.leader()].hash_check.begin(results.append)
     await until(lambda: bool(results), 60.0)
     return results[0]
 
 
-async def fill(trial: Trial, seed: int) -> None:
+async def fill(cluster: ClusterRig, seed: int) -> None:
     """Write something of each kind through every member."""
     rng = random.Random(seed)
-    for name in trial.nodes:
-        client = trial.client(name)
+    for name in cluster.nodes:
+        client = cluster.client(name)
         client.client = await client.write(Op.REGISTER, [])
         for number in range(1, 10):
             await client.write(Op.PUT, [b"k%d" % rng.randrange(20), b"v"], number=number)
@@ -62,136 +64,136 @@ async def fill(trial: Trial, seed: int) -> None:
 
 
 def test_members_with_one_state_agree_and_a_restart_changes_nothing() -> None:
-    async def story(trial: Trial) -> None:
-        await trial.joined()
-        await fill(trial, 1)
-        first = await check(trial)
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.joined()
+        await fill(cluster, 1)
+        first = await check(cluster)
         assert first.is_equal
         assert len(first.agree) == 3
-        name = trial.followers()[0]
-        await trial.kill(name)
-        await trial.start(name)
-        await fill(trial, 2)
-        again = await check(trial)
+        name = cluster.followers()[0]
+        await cluster.kill(name)
+        await cluster.start(name)
+        await fill(cluster, 2)
+        again = await check(cluster)
         assert again.is_equal
         assert again.index > first.index
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
-def alarms(trial: Trial, name: str) -> set[tuple[int, int]]:
-    return set(trial.nodes[name].machine.alarms)
+def alarms(cluster: ClusterRig, name: str) -> set[tuple[int, int]]:
+    return set(cluster.nodes[name].machine.alarms)
 
 
-def spoil(trial: Trial, name: str) -> int:
+def diverge(cluster: ClusterRig, name: str) -> int:
     """Give one member a lease that no other has; return its id."""
-    node = trial.nodes[name]
+    node = cluster.nodes[name]
     node.machine._leases.grant(77, 600, 1)
     return node.member_id
 
 
-def repair(trial: Trial, name: str) -> None:
-    trial.nodes[name].machine._leases.revoke(77)
+def repair(cluster: ClusterRig, name: str) -> None:
+    cluster.nodes[name].machine._leases.revoke(77)
 
 
 @pytest.mark.parametrize("is_leader", [False, True])
 def test_a_member_that_differs_is_named_until_it_is_replaced_and_the_alarm_disarmed(is_leader: bool) -> None:
-    async def story(trial: Trial) -> None:
-        leader = await trial.leader()
-        name = leader if is_leader else trial.followers()[0]
-        await fill(trial, 1)
-        wrong = spoil(trial, name)
-        came_of_it = await check(trial)
-        assert (came_of_it.differ, len(came_of_it.agree)) == ({wrong}, 2)
-        (told,) = trial.hosts[leader].log.of("state.check.failed")
-        assert (told["members"], told["index"], len(told["hashes"])) == ([wrong], came_of_it.index, 3)
-        await until(lambda: all(alarms(trial, each) == {(wrong, AlarmType.CORRUPT)} for each in trial.nodes))
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = await cluster.leader()
+        name = leader if is_leader else cluster.followers()[0]
+        await fill(cluster, 1)
+        wrong = diverge(cluster, name)
+        comparison = await check(cluster)
+        assert (comparison.differ, len(comparison.agree)) == ({wrong}, 2)
+        (event,) = cluster.hosts[leader].log.of("state.check.failed")
+        assert (event["members"], event["index"], len(event["hashes"])) == ([wrong], comparison.index, 3)
+        await until(lambda: all(alarms(cluster, each) == {(wrong, AlarmType.CORRUPT)} for each in cluster.nodes))
         remedy = f"{name} differs from the others: replace it, then run 'coord alarm disarm'"
-        for node in trial.nodes.values():
+        for node in cluster.nodes.values():
             assert remedy in str(node.health()["data_corruption"])
             assert remedy in node.status()["errors"][-1]
-        client = trial.client(leader)
+        client = cluster.client(leader)
         with pytest.raises(ApiError, match=r"^etcdserver: corrupt cluster$"):
             await client.put(b"a", b"1")
         # After a disarm that came too early, the alarm returns without waiting for the next regular check.
         disarm = [int(AlarmAction.DEACTIVATE), 0, int(AlarmType.NONE)]
         await client.write(Op.ALARM, disarm)
-        assert not alarms(trial, leader)
-        await until(lambda: bool(alarms(trial, leader)), 5.0)
-        repair(trial, name)
+        assert not alarms(cluster, leader)
+        await until(lambda: bool(alarms(cluster, leader)), 5.0)
+        repair(cluster, name)
         await client.write(Op.ALARM, disarm)
         await trio.sleep(2 * GAP_S)
-        assert not alarms(trial, leader)
-        assert trial.hosts[leader].log.of("state.check.passed")
+        assert not alarms(cluster, leader)
+        assert cluster.hosts[leader].log.of("state.check.passed")
         await client.put(b"a", b"1")
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_two_members_that_differ_are_both_named_while_the_third_is_down() -> None:
-    async def story(trial: Trial) -> None:
-        leader = await trial.leader()
-        name, away = trial.followers()
-        away_id = trial.nodes[away].member_id
-        await trial.kill(away)
-        spoil(trial, name)
-        came_of_it = await check(trial)
-        assert came_of_it.differ == {trial.nodes[leader].member_id, trial.nodes[name].member_id}
-        assert came_of_it.silent == {away_id}
-        await until(lambda: len(alarms(trial, name)) == 2)
-        assert "find out which is right" in str(trial.nodes[name].health()["data_corruption"])
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = await cluster.leader()
+        name, away = cluster.followers()
+        away_id = cluster.nodes[away].member_id
+        await cluster.kill(away)
+        diverge(cluster, name)
+        comparison = await check(cluster)
+        assert comparison.differ == {cluster.nodes[leader].member_id, cluster.nodes[name].member_id}
+        assert comparison.silent == {away_id}
+        await until(lambda: len(alarms(cluster, name)) == 2)
+        assert "find out which is right" in str(cluster.nodes[name].health()["data_corruption"])
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_a_restarted_member_is_checked_soon_and_once() -> None:
-    async def story(trial: Trial) -> None:
-        leader = await trial.leader()
-        name = trial.followers()[0]
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = await cluster.leader()
+        name = cluster.followers()[0]
         await trio.sleep(2 * GAP_S)
-        passed = trial.hosts[leader].log.of("state.check.passed")
+        passed = cluster.hosts[leader].log.of("state.check.passed")
         before = len(passed)
-        await trial.kill(name)
+        await cluster.kill(name)
         await trio.sleep(GAP_S)
-        await trial.start(name)
+        await cluster.start(name)
         await trio.sleep(2 * RESTART_DELAY_S)
-        assert len(trial.hosts[leader].log.of("state.check.passed")) == before + 1
-        assert len(trial.hosts[leader].log.of("state.check.passed")[-1]["members"]) == 3
+        assert len(cluster.hosts[leader].log.of("state.check.passed")) == before + 1
+        assert len(cluster.hosts[leader].log.of("state.check.passed")[-1]["members"]) == 3
         await trio.sleep(5 * GAP_S)
-        assert len(trial.hosts[leader].log.of("state.check.passed")) == before + 1
+        assert len(cluster.hosts[leader].log.of("state.check.passed")) == before + 1
 
-    play_three(story, options={"hash_check_interval_s": 0.0})
+    play_on_cluster(scenario, options={"hash_check_interval_s": 0.0})
 
 
 def test_regular_checks_keep_their_interval_across_leaders() -> None:
-    async def story(trial: Trial) -> None:
+    async def scenario(cluster: ClusterRig) -> None:
         checks = [0.0]
 
         def passed() -> int:
-            return sum(len(host.log.of("state.check.passed")) for host in trial.hosts.values())
+            return sum(len(host.log.of("state.check.passed")) for host in cluster.hosts.values())
 
         for _ in range(4):
             await trio.sleep(100.0)
             checks.append(passed())
-            leader = await trial.leader()
-            trial.nodes[leader].raft.transfer()
-            await until(lambda leader=leader: trial.nodes[leader].raft.role is not Role.LEADER)
+            leader = await cluster.leader()
+            cluster.nodes[leader].raft.transfer()
+            await until(lambda leader=leader: cluster.nodes[leader].raft.role is not Role.LEADER)
         # There is one check every 100 s. A new leader does not restart the interval.
         assert 3 <= passed() <= 5, checks
 
-    play_three(story, options={"hash_check_interval_s": 100.0})
+    play_on_cluster(scenario, options={"hash_check_interval_s": 100.0})
 
 
 def test_a_check_begins_again_when_a_compaction_comes_between(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hash_check, "STATE_HASH_SLICE_RECORDS", 2)
 
-    async def story(trial: Trial) -> None:
-        leader = await trial.leader()
-        client = trial.client(leader)
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = await cluster.leader()
+        client = cluster.client(leader)
         for number in range(40):
             await client.put(b"k%d" % (number % 5), b"v")
         results: list[Comparison] = []
-        node = trial.nodes[leader]
+        node = cluster.nodes[leader]
         node.hash_check.begin(results.append)
         first = node.raft.log.last_index
         await until(lambda: node.machine.applied_index > first)
@@ -201,53 +203,53 @@ def test_a_check_begins_again_when_a_compaction_comes_between(monkeypatch: pytes
         assert results[0].is_equal
         assert results[0].index > first + 2
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_a_check_ends_without_a_result_when_the_leader_steps_down() -> None:
-    async def story(trial: Trial) -> None:
-        leader = await trial.leader()
-        follower = trial.followers()[0]
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = await cluster.leader()
+        follower = cluster.followers()[0]
         results: list[Comparison] = []
-        trial.nodes[follower].hash_check.begin(results.append)
+        cluster.nodes[follower].hash_check.begin(results.append)
         assert [len(found.silent) for found in results] == [3]
-        trial.network.cut(leader, follower)
-        trial.nodes[leader].hash_check.begin(results.append)
-        trial.nodes[leader].raft.transfer()
+        cluster.network.cut(leader, follower)
+        cluster.nodes[leader].hash_check.begin(results.append)
+        cluster.nodes[leader].raft.transfer()
         await until(lambda: len(results) == 2)
         assert not results[1].is_equal
         assert not results[1].differ
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
-def test_a_report_goes_to_the_process_alone_that_asked() -> None:
+def test_a_hash_report_goes_only_to_the_process_that_requested_it() -> None:
     """An older release may have taken its place. It would reject the message and break the link."""
 
-    async def story(trial: Trial) -> None:
-        leader, follower = await trial.leader(), trial.followers()[0]
-        asked = trial.nodes[leader].hash_check.own_request()
-        peers = trial.nodes[follower].peers
+    async def scenario(cluster: ClusterRig) -> None:
+        leader, follower = await cluster.leader(), cluster.followers()[0]
+        asked = cluster.nodes[leader].hash_check.own_request()
+        peers = cluster.nodes[follower].peers
         assert peers.is_linked_to(asked)
         assert not peers.is_linked_to(asked._replace(boot=asked.boot - 1))
         assert not peers.is_linked_to(asked._replace(incarnation=1))
         sent: list[object] = []
-        trial.nodes[follower].hash_check.send = sent.extend
-        trial.nodes[follower].hash_check.on_request(asked._replace(boot=asked.boot - 1))
+        cluster.nodes[follower].hash_check.send = sent.extend
+        cluster.nodes[follower].hash_check.on_request(asked._replace(boot=asked.boot - 1))
         await trio.sleep(1.0)
         assert not sent
-        trial.nodes[follower].hash_check.on_request(asked)
+        cluster.nodes[follower].hash_check.on_request(asked)
         await until(lambda: len(sent) == 1)
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_an_expired_lease_ends_when_the_alarm_is_disarmed() -> None:
-    async def story(trial: Trial) -> None:
-        leader = await trial.leader()
-        client = trial.client(leader)
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = await cluster.leader()
+        client = cluster.client(leader)
         lease, _ = await client.write(Op.LEASE_GRANT, [2, 0])
-        node = trial.nodes[leader]
+        node = cluster.nodes[leader]
         await client.write(Op.ALARM, [int(AlarmAction.ACTIVATE), node.member_id, int(AlarmType.CORRUPT)])
         # The node can propose an expiry only until the alarm is applied.
         await trio.sleep(10.0)
@@ -258,4 +260,4 @@ def test_an_expired_lease_ends_when_the_alarm_is_disarmed() -> None:
         await client.write(Op.ALARM, [int(AlarmAction.DEACTIVATE), 0, int(AlarmType.NONE)])
         await until(lambda: not node.machine.lease_ttl(lease), 5.0)
 
-    play_three(story)
+    play_on_cluster(scenario)

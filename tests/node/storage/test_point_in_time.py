@@ -14,14 +14,14 @@ from coord.node.node import Node
 from coord.protocol.ops import Op
 from coord.raft.types import Entry
 from coord.store.offline.replay import RestorePoint
-from tests.node.cluster_rig import NAMES, Trial, play_three
+from tests.node.cluster_rig import NAMES, ClusterRig, play_on_cluster
 from tests.node.storage.test_archiver import ARCHIVE
 from tests.store.offline.test_replay import hashes, moved, state_of
 
 OPTIONS = {"archive": ARCHIVE, "catch_up_entries": 20, "catch_up_entries_max": 40}
 
 
-class Witness:
+class StateRecorder:
     """Notes the state after each entry, on all members. All must have the same."""
 
     def __init__(self) -> None:
@@ -43,9 +43,9 @@ class Witness:
         return next(hashed for _, (found, hashed) in sorted(self.states.items()) if found == revision)
 
 
-async def work(trial: Trial, rng: random.Random) -> None:
+async def work(cluster: ClusterRig, rng: random.Random) -> None:
     """Write through the leader, as long as there is one."""
-    client = trial.client(await trial.leader())
+    client = cluster.client(await cluster.leader())
     lease = rng.randrange(1, 2**60)
     try:
         with trio.move_on_after(5):
@@ -63,27 +63,27 @@ async def work(trial: Trial, rng: random.Random) -> None:
 @pytest.mark.parametrize("seed", range(3))
 def test_each_revision_comes_back_equal_in_hash(seed: int, tmp_path: Path) -> None:
     """Leaders change, members lose power and get snapshots, leases end, and keys are compacted."""
-    rng, witness = random.Random(seed), Witness()
+    rng, recorder = random.Random(seed), StateRecorder()
     backups: list[Path] = []
 
-    async def story(trial: Trial) -> None:
+    async def scenario(cluster: ClusterRig) -> None:
         for round_ in range(6):
-            await work(trial, rng)
+            await work(cluster, rng)
             if round_ == 1:
-                backups.append(back_up(trial))
-            victim = rng.choice([await trial.leader(), *trial.followers()])
-            await trial.kill(victim, power=rng.random() < 0.5)
-            await work(trial, rng)
+                backups.append(back_up(cluster))
+            victim = rng.choice([await cluster.leader(), *cluster.followers()])
+            await cluster.kill(victim, power=rng.random() < 0.5)
+            await work(cluster, rng)
             await trio.sleep(rng.randrange(5))
-            await trial.start(victim)
-            await trial.agree()
+            await cluster.start(victim)
+            await cluster.agree()
         await trio.sleep(3 * ARCHIVE_INTERVAL_S)
         (tmp_path / "archive").mkdir()
         for name in NAMES:
-            copy_out(trial, name, tmp_path / "archive")
+            copy_out(cluster, name, tmp_path / "archive")
 
-    def back_up(trial: Trial) -> Path:
-        host = trial.hosts[trial.followers()[0]]
+    def back_up(cluster: ClusterRig) -> Path:
+        host = cluster.hosts[cluster.followers()[0]]
         job = host.store.snapshot_job(Path("/data/backups"), is_backup=True)
         job.run()
         file = host.disk.open(job.path)
@@ -91,22 +91,22 @@ def test_each_revision_comes_back_equal_in_hash(seed: int, tmp_path: Path) -> No
         path.write_bytes(file.read(0, file.size()))
         return path
 
-    trial = play_three(story, options=OPTIONS, segment_bytes=8 * 1024, on_node=witness.watch)
-    logged = {name for host in trial.hosts.values() for name, _ in host.log.records}
+    cluster = play_on_cluster(scenario, options=OPTIONS, segment_bytes=8 * 1024, on_node=recorder.watch)
+    logged = {name for host in cluster.hosts.values() for name, _ in host.log.records}
     assert logged >= {"archive.entries.missing", "snapshot.state.installed", "lease.batch.expired"}
     (file,) = backups
     index = int(file.stem.split("-")[1])
-    revisions = sorted({revision for number, (revision, _) in witness.states.items() if number > index})
+    revisions = sorted({revision for number, (revision, _) in recorder.states.items() if number > index})
     assert len(revisions) > 200
     for revision in rng.sample(revisions[1:], 12):
         at = tmp_path / str(revision)
         reached = moved(file, tmp_path / "archive", RestorePoint(revision=revision), at)
-        assert hashes(state_of(reached.file, at)) == witness.first_with(revision)
+        assert hashes(state_of(reached.file, at)) == recorder.first_with(revision)
 
 
-def copy_out(trial: Trial, name: str, path: Path) -> None:
+def copy_out(cluster: ClusterRig, name: str, path: Path) -> None:
     """Copy the archive of a simulated member to a real directory."""
-    disk = trial.hosts[name].disk
+    disk = cluster.hosts[name].disk
     for found in disk.list(ARCHIVE):
         file = disk.open(ARCHIVE / found)
         (path / found).write_bytes(file.read(0, file.size()))

@@ -1,4 +1,4 @@
-"""The NOSPACE alarm follows the actual space on each member, even if somebody else changes the alarm."""
+"""The NOSPACE alarm follows the actual space on each member, even if an operator changes the alarm."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from coord.node.storage.quota import SILENT_S, QuotaMonitor
 from coord.protocol.ops import AlarmAction, Method, Op
 from coord.testing.sim.node import SimClient, SimHost
 from coord.types import AlarmType
-from tests.node.cluster_rig import Trial, play_three, until
+from tests.node.cluster_rig import ClusterRig, play_on_cluster, until
 from tests.node.conftest import play
 
 
@@ -70,75 +70,75 @@ def test_refusals_while_the_alarm_is_on_cost_no_entries() -> None:
     play(scenario)
 
 
-def alarms(trial: Trial, name: str) -> list[int]:
+def alarms(cluster: ClusterRig, name: str) -> list[int]:
     """Return the ids of the members that have a NOSPACE alarm, as one member sees it."""
-    return sorted(member for member, kind in trial.nodes[name].machine.alarms if kind == AlarmType.NOSPACE)
+    return sorted(member for member, kind in cluster.nodes[name].machine.alarms if kind == AlarmType.NOSPACE)
 
 
-async def told_alarms(trial: Trial, name: str) -> object:
-    return await trial.client(name).request(Method.ALARM_LIST, [])
+async def listed_alarms(cluster: ClusterRig, name: str) -> object:
+    return await cluster.client(name).request(Method.ALARM_LIST, [])
 
 
 @pytest.mark.parametrize("is_leader", [False, True])
-def test_one_member_with_a_full_disk_is_named_and_stops_nobody(is_leader: bool) -> None:
-    """S16: the others have room and are a quorum. The full member gets the missing entries when it has room again."""
+def test_one_member_with_a_full_disk_is_named_and_does_not_block_writes(is_leader: bool) -> None:
+    """S16: the others have space and are a quorum. The full member gets the missing entries when it has space again."""
 
-    async def story(trial: Trial) -> None:
-        leader = await trial.leader()
-        name = leader if is_leader else trial.followers()[0]
-        full, disk = trial.nodes[name], trial.hosts[name].disk
-        await trial.client(leader).put(b"a", b"1")
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = await cluster.leader()
+        name = leader if is_leader else cluster.followers()[0]
+        full, disk = cluster.nodes[name], cluster.hosts[name].disk
+        await cluster.client(leader).put(b"a", b"1")
         disk.capacity_bytes = 0
         named = [[full.member_id, int(AlarmType.NOSPACE)]]
-        for other in trial.nodes:
-            await until(lambda other=other: trial.nodes[other].quota.alarms() == [tuple(named[0])])
-        await until(lambda: trial.nodes[name].raft.leader_id not in (0, full.member_id))
-        others = [other for other in trial.nodes if other != name]
+        for other in cluster.nodes:
+            await until(lambda other=other: cluster.nodes[other].quota.alarms() == [tuple(named[0])])
+        await until(lambda: cluster.nodes[name].raft.leader_id not in (0, full.member_id))
+        others = [other for other in cluster.nodes if other != name]
         for number in range(40):
-            await trial.client(others[number % 2]).put(b"b%d" % number, bytes(10_000))
+            await cluster.client(others[number % 2]).put(b"b%d" % number, bytes(10_000))
         for other in others:
-            assert await told_alarms(trial, other) == named
-            assert f"memberID:{full.member_id:x} alarm:NOSPACE " in trial.nodes[other].status()["errors"]
-        assert not any(alarms(trial, other) for other in trial.nodes), "it restricts the others"
+            assert await listed_alarms(cluster, other) == named
+            assert f"memberID:{full.member_id:x} alarm:NOSPACE " in cluster.nodes[other].status()["errors"]
+        assert not any(alarms(cluster, other) for other in cluster.nodes), "it restricts the others"
         disk.capacity_bytes = None
-        await until(lambda: not any(node.quota.alarms() for node in trial.nodes.values()), 2 * SILENT_S)
-        await trial.client(name).put(b"a", b"3")
-        await trial.agree()
+        await until(lambda: not any(node.quota.alarms() for node in cluster.nodes.values()), 2 * SILENT_S)
+        await cluster.client(name).put(b"a", b"3")
+        await cluster.agree()
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
-def test_disks_that_leave_no_quorum_restrict_all_until_there_is_one_again() -> None:
-    async def story(trial: Trial) -> None:
-        leader = await trial.leader()
-        full = trial.followers()
-        ids = sorted(trial.nodes[name].member_id for name in full)
+def test_writes_are_restricted_while_full_disks_leave_no_quorum() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = await cluster.leader()
+        full = cluster.followers()
+        ids = sorted(cluster.nodes[name].member_id for name in full)
         for name in full:
-            trial.hosts[name].disk.capacity_bytes = 0
+            cluster.hosts[name].disk.capacity_bytes = 0
         expected = [(member, int(AlarmType.NOSPACE)) for member in ids]
         # Each member has to hear from the others that their disks are full.
-        await until(lambda: all(node.quota.alarms() == expected for node in trial.nodes.values()))
+        await until(lambda: all(node.quota.alarms() == expected for node in cluster.nodes.values()))
         for name in (leader, *full):
             with pytest.raises(ApiError, match="database space exceeded"):
-                await trial.client(name).put(b"a", b"2")
+                await cluster.client(name).put(b"a", b"2")
         await trio.sleep(3 * SILENT_S)
-        assert trial.nodes[leader].quota.alarms() == expected
-        trial.hosts[full[0]].disk.capacity_bytes = None
-        still = [(trial.nodes[full[1]].member_id, int(AlarmType.NOSPACE))]
-        await until(lambda: trial.nodes[leader].quota.alarms() == still)
-        await until(lambda: not trial.nodes[leader].quota.is_raised())
-        await trial.client(leader).put(b"a", b"3")
-        trial.hosts[full[1]].disk.capacity_bytes = None
-        await trial.agree()
+        assert cluster.nodes[leader].quota.alarms() == expected
+        cluster.hosts[full[0]].disk.capacity_bytes = None
+        still = [(cluster.nodes[full[1]].member_id, int(AlarmType.NOSPACE))]
+        await until(lambda: cluster.nodes[leader].quota.alarms() == still)
+        await until(lambda: not cluster.nodes[leader].quota.is_raised())
+        await cluster.client(leader).put(b"a", b"3")
+        cluster.hosts[full[1]].disk.capacity_bytes = None
+        await cluster.agree()
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_each_member_has_its_own_quota_and_reports_no_more_than_needed() -> None:
-    async def story(trial: Trial) -> None:
-        leader = await trial.leader()
-        name = trial.followers()[0]
-        node = trial.nodes[name]
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = await cluster.leader()
+        name = cluster.followers()[0]
+        node = cluster.nodes[name]
         sent: list[float] = []
         send = node.quota.send
 
@@ -149,7 +149,7 @@ def test_each_member_has_its_own_quota_and_reports_no_more_than_needed() -> None
         node.quota.send = count
         await trio.sleep(1)
         node.quota.quota_bytes = 1
-        await until(lambda: alarms(trial, leader) == [node.member_id], 2.5)
+        await until(lambda: alarms(cluster, leader) == [node.member_id], 2.5)
         sent.clear()
         await trio.sleep(100)
         assert 15 <= len(sent) <= 25
@@ -158,29 +158,29 @@ def test_each_member_has_its_own_quota_and_reports_no_more_than_needed() -> None
             await trio.sleep(0.5)
         assert min(later - sooner for sooner, later in pairwise(sent)) > 0.9
         node.quota.quota_bytes = 0
-        await until(lambda: not alarms(trial, leader), 2.5)
+        await until(lambda: not alarms(cluster, leader), 2.5)
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_the_alarm_of_a_member_that_is_gone_does_not_stay() -> None:
     """A new leader must not clear the alarm before it has heard from the member, which may still be full."""
 
-    async def story(trial: Trial) -> None:
-        first = await trial.leader()
-        name = trial.followers()[0]
-        trial.nodes[name].quota.quota_bytes = 1
-        full = trial.nodes[name].member_id
-        await until(lambda: alarms(trial, first) == [full])
-        await trial.kill(first)
-        second = await trial.leader()
+    async def scenario(cluster: ClusterRig) -> None:
+        first = await cluster.leader()
+        name = cluster.followers()[0]
+        cluster.nodes[name].quota.quota_bytes = 1
+        full = cluster.nodes[name].member_id
+        await until(lambda: alarms(cluster, first) == [full])
+        await cluster.kill(first)
+        second = await cluster.leader()
         await trio.sleep(2 * SILENT_S)
-        assert all(alarms(trial, other) == [full] for other in trial.nodes)
-        assert not trial.hosts[second].log.of("alarm.state.cleared")
-        await trial.start(first)
-        await trial.kill(name)
-        third = await trial.leader()
-        await until(lambda: not alarms(trial, third), 3 * SILENT_S)
-        await trial.client(third).put(b"a", b"1")
+        assert all(alarms(cluster, other) == [full] for other in cluster.nodes)
+        assert not cluster.hosts[second].log.of("alarm.state.cleared")
+        await cluster.start(first)
+        await cluster.kill(name)
+        third = await cluster.leader()
+        await until(lambda: not alarms(cluster, third), 3 * SILENT_S)
+        await cluster.client(third).put(b"a", b"1")
 
-    play_three(story)
+    play_on_cluster(scenario)

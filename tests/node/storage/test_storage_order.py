@@ -28,7 +28,7 @@ DIRECTORY = Path("/data")
 
 
 @define(eq=False)
-class Desk:
+class WriterRig:
     """A log writer on a simulated disk. `sent` and `persisted` record its output."""
 
     disk: SimDisk = field(factory=lambda: SimDisk(1))
@@ -69,32 +69,32 @@ def reply(index: int) -> AppendReply:
     return AppendReply(1, 2, 1, index)
 
 
-def test_message_leaves_when_its_write_is_durable() -> None:
+def test_a_message_is_sent_when_its_write_is_durable() -> None:
     """I7: if the acknowledgement left earlier, a crash could make the member forget what it acknowledged."""
-    desk = Desk()
-    desk.writer.append(entries(1, 1), HardState(1), [reply(1)])
-    desk.turn()
-    assert desk.sent == []
-    desk.worker.work()
-    assert desk.sent == [reply(1)]
-    assert desk.recovered().last_index == 1
+    rig = WriterRig()
+    rig.writer.append(entries(1, 1), HardState(1), [reply(1)])
+    rig.turn()
+    assert rig.sent == []
+    rig.worker.work()
+    assert rig.sent == [reply(1)]
+    assert rig.recovered().last_index == 1
 
 
 def test_message_without_a_write_waits_for_the_pending_one() -> None:
-    desk = Desk()
-    desk.writer.hold([reply(0)])
-    assert desk.sent == [reply(0)]
-    desk.writer.append(entries(1, 1), HardState(1))
-    desk.turn()
-    desk.writer.hold([reply(1)])
-    desk.writer.append(entries(1, 2), HardState(1))
-    desk.writer.hold([reply(2)])
-    assert desk.sent == [reply(0)]
-    desk.worker.work()
-    assert desk.sent == [reply(0), reply(1)]
-    desk.turn()
-    desk.worker.work()
-    assert desk.sent == [reply(0), reply(1), reply(2)]
+    rig = WriterRig()
+    rig.writer.hold([reply(0)])
+    assert rig.sent == [reply(0)]
+    rig.writer.append(entries(1, 1), HardState(1))
+    rig.turn()
+    rig.writer.hold([reply(1)])
+    rig.writer.append(entries(1, 2), HardState(1))
+    rig.writer.hold([reply(2)])
+    assert rig.sent == [reply(0)]
+    rig.worker.work()
+    assert rig.sent == [reply(0), reply(1)]
+    rig.turn()
+    rig.worker.work()
+    assert rig.sent == [reply(0), reply(1), reply(2)]
 
 
 @pytest.mark.parametrize(
@@ -104,75 +104,75 @@ def test_message_without_a_write_waits_for_the_pending_one() -> None:
 def test_an_inline_write_waits_for_the_answers_that_are_due(
     is_quick: bool, is_due: bool, size: int, waits: bool
 ) -> None:
-    desk = Desk()
-    desk.worker.is_quick = is_quick
-    desk.writer.is_answer_due = lambda: is_due
-    desk.writer.append([(1, 1, bytes(size))], HardState(1))
-    desk.turn()
-    assert bool(desk.worker.jobs) == (not waits)
-    desk.writer.turn_late()
-    assert len(desk.worker.jobs) == 1
-    desk.writer.append(entries(1, 2), HardState(1))
-    desk.writer.turn_late()
-    assert len(desk.worker.jobs) == 1, "one at a time"
+    rig = WriterRig()
+    rig.worker.is_quick = is_quick
+    rig.writer.is_answer_due = lambda: is_due
+    rig.writer.append([(1, 1, bytes(size))], HardState(1))
+    rig.turn()
+    assert bool(rig.worker.jobs) == (not waits)
+    rig.writer.turn_late()
+    assert len(rig.worker.jobs) == 1
+    rig.writer.append(entries(1, 2), HardState(1))
+    rig.writer.turn_late()
+    assert len(rig.worker.jobs) == 1, "one at a time"
 
 
-def test_vote_alone_is_a_write() -> None:
-    desk = Desk()
-    desk.writer.append([], HardState(3, 2), [reply(0)])
-    desk.turn()
-    assert desk.sent == []
-    desk.worker.work()
-    assert desk.sent == [reply(0)]
-    assert desk.recovered().hard_state == HardState(3, 2)
+def test_a_vote_without_entries_is_persisted_before_the_reply() -> None:
+    rig = WriterRig()
+    rig.writer.append([], HardState(3, 2), [reply(0)])
+    rig.turn()
+    assert rig.sent == []
+    rig.worker.work()
+    assert rig.sent == [reply(0)]
+    assert rig.recovered().hard_state == HardState(3, 2)
 
 
 def test_overwritten_entries_are_not_written() -> None:
-    desk = Desk()
-    desk.writer.append(entries(1, 1, 2, 3), HardState(1))
-    desk.turn()
-    desk.writer.append(entries(1, 4, 5, 6), HardState(1))
-    desk.writer.append(entries(2, 5), HardState(2))
-    desk.worker.work()
-    desk.turn()
-    desk.worker.work()
-    assert desk.persisted == [(1, 3, HardState(1)), (2, 5, HardState(2))]
-    assert desk.recovered().entries == [*entries(1, 1, 2, 3, 4), *entries(2, 5)]
+    rig = WriterRig()
+    rig.writer.append(entries(1, 1, 2, 3), HardState(1))
+    rig.turn()
+    rig.writer.append(entries(1, 4, 5, 6), HardState(1))
+    rig.writer.append(entries(2, 5), HardState(2))
+    rig.worker.work()
+    rig.turn()
+    rig.worker.work()
+    assert rig.persisted == [(1, 3, HardState(1)), (2, 5, HardState(2))]
+    assert rig.recovered().entries == [*entries(1, 1, 2, 3, 4), *entries(2, 5)]
 
 
 def test_entries_that_overwrite_more_than_the_queue_do_so_on_disk() -> None:
-    desk = Desk()
-    desk.writer.append(entries(1, 1, 2, 3), HardState(1))
-    desk.turn()
-    desk.writer.append(entries(1, 4), HardState(1))
-    desk.writer.append(entries(2, 2), HardState(2))
-    desk.worker.work()
-    desk.turn()
-    desk.worker.work()
-    assert desk.recovered().entries == [*entries(1, 1), *entries(2, 2)]
+    rig = WriterRig()
+    rig.writer.append(entries(1, 1, 2, 3), HardState(1))
+    rig.turn()
+    rig.writer.append(entries(1, 4), HardState(1))
+    rig.writer.append(entries(2, 2), HardState(2))
+    rig.worker.work()
+    rig.turn()
+    rig.worker.work()
+    assert rig.recovered().entries == [*entries(1, 1), *entries(2, 2)]
 
 
 def test_snapshot_marker_comes_behind_what_was_queued() -> None:
     """S6: the marker is durable when its callback runs. The log keeps the order of the queue."""
-    desk = Desk()
+    rig = WriterRig()
     marked: list[Recovery] = []
-    desk.writer.append(entries(1, 1, 2), HardState(1))
-    desk.turn()
-    desk.writer.append(entries(1, 3), HardState(1))
-    desk.writer.mark(SnapshotMark(10, 2, b""), HardState(2, 0, 10), lambda: marked.append(desk.recovered()))
-    desk.writer.append(entries(2, 11), HardState(2, 0, 10))
+    rig.writer.append(entries(1, 1, 2), HardState(1))
+    rig.turn()
+    rig.writer.append(entries(1, 3), HardState(1))
+    rig.writer.mark(SnapshotMark(10, 2, b""), HardState(2, 0, 10), lambda: marked.append(rig.recovered()))
+    rig.writer.append(entries(2, 11), HardState(2, 0, 10))
     for _ in range(3):
         assert not marked
-        desk.worker.work()
-        desk.turn()
+        rig.worker.work()
+        rig.turn()
     found = marked[0]
     assert found.snapshot == SnapshotMark(10, 2, b"")
     assert (found.start_index, found.entries) == (10, entries(2, 11))
-    assert desk.writer.is_idle
+    assert rig.writer.is_idle
 
 
 @define(eq=False)
-class StoreDesk:
+class FlusherRig:
     """A flusher with a simulated store, and a log whose durable end the test sets."""
 
     worker: HeldWorker = field(factory=HeldWorker)
@@ -231,66 +231,66 @@ class StoreDesk:
             self.flusher.turn()
 
 
-def test_store_stays_behind_the_own_log() -> None:
+def test_the_store_never_flushes_beyond_the_durable_log() -> None:
     """S3: the others can commit entries that the own disk lacks. A power loss must not leave the store ahead of it."""
-    desk = StoreDesk()
-    desk.apply(3, durable=3)
-    first = desk.flush()
-    desk.work()
+    rig = FlusherRig()
+    rig.apply(3, durable=3)
+    first = rig.flush()
+    rig.work()
     assert first == [3]
-    desk.apply(9, durable=5)
-    second = desk.flush()
-    desk.work()
+    rig.apply(9, durable=5)
+    second = rig.flush()
+    rig.work()
     assert second == []
-    assert desk.store.applied_index <= 5
-    desk.raft_log.persisted_index = 9
-    desk.flusher.turn()
-    desk.work()
+    assert rig.store.applied_index <= 5
+    rig.raft_log.persisted_index = 9
+    rig.flusher.turn()
+    rig.work()
     assert second == [9]
 
 
 def test_flush_is_done_though_more_is_applied_meanwhile() -> None:
     """A requested flush completes, even if the own disk is always behind what is applied."""
-    desk = StoreDesk()
-    desk.apply(9, durable=5)
-    done = desk.flush()
-    desk.apply(20, durable=12)
-    desk.flusher.turn()
-    desk.work()
+    rig = FlusherRig()
+    rig.apply(9, durable=5)
+    done = rig.flush()
+    rig.apply(20, durable=12)
+    rig.flusher.turn()
+    rig.work()
     assert done == [9]
 
 
 def test_flusher_pauses_while_the_store_is_switched() -> None:
-    desk = StoreDesk()
-    desk.apply(3, durable=3)
-    desk.flusher.is_held = True
-    done = desk.flush()
-    assert not desk.worker.jobs
+    rig = FlusherRig()
+    rig.apply(3, durable=3)
+    rig.flusher.is_held = True
+    done = rig.flush()
+    assert not rig.worker.jobs
     assert not done
-    desk.flusher.switched()
+    rig.flusher.switched()
     assert done
 
 
 def test_log_keeps_what_is_about_to_be_sent() -> None:
     """A member that gets a snapshot must not need another one right after it."""
-    desk = StoreDesk(catch_up_entries=5)
+    rig = FlusherRig(catch_up_entries=5)
     released: list[tuple[int, int]] = []
     for last, needed in ((20, 20), (40, 18), (60, 18), (100, 18), (120, 115)):
-        desk.needed = needed
-        desk.apply(last, durable=last)
-        desk.flush()
-        desk.work()
-        released.append((last, desk.raft_log.base_index))
+        rig.needed = needed
+        rig.apply(last, durable=last)
+        rig.flush()
+        rig.work()
+        released.append((last, rig.raft_log.base_index))
     assert released == [(20, 15), (40, 18), (60, 18), (100, 50), (120, 115)]
 
 
 def test_log_of_large_entries_keeps_the_last_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.node.storage.flusher.LOG_BYTES_IN_MEMORY_MAX", 1_000)
-    desk = StoreDesk(catch_up_entries=64)
-    desk.apply(100, durable=100)
-    desk.flush()
-    desk.work()
-    log = desk.raft_log
+    rig = FlusherRig(catch_up_entries=64)
+    rig.apply(100, durable=100)
+    rig.flush()
+    rig.work()
+    log = rig.raft_log
     assert 0 < log.size_bytes <= 1_000
     assert log.bytes_above(log.base_index) + len(log.slice(log.last_index, log.last_index)[0][2]) > 1_000, "no fewer"
 
@@ -298,25 +298,25 @@ def test_log_of_large_entries_keeps_the_last_ones(monkeypatch: pytest.MonkeyPatc
 def test_log_may_grow_while_a_member_is_brought_up_to_date(monkeypatch: pytest.MonkeyPatch) -> None:
     """The member needs the entries written during its snapshot. Without them it would need another snapshot."""
     monkeypatch.setattr("coord.node.storage.flusher.LOG_BYTES_IN_MEMORY_MAX", 100)
-    desk = StoreDesk(catch_up_entries=20)
-    desk.needed = 30
-    desk.apply(100, durable=100)
-    desk.flush()
-    desk.work()
-    assert desk.raft_log.base_index == 30
+    rig = FlusherRig(catch_up_entries=20)
+    rig.needed = 30
+    rig.apply(100, durable=100)
+    rig.flush()
+    rig.work()
+    assert rig.raft_log.base_index == 30
 
 
 @pytest.mark.parametrize(("needed", "kept"), [(90, 90), (30, 30), (2, 12)])
 def test_log_of_large_entries_may_grow_while_a_member_is_brought_up_to_date(
     monkeypatch: pytest.MonkeyPatch, needed: int, kept: int
 ) -> None:
-    """Even a few entries must stay if the member will ask for them. The log grows only while there is room."""
-    desk = StoreDesk(catch_up_entries=200)
-    desk.needed = needed
-    desk.apply(100, durable=100)
-    log = desk.raft_log
+    """Even a few entries must stay if the member will ask for them. The log grows only while there is space."""
+    rig = FlusherRig(catch_up_entries=200)
+    rig.needed = needed
+    rig.apply(100, durable=100)
+    log = rig.raft_log
     monkeypatch.setattr("coord.node.storage.flusher.LOG_BYTES_IN_MEMORY_MAX", log.bytes_above(90))
     monkeypatch.setattr("coord.node.storage.flusher.LOG_BYTES_CATCHING_UP_MAX", log.bytes_above(12))
-    desk.flush()
-    desk.work()
+    rig.flush()
+    rig.work()
     assert log.base_index == kept

@@ -55,7 +55,7 @@ def test_the_poller_counts_each_job_until_its_completion() -> None:
 
 
 @define(eq=False)
-class Desk:
+class WorkerRig:
     """A worker whose jobs take `takes_s`, and record in which thread they ran."""
 
     worker: ThreadWorker = field(factory=lambda: ThreadWorker("test"))
@@ -77,140 +77,140 @@ class Desk:
         return self.ran_in[-1] == threading.get_ident()
 
 
-def on_desk(monkeypatch: pytest.MonkeyPatch, body: Callable[[Desk], Awaitable[None]]) -> None:
+def with_rig(monkeypatch: pytest.MonkeyPatch, body: Callable[[WorkerRig], Awaitable[None]]) -> None:
     async def main() -> None:
-        desk = Desk()
-        monkeypatch.setattr("coord.node.storage.worker.perf_counter", lambda: desk.now)
+        rig = WorkerRig()
+        monkeypatch.setattr("coord.node.storage.worker.perf_counter", lambda: rig.now)
         for _ in range(QUICK_JOBS):
-            await desk.do()
-            assert not desk.was_here, "it is not known yet to be quick"
-        await body(desk)
-        assert desk.worker.close()
+            await rig.do()
+            assert not rig.was_here, "it is not known yet to be quick"
+        await body(rig)
+        assert rig.worker.close()
 
     trio.run(main)
 
 
-def test_short_job_runs_inline_where_jobs_have_been_quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def body(desk: Desk) -> None:
-        await desk.do()
-        assert desk.was_here
-        await desk.do(is_short=False)
-        assert not desk.was_here
-        await desk.do()
-        assert desk.was_here
+def test_a_short_job_runs_inline_while_jobs_have_been_quick(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def body(rig: WorkerRig) -> None:
+        await rig.do()
+        assert rig.was_here
+        await rig.do(is_short=False)
+        assert not rig.was_here
+        await rig.do()
+        assert rig.was_here
 
-    on_desk(monkeypatch, body)
+    with_rig(monkeypatch, body)
 
 
-async def save_up(desk: Desk) -> None:
+async def run_quick_jobs(rig: WorkerRig) -> None:
     """Run quick jobs until the worker has saved up as much time as it can."""
-    desk.takes_s = 0.0
+    rig.takes_s = 0.0
     for _ in range(2 * QUICK_JOBS):
-        await desk.do()
-    assert desk.was_here
+        await rig.do()
+    assert rig.was_here
 
 
-def test_disk_that_begins_to_be_slow_sends_jobs_to_the_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_disk_that_becomes_slow_moves_jobs_to_the_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     """Slow jobs hold up the loop for as long as was saved up, and then run in the thread until more is saved."""
 
-    async def body(desk: Desk) -> None:
-        await save_up(desk)
-        desk.takes_s = 4 * QUICK_S
+    async def body(rig: WorkerRig) -> None:
+        await run_quick_jobs(rig)
+        rig.takes_s = 4 * QUICK_S
         here = 0
         while here <= 1000:
-            await desk.do()
-            if not desk.was_here:
+            await rig.do()
+            if not rig.was_here:
                 break
             here += 1
-        assert here * desk.takes_s <= 2 * TRUSTED_S
+        assert here * rig.takes_s <= 2 * TRUSTED_S
         for _ in range(QUICK_JOBS):
-            await desk.do()
-            assert not desk.was_here
+            await rig.do()
+            assert not rig.was_here
 
-    on_desk(monkeypatch, body)
+    with_rig(monkeypatch, body)
 
 
-def test_slow_job_now_and_then_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_occasional_slow_job_keeps_jobs_inline(monkeypatch: pytest.MonkeyPatch) -> None:
     """Running all other jobs in the thread would cost more than the slow one takes."""
 
-    async def body(desk: Desk) -> None:
-        await save_up(desk)
+    async def body(rig: WorkerRig) -> None:
+        await run_quick_jobs(rig)
         for _ in range(20):
-            desk.takes_s = 10 * QUICK_S
-            await desk.do()
-            assert desk.was_here
-            desk.takes_s = QUICK_S / 2
+            rig.takes_s = 10 * QUICK_S
+            await rig.do()
+            assert rig.was_here
+            rig.takes_s = QUICK_S / 2
             for _ in range(50):
-                await desk.do()
-                assert desk.was_here
+                await rig.do()
+                assert rig.was_here
 
-    on_desk(monkeypatch, body)
+    with_rig(monkeypatch, body)
 
 
 def test_large_job_does_not_count_against_short_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise, after a second of large writes, thousands of short ones would run in the thread."""
 
-    async def body(desk: Desk) -> None:
-        desk.takes_s = 20 * QUICK_S
+    async def body(rig: WorkerRig) -> None:
+        rig.takes_s = 20 * QUICK_S
         for _ in range(100):
-            await desk.do(is_short=False)
-        desk.takes_s = 0.0
-        await desk.do()
-        assert desk.was_here
+            await rig.do(is_short=False)
+        rig.takes_s = 0.0
+        await rig.do()
+        assert rig.was_here
         for _ in range(2 * QUICK_JOBS):
-            await desk.do(is_short=False)
-        desk.takes_s = 2 * TRUSTED_S
-        await desk.do()
-        await desk.do()
-        assert not desk.was_here, "nor do quick ones"
+            await rig.do(is_short=False)
+        rig.takes_s = 2 * TRUSTED_S
+        await rig.do()
+        await rig.do()
+        assert not rig.was_here, "nor do quick ones"
 
-    on_desk(monkeypatch, body)
+    with_rig(monkeypatch, body)
 
 
-def test_stall_is_made_up_for_by_as_many_quick_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def body(desk: Desk) -> None:
-        await save_up(desk)
+def test_after_a_stall_jobs_run_inline_again_once_enough_were_quick(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def body(rig: WorkerRig) -> None:
+        await run_quick_jobs(rig)
         stalled_s = 8 * TRUSTED_S
-        desk.takes_s = stalled_s
-        await desk.do()
-        assert desk.was_here
-        desk.takes_s = 0.0
+        rig.takes_s = stalled_s
+        await rig.do()
+        assert rig.was_here
+        rig.takes_s = 0.0
         jobs = 0
-        while not desk.was_here or not jobs:
-            await desk.do()
+        while not rig.was_here or not jobs:
+            await rig.do()
             jobs += 1
         assert jobs * QUICK_S == pytest.approx(stalled_s - TRUSTED_S, abs=3 * QUICK_S)
-        desk.takes_s = 60.0
-        await desk.do()
-        desk.takes_s = 0.0
+        rig.takes_s = 60.0
+        await rig.do()
+        rig.takes_s = 0.0
         for _ in range(round(2 * -SAVED_S[0] / QUICK_S)):
-            await desk.do()
-            if desk.was_here:
+            await rig.do()
+            if rig.was_here:
                 break
-        assert desk.was_here, "a disk that hung once may be trusted again"
+        assert rig.was_here, "a disk that hung once may be trusted again"
 
-    on_desk(monkeypatch, body)
+    with_rig(monkeypatch, body)
 
 
 def test_short_job_does_not_overtake_one_in_the_thread(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def body(desk: Desk) -> None:
-        desk.worker.submit(desk.job, lambda error: None)
-        await desk.do()
-        assert not desk.was_here
+    async def body(rig: WorkerRig) -> None:
+        rig.worker.submit(rig.job, lambda error: None)
+        await rig.do()
+        assert not rig.was_here
 
-    on_desk(monkeypatch, body)
+    with_rig(monkeypatch, body)
 
 
 def test_error_of_a_short_job_reaches_its_completion(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def body(desk: Desk) -> None:
+    async def body(rig: WorkerRig) -> None:
         def fail() -> None:
             raise OSError("no")
 
         completions: list[BaseException | None] = []
-        desk.worker.submit(fail, completions.append, is_short=True)
+        rig.worker.submit(fail, completions.append, is_short=True)
         assert [type(error) for error in completions] == [OSError]
 
-    on_desk(monkeypatch, body)
+    with_rig(monkeypatch, body)
 
 
 def test_close_does_not_wait_for_a_job_that_hangs(monkeypatch: pytest.MonkeyPatch) -> None:

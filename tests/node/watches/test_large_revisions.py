@@ -16,7 +16,7 @@ from coord.node.watches.fragments import Fragment
 from coord.protocol.ops import Method, Op
 from coord.testing.sim.node import SimClient, SimHost
 from tests.node.conftest import play
-from tests.node.watches.test_unsynced import Reading
+from tests.node.watches.test_unsynced import SlowClient
 
 KEYS = [b"k%03d" % number for number in range(300)]
 
@@ -69,7 +69,7 @@ def deleted(revision: int, keys: list[bytes], size: int = 1000) -> list[tuple[in
     return [(revision, 1, key, key * (size // len(key))) for key in keys]
 
 
-async def read_for(client: Reading, seconds: float) -> None:
+async def read_for(client: SlowClient, seconds: float) -> None:
     for _ in range(int(seconds * 10)):
         await trio.sleep(0.1)
         client.buffered_bytes = 0
@@ -79,7 +79,7 @@ async def read_for(client: Reading, seconds: float) -> None:
 @pytest.mark.parametrize(("count", "size"), [(300, 1000), (15, 20_000)], ids=["many keys", "large values"])
 def test_a_large_delete_comes_as_fast_as_the_client_reads(is_past: bool, count: int, size: int) -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, reader = SimClient(node), Reading(node)
+        writer, reader = SimClient(node), SlowClient(node)
         await fill(writer, KEYS[:count], size)
         revision = node.revision + 1
         if is_past:
@@ -93,7 +93,7 @@ def test_a_large_delete_comes_as_fast_as_the_client_reads(is_past: bool, count: 
         assert [received(reader, one) for one in ids] == [
             deleted(revision, keys, size) + later for keys in (KEYS[:count], KEYS[:count], KEYS[:10])
         ]
-        assert reader.most_bytes < reader.room_bytes + 25_000
+        assert reader.most_bytes < reader.capacity_bytes + 25_000
         assert node.watches.unsynced_count == 0
 
     play(scenario)
@@ -124,7 +124,7 @@ def test_no_turn_does_more_than_a_part_of_the_work() -> None:
 
 def test_a_client_that_does_not_read_holds_up_no_other() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, stuck, other = SimClient(node), Reading(node), SimClient(node)
+        writer, stuck, other = SimClient(node), SlowClient(node), SimClient(node)
         await fill(writer, KEYS)
         await watch(stuck, b"k", b"l")
         same, apart = await watch(other, b"k", b"l"), await watch(other, b"x")
@@ -141,7 +141,7 @@ def test_a_client_that_does_not_read_holds_up_no_other() -> None:
 
 def test_transfers_that_wait_keep_no_events() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, clients = SimClient(node), [Reading(node) for _ in range(20)]
+        writer, clients = SimClient(node), [SlowClient(node) for _ in range(20)]
         await fill(writer, KEYS)
         ids = [await watch(client, KEYS[number], b"l") for number, client in enumerate(clients)]
         await writer.write(Op.DELETE_RANGE, [b"k", b"l"])
@@ -156,7 +156,9 @@ def test_transfers_that_wait_keep_no_events() -> None:
     play(scenario)
 
 
-def test_without_fragments_a_revision_is_one_notification_or_a_clear_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_fragments_a_revision_is_one_notification_or_the_watch_is_cancelled(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("coord.node.watches.large_revisions.REPLY_BYTES_MAX", 200_000)
 
     async def scenario(host: SimHost, node: Node) -> None:
@@ -174,11 +176,11 @@ def test_without_fragments_a_revision_is_one_notification_or_a_clear_end(monkeyp
 
 
 def test_whole_revisions_for_many_clients_keep_to_the_budget_of_all() -> None:
-    clients: list[Reading] = []
+    clients: list[SlowClient] = []
 
-    class Sharing(Reading):
+    class Sharing(SlowClient):
         def is_slow(self) -> bool:
-            return sum(client.buffered_bytes for client in clients) > self.room_bytes
+            return sum(client.buffered_bytes for client in clients) > self.capacity_bytes
 
     async def scenario(host: SimHost, node: Node) -> None:
         writer = SimClient(node)
@@ -199,7 +201,7 @@ def test_a_compaction_waits_for_a_client_that_reads() -> None:
     """Whoever has deleted much compacts next."""
 
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, reader = SimClient(node), Reading(node)
+        writer, reader = SimClient(node), SlowClient(node)
         await fill(writer, KEYS)
         one, apart = await watch(reader, b"k", b"l"), await watch(reader, b"x")
         await writer.write(Op.DELETE_RANGE, [b"k", b"l"])
@@ -215,10 +217,10 @@ def test_a_compaction_waits_for_a_client_that_reads() -> None:
 
 
 @pytest.mark.parametrize("reads_every_s", [WATCH_HOLD_IDLE_S * 2, WATCH_HOLD_IDLE_S * 0.8], ids=["stuck", "crawling"])
-def test_a_compaction_does_not_wait_for_ever_and_cancels_the_watch(reads_every_s: float) -> None:
+def test_a_compaction_waits_for_a_bounded_time_and_then_cancels_the_watch(reads_every_s: float) -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, reader = SimClient(node), Reading(node)
-        reader.room_bytes = 1
+        writer, reader = SimClient(node), SlowClient(node)
+        reader.capacity_bytes = 1
         await fill(writer, KEYS)
         one = await watch(reader, b"k", b"l")
         await writer.write(Op.DELETE_RANGE, [b"k", b"l"])
@@ -251,7 +253,7 @@ def test_the_applier_waits_for_watches_that_do_not_keep_up() -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_random_watches_get_exactly_what_happened(seed: int) -> None:
+def test_random_watches_get_exactly_the_applied_events(seed: int) -> None:
     """Watches begin and end, and snapshots replace the state, at any step of a large revision."""
     randomness = random.Random(seed)
 

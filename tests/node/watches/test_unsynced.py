@@ -14,10 +14,10 @@ from coord.testing.sim.node import SimClient, SimHost
 from tests.node.conftest import play
 
 
-class Reading(SimClient):
-    """A client that counts as slow while it has more than `room_bytes` of unread notifications."""
+class SlowClient(SimClient):
+    """A client that counts as slow while it has more than `capacity_bytes` of unread notifications."""
 
-    room_bytes = 50_000
+    capacity_bytes = 50_000
     buffered_bytes = 0
     most_bytes = 0
 
@@ -27,7 +27,7 @@ class Reading(SimClient):
         self.most_bytes = max(self.most_bytes, self.buffered_bytes)
 
     def is_slow(self) -> bool:
-        return self.buffered_bytes > self.room_bytes
+        return self.buffered_bytes > self.capacity_bytes
 
 
 async def watch(client: SimClient, key: bytes, range_end: bytes = b"", start: int = 0) -> int:
@@ -43,7 +43,7 @@ def test_catching_up_pauses_while_the_client_is_slow() -> None:
     """A thousand large revisions at once would exceed the hard limit of the link, again after each reconnect."""
 
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, reader = SimClient(node), Reading(node)
+        writer, reader = SimClient(node), SlowClient(node)
         for _ in range(100):
             await writer.put(b"k", bytes(10_000))
         one = await watch(reader, b"k", b"", 2)

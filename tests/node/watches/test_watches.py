@@ -49,7 +49,7 @@ def test_events_of_a_key_a_prefix_and_a_range() -> None:
     play(scenario)
 
 
-def test_events_cost_nothing_where_nobody_watches(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unwatched_events_cost_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     looked = []
     honest = Broadcaster._broadcast
 
@@ -132,7 +132,7 @@ def test_a_watch_from_a_future_revision_gets_no_events_of_its_group() -> None:
     play(scenario)
 
 
-def test_a_revision_comes_whole() -> None:
+def test_a_revision_is_delivered_in_one_notification() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         live, _ = await watch(client, b"k", b"l")
@@ -279,7 +279,7 @@ def test_progress_is_always_answered_and_behind_the_events() -> None:
     play(scenario)
 
 
-def test_progress_says_no_less_than_the_events_before_it() -> None:
+def test_progress_is_never_below_the_events_before_it() -> None:
     """S30: otherwise a client that resumes from its last progress notification would get events twice."""
 
     async def scenario(host: SimHost, node: Node) -> None:
@@ -316,7 +316,7 @@ def test_idle_watches_with_progress_notify_get_the_revision() -> None:
     play(scenario, SimHost(1, SimSettings(options={"progress_interval_s": 10.0})))
 
 
-def test_cancel_answers_whether_there_was_one() -> None:
+def test_cancel_reports_whether_the_watch_existed() -> None:
     """etcd does not answer a cancel with an unknown id."""
 
     async def scenario(host: SimHost, node: Node) -> None:
@@ -330,7 +330,7 @@ def test_cancel_answers_whether_there_was_one() -> None:
     play(scenario)
 
 
-def test_refusals() -> None:
+def test_invalid_watches_are_refused() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         await watch(client, b"k", b"", 0, 7)
@@ -344,7 +344,7 @@ def test_refusals() -> None:
     play(scenario)
 
 
-def test_the_node_chooses_ids_upwards_on_each_connection_and_none_twice() -> None:
+def test_watch_ids_increase_per_connection_and_are_never_reused() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client, other = SimClient(node), SimClient(node)
         assert (await watch(client, b"k", b"", 0, 2))[0] == 2
@@ -362,7 +362,7 @@ def test_the_node_chooses_ids_upwards_on_each_connection_and_none_twice() -> Non
     play(scenario)
 
 
-def test_a_connection_that_goes_takes_its_watches_with_it() -> None:
+def test_a_disconnect_cancels_the_connections_watches() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         gone, stays = SimClient(node), SimClient(node)
         await watch(gone, b"k")
@@ -397,7 +397,7 @@ def test_large_revisions_come_in_fragments_if_asked(monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_random_watches_match_what_happened(seed: int) -> None:
+def test_random_watches_match_the_applied_events(seed: int) -> None:
     """Every watch gets exactly the matching events from its start revision on, however slowly the client reads."""
     randomness = random.Random(seed)
 
@@ -439,7 +439,7 @@ def test_random_watches_match_what_happened(seed: int) -> None:
     play(scenario)
 
 
-def test_a_client_that_leaves_when_its_watch_is_refused_costs_no_other_its_events() -> None:
+def test_a_disconnect_after_a_refused_watch_loses_no_events_of_other_clients() -> None:
     class Leaving(SimClient):
         def notify(self, notification: bytes) -> None:
             self.node.forget(self)  # as a stream of etcd's API does

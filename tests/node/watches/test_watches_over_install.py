@@ -88,7 +88,7 @@ def test_a_watch_whose_next_revision_is_compacted_is_cancelled() -> None:
     play(scenario)
 
 
-def test_progress_waits_for_what_a_snapshot_brought() -> None:
+def test_progress_waits_for_the_events_from_a_snapshot() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         one = await watch(client, b"k", b"l")
@@ -110,7 +110,7 @@ def test_progress_waits_for_what_a_snapshot_brought() -> None:
     play(scenario)
 
 
-def test_watches_that_were_ended_give_nothing_to_their_successors_of_the_same_id() -> None:
+def test_a_reused_watch_id_gets_no_events_of_the_cancelled_watch() -> None:
     """Many watches leave the index in slices, and a client may use their ids again at once."""
 
     async def scenario(host: SimHost, node: Node) -> None:

@@ -15,7 +15,7 @@ from tests.node.conftest import play
 
 
 @pytest.mark.parametrize(("is_awaited", "wanted"), [(True, 0), (False, 4)])
-def test_between_entries_that_nobody_here_waits_for_others_have_their_turn(
+def test_the_applier_yields_the_cpu_between_entries_without_local_waiters(
     monkeypatch: pytest.MonkeyPatch, is_awaited: bool, wanted: int
 ) -> None:
     applied: list[int] = []

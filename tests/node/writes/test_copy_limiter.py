@@ -84,7 +84,7 @@ def test_a_transaction_that_would_copy_too_much_is_refused(monkeypatch: pytest.M
     play(scenario)
 
 
-def test_copies_count_against_the_quota_also_while_they_are_on_their_way() -> None:
+def test_copies_count_against_the_quota_before_they_are_applied() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         await SimClient(node).put(b"k", bytes(10_000))
         await trio.sleep(1)

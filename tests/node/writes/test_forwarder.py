@@ -174,7 +174,7 @@ def test_frames_share_an_entry_up_to_a_bound(monkeypatch: pytest.MonkeyPatch) ->
     assert rig.forwarder.bytes == 0
 
 
-def test_follower_sends_a_batch_and_learns_the_places() -> None:
+def test_a_follower_forwards_a_batch_and_learns_its_terms_and_indexes() -> None:
     rig = ForwarderRig()
     rig.submit(1, 2)
     rig.submit(3)
@@ -188,7 +188,7 @@ def test_follower_sends_a_batch_and_learns_the_places() -> None:
     assert [waiter.number for waiter in proposal.waiters] == [1, 2]
 
 
-def test_placed_entry_that_was_overwritten_is_unknown() -> None:
+def test_an_overwritten_entry_has_an_unknown_outcome() -> None:
     """S13: matching by index alone would return the answer of another entry."""
     rig = ForwarderRig()
     rig.submit(1, 2)
@@ -199,7 +199,7 @@ def test_placed_entry_that_was_overwritten_is_unknown() -> None:
         assert rig.answers[number].startswith("OutcomeUnknown: etcdserver: leader changed")
 
 
-def test_entry_of_other_bytes_is_not_the_one_that_was_waited_for() -> None:
+def test_an_entry_with_other_bytes_does_not_answer_the_proposal() -> None:
     """Before its directory was wiped, this member may have sent a frame with the same number (S1).
 
     It is applied as it is.
@@ -224,7 +224,7 @@ def test_entry_of_an_older_term_is_lost_when_a_newer_one_is_applied() -> None:
     assert list(rig.waiters.placed) == [9]
 
 
-def test_frame_that_was_not_proposed_goes_again_and_first() -> None:
+def test_a_frame_that_was_not_proposed_is_resent_first() -> None:
     rig = ForwarderRig()
     rig.submit(1, 2)
     rig.submit(3)
@@ -242,7 +242,7 @@ def test_frame_that_was_not_proposed_goes_again_and_first() -> None:
     assert rig.forwarder.bytes == len(rig.data(1))
 
 
-def test_entry_that_the_own_log_does_not_take_stays_in_its_order() -> None:
+def test_frames_that_the_local_raft_refuses_keep_their_order() -> None:
     """Nothing is proposed during a leadership transfer."""
     rig = ForwarderRig()
     lead(rig)
@@ -255,7 +255,7 @@ def test_entry_that_the_own_log_does_not_take_stays_in_its_order() -> None:
     assert list(map(frames_of, rig.raft.entries)) == [[1, 2, 3, 4]]
 
 
-def test_leader_that_refused_takes_nothing_until_the_sender_knows() -> None:
+def test_a_leader_that_refused_a_frame_refuses_later_ones_until_the_sender_knows() -> None:
     """A frame in flight must not overtake the one before it, which is sent again."""
     rig = ForwarderRig()
     lead(rig)
@@ -273,7 +273,7 @@ def test_leader_that_refused_takes_nothing_until_the_sender_knows() -> None:
     assert results == [[(1, 0, 0)], [(2, 0, 0)], [(1, 5, 1), (2, 5, 2)]]
 
 
-def test_new_link_makes_an_earlier_refusal_void() -> None:
+def test_a_new_link_resets_an_earlier_refusal() -> None:
     rig = ForwarderRig()
     lead(rig)
     rig.raft.refuses = True
@@ -311,7 +311,7 @@ def test_new_leader_gets_nothing_before_the_former_one_has_answered() -> None:
     assert list(rig.waiters.sent) == [1]
 
 
-def test_former_leader_that_keeps_silent_does_not_hold_up_the_next() -> None:
+def test_a_silent_former_leader_does_not_block_the_next() -> None:
     rig = ForwarderRig()
     rig.submit(1)
     rig.take_sent()
@@ -325,7 +325,7 @@ def test_former_leader_that_keeps_silent_does_not_hold_up_the_next() -> None:
 
 
 @pytest.mark.parametrize("leads", [False, True])
-def test_former_leader_that_keeps_silent_leaves_nobody_waiting_if_nothing_follows(leads: bool) -> None:
+def test_writes_sent_to_a_silent_former_leader_end_even_without_later_writes(leads: bool) -> None:
     """Callers that wait for answers send nothing more, and the link of a paused leader stays up for seconds."""
     rig = ForwarderRig()
     rig.submit(1)
@@ -343,7 +343,7 @@ def test_former_leader_that_keeps_silent_leaves_nobody_waiting_if_nothing_follow
     assert rig.forwarder.is_idle
 
 
-def test_own_lead_proposes_what_waited() -> None:
+def test_a_new_leader_proposes_its_waiting_writes() -> None:
     rig = ForwarderRig(FakeRaft(leader_id=0))
     rig.submit(1)
     rig.submit(2)
@@ -353,7 +353,7 @@ def test_own_lead_proposes_what_waited() -> None:
     assert list(map(frames_of, rig.raft.entries)) == [[1, 2]]
 
 
-def test_without_a_leader_a_write_is_refused_in_its_time_and_clearly() -> None:
+def test_without_a_leader_a_write_is_definitely_refused_at_its_deadline() -> None:
     rig = ForwarderRig(FakeRaft(leader_id=0))
     rig.submit(1, deadline=0.5)
     rig.later(0.4)
@@ -365,7 +365,7 @@ def test_without_a_leader_a_write_is_refused_in_its_time_and_clearly() -> None:
     assert rig.take_sent() == []
 
 
-def test_write_that_may_go_with_its_frame_is_not_refused_clearly() -> None:
+def test_a_timed_out_write_whose_frame_may_still_be_sent_has_an_unknown_outcome() -> None:
     """One of two writes in a frame times out. The frame is still sent with both, so the outcome is unknown."""
     rig = ForwarderRig(FakeRaft(leader_id=0))
     rig.submit(1, ids=[(1, 0.5), (2, 9.0)])
@@ -376,7 +376,7 @@ def test_write_that_may_go_with_its_frame_is_not_refused_clearly() -> None:
     assert rig.take_sent() == [(LEADER, [[1]])]
 
 
-def test_frame_that_would_share_an_entry_is_still_refused_clearly() -> None:
+def test_a_timed_out_frame_that_would_share_an_entry_is_definitely_refused() -> None:
     """Frames wait separately, so the timeout of one caller does not make another caller's outcome unknown."""
     rig = ForwarderRig(FakeRaft(leader_id=0))
     rig.submit(1, 2, deadline=0.5)
@@ -389,7 +389,7 @@ def test_frame_that_would_share_an_entry_is_still_refused_clearly() -> None:
     assert rig.forwarder.bytes == len(rig.data(3))
 
 
-def test_answer_that_never_comes_is_unknown_at_the_deadline() -> None:
+def test_an_unanswered_write_has_an_unknown_outcome_at_its_deadline() -> None:
     rig = ForwarderRig()
     rig.submit(1, deadline=0.5)
     rig.later(1.0)
@@ -423,7 +423,7 @@ def test_outstanding_bytes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert rig.take_sent() == [(LEADER, [[3, 4]])]
 
 
-def test_leader_takes_nothing_of_a_member_that_leaves() -> None:
+def test_the_leader_refuses_proposals_of_a_leaving_member() -> None:
     """The member gets nothing after the entry that removes it, and so would never learn the outcome."""
     rig = ForwarderRig()
     lead(rig)
@@ -436,7 +436,7 @@ def test_leader_takes_nothing_of_a_member_that_leaves() -> None:
     assert results == [[(1, 0, 0), (2, 0, 0)], [(1, 0, 0)]]
 
 
-def test_node_that_stops_refuses_clearly_what_the_leader_did_not_propose() -> None:
+def test_a_stopping_node_definitely_refuses_what_the_leader_did_not_propose() -> None:
     """S14: its clients go to another member, so nobody here would wait for a second try."""
     rig = ForwarderRig()
     rig.submit_each(1, 2)
@@ -448,7 +448,7 @@ def test_node_that_stops_refuses_clearly_what_the_leader_did_not_propose() -> No
     assert rig.forwarder.is_idle
 
 
-def test_gone_connection_is_answered_no_more() -> None:
+def test_a_closed_connection_gets_no_answers() -> None:
     rig = ForwarderRig()
     rig.submit(1, 2)
     rig.waiters.forget(rig)  # type: ignore[arg-type]

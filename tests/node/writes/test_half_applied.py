@@ -16,7 +16,7 @@ from coord.node.node import Node
 from coord.protocol.ops import Method, Op
 from coord.store.store import Store
 from coord.testing.sim.node import SimClient, SimHost
-from tests.node.cluster_rig import Trial, play_three, until
+from tests.node.cluster_rig import ClusterRig, play_on_cluster, until
 from tests.node.conftest import play
 
 KEYS = 200
@@ -66,64 +66,64 @@ def pauses(monkeypatch: pytest.MonkeyPatch) -> Pauses:
     return Pauses(monkeypatch)
 
 
-async def filled(trial: Trial) -> SimClient:
-    client = trial.client(await trial.leader())
+async def filled(cluster: ClusterRig) -> SimClient:
+    client = cluster.client(await cluster.leader())
     await client.write_many([[0, int(Op.PUT), None, [b"k%03d" % number, b"v" * 20]] for number in range(KEYS)])
-    await trial.agree()
+    await cluster.agree()
     return client
 
 
 def test_heartbeats_continue_and_readers_see_all_or_nothing(pauses: Pauses) -> None:
-    async def story(trial: Trial) -> None:
-        client = await filled(trial)
+    async def scenario(cluster: ClusterRig) -> None:
+        client = await filled(cluster)
         term, revision = client.node.raft.term, client.node.revision
         counts: list[int] = []
 
         async def count(name: str) -> None:
-            counts.append((await trial.client(name).request(Method.RANGE, COUNT, timeout_ms=60_000))[2])
+            counts.append((await cluster.client(name).request(Method.RANGE, COUNT, timeout_ms=60_000))[2])
 
         async def delete() -> None:
             # This takes longer than the request's timeout.
             assert (await client.write(Op.DELETE_RANGE, PREFIX))[0] == KEYS
 
-        pauses.stop(*trial.nodes.values())
+        pauses.stop(*cluster.nodes.values())
         async with trio.open_nursery() as nursery:
             nursery.start_soon(delete)
             await pauses.reached()
-            for name in trial.nodes:
+            for name in cluster.nodes:
                 nursery.start_soon(count, name)
             await trio.sleep(8)
-            assert {(node.raft.term, node.revision) for node in trial.nodes.values()} == {(term, revision)}
+            assert {(node.raft.term, node.revision) for node in cluster.nodes.values()} == {(term, revision)}
             pauses.go_on()
         assert counts == [0, 0, 0]
-        await trial.agree()
+        await cluster.agree()
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_a_member_that_dies_meanwhile_has_stored_no_part_of_the_entry(pauses: Pauses) -> None:
-    async def story(trial: Trial) -> None:
-        client = await filled(trial)
-        name = trial.followers()[0]
-        pauses.stop(trial.nodes[name])
+    async def scenario(cluster: ClusterRig) -> None:
+        client = await filled(cluster)
+        name = cluster.followers()[0]
+        pauses.stop(cluster.nodes[name])
         await client.put(b"not flushed yet", b"")
         await client.write_many([[0, int(Op.LEASE_GRANT), None, [60, 9]], [0, int(Op.DELETE_RANGE), None, PREFIX]])
         await pauses.reached()
-        trial.nodes[name].flusher.sync(lambda: None)
+        cluster.nodes[name].flusher.sync(lambda: None)
         await trio.sleep(2)
-        await trial.kill(name, power=False)
-        await trial.start(name)
-        await trial.agree()
-        assert trial.nodes[name].machine.copy_state().cluster == client.node.machine.copy_state().cluster
+        await cluster.kill(name, power=False)
+        await cluster.start(name)
+        await cluster.agree()
+        assert cluster.nodes[name].machine.copy_state().cluster == client.node.machine.copy_state().cluster
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
-def test_nothing_is_compacted_under_a_draft(pauses: Pauses) -> None:
-    async def story(trial: Trial) -> None:
-        client = await filled(trial)
-        await filled(trial)
-        node = trial.nodes[trial.followers()[0]]
+def test_compaction_waits_for_a_half_applied_entry(pauses: Pauses) -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        client = await filled(cluster)
+        await filled(cluster)
+        node = cluster.nodes[cluster.followers()[0]]
         node.applier.is_held = True
         await client.write(Op.COMPACT, [client.node.revision])
         undone = [[int(Op.DELETE_RANGE), [b"k", b"\0"]], [int(Op.PUT), [b"k000", b"", 0, False, True]]]
@@ -138,62 +138,62 @@ def test_nothing_is_compacted_under_a_draft(pauses: Pauses) -> None:
         assert not node.compactor.removed
         pauses.go_on()
         await until(lambda: node.compactor.removed == KEYS)
-        await trial.agree()
+        await cluster.agree()
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
-def test_a_snapshot_replaces_the_entry_and_its_client_learns_that(pauses: Pauses) -> None:
-    async def story(trial: Trial) -> None:
-        client = await filled(trial)
-        name = trial.followers()[0]
-        node = trial.nodes[name]
+def test_a_snapshot_replaces_a_half_applied_entry_and_its_outcome_is_unknown(pauses: Pauses) -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        client = await filled(cluster)
+        name = cluster.followers()[0]
+        node = cluster.nodes[name]
         client.node.flusher.catch_up_entries = client.node.flusher.catch_up_entries_max = 0
 
         async def delete() -> None:
             with pytest.raises(OutcomeUnknown):
-                await trial.client(name).write(Op.DELETE_RANGE, PREFIX)
+                await cluster.client(name).write(Op.DELETE_RANGE, PREFIX)
 
         pauses.stop(node)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(delete)
             await pauses.reached()
-            for other in trial.nodes.keys() - {name}:
-                trial.network.cut(other, name)
-                trial.network.cut(name, other)
+            for other in cluster.nodes.keys() - {name}:
+                cluster.network.cut(other, name)
+                cluster.network.cut(name, other)
             for number in range(30):
                 await client.put(b"later%d" % number, b"")
                 await trio.sleep(0.2)
-            trial.network.heal()
+            cluster.network.heal()
             await until(lambda: node.installation.installed == 1, 60)
         assert not node.machine.is_applying
-        await trial.client(name).put(b"k000", b"again")
-        await trial.agree()
+        await cluster.client(name).put(b"k000", b"again")
+        await cluster.agree()
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_only_the_member_that_answers_makes_a_large_result() -> None:
-    async def story(trial: Trial) -> None:
-        await filled(trial)
-        name = trial.followers()[0]
+    async def scenario(cluster: ClusterRig) -> None:
+        await filled(cluster)
+        name = cluster.followers()[0]
         sizes: dict[str, int] = {}
-        for other, node in trial.nodes.items():
+        for other, node in cluster.nodes.items():
 
             def on_applied(applied: ApplyResult, other: str = other, node: Node = node) -> None:
                 sizes[other] = max(sizes.get(other, 0), *(len(answer[2]) for answer in applied.answers), 0)
                 node.on_applied(applied)
 
             node.applier.on_applied = on_applied
-        client = trial.client(name)
+        client = cluster.client(name)
         client.client, client.low = await client.write(Op.REGISTER, []), 1
         assert len((await client.write(Op.DELETE_RANGE, [*PREFIX, True], number=1))[1]) == KEYS
-        await trial.agree()
+        await cluster.agree()
         assert [other for other, size in sizes.items() if size > 1_024] == [name]
         with pytest.raises(AnswerGone):
             await client.write(Op.DELETE_RANGE, [*PREFIX, True], number=1)
 
-    play_three(story)
+    play_on_cluster(scenario)
 
 
 def test_the_audit_names_all_keys_in_slices_also_if_the_answer_is_gone(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -234,20 +234,20 @@ def test_copies_from_a_member_of_0_2_are_spilled_and_applied_again_after_a_crash
 
     monkeypatch.setattr(Store, "append", append)
 
-    async def story(trial: Trial) -> None:
-        client, name = await filled(trial), trial.followers()[0]
+    async def scenario(cluster: ClusterRig) -> None:
+        client, name = await filled(cluster), cluster.followers()[0]
         await client.put(b"large", value)
-        await trial.agree()
-        node = trial.nodes[name]
+        await cluster.agree()
+        node = cluster.nodes[name]
         revision = node.revision
         pauses.stop(node, after=20)
         await client.write_many([[0, int(Op.PUT), None, [b"large", b"", 0, False, True]]] * 200)
         await pauses.reached()
         assert list(node.store.engine.scan(revision + 1 << 32, revision + 200 << 32)), "some are on disk"
-        await trial.kill(name, power=False)
-        await trial.start(name)
-        await trial.agree()
-        assert trial.nodes[name].revision == revision + 200
+        await cluster.kill(name, power=False)
+        await cluster.start(name)
+        await cluster.agree()
+        assert cluster.nodes[name].revision == revision + 200
         assert max(sizes) < 3 * spill_bytes
 
-    play_three(story)
+    play_on_cluster(scenario)

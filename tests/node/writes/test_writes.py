@@ -30,7 +30,7 @@ def test_a_request_id_of_zero_is_answered_like_any_other() -> None:
     play(scenario)
 
 
-def test_frames_of_one_turn_share_an_entry_and_each_is_answered_its_own() -> None:
+def test_frames_of_one_turn_share_an_entry_and_each_gets_its_own_answers() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         answers: dict[int, list[list[object]]] = {}
         clients: list[SimClient] = []

@@ -30,7 +30,7 @@ def own(directory: Path, made: list[list[str]], **flags: Any) -> SelfSignedCerti
     return SelfSignedCertificate(load(settings, {}, lambda _: ""), make)
 
 
-def test_it_is_made_once_and_again_for_another_host(tmp_path: Path) -> None:
+def test_the_certificate_is_made_once_and_again_for_another_host(tmp_path: Path) -> None:
     made: list[list[str]] = []
     own(tmp_path, made).prepare()
     own(tmp_path, made).prepare()
@@ -41,7 +41,7 @@ def test_it_is_made_once_and_again_for_another_host(tmp_path: Path) -> None:
     assert made[1:] == [["127.0.0.1", "2001:db8::1", "n1.example"]]
 
 
-def test_it_is_renewed_before_its_expiry_by_the_same_ca(tmp_path: Path) -> None:
+def test_the_certificate_is_renewed_before_its_expiry_by_the_same_ca(tmp_path: Path) -> None:
     made: list[list[str]] = []
     certificate = own(tmp_path, made, **{"self-signed-cert-validity": "2"})
     certificate.prepare()

@@ -15,7 +15,7 @@ from coord.server.tls.weak_settings import WARN_INTERVAL_S, warn_of_weak_setting
 from tests.integration.certificates import Files
 
 
-def told(config: ServeConfig, *hosts: str, hours: float = 0.5) -> list[str]:
+def reminders(config: ServeConfig, *hosts: str, hours: float = 0.5) -> list[str]:
     """Return the reminders of a node whose cluster has members on these hosts."""
     log = RecordingLog()
     members = [Member(number, host, (f"https://{host}:7380",), ()) for number, host in enumerate(hosts, 1)]
@@ -35,16 +35,16 @@ def with_certificate(directory: Path, host: str) -> ServeConfig:
 
 def test_an_unfinished_migration_is_logged_every_hour(tmp_path: Path) -> None:
     config = with_certificate(tmp_path, "n1.example")
-    assert told(config) == told(ServeConfig()) == []
+    assert reminders(config) == reminders(ServeConfig()) == []
     for setting in ("accept", "prefer"):
-        reasons = told(evolve(config, peer_tls=setting), hours=2.5)
+        reasons = reminders(evolve(config, peer_tls=setting), hours=2.5)
         assert [f"--peer-tls={setting}" in reason for reason in reasons] == [True] * 3
-    (reason,) = told(evolve(config, listen_client_urls=(Url("n1.example", 7379),)))
+    (reason,) = reminders(evolve(config, listen_client_urls=(Url("n1.example", 7379),)))
     assert reason.startswith("http://n1.example:7379 takes clients without TLS too")
 
 
 def test_a_wildcard_is_logged_if_it_matches_several_members(tmp_path: Path) -> None:
     config = with_certificate(tmp_path, "*.one.example")
-    assert told(config, "n1.one.example", "n2.other.example") == []
-    (reason,) = told(config, "n1.one.example", "n2.one.example")
+    assert reminders(config, "n1.one.example", "n2.other.example") == []
+    (reason,) = reminders(config, "n1.one.example", "n2.one.example")
     assert reason.startswith("a certificate for *.one.example passes for several members")

@@ -58,7 +58,7 @@ def fill(open_lmdb: Open, path: Path, rng: random.Random) -> tuple[int, range, i
 
 
 @pytest.mark.parametrize("seed", [1, 2, 4, 5, 7, 10, 12])
-def test_pages_that_a_commit_took_and_freed_need_not_be_there(open_lmdb: Open, directory: Path, seed: int) -> None:
+def test_pages_allocated_and_freed_by_one_commit_may_be_missing(open_lmdb: Open, directory: Path, seed: int) -> None:
     """LMDB counts such pages but does not write them. So the file can be shorter than it says after large deletes."""
     path = directory / "data.mdb"
     page_bytes, revisions, shorter = fill(open_lmdb, path, random.Random(seed))
@@ -92,7 +92,7 @@ def whole_file(open_lmdb: Open, path: Path) -> tuple[bytes, int]:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_whatever_a_file_holds_it_is_whole_or_malformed(open_lmdb: Open, directory: Path, seed: int) -> None:
+def test_any_file_content_is_valid_or_reported_as_malformed(open_lmdb: Open, directory: Path, seed: int) -> None:
     """The check raises nothing else, and it always ends."""
     rng = random.Random(seed)
     data, page_bytes = whole_file(open_lmdb, directory / "data.mdb")
@@ -109,7 +109,7 @@ def test_whatever_a_file_holds_it_is_whole_or_malformed(open_lmdb: Open, directo
     assert verdicts == {True, False}
 
 
-def test_pages_that_refer_to_each_other_in_a_circle_are_found(open_lmdb: Open, directory: Path) -> None:
+def test_a_cycle_of_pages_is_detected(open_lmdb: Open, directory: Path) -> None:
     data, page_bytes = whole_file(open_lmdb, directory / "data.mdb")
     changed = bytearray(data)
     branches = [start for start in range(2 * page_bytes, len(data), page_bytes) if data[start + 10] == 1]
@@ -121,7 +121,7 @@ def test_pages_that_refer_to_each_other_in_a_circle_are_found(open_lmdb: Open, d
         check_pages(bytes(changed), page_bytes)
 
 
-def test_a_page_in_another_ones_place_is_found(open_lmdb: Open, directory: Path) -> None:
+def test_a_misplaced_page_is_detected(open_lmdb: Open, directory: Path) -> None:
     data, page_bytes = whole_file(open_lmdb, directory / "data.mdb")
     leaves = [start for start in range(2 * page_bytes, len(data), page_bytes) if data[start + 10] == 2]
     changed = bytearray(data)

@@ -51,7 +51,7 @@ def churn(store: Store) -> None:
                 thread.join()
 
 
-def test_a_view_that_holds_too_much_goes_on_in_a_copy(store: Store) -> None:
+def test_a_view_that_pins_too_many_pages_continues_in_a_copy(store: Store) -> None:
     with store.engine.view() as view:
         wanted = list(view.pairs(RECORDS))
         pairs = view.pairs(RECORDS)
@@ -92,7 +92,7 @@ def test_a_view_without_space_for_its_copy_fails_and_ends_its_transaction(
 
 
 @pytest.mark.parametrize("commits", [0, 4])
-def test_a_close_ends_a_view_also_while_it_moves_out(store: Store, commits: int) -> None:
+def test_closing_the_store_ends_a_view_also_during_its_copy(store: Store, commits: int) -> None:
     with store.engine.view() as view:
         for index in range(2, 2 + commits):
             replace_all(store, index)

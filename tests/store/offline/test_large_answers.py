@@ -34,7 +34,7 @@ def little_memory() -> Iterator[None]:
         tracemalloc.stop()
 
 
-def test_a_recovery_makes_no_answer(tmp_path: Path) -> None:
+def test_a_recovery_does_not_build_large_answers(tmp_path: Path) -> None:
     rig = make_directory(tmp_path / "data", uncommitted=0)
     last = len(rig.entries)
     wal, _ = recover(RealDisk(), tmp_path / "data" / "wal", OWN.id, salt=lambda: 1, segment_bytes=SEGMENT_BYTES)
@@ -45,7 +45,7 @@ def test_a_recovery_makes_no_answer(tmp_path: Path) -> None:
         assert survivor.machine.get(b"z") is not None
 
 
-def test_a_replay_makes_no_answer(tmp_path: Path) -> None:
+def test_a_replay_does_not_build_large_answers(tmp_path: Path) -> None:
     history = History()
     for data in (*VALUES, GREEDY):
         history.apply(data)

@@ -93,7 +93,7 @@ def fill(history: History) -> None:
     history.of_leases(EntryKind.EXPIRY, [5, 6])
     history.write(COMPACT, history.machine.revision - 2)
     history.write(Op.ROLE_ADD, "app")
-    history.entry([0, int(Op.AUTH_ENABLE), None, []], settled={0: (int(Resolved.TOKEN_KEY), TOKEN_KEY)}, user="root")
+    history.entry([0, int(Op.AUTH_ENABLE), None, []], resolved={0: (int(Resolved.TOKEN_KEY), TOKEN_KEY)}, user="root")
     history.entry(*([0, PUT, None, [b"f", b"%d" % number]] for number in range(3)), user="root")
     history.entry([0, PUT, None, [b"f", b"denied"]], user="nobody")
     history.entry([0, DELETE, None, [b"\0", b"\0"]], user="root")
@@ -194,7 +194,7 @@ def test_a_moment_before_the_first_entry_after_the_backup_is_the_backup(history:
     assert (reached.revision, reached.time_ms) == (1, 0)
 
 
-def test_a_time_within_entries_of_an_older_release_is_kept_by_the_second(tmp_path: Path) -> None:
+def test_a_time_among_entries_of_an_older_release_is_precise_to_the_second(tmp_path: Path) -> None:
     history = History()
     for number in range(12):
         entry = encode_writes(WritesHeader(7, 1, 128), [frame([0, PUT, None, [b"a", b"%d" % number]])])
@@ -244,14 +244,14 @@ def refusal(file: Path, files: Path, moment: RestorePoint, work: Path) -> str:
 
 def test_another_member_fills_a_gap(history: History, made: tuple[Path, Path], tmp_path: Path) -> None:
     files = archive(history, tmp_path / "archive", (1, 7), (13, END))
-    told = "the archive in DIR lacks the entries 8 to 12 of the log. Possible is --at {}, the state of {}; or add"
+    message = "the archive in DIR lacks the entries 8 to 12 of the log. Possible is --at {}, the state of {}; or add"
     time = "2027-01-15 08:00:06Z"
     for moment in (
         RestorePoint(),
         RestorePoint(revision=history.revisions[20]),
         RestorePoint(time_ms=history.times[20]),
     ):
-        assert refusal(made[0], files, moment, tmp_path / "1").startswith(told.format(history.revisions[7], time))
+        assert refusal(made[0], files, moment, tmp_path / "1").startswith(message.format(history.revisions[7], time))
         (tmp_path / "1" / "store").rename(tmp_path / str(moment))
     archive(history, files, (6, 16), member=8)
     reached = moved(made[0], files, RestorePoint(), tmp_path / "2")
@@ -266,9 +266,9 @@ def test_damage_is_named_if_no_other_member_has_the_entries(
     data = bytearray(file.read_bytes())
     data[-30] ^= 1
     file.write_bytes(data)
-    told = refusal(made[0], files, RestorePoint(), tmp_path / "1")
-    assert "lacks the entries 9 to 9 of the log" in told
-    assert f"({file.name} is of no use from offset " in told.replace("DIR/", "")
+    message = refusal(made[0], files, RestorePoint(), tmp_path / "1")
+    assert "lacks the entries 9 to 9 of the log" in message
+    assert f"({file.name} is of no use from offset " in message.replace("DIR/", "")
     archive(history, files, (9, 9), member=8)
     assert moved(made[0], files, RestorePoint(), tmp_path / "2").damage == ""
     # At the end of the archive, nobody knows how much is missing.
@@ -293,15 +293,15 @@ def test_an_unreachable_restore_point_is_refused_with_a_reachable_one(
         f"the backup has revision {history.revisions[4]} already: for revision 1, take an older backup"
     )
     for number, files in enumerate((made[1], archive(history, tmp_path / "archive", (5, END)))):
-        told = refusal(made[0], files, RestorePoint(time_ms=history.times[3] + 500), tmp_path / f"4{number}")
-        assert told == "the backup is from after 2027-01-15 08:00:02Z: take an older backup"
+        message = refusal(made[0], files, RestorePoint(time_ms=history.times[3] + 500), tmp_path / f"4{number}")
+        assert message == "the backup is from after 2027-01-15 08:00:02Z: take an older backup"
 
 
 @pytest.mark.parametrize("terms", [0, 1])
-def test_entries_of_another_log_do_not_follow(
+def test_entries_of_a_diverged_log_are_not_replayed(
     terms: int, history: History, made: tuple[Path, Path], tmp_path: Path
 ) -> None:
-    """An old copy of a data directory was put back, and the cluster went on differently from there."""
+    """A data directory was rolled back to an old copy, and the cluster went on differently from there."""
     other = History()
     other.register()
     other.term += terms
@@ -309,13 +309,13 @@ def test_entries_of_another_log_do_not_follow(
         other.put(b"other")
     files = archive(other, tmp_path / "archive", (9, 22))
     archive(history, files, (1, 8))
-    told = refusal(made[0], files, RestorePoint(), tmp_path / "1")
-    assert "lacks the entries 9 to" in told
+    message = refusal(made[0], files, RestorePoint(), tmp_path / "1")
+    assert "lacks the entries 9 to" in message
 
 
 def test_files_of_another_cluster_do_not_count(history: History, made: tuple[Path, Path], tmp_path: Path) -> None:
     files = tmp_path / "archive"
     chunk = EntryChunk(history.times[END], 1, (1, 0), history.entries[4:])
     ArchiveWriter(RealDisk(), files).write(Origin(CLUSTER + 1, 7), chunk)
-    told = refusal(made[0], files, RestorePoint(revision=20), tmp_path / "1")
-    assert told.startswith("the archive in DIR has no files of the cluster that the backup is from")
+    message = refusal(made[0], files, RestorePoint(revision=20), tmp_path / "1")
+    assert message.startswith("the archive in DIR has no files of the cluster that the backup is from")

@@ -50,7 +50,7 @@ def make_snapshot(path: Path, version: int = NEWEST) -> tuple[Path, Rig]:
         () if version < USERS.since else ((Op.USER_ADD, "root", ""), (Op.USER_GRANT, "root", "root"), (Op.AUTH_ENABLE,))
     )
     for op, *arguments in users:
-        rig.entry([0, int(op), None, arguments], settled={0: (int(Resolved.TOKEN_KEY), TOKEN_KEY)}, user="root")
+        rig.entry([0, int(op), None, arguments], resolved={0: (int(Resolved.TOKEN_KEY), TOKEN_KEY)}, user="root")
     rig.machine.flush_rows()
     store = open_store(RealDisk(), path / "store", reserve_bytes=0)
     machine, store_machine = rig.machine, StateMachine(store)
@@ -179,7 +179,7 @@ def test_a_killed_restore_leaves_nothing_or_a_whole_directory(made: tuple[Path, 
     assert sorted(each.name for each in path.iterdir()) == ["identity", "lock", "store", "wal"]
 
 
-def test_a_backup_of_the_release_before_is_restored(tmp_path: Path) -> None:
+def test_a_backup_of_the_previous_release_is_restored(tmp_path: Path) -> None:
     file, rig = make_snapshot(tmp_path, OLDEST)
     restored(file, tmp_path / "data")
     machine, close = opened(tmp_path / "data")

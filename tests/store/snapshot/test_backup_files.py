@@ -1,4 +1,4 @@
-"""A scheduled backup gets its name when it was read back. Whatever happens, there is a whole one."""
+"""A scheduled backup is renamed into place after it was read back. A complete backup always remains."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.store.offline.test_restore import make_snapshot
 NOW = 1_800_000_000
 
 
-class Lying(RealDisk):
+class CorruptingDisk(RealDisk):
     """A disk on which a bit changes after the file was written."""
 
     def open(self, path: Path) -> RealFile:
@@ -54,15 +54,15 @@ def check_all(series: Series) -> list[int]:
     return [backup.made_at for backup in found]
 
 
-def test_what_cannot_be_read_back_gets_no_name(series: Series) -> None:
+def test_a_backup_that_cannot_be_read_back_is_not_renamed_into_place(series: Series) -> None:
     back_up(series, NOW)
     with pytest.raises(DamageError):
-        back_up(series, NOW + 1, Lying())
+        back_up(series, NOW + 1, CorruptingDisk())
     assert check_all(series) == [NOW]
     assert len(list(series.directory.iterdir())) == 1
 
 
-def test_a_killed_backup_leaves_the_one_before_or_a_whole_one(series: Series) -> None:
+def test_a_killed_backup_leaves_the_previous_file_or_a_complete_one(series: Series) -> None:
     back_up(series, NOW)
     states = []
     for _ in kill_at_every_step(lambda: back_up(series, NOW + 1)):
@@ -76,7 +76,7 @@ def test_a_killed_backup_leaves_the_one_before_or_a_whole_one(series: Series) ->
     assert len(list(series.directory.iterdir())) == 1
 
 
-def test_the_newest_is_that_of_the_highest_revision_whatever_the_clock_said(series: Series) -> None:
+def test_the_newest_backup_is_chosen_by_revision_and_not_by_time(series: Series) -> None:
     for revision, made_at in ((7, NOW + 9), (8, NOW), (3, NOW + 99)):
         (series.directory / series.backup(revision, made_at).name).touch()
     found = find_last(RealDisk(), series)
@@ -84,7 +84,7 @@ def test_the_newest_is_that_of_the_highest_revision_whatever_the_clock_said(seri
     assert (found.revision, found.made_at) == (8, NOW)
 
 
-def test_any_name_of_a_member_is_a_name_of_a_file(tmp_path: Path) -> None:
+def test_any_member_name_gives_a_valid_file_name(tmp_path: Path) -> None:
     names = {Series(tmp_path, 10, name, 5).backup(1, NOW).name for name in ("n1", "a/b", "x" * 300)}
     assert names == {
         "coord-0000000000000005-n1-20270115T080000Z-1.snapshot",

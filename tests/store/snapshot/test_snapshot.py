@@ -117,7 +117,9 @@ def test_index_and_term_are_those_of_the_data_in_the_file(store: Store) -> None:
 
 
 @pytest.mark.parametrize("kind", ["sim", "lmdb"])
-def test_planted_index_of_the_applier(make_medium: MakeMedium, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_snapshot_with_the_appliers_index_is_caught(
+    make_medium: MakeMedium, kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     store = make_medium(kind, 1).open()
     label = property(lambda _view: (store._overlay.index, store._overlay.term))
     for view in (SimView, LmdbView):
@@ -126,7 +128,7 @@ def test_planted_index_of_the_applier(make_medium: MakeMedium, kind: str, monkey
         check_label(store)
 
 
-def test_a_snapshot_is_one_moment_while_the_store_goes_on(store: Store) -> None:
+def test_a_snapshot_is_a_consistent_view_while_the_store_changes(store: Store) -> None:
     fill(store, 20)
     wanted = state_hash(store)
     with store.engine.view() as view:
@@ -339,7 +341,7 @@ def test_a_switch_is_durable(medium: Medium) -> None:
     assert state_hash(medium.open((9, 2))) == after
 
 
-def test_the_overlay_goes_with_the_old_store(medium: Medium) -> None:
+def test_the_overlay_is_dropped_with_the_old_store(medium: Medium) -> None:
     store, _, after = prepared(medium)
     store.append(5, 7, b"of the old store")
     store.seal(4, 1)
@@ -361,7 +363,7 @@ def test_no_switch_under_a_flush(medium: Medium) -> None:
     assert store.applied_index == 9
 
 
-def test_a_second_install_takes_the_place_of_the_first(medium: Medium) -> None:
+def test_a_second_install_replaces_the_first(medium: Medium) -> None:
     store, _, _ = prepared(medium)
     other = SimMedium(5).open()
     fill(other, 30)
@@ -412,7 +414,7 @@ def test_a_full_disk_leaves_no_half_snapshot_behind(store: Store, monkeypatch: p
 
     fill(store, 20)
     for kind in (SimFile, RealFile):
-        monkeypatch.setattr(kind, "sync", _no_room)
+        monkeypatch.setattr(kind, "sync", _no_space)
     with pytest.raises(DiskFullError):
         take(store)
     assert store.disk.list(store.directory / "snapshots") == []
@@ -420,7 +422,7 @@ def test_a_full_disk_leaves_no_half_snapshot_behind(store: Store, monkeypatch: p
     assert take(store).index == 20
 
 
-def _no_room(_file: object) -> None:
+def _no_space(_file: object) -> None:
     raise DiskFullError("full")
 
 

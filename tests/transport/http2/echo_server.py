@@ -67,8 +67,8 @@ async def serve(stream: trio.abc.Stream, echo: Echo, record: Callable[[bytes], o
     async with stream:
         is_going = True
         while is_going:
-            for piece in iter(lambda: b"".join(echo.server.data_to_send()), b""):
-                await stream.send_all(piece)
+            for chunk in iter(lambda: b"".join(echo.server.data_to_send()), b""):
+                await stream.send_all(chunk)
             data = await stream.receive_some(65_536)
             record(data)
             is_going = bool(data) and echo.receive(data)

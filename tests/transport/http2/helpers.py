@@ -89,8 +89,8 @@ class Client:
         return events
 
     def read(self) -> None:
-        for piece in iter(lambda: b"".join(self.server.data_to_send()), b""):
-            for event in self.machine.receive_data(piece):
+        for chunk in iter(lambda: b"".join(self.server.data_to_send()), b""):
+            for event in self.machine.receive_data(chunk):
                 self.on_event(event)
 
     def on_event(self, event: H2Event) -> None:

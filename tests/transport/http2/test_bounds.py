@@ -195,7 +195,7 @@ def test_idle_frames_are_bounded_between_answers_and_ticks(idle: Callable[[int],
     assert server.data_to_send() == []
 
 
-def test_calls_that_are_cancelled_at_once_end_the_connection_at_last() -> None:
+def test_a_flood_of_cancelled_calls_closes_the_connection() -> None:
     server = greeted(Http2Server())
     stream, ended = 1, False
     for _ in range(HTTP2_CANCELLED_MAX // 1_000 + 1):
@@ -220,16 +220,16 @@ def test_all_calls_that_can_be_open_can_be_cancelled_together() -> None:
 def test_header_block_that_never_ends_ends_the_connection(size: int) -> None:
     server = greeted(Http2Server())
     events = server.receive(frame(HEADERS, 0, 1, CALL))
-    pieces = 0
+    chunks = 0
     while not events:
         events = server.receive(frame(CONTINUATION, 0, 1, bytes(size)))
-        pieces += 1
-        assert pieces < 2_000
+        chunks += 1
+        assert chunks < 2_000
     assert [type(event) for event in events] == [Ended]
-    assert pieces * size <= HTTP2_HEADER_BLOCK_BYTES_MAX + size
+    assert chunks * size <= HTTP2_HEADER_BLOCK_BYTES_MAX + size
 
 
-def test_small_block_that_stands_for_many_large_fields_is_refused() -> None:
+def test_an_hpack_bomb_is_refused() -> None:
     server = greeted(Http2Server())
     remembered = b"\x40\x01x\x7f\xa1\x1e" + bytes(4_000)  # 4000 bytes long
     block = CALL + remembered + b"\xbe" * 1_000

@@ -47,8 +47,8 @@ def test_answers_to_all_calls_that_came_together_leave_in_one_chunk() -> None:
     ]
     for stream in reversed(streams):
         client.server.answer(stream, b"to %d" % stream)
-    [piece] = client.server.data_to_send()
-    for event in client.machine.receive_data(piece):
+    [chunk] = client.server.data_to_send()
+    for event in client.machine.receive_data(chunk):
         client.on_event(event)
     assert [client.answers[stream].data for stream in streams] == [prefixed(b"to %d" % stream) for stream in streams]
 
@@ -98,7 +98,7 @@ def test_stream_carries_messages_both_ways_until_both_sides_are_done() -> None:
     assert (answer.data[-1:], answer.status, answer.reset_code) == (b"3", ("0", ""), None)
 
 
-def test_answer_before_the_client_is_done_tells_it_to_stop() -> None:
+def test_an_answer_before_the_end_of_the_request_stops_the_client() -> None:
     client = Client()
     stream = client.call(b"one", end=False)
     client.exchange()
@@ -161,7 +161,7 @@ def test_large_answers_wait_for_the_client_and_hold_up_nobody() -> None:
     assert (client.server.buffered_bytes, client.server.open_count) == (0, 0)
 
 
-def test_window_that_a_client_changes_holds_for_open_streams() -> None:
+def test_a_changed_initial_window_applies_to_open_streams() -> None:
     client = Client()
     stream = client.call(b"")
     client.machine.update_settings({4: 10})  # SETTINGS_INITIAL_WINDOW_SIZE
@@ -238,7 +238,7 @@ def test_ping_is_answered() -> None:
     assert client.pongs == 1
 
 
-def test_connection_that_goes_away_serves_what_is_open_and_nothing_new() -> None:
+def test_after_goaway_open_streams_are_served_and_new_ones_are_not() -> None:
     client = Client()
     stream = client.call(b"open")
     client.exchange()
@@ -246,10 +246,10 @@ def test_connection_that_goes_away_serves_what_is_open_and_nothing_new() -> None
     client.server.go_away("twice")
     assert client.server.receive(call_frame(stream + 2)) == []
     client.server.answer(stream, b"answer")
-    pieces = b"".join(client.server.data_to_send())
-    assert pieces.count(b"this node stops") == 1
-    assert b"twice" not in pieces
-    assert prefixed(b"answer") in pieces
+    chunks = b"".join(client.server.data_to_send())
+    assert chunks.count(b"this node stops") == 1
+    assert b"twice" not in chunks
+    assert prefixed(b"answer") in chunks
     assert client.server.open_count == 0
 
 

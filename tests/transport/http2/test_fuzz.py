@@ -1,4 +1,4 @@
-"""Any bytes, in any pieces, give the same events or one clean end, and never an exception."""
+"""Any bytes, in any chunks, give the same events or one clean end, and never an exception."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ def conversation() -> bytes:
 CONVERSATION = conversation()
 
 
-def serve(pieces: list[bytes]) -> tuple[list[Event], bytes]:
+def serve(chunks: list[bytes]) -> tuple[list[Event], bytes]:
     """Answer all whole calls at the end, so that the output does not depend on how the bytes are cut."""
     server = Http2Server()
     events, sent = [], []
-    for piece in pieces:
-        told = server.receive(piece)
-        events += told
+    for chunk in chunks:
+        received = server.receive(chunk)
+        events += received
         sent += server.data_to_send()
     assert server.receive(b"") == []
     for event in events:
@@ -52,19 +52,19 @@ def serve(pieces: list[bytes]) -> tuple[list[Event], bytes]:
 WHOLE = serve([CONVERSATION])
 
 
-def test_conversation_has_what_it_should() -> None:
+def test_the_sample_conversation_has_the_expected_events() -> None:
     events, _ = WHOLE
     assert {type(event).__name__ for event in events} == {"Called", "Message", "HalfClosed", "Cancelled"}
     assert len([event for event in events if isinstance(event, Called)]) == 4
 
 
 @given(st.lists(st.integers(0, len(CONVERSATION)), max_size=30))
-def test_cuts_change_nothing(cuts: list[int]) -> None:
+def test_chunk_boundaries_change_nothing(cuts: list[int]) -> None:
     edges = [0, *sorted(cuts), len(CONVERSATION)]
     assert serve([CONVERSATION[start:end] for start, end in pairwise(edges)]) == WHOLE
 
 
-def test_single_bytes_change_nothing() -> None:
+def test_reading_byte_by_byte_changes_nothing() -> None:
     assert serve([CONVERSATION[at : at + 1] for at in range(len(CONVERSATION))]) == WHOLE
 
 

@@ -25,7 +25,7 @@ FIELDS = st.tuples(
         st.tuples(st.lists(FIELDS, max_size=20), st.booleans(), st.sampled_from([None, 0, 100, 4_096])), max_size=20
     )
 )
-def test_blocks_say_what_was_encoded_while_the_table_fills_and_shrinks(
+def test_blocks_decode_correctly_while_the_dynamic_table_fills_and_shrinks(
     blocks: list[tuple[list[tuple[str, str]], bool, int | None]],
 ) -> None:
     encoder, table = Encoder(), HeaderTable()
@@ -39,7 +39,7 @@ def test_blocks_say_what_was_encoded_while_the_table_fills_and_shrinks(
 @given(
     st.lists(st.tuples(*map(st.sampled_from, (["/a/A", "/b/B"], ["x", "y" * 900, "z" * 2_000], ["1S", "2S", "3S"]))))
 )
-def test_calls_keep_their_own_headers_while_the_table_moves(calls: list[tuple[str, str, str]]) -> None:
+def test_calls_keep_their_own_headers_while_the_dynamic_table_changes(calls: list[tuple[str, str, str]]) -> None:
     encoder, reader = Encoder(), RequestReader()
     for path, token, timeout in calls:
         fields = HEADERS_OF_CALL | {":path": path, "token": token, "grpc-timeout": timeout}
@@ -48,7 +48,7 @@ def test_calls_keep_their_own_headers_while_the_table_moves(calls: list[tuple[st
         assert (request[0], request[1]["token"], request[2]) == (path, token, int(timeout[0]) * 1_000)
 
 
-def test_equal_blocks_say_something_else_once_the_table_has_moved() -> None:
+def test_equal_blocks_decode_differently_after_the_dynamic_table_changes() -> None:
     reader = RequestReader()
     newest = CALL + b"\xbe"
     for token in ("a", "b", "a"):
@@ -60,7 +60,7 @@ def test_equal_blocks_say_something_else_once_the_table_has_moved() -> None:
 
 
 @given(st.binary())
-def test_any_bytes_are_fields_or_a_fault(block: bytes) -> None:
+def test_any_bytes_give_fields_or_an_error(block: bytes) -> None:
     table = HeaderTable()
     for _ in range(2):
         try:
@@ -76,7 +76,7 @@ def test_every_byte_has_its_huffman_code() -> None:
 
 
 @pytest.mark.parametrize("data", [b"\xff" * 4, b"\x07\xff", b"\x00"])
-def test_what_is_no_huffman_code_is_refused(data: bytes) -> None:
+def test_invalid_huffman_codes_are_refused(data: bytes) -> None:
     with pytest.raises(ValueError, match="code"):
         huffman.decode(data)
 

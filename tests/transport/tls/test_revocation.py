@@ -46,7 +46,7 @@ def test_a_serial_number_is_found_in_a_crl(serial: int) -> None:
     assert not before.revokes(serial, before)
 
 
-def test_the_crl_that_expires_first_counts() -> None:
+def test_the_earliest_crl_expiry_is_used() -> None:
     """From 2050 on, a time has another form. Many serial numbers make lengths of several bytes."""
     early, late = datetime(2049, 3, 4, 5, 6, 7, tzinfo=UTC), datetime(2071, 1, 2, tzinfo=UTC)
     long = revoking(*range(1, 5_000), ends=late)
@@ -55,5 +55,5 @@ def test_the_crl_that_expires_first_counts() -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"MA==", b"MAA=", b"MAIwAA==", b"MIT/////", b"MAgwBhcBeBcBeA=="])
-def test_what_is_no_crl_has_no_expiry(content: bytes) -> None:
+def test_an_invalid_crl_has_no_expiry(content: bytes) -> None:
     assert crl_expires_at(b"-----BEGIN X509 CRL-----\n%s\n-----END X509 CRL-----\n" % content) is None

@@ -77,16 +77,16 @@ def test_every_byte_arrives_once_though_the_system_takes_only_parts(
     contexts: tuple[ssl.SSLContext, ssl.SSLContext],
 ) -> None:
     async def scenario(server: TlsSocket, client: TlsSocket) -> None:
-        pieces = [bytes((number % 251,)) * size for number, size in enumerate((1, 2, 70_000, 1, 16_384, 300_000, 1))]
+        chunks = [bytes((number % 251,)) * size for number, size in enumerate((1, 2, 70_000, 1, 16_384, 300_000, 1))]
         for sender, receiver in ((client, server), (server, client)):
             async with trio.open_nursery() as nursery:
 
                 async def send_each(sender: TlsSocket = sender) -> None:
-                    for piece in pieces:
-                        await send_all(sender, piece)
+                    for chunk in chunks:
+                        await send_all(sender, chunk)
 
                 nursery.start_soon(send_each)
-                assert await receive(receiver, sum(map(len, pieces))) == b"".join(pieces)
+                assert await receive(receiver, sum(map(len, chunks))) == b"".join(chunks)
 
     between(contexts, scenario)
 
@@ -165,9 +165,9 @@ FAULTS = {
 }
 
 
-def words(server: ssl.SSLContext, client: ssl.SSLContext, host: str = "localhost") -> list[str]:
+def handshake_errors(server: ssl.SSLContext, client: ssl.SSLContext, host: str = "localhost") -> list[str]:
     """Return why a handshake failed, in the words of the server and of the client."""
-    told = ["", ""]
+    errors = ["", ""]
 
     async def test() -> None:
         ends = socket.socketpair()
@@ -181,14 +181,14 @@ def words(server: ssl.SSLContext, client: ssl.SSLContext, host: str = "localhost
                         # A client is through before the server has looked at its certificate.
                         await receive(sock, 1)
             except ConnectionError as error:
-                told[number] = str(error)
+                errors[number] = str(error)
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(meet, 0, server, None)
             nursery.start_soon(meet, 1, client, host)
 
     run(test)
-    return told
+    return errors
 
 
 @pytest.mark.parametrize("name", FAULTS)
@@ -205,22 +205,22 @@ def test_both_sides_say_what_is_wrong_with_a_certificate(name: str, is_of_server
     ca_file = str(tmp_path / "ca_file.crt")
     ca.cert_pem.write_to_path(ca_file)
     (cert_file, key_file), (own_cert, own_key) = files["server"], files["client"]
-    told = words(
+    errors = handshake_errors(
         ServerTls(cert_file=cert_file, key_file=key_file, trusted_ca_file=ca_file).context(),
         Tls(ca_file=ca_file, cert_file=own_cert, key_file=own_key).context(),
     )
-    owner, other = told if is_of_server else reversed(told)
+    owner, other = errors if is_of_server else reversed(errors)
     assert fault.owner in owner
     assert fault.other in other
 
 
 def test_a_name_that_the_certificate_lacks_is_reported(contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
-    server, client = words(*contexts, host="10.0.0.1")
+    server, client = handshake_errors(*contexts, host="10.0.0.1")
     assert "lacks the name that was called" in server
     assert client.startswith("the certificate of the other side is not for 10.0.0.1: ")
 
 
-def test_only_ciphers_without_known_weaknesses_are_spoken(contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
+def test_only_ciphers_without_known_weaknesses_are_negotiated(contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
     for cipher in contexts[0].get_ciphers():
         assert cipher["aead"], cipher["name"]
         assert cipher["kea"] in ("kx-any", "kx-ecdhe"), cipher["name"]
@@ -230,7 +230,7 @@ def test_invalid_files_are_retried_though_they_stay_the_same(
     contexts: tuple[ssl.SSLContext, ssl.SSLContext], tmp_path: Path
 ) -> None:
     """A key becomes readable by `chmod`, and a certificate becomes valid when its first second comes."""
-    file, told, now = tmp_path / "key", list[str](), 0.0
+    file, errors, now = tmp_path / "key", list[str](), 0.0
     made: ssl.SSLContext | None = contexts[0]
 
     def make() -> ssl.SSLContext:
@@ -238,11 +238,11 @@ def test_invalid_files_are_retried_though_they_stay_the_same(
             raise ValueError("Permission denied")
         return made
 
-    renewed = ReloadingContext(make, [str(file)], told.append, lambda: now)
+    renewed = ReloadingContext(make, [str(file)], errors.append, lambda: now)
     file.write_text("new")
     made = None
     for now in (0.0, 10.0):
         assert renewed.context() is contexts[0], now
     made, now = contexts[1], 20.0
     assert renewed.context() is contexts[1]
-    assert (told, renewed.error) == (["Permission denied"], "")
+    assert (errors, renewed.error) == (["Permission denied"], "")

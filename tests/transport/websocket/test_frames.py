@@ -15,7 +15,7 @@ LENGTHS = (0, 1, 125, 126, 65_535, 65_536, 200_000)
 
 
 @pytest.mark.parametrize("length", LENGTHS)
-def test_stock_library_reads_what_either_side_sends(length: int) -> None:
+def test_the_websockets_library_reads_the_frames_of_both_sides(length: int) -> None:
     message = os.urandom(length)
     for data, reader in ((binary_frame(message), Side.CLIENT), (masked_binary_frame(message), Side.SERVER)):
         machine = Protocol(reader, max_size=length)

@@ -74,7 +74,7 @@ async def raw_server(
         nursery.cancel_scope.cancel()
 
 
-def test_both_ends_of_coord() -> None:
+def test_coord_client_and_coord_server() -> None:
     async def main() -> None:
         async with echo_server() as port, await open_link("127.0.0.1", port, subprotocol=SUBPROTOCOL) as link:
             assert link.subprotocol == SUBPROTOCOL

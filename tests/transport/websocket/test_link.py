@@ -131,8 +131,8 @@ def test_bytes_behind_the_handshake_are_the_first_message() -> None:
 def test_any_chunking_gives_the_same_messages(messages: list[bytes], draw: st.DataObject) -> None:
     stream = b""
     for message in messages:
-        pieces = draw.draw(st.integers(1, 4))
-        size = max(1, -(-len(message) // pieces))
+        chunks = draw.draw(st.integers(1, 4))
+        size = max(1, -(-len(message) // chunks))
         parts = [message[start : start + size] for start in range(0, len(message), size)] or [b""]
         for place, part in enumerate(parts):
             stream += frame(CONT if place else BINARY, part, fin=place == len(parts) - 1)
@@ -200,7 +200,7 @@ def test_a_protocol_violation_closes_the_link_with_its_code(data: bytes, code: i
     run(main)
 
 
-def test_messages_before_the_broken_rule_are_delivered_first() -> None:
+def test_messages_before_a_protocol_violation_are_delivered_first() -> None:
     async def main() -> None:
         link, raw = server_and_raw()
         async with aborting(link):

@@ -22,7 +22,7 @@ from tests.transport.helpers import (
 )
 
 
-def test_idle_link_is_pinged_and_a_dead_one_given_up() -> None:
+def test_an_idle_link_is_pinged_and_a_dead_one_times_out() -> None:
     clock = MockClock()
 
     async def main() -> None:
@@ -72,7 +72,7 @@ def test_pong_keeps_a_link_alive() -> None:
     run(main, clock)
 
 
-def test_stall_of_this_process_gives_nobody_up() -> None:
+def test_a_stall_of_this_process_times_out_no_link() -> None:
     clock = MockClock()
 
     async def main() -> None:
@@ -90,7 +90,7 @@ def test_stall_of_this_process_gives_nobody_up() -> None:
     run(main, clock)
 
 
-def test_owner_that_does_not_read_concludes_nothing_from_silence() -> None:
+def test_a_link_does_not_time_out_while_its_owner_does_not_read() -> None:
     clock = MockClock()
 
     async def main() -> None:
@@ -166,7 +166,7 @@ def test_message_that_follows_a_whole_one_must_be_completed_in_time_too() -> Non
     run(main, clock)
 
 
-def test_side_that_takes_nothing_is_given_up() -> None:
+def test_a_peer_that_reads_nothing_times_out() -> None:
     clock = MockClock()
 
     async def main() -> None:
@@ -186,7 +186,7 @@ def test_side_that_takes_nothing_is_given_up() -> None:
     run(main, clock)
 
 
-def test_closed_link_that_nobody_frees_is_freed() -> None:
+def test_a_closed_link_is_freed_even_if_its_owner_does_not_free_it() -> None:
     clock = MockClock()
 
     async def main() -> None:

@@ -38,7 +38,7 @@ def test_a_chunk_is_read_as_it_was_written(entries: list[tuple[int, bytes]], fir
     assert read(HEAD + encode_chunk(chunk)) == (ORIGIN, [chunk], "")
 
 
-def test_each_cut_leaves_the_chunks_before_it_and_is_named_by_its_place() -> None:
+def test_each_truncation_keeps_the_earlier_chunks_and_reports_its_offset() -> None:
     assert read(WHOLE) == (ORIGIN, [FIRST, SECOND], "")
     ends = [len(HEAD), len(HEAD + encode_chunk(FIRST)), len(WHOLE)]
     for size in range(len(HEAD), len(WHOLE)):

@@ -24,7 +24,7 @@ def first_indexes(path: Path) -> list[int]:
     return [file.first_index for file in list_files(DISK, path)]
 
 
-def test_a_file_is_for_an_hour_or_a_number_of_bytes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_new_file_starts_each_hour_or_at_the_size_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.wal.archive.writer.ARCHIVE_FILE_BYTES", 1_000)
     writer, path = ArchiveWriter(DISK, tmp_path / "archive"), tmp_path / "archive"
     writer.write(ORIGIN, chunk(1))
