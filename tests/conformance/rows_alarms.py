@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from .vocabulary import Alarm, Alarms, Alive, At, Compact, Grant, Granted, KeepAlive, Lease, Revoke
-from .words import (
+from .short_forms import (
     CORRUPT,
     DUPLICATE_KEY,
     EMPTY_KEY,
@@ -23,6 +22,7 @@ from .words import (
     txn,
     wrote,
 )
+from .vocabulary import Alarm, Alarms, Alive, At, Compact, Grant, Granted, KeepAlive, Lease, Revoke
 
 GONE = 77
 RAISED = Alarms(((GONE, "NOSPACE"),))
@@ -44,7 +44,7 @@ ROWS = section(
     ),
     row(
         "alarm.no-space-room",
-        "Under NOSPACE all that reads or makes room is served.",
+        "Under NOSPACE all that reads or frees space is served.",
         Grant(60, Lease(1)),
         put("a", "1", lease=Lease(1)),
         put("b", "1"),

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from .short_forms import EVERYTHING, delete, failed, put, row, section, succeeded, txn, when
 from .vocabulary import At, Grant, Lease, PrefixEnd, Row, TxnDone
-from .words import EVERYTHING, delete, failed, put, row, section, succeeded, txn, when
 
 _RELATIONS = {
     "=": (False, True, False),

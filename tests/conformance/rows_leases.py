@@ -4,26 +4,7 @@ from __future__ import annotations
 
 from coord.errors import Code
 
-from .vocabulary import (
-    Alive,
-    At,
-    Between,
-    Created,
-    Grant,
-    Granted,
-    KeepAlive,
-    Lease,
-    LeaseIds,
-    Leases,
-    Name,
-    PrefixEnd,
-    Refused,
-    Remaining,
-    Revoke,
-    TimeToLive,
-    Watch,
-)
-from .words import (
+from .short_forms import (
     LEASE_EXISTS,
     LEASE_NOT_FOUND,
     TTL_TOO_LARGE,
@@ -42,6 +23,25 @@ from .words import (
     txn,
     when,
     wrote,
+)
+from .vocabulary import (
+    Alive,
+    At,
+    Between,
+    Created,
+    Grant,
+    Granted,
+    KeepAlive,
+    Lease,
+    LeaseIds,
+    Leases,
+    Name,
+    PrefixEnd,
+    Refused,
+    Remaining,
+    Revoke,
+    TimeToLive,
+    Watch,
 )
 
 LEFT = Between(50, 60)
@@ -204,7 +204,7 @@ ROWS = section(
     ),
     row(
         "lease.time-to-live",
-        "Time to live tells what is left and what was granted, and keys only if asked.",
+        "Time to live reports what is left and what was granted, and keys only if asked.",
         Grant(60, Lease(1)),
         put("a", lease=Lease(1)),
         TimeToLive(Lease(1)) >> Remaining(Lease(1), LEFT, 60),

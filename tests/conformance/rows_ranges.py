@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from .vocabulary import At, Compact, Grant, KeyValue, Lease, Name, Nothing, Put, Range
-from .words import (
+from .short_forms import (
     COMPACTED,
     EMPTY_KEY,
     EVERYTHING,
@@ -22,6 +21,7 @@ from .words import (
     section,
     wrote,
 )
+from .vocabulary import At, Compact, Grant, KeyValue, Lease, Name, Nothing, Put, Range
 
 DATA = (put("b", "2"), put("a", "3"), put("d", "1"), put("c", "4"), put("a", "0"))
 """Keys that sort differently by key, version, create revision, mod revision and value."""
@@ -122,7 +122,7 @@ _LIMITS = section(
     "1.3 Ranges",
     row(
         "range.limit",
-        "A limit cuts in key order, `more` tells that it did, `count` ignores it.",
+        "A limit cuts in key order, `more` reports that it did, `count` ignores it.",
         *DATA,
         get_prefix(limit=2) >> found(A, B, more=True, count=4),
     ),

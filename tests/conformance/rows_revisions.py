@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from .vocabulary import At, Compact, Found, Grant, Granted, KeepAlive, Lease, PutDone, Revoke
-from .words import (
+from .short_forms import (
     DUPLICATE_KEY,
     EMPTY_KEY,
     KEY_NOT_FOUND,
@@ -25,6 +24,7 @@ from .words import (
     when,
     wrote,
 )
+from .vocabulary import At, Compact, Found, Grant, Granted, KeepAlive, Lease, PutDone, Revoke
 
 ROWS = section(
     "1.2 Revisions",

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from .vocabulary import At, Grant, Lease, Put, Txn, TxnDone
-from .words import (
+from .short_forms import (
     DUPLICATE_KEY,
     EMPTY_KEY,
     EVERYTHING,
@@ -29,6 +28,7 @@ from .words import (
     when,
     wrote,
 )
+from .vocabulary import At, Grant, Lease, Put, Txn, TxnDone
 
 MANY = 128
 """The default of `--max-txn-ops`."""
@@ -199,7 +199,7 @@ _BRANCHES = section(
     ),
     row(
         "txn.compare-only",
-        "A transaction of compares alone tells whether they hold.",
+        "A transaction of compares alone reports whether they hold.",
         put("a", "1"),
         txn(when("value", "a", "=", "1")) >> succeeded(rev=1),
         txn(when("value", "a", "=", "2")) >> failed(rev=1),

@@ -2,6 +2,22 @@
 
 from __future__ import annotations
 
+from .short_forms import (
+    COMPACTED_WATCH,
+    DUPLICATE_WATCH,
+    EMPTY_WATCH,
+    EVERYTHING,
+    canceled_since_compacted,
+    delete,
+    delete_event,
+    either,
+    kv,
+    put,
+    put_event,
+    receives,
+    row,
+    section,
+)
 from .vocabulary import (
     At,
     Canceled,
@@ -18,28 +34,12 @@ from .vocabulary import (
     Progressed,
     Watch,
 )
-from .words import (
-    COMPACTED_WATCH,
-    DUPLICATE_WATCH,
-    EMPTY_WATCH,
-    EVERYTHING,
-    canceled_since_compacted,
-    delete,
-    delete_event,
-    either,
-    kv,
-    put,
-    put_event,
-    receives,
-    row,
-    section,
-)
 
 _CREATING = section(
     "1.5 Watches",
     row(
         "watch.key",
-        "A watch of one key tells what happens to it and nothing else.",
+        "A watch of one key reports what happens to it and nothing else.",
         Watch("w", Name("a"), id=1) >> Created(1),
         put("a", "1"),
         put("ab", "1"),
@@ -106,7 +106,7 @@ _CREATING = section(
     ),
     row(
         "watch.range",
-        "A watch of a range tells what happens in it, its end is outside.",
+        "A watch of a range reports what happens in it, its end is outside.",
         Watch("w", Name("a"), Name("c"), id=1) >> Created(1),
         put("c", "1"),
         put("b", "1"),
@@ -115,7 +115,7 @@ _CREATING = section(
     ),
     row(
         "watch.prefix",
-        "A watch of a prefix tells what happens below it.",
+        "A watch of a prefix reports what happens below it.",
         Watch("w", Name("a"), PrefixEnd("a"), id=1) >> Created(1),
         put("b", "1"),
         put("a/1", "1"),
@@ -155,7 +155,7 @@ _STARTS = section(
     "1.5 Watches",
     row(
         "watch.past",
-        "A watch that starts in the past tells all since, the start included.",
+        "A watch that starts in the past reports all since, the start included.",
         put("a", "1"),
         put("a", "2"),
         delete("a"),
@@ -194,7 +194,7 @@ _STARTS = section(
     ),
     row(
         "watch.now",
-        "A watch may start at the current revision and tells it.",
+        "A watch may start at the current revision and reports it.",
         put("a", "1"),
         Watch("w", Name("a"), start=At(1), id=1) >> Created(1),
         receives("w", put_event(kv("a", "1", 1, 1))),
@@ -212,7 +212,7 @@ _STARTS = section(
     ),
     row(
         "watch.compacted",
-        "A watch that starts below the compacted revision is ended, telling the compacted revision.",
+        "A watch that starts below the compacted revision is ended, reporting the compacted revision.",
         put("a", "1"),
         put("a", "2"),
         put("a", "3"),
@@ -235,7 +235,7 @@ _STARTS = section(
     ),
     row(
         "watch.at-compacted",
-        "A watch may start at the compacted revision, and tells it.",
+        "A watch may start at the compacted revision, and reports it.",
         put("a", "1"),
         put("a", "2"),
         put("a", "3"),
@@ -282,7 +282,7 @@ _CONTROL = section(
     "1.5 Watches",
     row(
         "watch.cancel",
-        "A cancelled watch says so and tells nothing more; the others of the stream go on.",
+        "A cancelled watch says so and reports nothing more; the others of the stream go on.",
         Watch("w", Name("a"), id=1) >> Created(1),
         Watch("w", Name("b"), id=2) >> Created(2),
         CancelWatch("w", 1) >> Canceled(),

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from .vocabulary import Between, Grant, Lease, Name, Put, Remaining, Revoke, TimeToLive
-from .words import (
+from .short_forms import (
     EMPTY_KEY,
     EVERYTHING,
     KEY_NOT_FOUND,
@@ -23,6 +22,7 @@ from .words import (
     section,
     wrote,
 )
+from .vocabulary import Between, Grant, Lease, Name, Put, Remaining, Revoke, TimeToLive
 
 _PUTS = section(
     "1.3 Puts",

@@ -9,9 +9,9 @@ from coord.errors import Code
 from .document import PAGE, page
 from .machine import MachineDriver
 from .runner import run
+from .short_forms import EMPTY_KEY, either, found, get, kv, put, row, wrote
 from .table import ROWS
 from .vocabulary import Either, Refused, Row
-from .words import EMPTY_KEY, either, found, get, kv, put, row, wrote
 
 
 def test_row_names_are_unique() -> None:

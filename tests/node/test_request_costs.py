@@ -4,7 +4,7 @@ Three members and real clients run while virtual time is paused. Disks and links
 or flush adds to the counts. The scheduler is seeded, so every machine counts the same.
 
 The bounds lie a little above today's counts. A change that adds a frame or a task step to each request exceeds them. If
-a change lowers the counts, lower the bounds too: `pytest -rP tests/node/test_shape.py` prints the counts.
+a change lowers the counts, lower the bounds too: `pytest -rP tests/node/test_request_costs.py` prints the counts.
 """
 
 from __future__ import annotations
