@@ -103,9 +103,9 @@ def test_removed_member_is_refused_as_removed() -> None:
 def test_a_node_hears_of_a_bounded_number_of_members_that_it_does_not_know(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.node.peers.links.PEER_LINKS_MAX", 2)
 
-    async def story(place: Place) -> None:
-        [one] = await place.start(1)
-        hello, answers = Rig(place, 2, boot=1).hello(1, Purpose.MESSAGES), []
+    async def scenario(cluster: PeerCluster) -> None:
+        [one] = await cluster.start(1)
+        hello, answers = Rig(cluster, 2, boot=1).hello(1, Purpose.MESSAGES), []
         for member in (7, 8, 9, 7, 2):
             link = await one.peers.network.dial(url_of(1))
             link.send(encode_hello(evolve(hello, member=member)))
@@ -113,11 +113,11 @@ def test_a_node_hears_of_a_bounded_number_of_members_that_it_does_not_know(monke
         assert answers == [Welcome, Welcome, Refusal, Welcome, Welcome]
         assert {event[1] for event in one.names("introduced")} == {2, 7, 8}
 
-        await place.start(9)
+        await cluster.start(9)
         assert not await one.peers.probe([url_of(9)], 1)
         assert 9 not in dict(one.known)
 
-    play(story)
+    play(scenario)
 
 
 def test_dialer_that_reaches_another_member_closes_the_link() -> None:
