@@ -33,7 +33,7 @@ from attrs import define, frozen
 import sides
 from context import Context, Redis, ZooKeeper
 from rows import Row
-from side_by_side import FILLING, SPARE_S, running, shown, spread
+from side_by_side import FILLING, TIMEOUT_MARGIN_S, running, shown, spread
 from side_by_side import load as fill
 from sides import BENCH, ClusterSide
 
@@ -109,7 +109,9 @@ def load(side: Side, row: Row, endpoints: str, options: argparse.Namespace) -> R
         *("--mode", row.mode, "--conns", str(row.conns), "--clients", str(callers)),
         *("--seconds", str(options.seconds), "--keys", str(options.keys), "--value-bytes", str(options.value_bytes)),
     ]
-    done = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=options.seconds + SPARE_S, check=True)
+    done = subprocess.run(
+        command, stdout=subprocess.PIPE, text=True, timeout=options.seconds + TIMEOUT_MARGIN_S, check=True
+    )
     report: Report = json.loads(done.stdout)
     return report
 

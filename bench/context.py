@@ -33,7 +33,7 @@ TRY_OPERATIONS = 500
 ZOOKEEPER_JAR = Path("/usr/share/java/zookeeper.jar")
 ZOOKEEPER_MAIN = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
 FILL_TIMEOUT_S = 600.0
-SPARE_S = 120.0
+TIMEOUT_MARGIN_S = 120.0
 """How much longer than planned a load may take."""
 
 
@@ -206,7 +206,9 @@ class ZooKeeper:
             *("--conns", str(row.conns), "--clients", str(row.clients), "--seconds", str(seconds)),
             *("--keys", str(self.keys), "--value-bytes", str(self.value_bytes)),
         ]
-        done = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=seconds + SPARE_S, check=True)
+        done = subprocess.run(
+            command, stdout=subprocess.PIPE, text=True, timeout=seconds + TIMEOUT_MARGIN_S, check=True
+        )
         report: dict[str, Any] = json.loads(done.stdout)
         return report
 

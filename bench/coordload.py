@@ -10,7 +10,7 @@
   sends its next request after the answer to the last.
 - `lock` and `handoff` use one connection. So does `watch`, where an operation is an event for one of `clients`
   watchers.
-- `failover` puts while somebody else kills the leader. It prints `ready` when it has begun, and reports the longest
+- `failover` puts while another process kills the leader. It prints `ready` when it has begun, and reports the longest
   time between two acknowledged writes.
 """
 

@@ -50,7 +50,7 @@ VALUE_KEYS = 100
 LOG_KEYS = 1_000
 """Few keys, so that after compaction a start reads little but the log."""
 KEPT_ENTRIES = 100_000_000
-SPARE_S = 300.0
+TIMEOUT_MARGIN_S = 300.0
 """How much longer than planned a load may take."""
 RECOVER_TIMEOUT_S = 120.0
 
@@ -64,7 +64,7 @@ def load(cluster: Cluster, options: argparse.Namespace, mode: str, **sizes: int)
     flags = [f"--{name.replace('_', '-')}={size}" for name, size in sizes.items()]
     usage = Usage([node.pid for node in cluster.nodes])
     flags += [f"--endpoints={leader_first(cluster)}", f"--mode={mode}", f"--seconds={options.seconds}"]
-    report = json.loads(run("coordload.py", flags, options.seconds + SPARE_S).splitlines()[-1])
+    report = json.loads(run("coordload.py", flags, options.seconds + TIMEOUT_MARGIN_S).splitlines()[-1])
     operations = report["operations"]
     return {
         "mode": mode,
@@ -129,7 +129,7 @@ def over_log(options: argparse.Namespace) -> Iterator[Point]:
         with running(1, *FLAGS, f"--snapshot-count={KEPT_ENTRIES}") as cluster:
             (node,) = cluster.nodes
             flags = [f"--endpoints={node.endpoint}", f"--total={puts}", f"--keys={LOG_KEYS}"]
-            run("load.py", [*flags, "--mode=put", f"--value-bytes={VALUE_BYTES}"], SPARE_S)
+            run("load.py", [*flags, "--mode=put", f"--value-bytes={VALUE_BYTES}"], TIMEOUT_MARGIN_S)
             entries = cluster.metrics()["coord_disk_wal_entries_total"]
             yield {"x": puts, "mode": "with all history", "recovery_s": recovery_s(cluster), "entries": entries}
             with coord.connect_sync(node.endpoint, timeout=RECOVER_TIMEOUT_S) as client:

@@ -122,8 +122,8 @@ def measure(what: str, command: Sequence[str], node: Node | None = None) -> None
     memory = f"{peak // MIB} MiB"
     if node is not None:
         memory += f" + {(peak_bytes(node.pid) - before) // MIB} MiB"
-    processor_s = usage.ru_utime + usage.ru_stime
-    print(f"{what:36} {took_s:7.1f} s {processor_s:7.1f} s {memory:>18} {writer}", flush=True)
+    cpu_s = usage.ru_utime + usage.ru_stime
+    print(f"{what:36} {took_s:7.1f} s {cpu_s:7.1f} s {memory:>18} {writer}", flush=True)
 
 
 def peak_bytes(pid: int) -> int:

@@ -48,8 +48,8 @@ REPLIES = b"\x86\x01"
 
 
 @frozen
-class Crowd:
-    """Who logs in. In `user` and `password`, `{}` stands for the number of the login."""
+class Logins:
+    """The clients that log in. In `user` and `password`, `{}` stands for the number of the login."""
 
     name: str
     logins: int
@@ -59,9 +59,9 @@ class Crowd:
 
 
 CROWDS = (
-    Crowd("right", 2_000, 2_000, USER, PASSWORD),
-    Crowd("wrong", 10_000, 100, USER, "guess {}"),
-    Crowd("strangers", 30, 10, "user {}", "guess"),
+    Logins("right", 2_000, 2_000, USER, PASSWORD),
+    Logins("wrong", 10_000, 100, USER, "guess {}"),
+    Logins("strangers", 30, 10, "user {}", "guess"),
 )
 """The node has to hash the password of each unknown user. More of them only take longer."""
 
@@ -74,7 +74,7 @@ def leave() -> None:
         _staying.pop().close()
 
 
-def log_in(endpoint: str, crowd: Crowd, part: float) -> Counter[str]:
+def log_in(endpoint: str, crowd: Logins, part: float) -> Counter[str]:
     """Let a crowd log in, and count the outcomes."""
     os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
     host, _, port = endpoint.partition(":")

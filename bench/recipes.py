@@ -37,7 +37,7 @@ from size import Figure, probing
 LOOK_EVERY_S = 0.05
 PUT_EVERY_S = 0.01
 TIMEOUT_S = 60.0
-SPARE_S = 20.0
+TIMEOUT_MARGIN_S = 20.0
 """After a TTL and this time, all leases must have expired."""
 
 
@@ -129,7 +129,7 @@ def measure_handoff(options: argparse.Namespace) -> list[Figure]:
 
 
 @define(eq=False)
-class Crowd:
+class Waiters:
     """Waiters on one lock. Each has its own session, and takes the lock once."""
 
     gate: trio.Event = field(factory=trio.Event)
@@ -155,7 +155,7 @@ async def crowd(cluster: Cluster, options: argparse.Namespace) -> list[Figure]:
         many_clients(cluster, options.conns) as clients,
         many_sessions(clients, count + 1, options.ttl) as sessions,
     ):
-        ours = Crowd()
+        ours = Waiters()
         async with trio.open_nursery() as nursery:
             await nursery.start(ours.hold_first, sessions.all[0])
             for session in sessions.all[1:]:
@@ -239,7 +239,7 @@ class Expiry:
             clients[0].watch("bench/expiry/", prefix=True, since=self.revision + 1) as watch,
         ):
             left, first = options.leases, 0.0
-            with trio.fail_after(options.ttl + SPARE_S):
+            with trio.fail_after(options.ttl + TIMEOUT_MARGIN_S):
                 async for batch in watch:
                     first = first or time.perf_counter()
                     left -= len(batch.events)

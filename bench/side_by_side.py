@@ -39,7 +39,7 @@ from context import CONTEXTS, Context
 from rows import BEYOND, ROWS, Row
 from sides import ClusterSide, Usage
 
-SPARE_S = 120.0
+TIMEOUT_MARGIN_S = 120.0
 """How much longer than planned a load may take, including connecting and closing."""
 PUTS_PER_S = 1_000
 """How many puts are watched for each second of `--seconds`."""
@@ -69,7 +69,9 @@ def load(side: ClusterSide, row: Row, options: argparse.Namespace) -> Sample:
     """Load one side once."""
     usage = Usage(side.pids)
     command = command_of(side, row, options, options.seconds)
-    done = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=options.seconds + SPARE_S, check=True)
+    done = subprocess.run(
+        command, stdout=subprocess.PIPE, text=True, timeout=options.seconds + TIMEOUT_MARGIN_S, check=True
+    )
     report = json.loads(done.stdout.splitlines()[-1])
     return sample_of(report, report["ops_per_s"], usage.cpu_s(), usage.peak_mib())
 
@@ -86,7 +88,7 @@ def fail_over(side: ClusterSide, row: Row, options: argparse.Namespace) -> Sampl
             time.sleep(SETTLE_S)
             leader = side.leader()
             leader.kill()
-            rest, _ = process.communicate(timeout=seconds + SPARE_S)
+            rest, _ = process.communicate(timeout=seconds + TIMEOUT_MARGIN_S)
         finally:
             process.kill()
     if process.returncode:

@@ -45,7 +45,7 @@ def classes(kind: type[CoordError] = CoordError) -> Iterator[type[CoordError]]:
 
 
 @cache
-def kinds() -> list[type[CoordError]]:
+def error_classes() -> list[type[CoordError]]:
     """Return all errors that a program can meet, without those defined by tests."""
     for package in (coord.client, coord.protocol, coord.transport):
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
@@ -88,11 +88,11 @@ def caused(error: CoordError, cause: BaseException) -> CoordError:
 
 @pytest.mark.parametrize("way", WAYS.values(), ids=WAYS)
 def test_every_error_survives_pickle_and_copy(way: Callable[[Any], Any]) -> None:
-    for kind in kinds():
-        travel(sample(kind), way)
+    for kind in error_classes():
+        round_trip(sample(kind), way)
 
 
-def travel(error: CoordError, way: Callable[[Any], Any]) -> None:
+def round_trip(error: CoordError, way: Callable[[Any], Any]) -> None:
     error.add_note("and what else")
     error.tried = ["n1", "n2"]  # type: ignore[attr-defined]  # programs add attributes too
     travelled = way(caused(error, ConnectionResetError(104, "Connection reset by peer")))
@@ -102,9 +102,9 @@ def travel(error: CoordError, way: Callable[[Any], Any]) -> None:
     assert shown(way(travelled)) == shown(error)
 
 
-def test_every_class_of_the_module_is_among_them() -> None:
+def test_the_tested_errors_include_every_class_of_the_module() -> None:
     of_the_module = {kind for kind in vars(errors).values() if isinstance(kind, type) and issubclass(kind, Exception)}
-    assert of_the_module <= set(kinds())
+    assert of_the_module <= set(error_classes())
     assert len(of_the_module) >= 40
 
 
@@ -130,7 +130,7 @@ def test_details_and_code_survive_pickling(way: Callable[[Any], Any]) -> None:
     assert (travelled.compact_revision, travelled.code, travelled.to_wire()) == (17, Code.ABORTED, error.to_wire())
 
 
-class Unfriendly(Exception):
+class FailsToUnpickle(Exception):
     """An error like those of some libraries: it can be pickled, but unpickling it raises."""
 
     def __init__(self, first: int, second: int) -> None:
@@ -138,7 +138,7 @@ class Unfriendly(Exception):
 
 
 def test_no_cause_keeps_an_error_from_being_pickled() -> None:
-    group = ExceptionGroup("several", [Unfriendly(1, 2), Unavailable("no leader")])
+    group = ExceptionGroup("several", [FailsToUnpickle(1, 2), Unavailable("no leader")])
     travelled = pickle.loads(pickle.dumps(caused(LockLost("a"), group)))
     assert "several" in str(travelled.__cause__)
     assert "no leader" in str(travelled.__cause__)
@@ -150,7 +150,7 @@ def test_no_cause_keeps_an_error_from_being_pickled() -> None:
 
 
 def fail() -> None:
-    raise caused(Odd(3, who="a worker"), Unfriendly(1, 2))
+    raise caused(Odd(3, who="a worker"), FailsToUnpickle(1, 2))
 
 
 def test_an_error_of_a_worker_process_reaches_its_parent() -> None:
@@ -163,7 +163,7 @@ def test_an_error_of_a_worker_process_reaches_its_parent() -> None:
         assert pool.submit(str, DiskFullError("full")).result(60) == "full"
 
 
-def test_errors_are_there_after_coord_was_imported() -> None:
+def test_importing_coord_makes_its_errors_available() -> None:
     program = "import coord; print(coord.errors.LockLost.__name__)"
     run = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, timeout=60)
     assert run.stdout == "LockLost\n"

@@ -15,11 +15,11 @@ def pair(value: bytes) -> coord.KeyValue:
 
 
 @pytest.mark.parametrize("value", [{"größe": [1, 2.5, None, True]}, "text", 2**70 + 1, []])
-def test_what_was_put_is_read_again(value: Any) -> None:
+def test_a_json_value_is_read_as_it_was_put(value: Any) -> None:
     assert pair(coord.to_json(value)).json() == value
 
 
-def test_people_can_read_what_is_stored() -> None:
+def test_stored_json_is_human_readable() -> None:
     assert coord.to_json({"größe": [1, 2]}) == '{"größe":[1,2]}'.encode()
 
 
@@ -30,6 +30,6 @@ def test_the_error_for_invalid_json_names_the_key(value: bytes) -> None:
 
 
 @pytest.mark.parametrize("value", [float("nan"), {1, 2}, b"bytes"])
-def test_what_json_does_not_know_is_refused(value: Any) -> None:
+def test_a_value_that_json_cannot_encode_is_refused(value: Any) -> None:
     with pytest.raises((TypeError, ValueError), match="JSON"):
         coord.to_json(value)

@@ -127,6 +127,6 @@ def test_the_table_of_old_paths_has_only_public_modules():
     assert {f"coord.{old}" for old in moved.MOVED} <= {line[0].partition(":")[0] for line in PYTHON}
 
 
-def test_a_module_that_never_was_is_not_found():
+def test_a_module_that_never_existed_is_not_found():
     with pytest.raises(ModuleNotFoundError):
         import_module("coord.client.nothing")

@@ -275,7 +275,7 @@ def test_only_the_plugin_knows_pytest() -> None:
     ]
 
 
-def test_certificates_are_made_in_one_place_and_no_help_waits_for_it() -> None:
+def test_cryptography_is_imported_lazily_and_only_by_the_certificate_tools() -> None:
     """cryptography is an extra, and slow to load: nodes, clients and other commands do without it."""
     users = {module.name for module in MODULES for _, name in imports(module) if name.startswith("cryptography")}
     assert {name.rpartition(".")[0] for name in users - {"tools.certs"}} == {"tools.certs"}
@@ -287,7 +287,7 @@ def test_the_plugin_costs_a_run_of_pytest_nothing_until_a_test_asks_for_a_cluste
     assert not loaded & {"trio", "lmdb", "structlog", "coord.client", "coord.node"}
 
 
-def test_what_the_parts_of_a_node_see_of_each_other_stands_in_one_file() -> None:
+def test_all_interfaces_between_the_parts_of_a_node_are_in_ports() -> None:
     wrong = [
         module.at(node)
         for module in MODULES
@@ -298,7 +298,7 @@ def test_what_the_parts_of_a_node_see_of_each_other_stands_in_one_file() -> None
     assert not wrong, "\n".join(wrong)
 
 
-def test_each_library_has_one_home() -> None:
+def test_each_library_is_imported_only_by_its_own_packages() -> None:
     wrong = [
         f"{module.at(node)}: {library} belongs to {', '.join(sorted(HOMES[library]))}"
         for module in MODULES
@@ -330,7 +330,7 @@ def is_set(node: ast.expr) -> bool:
     return made or isinstance(node, ast.Set | ast.SetComp)
 
 
-def test_pure_cores_do_not_walk_bare_sets() -> None:
+def test_pure_cores_do_not_iterate_over_unsorted_sets() -> None:
     """S15: the order of a set of bytes differs between processes."""
     wrong = [
         module.at(node.iter)
@@ -342,7 +342,7 @@ def test_pure_cores_do_not_walk_bare_sets() -> None:
     assert not wrong, "\n".join(wrong)
 
 
-def test_files_and_functions_fit() -> None:
+def test_files_and_functions_are_within_their_size_limits() -> None:
     wrong = []
     for module in [*MODULES, *read_modules(ROOT / "simulators"), *read_modules(ROOT / "bench")]:
         lines = module.text.count("\n")
@@ -356,7 +356,7 @@ def test_files_and_functions_fit() -> None:
     assert not wrong, "\n".join(wrong)
 
 
-def test_nothing_is_left_for_later() -> None:
+def test_the_source_has_no_markers_of_unfinished_work() -> None:
     words = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
     wrong = [str(module.path.relative_to(ROOT)) for module in MODULES if words.search(module.text)]
     assert not wrong, "\n".join(wrong)

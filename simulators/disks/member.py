@@ -61,7 +61,7 @@ class Disk(NamedTuple):
     commit: int = 0
     incarnation: int = 1
     former: tuple[int, ...] = ()
-    told_committed: EntryId = NOWHERE
+    reported_committed: EntryId = NOWHERE
     acknowledged: frozenset[tuple[int, int, EntryId]] = frozenset()
     rolled_back: frozenset[tuple[int, int]] = frozenset()
     """`(member, incarnation)` of the disks that are known to have been rolled back."""
@@ -128,7 +128,7 @@ def view(member: Member) -> View:
     heard = frozenset(other for other, end in zip(IDS, member.ends, strict=True) if end is not None)
     held = disk.place(disk.commit)
     knowledge = Knowledge(
-        committed=max(held, disk.told_committed),
+        committed=max(held, disk.reported_committed),
         last=disk.last,
         is_rejoining=is_rejoining,
         former=disk.former,
@@ -148,12 +148,12 @@ def _log_of(disk: Disk) -> RaftLog:
 
 @cache
 def vote_guard(member: Member, fault: Fault) -> VoteGuard:
-    """Return the product's `VoteGuard` after it was told what this member was told. Do not change it."""
+    """Return the product's `VoteGuard` after it has received what this member has received. Do not change it."""
     disk, ticks = member.disk, _LISTEN_TICKS if member.has_waited else 0
     state = State(member.id, _OPTIONS, _log_of(disk), HardState(), view(member).configuration, int, 0, ticks=ticks)
     found = VoteGuard(state)
     found.await_peers(0 if fault is Fault.DOES_NOT_LISTEN else _LISTEN_TICKS)
-    found.on_knowledge(0, Knowledge(disk.told_committed))
+    found.on_knowledge(0, Knowledge(disk.reported_committed))
     for other, end in zip(IDS, member.ends, strict=True):
         if end is not None and other != member.id:
             found.on_knowledge(other, Knowledge(last=end, is_voter=other in member.called_voters))
@@ -165,7 +165,7 @@ def vote_guard(member: Member, fault: Fault) -> VoteGuard:
 def hear(member: Member, other: int, knowledge: Knowledge) -> Member:
     """Return a member after it has taken what another one said at a hello."""
     disk, rows, end = member.disk, view(member).rows, member.ends[other - 1]
-    asked = VoteGuard(vote_guard(member, Fault.NONE)._state, disk.told_committed)
+    asked = VoteGuard(vote_guard(member, Fault.NONE)._state, disk.reported_committed)
     asked.await_peers(0)
     if end is not None:
         asked.on_knowledge(other, Knowledge(last=end))
@@ -177,7 +177,7 @@ def hear(member: Member, other: int, knowledge: Knowledge) -> Member:
     ends[other - 1] = min(end or knowledge.last, knowledge.last)
     return changed(
         member,
-        disk=disk._replace(term=term, told_committed=asked.committed),
+        disk=disk._replace(term=term, reported_committed=asked.committed),
         leads=member.leads and term == disk.term and asked.committed <= disk.last,
         ends=tuple(ends),
         called_voters=member.called_voters | {other} if knowledge.is_voter else member.called_voters,
@@ -214,7 +214,7 @@ def _normalized(member: Member) -> Member:
     return evolve(
         member,
         disk=disk._replace(
-            told_committed=disk.told_committed if disk.told_committed > disk.last else NOWHERE,
+            reported_committed=disk.reported_committed if disk.reported_committed > disk.last else NOWHERE,
             acknowledged=frozenset(row for row in disk.acknowledged if seen.rows.get(row[0]) == row[1]),
             rolled_back=disk.rolled_back | replaced,
         ),

@@ -310,10 +310,10 @@ def _has_all(world: World, member: Member) -> bool:
 def _is_guaranteed(world: World, member: Member) -> bool:
     """Tell whether the guarantee holds if `member` goes on with those that it hears.
 
-    They must have told it of what it has forgotten: the acknowledged writes, and the terms. Anybody else may be silent.
+    They must have reported what it has forgotten: the acknowledged writes, and the terms. The others may be silent.
     """
     if member.is_intact or len(view(member).reachable) == len(IDS) - 1:
         return True
-    told = max([member.disk.last, *(member.ends[other - 1] or NOWHERE for other in view(member).reachable)])
+    reported_end = max([member.disk.last, *(member.ends[other - 1] or NOWHERE for other in view(member).reachable)])
     knows_terms = member.disk.term >= max(other.disk.term for other in world.members)
-    return knows_terms and told >= (world.acknowledged[-1].term, len(world.acknowledged))
+    return knows_terms and reported_end >= (world.acknowledged[-1].term, len(world.acknowledged))

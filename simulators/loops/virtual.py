@@ -52,9 +52,9 @@ class _Selector(selectors.DefaultSelector):
         found = super().select(0)
         if found or timeout == 0:
             return found
-        if self.loop.settling:
-            settling, self.loop.settling = self.loop.settling, []
-            for event in settling:
+        if self.loop.idle_waiters:
+            idle_waiters, self.loop.idle_waiters = self.loop.idle_waiters, []
+            for event in idle_waiters:
                 event.set()
         elif timeout is None:
             raise AssertionError(NOTHING_LEFT)
@@ -72,7 +72,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         selector.loop = self
         self.now = 0.0
         self.passes = _Passes()
-        self.settling: list[Event] = []
+        self.idle_waiters: list[Event] = []
         """Set when all tasks wait."""
         self.instruments: list[Any] = []
         """Notified of each step of a task, like Trio's instruments."""
@@ -122,7 +122,7 @@ class VirtualScheduler(Scheduler):
         super().__init__()
         self.time = 0.0
         self._passes = _Passes()
-        self.settling: list[Event] = []
+        self.idle_waiters: list[Event] = []
         """Set when all tasks wait."""
         self.instruments: list[Any] = []
         """Notified of each step of a task, like Trio's instruments."""
@@ -137,9 +137,9 @@ class VirtualScheduler(Scheduler):
         super().poll(0)
         if self._ready or self._posted or pause_s <= 0:
             return
-        if self.settling:
-            settling, self.settling = self.settling, []
-            for event in settling:
+        if self.idle_waiters:
+            idle_waiters, self.idle_waiters = self.idle_waiters, []
+            for event in idle_waiters:
                 event.set()
         else:
             assert self._timers, NOTHING_LEFT

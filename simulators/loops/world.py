@@ -31,7 +31,7 @@ class Owned(Protocol):
 
 @define(eq=False)
 class Owner:
-    """Somebody who believes that a lock is theirs."""
+    """A client that believes that it holds a lock."""
 
     name: str
     lease: int

@@ -16,7 +16,7 @@ def _mutant(name: str, rule: str, test: str, *patches: tuple[str, str, str]) -> 
 
 _SCOPES: Final = "coord.runtime.on_asyncio.scopes"
 _STREAMS: Final = "tests/etcd/test_slow_streams.py::"
-_TXN: Final = "tests/cli/commands/test_txn.py::test_whatever_is_added_is_obeyed_or_refused"
+_TXN: Final = "tests/cli/commands/test_txn.py::test_random_extra_input_is_obeyed_or_refused"
 _MIRROR: Final = "tests/tools/mirror/test_json_client.py::"
 _ASYNCIO: Final = "tests/client/test_asyncio.py::"
 

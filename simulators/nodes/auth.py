@@ -29,7 +29,7 @@ TRUSTED: Final = "ann"
 LIMITED: Final = "bob"
 """Its permissions change often."""
 GUESSED: Final = "cat"
-"""Somebody tries wrong passwords for it. The pauses that this causes hold up no other client."""
+"""A client tries wrong passwords for it. The pauses that this causes hold up no other client."""
 ROOT_PASSWORD: Final = "secret"
 _ROLES: Final = {ROOT: ROOT, TRUSTED: "all", LIMITED: "some", GUESSED: "some"}
 _RANGES: Final = ((b"a", b"b"), (b"b", b"d"), (b"a", b"c"), (b"l/", b"l0"), (b"l", b"\0"), (b"\0", b"m"), EVERYTHING)

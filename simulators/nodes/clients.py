@@ -48,7 +48,7 @@ class World:
     ends_at: float
     calls: int = 0
     passwords: dict[str, str] = field(factory=dict)
-    """All passwords that anybody has tried to set, by their hashes."""
+    """All passwords that any client has tried to set, by their hashes."""
     accesses: list[Access] = field(factory=list)
     holdings: list[Holding] = field(factory=list)
     happened: Counter[str] = field(factory=Counter)

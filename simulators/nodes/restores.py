@@ -136,7 +136,7 @@ class Disaster:
                 self.restore_method = RestoreMethod.BACKUP
                 return None
             force_new_cluster(RealDisk(), survivor, self._random64)
-            # What it knew to be committed must be the ledger's. The rest counts too, whoever else had it.
+            # What it knew to be committed must be the ledger's. The rest counts too, whichever other member had it.
             committed = survivor.applied[0] - survivor.uncertain
             tail = {index: (term, data) for index, term, data in survivor.log.entries if index > committed}
         import_data_dir(path, host)

@@ -92,7 +92,7 @@ async def a_leader_is_rolled_back_and_its_follower_dies(cluster: Cluster) -> Non
 
 
 async def a_leader_is_rolled_back_to_before_its_term(cluster: Cluster) -> None:
-    """Its follower has an entry of that term, which nobody knows to be committed.
+    """Its follower has an entry of that term, which no member knows to be committed.
 
     No other member may lead in that term.
     """
@@ -133,7 +133,7 @@ async def a_member_is_rolled_back_to_before_its_rejoin(cluster: Cluster) -> None
 
 
 async def a_member_is_rolled_back_under_a_leader_that_rejoined(cluster: Cluster) -> None:
-    """The member knows the leader's old incarnation, and nobody else can report the new one."""
+    """The member knows the leader's old incarnation, and no other member can report the new one."""
     await cluster.leader()
     copies = {name: member.host.image() for name, member in cluster.members.items()}
     _, one, other = await _others(cluster)
@@ -248,7 +248,7 @@ async def the_intact_member_starts_a_moment_later(cluster: Cluster) -> None:
 
 
 async def a_member_is_rolled_back_to_a_single_voter(cluster: Cluster) -> None:
-    """S34: it takes itself for a quorum, and knows nobody to ask."""
+    """S34: it takes itself for a quorum, and knows no member to ask."""
     first = await cluster.leader()
     await cluster.connection(first).put(b"acknowledged/0", b"not yet")
     copy = cluster.members[first].host.image()

@@ -192,7 +192,7 @@ async def a_renewal_overtakes_a_proposed_checkpoint(cluster: Cluster) -> None:
 
 
 async def leaders_change_after_a_holder_died(cluster: Cluster) -> None:
-    """S23: each change of leaders adds less than TTL/2, although nobody knows the last renewal."""
+    """S23: each change of leaders adds less than TTL/2, although no member knows the last renewal."""
     await _grant(cluster, await cluster.leader())
     ends = trio.current_time() + _TTL_S
     for part in (0.45, 0.9):

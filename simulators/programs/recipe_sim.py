@@ -51,7 +51,7 @@ ALL_FAULTS: Final[dict[str, Fault]] = {
     **LINK_FAULTS,
 }
 ONE_BY_ONE: Final = ("kill", "crash", "pause", "stop", "move", "reset", "isolate")
-"""Faults that cost nobody a session if they happen one at a time (S30)."""
+"""Faults that cost no client its session if they happen one at a time (S30)."""
 KINDS: Final = (("lock",), ("read", "write"), ("semaphore",), ("lead",), ("lock", "lead", "semaphore", "read", "write"))
 MUST_HAPPEN: Final = (
     "lock owned",

@@ -77,7 +77,7 @@ class Cluster:
             "flush": self._flush,
             "switch": self._switch,
             "snapshot": self._snapshot_arrives,
-            "snapshot told": self._snapshot_told,
+            "snapshot told": self._snapshot_reported,
             "link up": self._link_up,
             "link broken": self._link_broken,
         }
@@ -322,7 +322,7 @@ class Cluster:
         if (argument[0].sender, host.member) not in self.refused:
             host.receive_snapshot(*argument)
 
-    def _snapshot_told(self, host: Host, argument: tuple[int, int]) -> None:
+    def _snapshot_reported(self, host: Host, argument: tuple[int, int]) -> None:
         assert host.raft is not None
         member, index = argument
         host.transfers.discard(member)

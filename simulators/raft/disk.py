@@ -101,7 +101,7 @@ class MemberDisk:
     def finish(self) -> Write:
         """Make the oldest write durable and return it."""
         write = self.queue.popleft()
-        self._settle(write)
+        self._persist(write)
         return write
 
     def crash(self, kept: int) -> int:
@@ -109,7 +109,7 @@ class MemberDisk:
         lost = 0
         for number, write in enumerate(self.queue):
             if number < kept:
-                self._settle(write)
+                self._persist(write)
             elif (write.state.term, write.state.vote) != (self.state.term, self.state.vote):
                 lost += 1
         self.queue.clear()
@@ -132,17 +132,17 @@ class MemberDisk:
             del self.entries[: index - self.base_index]
             self.base_index, self.base_term = index, term
 
-    def _settle(self, write: Write) -> None:
+    def _persist(self, write: Write) -> None:
         self.state = write.state
         if write.image is not None:
-            self._settle_snapshot(write.image)
+            self._persist_snapshot(write.image)
         if write.entries:
             first = write.entries[0][0]
             assert self.base_index < first <= self.last_index + 1, (self.base_index, first, self.last_index)
             del self.entries[first - self.base_index - 1 :]
             self.entries.extend(write.entries)
 
-    def _settle_snapshot(self, image: Image) -> None:
+    def _persist_snapshot(self, image: Image) -> None:
         # S6: the log is kept only if it has the snapshot's index with the snapshot's term.
         if self.term_at(image.index) == image.term:
             del self.entries[: image.index - self.base_index]

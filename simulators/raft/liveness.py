@@ -191,7 +191,7 @@ class Liveness:
         if leader is None:
             return
         old = leader.image.configuration
-        if old.is_joint and self.workload.settle(leader, evolve(old, outgoing=frozenset())):
+        if old.is_joint and self.workload.propose_if_viable(leader, evolve(old, outgoing=frozenset())):
             return
         if self.cluster.ledger.committed <= floor:
             self.workload.propose(leader)
@@ -228,16 +228,16 @@ class Liveness:
         )
 
     def _tell(self) -> str:
-        told = []
+        states = []
         for member in sorted(self.core):
             host = self.cluster.hosts[member]
             if host.raft is not None:
                 raft = host.raft
-                told.append(
+                states.append(
                     f"n{member} {raft.role.name} term={raft.term} leader={raft.leader_id} applied={raft.log.applied} "
                     f"commit={raft.log.committed} last={raft.log.last_index} reads={len(host.reads)}"
                 )
-        return f"committed={self.cluster.ledger.committed} " + "; ".join(told)
+        return f"committed={self.cluster.ledger.committed} " + "; ".join(states)
 
     # A calm cluster keeps its leader (S10, S11, thesis §9.6), whatever the others send.
 

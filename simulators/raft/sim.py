@@ -49,13 +49,13 @@ class Outcome:
         )
 
 
-def run_seed(seed: int, *, steps: int = 0, is_told: bool = False, is_dumped: bool = False) -> Outcome:
+def run_seed(seed: int, *, steps: int = 0, is_printed: bool = False, is_dumped: bool = False) -> Outcome:
     """Run a seed. A violation is in the result, and with `is_dumped` the last steps are printed."""
     options = draw_options(seed, steps)
     started = time.process_time()
     outcome = Outcome(seeds=1)
-    trace = Trace(is_told)
-    if is_told:
+    trace = Trace(is_printed)
+    if is_printed:
         print(options)
     cluster: Cluster | None = None
     try:
@@ -66,7 +66,7 @@ def run_seed(seed: int, *, steps: int = 0, is_told: bool = False, is_dumped: boo
     except Exception as error:  # a failed assertion of the core counts like a broken invariant
         text = str(error) if isinstance(error, Violation) else f"{type(error).__name__}: {error} ({_place(error)})"
         outcome.failures.append((seed, text))
-        if is_dumped and not is_told:
+        if is_dumped and not is_printed:
             print("\n".join(trace.lines()))
     outcome.seconds = time.process_time() - started
     if cluster is not None:
@@ -121,7 +121,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--failures", type=int, default=20, help="stop after so many failures")
     options = parser.parse_args(arguments)
     if options.seed is not None:
-        outcome = run_seed(options.seed, steps=options.steps, is_told=options.trace, is_dumped=True)
+        outcome = run_seed(options.seed, steps=options.steps, is_printed=options.trace, is_dumped=True)
         for seed, text in outcome.failures:
             print(f"seed {seed}: {text}")
     else:

@@ -37,22 +37,22 @@ def describe(value: Any) -> str:
 def line(step: Step) -> str:
     """Return one event as a line."""
     number, time_us, what, member, more = step
-    told = "" if more is None else " " + describe(more)
-    return f"{number:>7} {time_us / 1000:>11.3f}ms  n{member:<3} {what}{told}"
+    details = "" if more is None else " " + describe(more)
+    return f"{number:>7} {time_us / 1000:>11.3f}ms  n{member:<3} {what}{details}"
 
 
 @define
 class Trace:
-    """Keeps the last steps. With `is_told`, each is printed at once."""
+    """Keeps the last steps. With `is_printed`, each is printed at once."""
 
-    is_told: bool = False
+    is_printed: bool = False
     steps: deque[Step] = field(factory=lambda: deque(maxlen=300))
 
     def add(self, number: int, time_us: int, what: str, member: int, more: Any = None) -> None:
         """Add a step."""
         step = (number, time_us, what, member, more)
         self.steps.append(step)
-        if self.is_told:
+        if self.is_printed:
             print(line(step))
 
     def lines(self) -> Iterator[str]:

@@ -53,7 +53,7 @@ class Workload:
             self.propose(leader)
 
     def propose(self, host: Host) -> tuple[int, int] | None:
-        """Propose an entry. Somebody waits for it at all members, at the leader, or at another member."""
+        """Propose an entry. A client waits for it at all members, at the leader, or at another member."""
         self.proposals += 1
         others = sorted(host.raft.configuration.members) if host.raft is not None else []
         awaited_by = self.randomness.choice((None, host.member, self.randomness.choice([*others, host.member])))
@@ -71,7 +71,7 @@ class Workload:
             data = cluster.ledger.add_configuration(evolve(old, blank=blank), CLUSTER)
             return leader.propose_configuration(data) is not None
         if old.is_joint and self.randomness.random() < 0.2:
-            return self.settle(leader, evolve(old, outgoing=frozenset()))
+            return self.propose_if_viable(leader, evolve(old, outgoing=frozenset()))
         if self.randomness.random() < 0.2:
             known = sorted(
                 member
@@ -79,13 +79,13 @@ class Workload:
                 if cluster.hosts[member].raft is not None and (leader.member, member) not in cluster.refused
             )
             if known:
-                return self.settle(leader, evolve(old, blank=old.blank - {known[0]}))
+                return self.propose_if_viable(leader, evolve(old, blank=old.blank - {known[0]}))
         if has_members and not old.is_joint and self.randomness.random() < 0.05:
             new = self._draw(old)
-            return new is not None and self.settle(leader, new)
+            return new is not None and self.propose_if_viable(leader, new)
         return False
 
-    def settle(self, leader: Host, new: Configuration) -> bool:
+    def propose_if_viable(self, leader: Host, new: Configuration) -> bool:
         """Propose a configuration that keeps a quorum possible. New members start at the proposal."""
         cluster, old = self.cluster, leader.image.configuration
         if not self.is_viable(new):
@@ -103,8 +103,8 @@ class Workload:
         self.changes += 1
         for member in sorted((new.voters | new.learners) - cluster.hosts.keys()):
             # S1: it joins blank. Another member tells it who the voters are.
-            told = evolve(old, learners=old.learners | {member}, blank=old.blank | {member})
-            cluster.start(cluster.add_host(member, told))
+            initial = evolve(old, learners=old.learners | {member}, blank=old.blank | {member})
+            cluster.start(cluster.add_host(member, initial))
         return True
 
     def is_viable(self, configuration: Configuration) -> bool:

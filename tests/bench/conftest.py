@@ -19,7 +19,7 @@ def module(monkeypatch: pytest.MonkeyPatch) -> Callable[[str], ModuleType]:
 
 @pytest.fixture(scope="module")
 def endpoint() -> Iterator[str]:
-    """A node's."""
+    """The endpoint of a running node."""
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(str(BENCH))
         from cluster import running

@@ -7,7 +7,7 @@ import re
 from tests.bench.programs import run
 
 
-def test_a_short_run_reports_the_ratio() -> None:
+def test_a_short_run_compares_writes_with_and_without_a_backup() -> None:
     sizes = ["--size-gb=0.002", "--pairs=1", "--seconds=1", "--rate=40", "--clients=4", "--keys=100"]
     done = run("backup.py", *sizes)
     assert done.stderr == ""

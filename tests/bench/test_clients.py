@@ -1,4 +1,4 @@
-"""Each Python client makes each load, and the comparison checks their ratios."""
+"""Each Python client runs each load, and the comparison checks their ratios."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def clients(module: Callable[[str], ModuleType]) -> ModuleType:
 
 
 @pytest.mark.parametrize("client", ["trio", "asyncio", "uvloop", "threads", "aetcd", "etcd3"])
-def test_every_client_makes_every_load(endpoint: str, client: str) -> None:
+def test_every_client_runs_every_load(endpoint: str, client: str) -> None:
     """coord also speaks etcd's protocol, so the clients of etcd need no etcd here."""
     for mode, callers in (("put", 5), ("get", 5), ("lock", 1)):
         sizes = [f"--clients={callers}", "--seconds=0.1", "--keys=50", "--value-bytes=7"]
@@ -98,7 +98,7 @@ def sides(clients: ModuleType, *names: str) -> list[Any]:
         ("get-1000", "redis", [310.0, 310.0, 100.0], False),
     ],
 )
-def test_coord_must_be_as_fast_as_on_trio_alone_and_faster_than_others_in_a_crowd(
+def test_a_speed_target_is_checked_by_the_median_ratio_to_the_other_client(
     clients: ModuleType, row: str, other: str, rates: list[float], is_missed: bool
 ) -> None:
     """The median of the rounds' ratios decides."""
@@ -125,7 +125,7 @@ def test_a_whole_comparison_prints_tables_for_the_docs(
     assert printed.endswith("too slow\n")
 
 
-def test_what_is_missing_is_left_out_and_named(
+def test_a_client_that_is_not_installed_is_skipped_and_named(
     clients: ModuleType, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("PATH", "")

@@ -81,7 +81,7 @@ def options(mode: str, **others: object) -> argparse.Namespace:
     return argparse.Namespace(mode=mode, **{**sizes, **others})
 
 
-def test_shares_together_create_every_key_once(zkload: ModuleType) -> None:
+def test_the_load_processes_together_create_every_key_once(zkload: ModuleType) -> None:
     together = SimpleNamespace(parties=2, wait=lambda timeout_s: None)
     done = [zkload.share(options("fill"), number, together)[0] for number in (0, 1)]
     created = Counter(call for client in Client.made for call in client.asked if call[0] == "create_async")
@@ -92,7 +92,7 @@ def test_shares_together_create_every_key_once(zkload: ModuleType) -> None:
         assert [client.asked[0], *client.asked[-2:]] == [("start",), ("stop",), ("close",)]
 
 
-def test_a_get_is_a_sync_and_a_get(zkload: ModuleType) -> None:
+def test_a_zookeeper_read_is_a_sync_followed_by_a_get(zkload: ModuleType) -> None:
     cycles, _ = zkload.share(options("get", conns=1, clients=1), 0, threading.Barrier(1))
     asked = Client.made[0].asked[1:-2]
     assert asked
@@ -102,7 +102,7 @@ def test_a_get_is_a_sync_and_a_get(zkload: ModuleType) -> None:
         assert sync[1] == get[1]
 
 
-def test_what_failed_is_counted_and_not_timed(zkload: ModuleType, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_calls_are_counted_and_not_timed(zkload: ModuleType, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Client, "failing", frozenset({"set_async"}))
     cycles, _ = zkload.share(options("put"), 0, threading.Barrier(1))
     assert cycles.took_s == []
@@ -118,7 +118,7 @@ def test_contenders_take_a_lock_each_time(zkload: ModuleType) -> None:
         assert locked == report["operations"] + (mode == "lock")
 
 
-def test_a_program_with_threads_asks_the_same(zkload: ModuleType, module: Callable[[str], ModuleType]) -> None:
+def test_the_threaded_load_sends_the_same_requests(zkload: ModuleType, module: Callable[[str], ModuleType]) -> None:
     for mode, asked in (("put", {"set"}), ("get", {"sync_async", "get"}), ("lock", {"lock"})):
         Client.made.clear()
         report = module("clientload").CLIENTS["kazoo"](options(mode))
@@ -131,7 +131,7 @@ def test_a_program_with_threads_asks_the_same(zkload: ModuleType, module: Callab
 @pytest.mark.parametrize(
     ("name", "lacks"), [("Redis", "apt-get install redis-server"), ("ZooKeeper", "apt-get install zookeeper; ")]
 )
-def test_what_is_not_there_says_how_to_install_it(
+def test_a_missing_system_is_reported_with_how_to_install_it(
     module: Callable[[str], ModuleType], monkeypatch: pytest.MonkeyPatch, name: str, lacks: str
 ) -> None:
     monkeypatch.setenv("PATH", "")
@@ -139,7 +139,7 @@ def test_what_is_not_there_says_how_to_install_it(
     assert getattr(module("context"), name).missing().startswith(lacks)
 
 
-def test_its_line_and_json_stand_beside_the_comparison(
+def test_other_systems_are_reported_beside_the_comparison_in_text_and_json(
     module: Callable[[str], ModuleType], capsys: pytest.CaptureFixture[str]
 ) -> None:
     context, side_by_side = module("context"), module("side_by_side")

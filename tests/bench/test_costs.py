@@ -1,4 +1,4 @@
-"""The benches that measure what TLS and users cost. Speeds have no limit here, because the machine may be busy."""
+"""The benches of what TLS and authentication cost. Speeds have no limit here, because the machine may be busy."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_a_row_that_does_not_exist_is_named() -> None:
         assert "no such row: none" in run(program, "--rows=lock,none", statuses=(2,)).stderr
 
 
-def test_every_login_of_a_crowd_is_answered() -> None:
+def test_every_one_of_many_concurrent_logins_is_answered() -> None:
     printed = run("logins.py", "--part=0.01", "--pairs=1", "--seconds=0.5", "--rate=100", "--clients=4").stdout
     outcomes = re.findall(r"^(\w+) +p99 .*; (.*) in [\d.]+ s$", printed, re.MULTILINE)
     assert outcomes == [("right", "20 let in"), ("wrong", "100 refused"), ("strangers", "1 refused")]

@@ -48,7 +48,7 @@ def point(x: int, recovery_s: float) -> dict[str, object]:
     return {"x": x, "mode": "compacted", "recovery_s": recovery_s, "entries": x}
 
 
-def test_a_curve_that_fails_costs_no_other(
+def test_a_failed_curve_does_not_stop_the_others(
     module: Callable[[str], ModuleType],
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
@@ -88,7 +88,7 @@ def test_a_curve_that_fails_costs_no_other(
         ([7.0, 10.0], [5, 10]),
     ],
 )
-def test_labels_go_from_below_the_values_to_above_them(
+def test_axis_ticks_span_all_values(
     module: Callable[[str], ModuleType], values: list[float], labels: list[float]
 ) -> None:
     assert module("plots").ticks(values) == pytest.approx(labels)

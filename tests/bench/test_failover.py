@@ -18,7 +18,7 @@ def failover(module: Callable[[str], ModuleType]) -> ModuleType:
     return module("failover")
 
 
-def test_nodes_go_and_return_and_no_write_is_missing(tmp_path: Path) -> None:
+def test_nodes_fail_and_restart_and_no_write_is_missing(tmp_path: Path) -> None:
     """The gaps have no limit here, because the machine may be busy."""
     kept = tmp_path / "losses.json"
     sizes = ["--kills=1", "--pauses=1", "--rolling=1", "--conns=3", "--clients=6", "--settle-s=0.2", "--limit-ms=60000"]
@@ -38,7 +38,7 @@ def loss(module: ModuleType, gap_ms: float, **figures: int) -> Any:
     return module.Loss("n1", gap_ms, 100.0, **{"missing": 0, "unknown": 0, "refused": 0, **figures})
 
 
-def test_a_gap_is_checked_by_its_percentile_and_failures_where_none_may_be(failover: ModuleType) -> None:
+def test_the_verdict_checks_the_percentile_of_gaps_and_forbidden_failures(failover: ModuleType) -> None:
     fault = failover.Fault("kills", failover.kill, 300.0)
     losses = [loss(failover, 100.0) for _ in range(20)]
     assert fault.verdict(losses) == ""

@@ -68,7 +68,7 @@ def result(module: ModuleType, name: str, ours: list[float], theirs: list[float]
 
 
 @pytest.mark.parametrize(("ours", "verdict"), [(90.0, "BELOW"), (130.0, "must"), (151.0, "goal")])
-def test_more_a_second_is_better(side_by_side: ModuleType, ours: float, verdict: str) -> None:
+def test_higher_throughput_is_better(side_by_side: ModuleType, ours: float, verdict: str) -> None:
     row = result(side_by_side, "put-100-100", [ours, 1.0, 1000.0], [100.0, 100.0, 100.0])
     assert row.summary()["ratio"]["median"] == ours / 100
     assert row.verdict == verdict
@@ -99,7 +99,7 @@ def test_the_tables_have_a_line_for_each_row_and_side(
     json.dumps([row.summary() for row in rows])
 
 
-def test_what_is_missing_is_named(
+def test_a_missing_prerequisite_is_named(
     side_by_side: ModuleType, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("PATH", "")

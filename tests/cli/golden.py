@@ -61,10 +61,10 @@ def outcome(exit_status: int | None, stdout: bytes, stderr: bytes) -> Outcome:
     if text.startswith(("NAME:", "Usage: coord")):
         # After a wrong flag, etcdctl prints the whole help, and coord says where to find it.
         text = "" if exit_status else "<help>"
-    return Outcome(exit_status, text, _told(_comparable(stderr.decode("utf-8", "backslashreplace"))))
+    return Outcome(exit_status, text, _message_lines(_comparable(stderr.decode("utf-8", "backslashreplace"))))
 
 
-def _told(stderr: str) -> list[str]:
+def _message_lines(stderr: str) -> list[str]:
     """Return the lines that both must print: without log lines, help, suggestions and repetitions."""
     lines: list[str] = []
     is_help = False
@@ -111,9 +111,9 @@ def _table_line(line: str) -> str:
     return line
 
 
-def write(chapter: str, told: list[tuple[str, Outcome]]) -> None:
+def write(chapter: str, results: list[tuple[str, Outcome]]) -> None:
     """Write etcdctl's results for a chapter."""
-    entries = [{"line": line, **asdict(each)} for line, each in told]
+    entries = [{"line": line, **asdict(each)} for line, each in results]
     text = json.dumps(entries, indent=1, ensure_ascii=False)
     (DIRECTORY / f"{chapter}.json").write_text(text + "\n", encoding="utf-8")
 

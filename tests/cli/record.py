@@ -17,14 +17,14 @@ def recorded(chapter: str, directory: Path) -> list[tuple[str, Outcome]]:
     if not rows:
         return []
     with runners.etcd(directory / chapter) as server:
-        player = runners.etcdctl(server.endpoint)
-        told = []
+        runner = runners.etcdctl(server.endpoint)
+        results = []
         for row in CHAPTERS[chapter]:
             # Rows on which coord differs also run, since later rows may depend on them, but they are not recorded.
-            outcome = player.play(row)
+            outcome = runner.run_row(row)
             if not row.differs:
-                told.append((row.line, outcome))
-        return told
+                results.append((row.line, outcome))
+        return results
 
 
 if __name__ == "__main__":

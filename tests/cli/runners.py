@@ -98,7 +98,7 @@ def node(directory: Path, *options: str) -> Server:
     return Server(command, "/readyz", directory, clean_environ(PYTHONPATH=str(SOURCE)))
 
 
-class Player:
+class RowRunner:
     """Runs rows with one command-line program, and remembers the IDs that rows `keep`."""
 
     def __init__(self, program: Sequence[str], environ: Mapping[str, str], renamed: Mapping[str, str]) -> None:
@@ -107,7 +107,7 @@ class Player:
         self._renamed = renamed
         self._kept: dict[str, str] = {}
 
-    def play(self, row: Row) -> Outcome:
+    def run_row(self, row: Row) -> Outcome:
         """Run one row."""
         line = row.line
         for name, text in self._kept.items():
@@ -184,7 +184,7 @@ def _read_lines(stream: object, lines: Queue[bytes]) -> None:
         lines.put(line)
 
 
-class InProcess(Player):
+class InProcess(RowRunner):
     """Runs coord's rows in this process, which is faster. Commands that fork or do not end get their own process."""
 
     def _run(self, words: list[str], environ: dict[str, str], row: Row) -> tuple[int, bytes, bytes]:
@@ -209,13 +209,13 @@ def run_here(words: list[str], environ: Mapping[str, str], stdin: bytes = b"") -
         sys.stdin, sys.stdout, sys.stderr = before[1:]
 
 
-def etcdctl(endpoint: str) -> Player:
-    """Return a player that runs etcdctl against `endpoint`."""
-    return Player(["etcdctl"], clean_environ(ETCDCTL_API="3", ETCDCTL_ENDPOINTS=endpoint), {})
+def etcdctl(endpoint: str) -> RowRunner:
+    """Return a runner that runs etcdctl against `endpoint`."""
+    return RowRunner(["etcdctl"], clean_environ(ETCDCTL_API="3", ETCDCTL_ENDPOINTS=endpoint), {})
 
 
-def coord(endpoint: str) -> Player:
-    """Return a player that runs coord against `endpoint`."""
+def coord(endpoint: str) -> RowRunner:
+    """Return a runner that runs coord against `endpoint`."""
     environ = clean_environ(PYTHONPATH=str(SOURCE), COORD_ENDPOINTS=endpoint)
     renamed = {"ETCDCTL_": "COORD_", "ETCD_WATCH_": "COORD_WATCH_", "ETCD_LOCK_": "COORD_LOCK_"}
     return InProcess([sys.executable, "-m", "coord"], environ, renamed)

@@ -13,7 +13,7 @@ from attrs import frozen
 
 
 @frozen
-class Instead:
+class Difference:
     """coord's own result where it differs: exit status, lines of stdout, and the first line of stderr."""
 
     exit: int
@@ -35,7 +35,7 @@ class Row:
     until: int = 0
     env: tuple[tuple[str, str], ...] = ()
     differs: str = ""
-    instead: Instead | None = None
+    instead: Difference | None = None
 
 
 def rows(*items: str | Row) -> tuple[Row, ...]:
@@ -88,12 +88,12 @@ PUT = rows(
     Row(
         "put a x -w table",
         differs="coord refuses a format that cannot show the answer before it writes",
-        instead=Instead(4, error="Error: table not supported as output format"),
+        instead=Difference(4, error="Error: table not supported as output format"),
     ),
     Row(
         "put a several words",
         differs="etcdctl puts the first word and passes over the others",
-        instead=Instead(128, error='Error: too many arguments: nothing is done with "words"'),
+        instead=Difference(128, error='Error: too many arguments: nothing is done with "words"'),
     ),
 )
 
@@ -114,7 +114,7 @@ GET = rows(
     Row(
         "get k1 k3 k4",
         differs="etcdctl passes over the words behind the second",
-        instead=Instead(128, error='Error: too many arguments: nothing is done with "k4"'),
+        instead=Difference(128, error='Error: too many arguments: nothing is done with "k4"'),
     ),
     "get k --prefix",
     "get --prefix k",
@@ -233,19 +233,19 @@ TXN = rows(
         "txn",
         stdin='ver("k") ~ "1"\n\n\n\n',
         differs="etcdctl crashes",
-        instead=Instead(3, error='Error: malformed comparison: ver("k") ~ "1" (unknown operator ~)'),
+        instead=Difference(3, error='Error: malformed comparison: ver("k") ~ "1" (unknown operator ~)'),
     ),
     Row(
         "txn",
         stdin='lease("k") = "0"\n\nget k\n\n\n',
         differs="etcdctl crashes",
-        instead=Instead(0, "SUCCESS\n\nk\n3\n"),
+        instead=Difference(0, "SUCCESS\n\nk\n3\n"),
     ),
     Row(
         "txn",
         stdin="\nput 'single quoted key' v\n\n\n",
         differs="etcdctl loses all but the first letters of a word in single quotes",
-        instead=Instead(0, "SUCCESS\n\nOK\n"),
+        instead=Difference(0, "SUCCESS\n\nOK\n"),
     ),
 )
 
@@ -314,7 +314,7 @@ LEASE = rows(
     Row(
         "lease bogus",
         differs="a mistyped command must not seem to have worked",
-        instead=Instead(1, error='Error: unknown command "bogus" for "coord lease"'),
+        instead=Difference(1, error='Error: unknown command "bogus" for "coord lease"'),
     ),
 )
 
@@ -387,7 +387,7 @@ WATCH = rows(
     Row(
         "watch w1 --rev=8 -w table",
         differs="etcdctl writes so too, but only once something happens",
-        instead=Instead(4, error="Error: table not supported as output format"),
+        instead=Difference(4, error="Error: table not supported as output format"),
     ),
 )
 
@@ -411,12 +411,12 @@ LOCK = rows(
     Row(
         "lock run -- sh -c 'exit 7'",
         differs="the exit status is the command's, so that scripts can tell what it said",
-        instead=Instead(7),
+        instead=Difference(7),
     ),
     Row(
         "lock run -- sh -c 'kill -9 $$'",
         differs="the exit status is the command's, so that scripts can tell what it said",
-        instead=Instead(137),
+        instead=Difference(137),
     ),
 )
 
@@ -444,7 +444,7 @@ CLUSTER = rows(
     Row(
         "version ignored",
         differs="etcdctl passes over the word",
-        instead=Instead(128, error='Error: too many arguments: nothing is done with "ignored"'),
+        instead=Difference(128, error='Error: too many arguments: nothing is done with "ignored"'),
     ),
     "member",
     "member list",
@@ -480,12 +480,12 @@ CLUSTER = rows(
     Row(
         "alarm list -w json",
         differs="etcd 3.4 leaves out the header of this one",
-        instead=Instead(0, '{"header":{"cluster_id":<id>,"member_id":<id>,"revision":2,"raft_term":<n>}}\n'),
+        instead=Difference(0, '{"header":{"cluster_id":<id>,"member_id":<id>,"revision":2,"raft_term":<n>}}\n'),
     ),
     Row(
         "alarm list -w fields",
         differs="etcdctl crashes on the header that is not there",
-        instead=Instead(0, '"ClusterID" : <id>\n"MemberID" : <id>\n"Revision" : 2\n"RaftTerm" : <n>\n'),
+        instead=Difference(0, '"ClusterID" : <id>\n"MemberID" : <id>\n"Revision" : 2\n"RaftTerm" : <n>\n'),
     ),
     "check",
     "check perf --load=zz",
@@ -500,7 +500,7 @@ CLUSTER = rows(
     Row(
         "--bogus get a",
         differs="etcdctl takes the word after an unknown flag for its value",
-        instead=Instead(1, error="Error: unknown flag: --bogus"),
+        instead=Difference(1, error="Error: unknown flag: --bogus"),
     ),
 )
 
@@ -516,7 +516,7 @@ MEMBERS = rows(
     Row(
         "member add n2 --peer-urls=http://127.0.0.1:1/path",
         differs="coord leaves it to the cluster to say so",
-        instead=Instead(1, error="Error: etcdserver: given member URLs are invalid"),
+        instead=Difference(1, error="Error: etcdserver: given member URLs are invalid"),
     ),
     Row("member add n2 --learner --peer-urls=http://127.0.0.1:1,http://127.0.0.1:2", keep="learner"),
     "member list",
@@ -526,7 +526,7 @@ MEMBERS = rows(
     Row(
         "member add n3 --peer-urls=http://127.0.0.1:1",
         differs="etcd makes the id of the URLs, and says that the id exists",
-        instead=Instead(1, error="Error: etcdserver: Peer URLs already exists"),
+        instead=Difference(1, error="Error: etcdserver: Peer URLs already exists"),
     ),
     "member update",
     "member update {learner}",
@@ -539,7 +539,7 @@ MEMBERS = rows(
     Row(
         "member list",
         differs="etcd 3.4 forgets that it is a learner",
-        instead=Instead(
+        instead=Difference(
             0,
             "<id>, started, default, http://<endpoint>, http://<endpoint>, false\n"
             "<id>, unstarted, , http://<endpoint>, , true\n",
@@ -563,7 +563,7 @@ MEMBERS = rows(
     Row(
         "move-leader {learner} --command-timeout=500ms",
         differs="etcd takes the order, and waits in vain",
-        instead=Instead(1, error="Error: etcdserver: bad leader transferee"),
+        instead=Difference(1, error="Error: etcdserver: bad leader transferee"),
     ),
     "member remove",
     "member remove zz",
@@ -572,12 +572,12 @@ MEMBERS = rows(
     Row(
         "member remove 1234",
         differs="etcd first asks whether so few may stay",
-        instead=Instead(1, error="Error: etcdserver: member not found"),
+        instead=Difference(1, error="Error: etcdserver: member not found"),
     ),
     Row(
         "member remove {learner} more",
         differs="in coord several members leave in one step",
-        instead=Instead(
+        instead=Difference(
             128,
             error='Error: bad member ID arg (strconv.ParseUint: parsing "more": invalid syntax), expecting ID in Hex',
         ),
@@ -594,17 +594,17 @@ UNREACHABLE = rows(
     Row(
         "get a --command-timeout=300ms",
         differs="coord tells which endpoints it tried, and why each failed",
-        instead=Instead(1, error="Error: no endpoint reached within 0.3 s: <endpoint>: Connection refused"),
+        instead=Difference(1, error="Error: no endpoint reached within 0.3 s: <endpoint>: Connection refused"),
     ),
     Row(
         "lease list --command-timeout=300ms",
         differs="etcdctl waits for ever",
-        instead=Instead(2, error="Error: no endpoint reached within 0.3 s: <endpoint>: Connection refused"),
+        instead=Difference(2, error="Error: no endpoint reached within 0.3 s: <endpoint>: Connection refused"),
     ),
     Row(
         "endpoint status --command-timeout=300ms -w json",
         differs="coord tells why",
-        instead=Instead(
+        instead=Difference(
             1,
             "[]\n",
             "Failed to get the status of endpoint <endpoint> "
@@ -614,7 +614,7 @@ UNREACHABLE = rows(
     Row(
         "endpoint health --command-timeout=300ms",
         differs="coord tells why",
-        instead=Instead(
+        instead=Difference(
             1,
             "",
             "<endpoint> is unhealthy: failed to commit proposal: "

@@ -120,7 +120,7 @@ def test_serve_has_the_options_of_the_configuration() -> None:
         ("serve --hex", 1, "Error: unknown flag: --hex"),
     ],
 )
-def test_serve_refuses_what_is_wrong(line: str, status: int, first: str) -> None:
+def test_serve_refuses_invalid_options(line: str, status: int, first: str) -> None:
     done = coord(line)
     assert done[0] == status
     assert done[2].startswith(first)
@@ -134,7 +134,7 @@ def test_a_config_file_is_read(tmp_path: Path) -> None:
     assert "bogus" in stderr
 
 
-def test_commands_may_be_shortened_while_they_are_clear() -> None:
+def test_commands_may_be_abbreviated_if_unambiguous() -> None:
     assert coord("ver")[:2] == coord("version")[:2]
     assert coord("c")[0] == 1
 
@@ -179,7 +179,7 @@ def test_endpoints_add_up_over_the_whole_line() -> None:
     assert "COORD_COMMAND_TIMEOUT=5s\n" in stderr
 
 
-def test_a_format_that_cannot_show_this_names_those_that_can() -> None:
+def test_an_unsupported_output_format_is_refused_with_the_supported_ones() -> None:
     for line, formats in (
         ("put k v -w table", "simple, fields, json, jsonl"),
         ("move-leader 7b -w fields", "simple, json, jsonl"),
@@ -210,8 +210,8 @@ def test_a_wrong_endpoint_is_named() -> None:
     ],
 )
 def test_errors_name_the_next_step(error: ConnectionFailed, text: str, hint: str) -> None:
-    told, next_step = describe_error(error)
-    assert told == text
+    message, next_step = describe_error(error)
+    assert message == text
     assert hint in next_step
 
 
@@ -238,7 +238,7 @@ def test_count_only(node: runners.Server) -> None:
     assert run_here(["get", "count/", "--prefix", "--count-only", "-w", "jsonl"], environ)[1] == b'{"count":2}\n'
 
 
-def test_bytes_go_through_unharmed(node: runners.Server) -> None:
+def test_binary_data_passes_through_unchanged(node: runners.Server) -> None:
     environ = environ_of(node)
     data = bytes(set(range(256)) - {0})
     subprocess.run([*PROGRAM, "put", b"raw\xff", data], env=environ, check=True, capture_output=True)
@@ -302,7 +302,7 @@ def test_ctrl_c_ends_a_watch_as_a_signal_does(node: runners.Server) -> None:
         assert process.stderr.read() == b""
 
 
-def test_a_reader_that_leaves_is_no_error(node: runners.Server) -> None:
+def test_a_closed_output_pipe_is_no_error(node: runners.Server) -> None:
     environ = environ_of(node)
     for number in range(3):
         run_here(["put", f"large/{number}", "x" * 100_000], environ)

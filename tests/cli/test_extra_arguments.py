@@ -13,7 +13,7 @@ from .test_command import commands, coord
 
 
 class Connected(Exception):
-    """The command has taken its line."""
+    """The command has accepted its arguments and tries to connect."""
 
 
 @pytest.fixture(autouse=True)
@@ -44,12 +44,12 @@ def test_extra_arguments_are_refused(path: str) -> None:
         "recover --show one --data-dir=two",
     ],
 )
-def test_what_contradicts_the_rest_of_the_line_is_refused(line: str) -> None:
+def test_contradictory_arguments_are_refused(line: str) -> None:
     assert coord(line)[0] == 128
 
 
 @pytest.mark.parametrize(
-    ("line", "is_told"),
+    ("line", "is_reported"),
     [
         ("version --user=a:secret --user=b:secret", True),
         ("--user=a:secret version --user=b:secret", True),
@@ -57,13 +57,13 @@ def test_what_contradicts_the_rest_of_the_line_is_refused(line: str) -> None:
         ("--endpoints=a version --endpoints=b --endpoints=c", False),
     ],
 )
-def test_a_value_that_a_later_one_overrides_is_reported(line: str, is_told: bool) -> None:
+def test_a_value_that_a_later_one_overrides_is_reported(line: str, is_reported: bool) -> None:
     status, _, stderr = coord(line)
-    assert (status, stderr) == (0, "Warning: --user has several values: all but the last are ignored\n" * is_told)
+    assert (status, stderr) == (0, "Warning: --user has several values: all but the last are ignored\n" * is_reported)
 
 
 @pytest.mark.parametrize("text", ["[name]\nfirst = 1", "name.first = 1", 'name = [["a"]]', "name = 0x" + "f" * 5000])
-def test_a_setting_is_no_table(text: str) -> None:
+def test_a_table_as_the_value_of_a_setting_is_refused(text: str) -> None:
     Path("file").write_text(text)
     status, _, stderr = coord("recover --show --config-file=file")
     assert status == 1

@@ -41,7 +41,7 @@ def read(line: str) -> Parsed:
     return parse(line.split(), FLAGS)
 
 
-def test_flags_stand_anywhere() -> None:
+def test_flags_may_appear_anywhere() -> None:
     for line in ("a b --prefix --limit 3", "--prefix a --limit=3 b", "--limit 3 a --prefix=true b"):
         parsed = read(line)
         assert parsed.words == ("a", "b")
@@ -49,13 +49,13 @@ def test_flags_stand_anywhere() -> None:
         assert parsed.number("limit") == 3
 
 
-def test_what_is_not_given_has_its_default() -> None:
+def test_an_omitted_flag_has_its_default() -> None:
     parsed = read("")
     assert (parsed.on("prefix"), parsed.number("limit"), parsed.text("write-out")) == (False, 0, "simple")
     assert parsed.seconds("wait") == 5.0
 
 
-def test_a_flag_alone_takes_no_word() -> None:
+def test_a_boolean_flag_consumes_no_argument() -> None:
     assert read("--prefix false").words == ("false",)
     assert not read("--prefix=false").on("prefix")
 
@@ -73,17 +73,17 @@ def test_dashes_end_the_flags() -> None:
     assert read("a").after_dashes is None
 
 
-def test_a_single_dash_is_a_word() -> None:
+def test_a_single_dash_is_a_positional_argument() -> None:
     assert read("- a").words == ("-", "a")
 
 
-def test_reading_may_stop_at_the_first_word() -> None:
+def test_parsing_may_stop_at_the_first_positional_argument() -> None:
     parsed = parse(["--prefix", "get", "--limit"], FLAGS, stop_at_word=True)
     assert parsed.rest == ("get", "--limit")
     assert parsed.on("prefix")
 
 
-def test_lists_add_up() -> None:
+def test_repeated_list_flags_accumulate() -> None:
     assert read("--endpoints=a,b --endpoints c").given["endpoints"] == ("a", "b", "c")
 
 
@@ -104,14 +104,14 @@ def test_lists_add_up() -> None:
         ("--wait=5", 'invalid argument "5" for "--wait" flag: time: missing unit in duration "5"'),
     ],
 )
-def test_refusals(line: str, text: str) -> None:
+def test_invalid_flags_are_refused(line: str, text: str) -> None:
     with pytest.raises(CommandError, match="^" + re.escape(text)) as caught:
         read(line)
     assert caught.value.status == 1
 
 
 @pytest.mark.parametrize("flag", ["insecure-transport", "discovery-srv", "force-new-cluster"])
-def test_absent_flags_of_etcdctl_say_why(flag: str) -> None:
+def test_unsupported_flags_of_etcdctl_are_refused_with_a_reason(flag: str) -> None:
     with pytest.raises(CommandError, match=f"unknown flag: --{flag}") as caught:
         read(f"--{flag} x")
     assert caught.value.hint
@@ -141,7 +141,7 @@ def test_ids_of_members_use_all_64_bits() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "x", "0x1", "1_0", " 1", "-1", "+1", "٣", "g"])
-def test_what_is_no_id(text: str) -> None:
+def test_an_invalid_id_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"ParseUint: .* invalid syntax"):
         plain_uint(text, 16)
     if text not in ("-1", "+1"):
@@ -150,7 +150,7 @@ def test_what_is_no_id(text: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "x", "1_0", " 1", "1 ", "--1", "+-1", "0x1", "٣", "-"])
-def test_what_is_no_plain_integer(text: str) -> None:
+def test_an_invalid_integer_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="invalid syntax"):
         plain_int(text)
 
@@ -164,7 +164,7 @@ def test_durations(text: str, seconds: float) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "s", "5", "5y", "5s5", ".s", "1 s", "-"])
-def test_what_is_no_duration(text: str) -> None:
+def test_an_invalid_duration_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="time: "):
         duration_value(text)
 
@@ -175,7 +175,7 @@ def test_quoting_loses_nothing(data: bytes) -> None:
     assert quote(data).isprintable()
 
 
-def test_quoting_is_gos() -> None:
+def test_quoting_matches_go() -> None:
     data = b"a\x7fb\xc2\x80\xe2\x80\xa8z\xf0\x9f\x98\x80\x1b\xff\n\"'\\"
     assert quote(data) == r'"a\x7fb\u0080\u2028z😀\x1b\xff\n\"' + r"""'\\" """.strip()
     assert quote_char("'") == r"'\''"
@@ -184,7 +184,7 @@ def test_quoting_is_gos() -> None:
 @pytest.mark.parametrize(
     "text", ['"', '"a', '"a"b"', r'"\q"', r'"\x1"', r'"\u12"', r'"\400"', r'"\ud800"', "`a`b`", "a"]
 )
-def test_what_is_not_quoted(text: str) -> None:
+def test_unquoting_refuses_malformed_text(text: str) -> None:
     with pytest.raises(ValueError, match="invalid syntax"):
         unquote(text)
 

@@ -57,7 +57,7 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize(
-    ("line", "told"),
+    ("line", "message"),
     [
         ("coord import sparse", "sparse, line 2 is no JSON"),
         ("coord import deep.jsonl", "line 1 is no JSON"),
@@ -83,15 +83,15 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Path:
         ("coord recover --show log", "the file has 3221225472 bytes"),
     ],
 )
-def test_it_is_refused_in_a_sentence(files: Path, line: str, told: str) -> None:
+def test_oversized_input_is_refused_in_one_sentence(files: Path, line: str, message: str) -> None:
     script = f'ulimit -v {MEMORY_KIB}; coord() {{ {shlex.quote(sys.executable)} -m coord "$@"; }}; {line}'
-    # The files for TLS are read when a connection stands.
+    # The files for TLS are read once a connection is established.
     with socket.create_server(("127.0.0.1", 0)) as silent:
         environ = clean_environ(COORD_ENDPOINTS=f"127.0.0.1:{silent.getsockname()[1]}")
         done = subprocess.run(script, shell=True, cwd=files, env=environ, capture_output=True, timeout=120, check=False)
     assert (done.returncode > 0, done.stdout) == (True, b"")
     assert b"Traceback" not in done.stderr
-    assert told.encode() in done.stderr
+    assert message.encode() in done.stderr
     assert len(done.stderr) < 5000
 
 

@@ -25,35 +25,35 @@ def without_hints(outcome: Outcome) -> Outcome:
     return Outcome(outcome.exit, outcome.stdout, lines)
 
 
-def expected(row: Row, told: list[tuple[str, Outcome]]) -> Outcome:
+def expected(row: Row, results: list[tuple[str, Outcome]]) -> Outcome:
     if row.instead is None:
-        line, outcome = told.pop(0)
+        line, outcome = results.pop(0)
         assert line == row.line, "the table changed: run python -m tests.cli.record"
         return outcome
     return Outcome(row.instead.exit, row.instead.stdout, [row.instead.error] if row.instead.error else [])
 
 
 @pytest.mark.parametrize("chapter", [name for name in CHAPTERS if name != "unreachable"])
-def test_coord_does_as_etcdctl(chapter: str, tmp_path: Path) -> None:
-    told = golden.read(chapter)
+def test_coord_matches_the_recorded_results_of_etcdctl(chapter: str, tmp_path: Path) -> None:
+    results = golden.read(chapter)
     with runners.node(tmp_path / "node") as server:
-        check(chapter, told, runners.coord(server.endpoint))
+        check(chapter, results, runners.coord(server.endpoint))
 
 
-def test_what_cannot_be_reached() -> None:
+def test_an_unreachable_endpoint_fails_as_in_etcdctl() -> None:
     check("unreachable", golden.read("unreachable"), runners.coord(f"127.0.0.1:{runners.free_port()}"))
 
 
-def check(chapter: str, told: list[tuple[str, Outcome]], player: runners.Player) -> None:
+def check(chapter: str, results: list[tuple[str, Outcome]], runner: runners.RowRunner) -> None:
     wrong = []
     for number, row in enumerate(CHAPTERS[chapter]):
-        wanted = expected(row, told)
-        did = without_hints(player.play(row))
+        wanted = expected(row, results)
+        did = without_hints(runner.run_row(row))
         if row.instead is not None:
             did = Outcome(did.exit, did.stdout, did.stderr[:1])
         if did != wanted:
             wrong.append(f"{chapter} {number}: {row.line}\n  wanted {wanted}\n  got    {did}")
-    assert not told, "the table changed: run python -m tests.cli.record"
+    assert not results, "the table changed: run python -m tests.cli.record"
     assert not wrong, "\n".join(wrong)
 
 
@@ -72,5 +72,5 @@ def test_every_difference_says_why() -> None:
 
 @pytest.mark.conformance
 @pytest.mark.parametrize("chapter", CHAPTERS)
-def test_etcdctl_still_says_so(chapter: str, tmp_path: Path) -> None:
+def test_the_installed_etcdctl_matches_the_recorded_results(chapter: str, tmp_path: Path) -> None:
     assert record.recorded(chapter, tmp_path) == golden.read(chapter)

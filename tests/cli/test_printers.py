@@ -35,7 +35,7 @@ def objects(printed: bytes) -> list[object]:
     return [json.loads(line) for line in printed.splitlines()]
 
 
-def test_tables_are_etcdctls_to_the_letter() -> None:
+def test_tables_match_etcdctl_exactly() -> None:
     assert TablePrinter().status([EndpointStatus("127.0.0.1:23790", status())]).decode() == (
         "+-----------------+------------------+---------+---------+-----------+------------+-----------+"
         "------------+--------------------+--------+\n"
@@ -66,7 +66,7 @@ def test_a_table_without_rows() -> None:
     assert render(("a", "b"), []).decode() == "+---+---+\n| A | B |\n+---+---+\n+---+---+\n"
 
 
-def test_jsonl_is_an_object_a_key() -> None:
+def test_jsonl_has_one_object_per_key() -> None:
     printed = JsonLinesPrinter().get(r.RangeResponse(HEADER, [PAIR, LEASED], False, 2))
     assert objects(printed) == [
         {"key": "cfg/a", "value": "blue", "create_revision": 2, "mod_revision": 5, "version": 3},
@@ -86,7 +86,7 @@ def test_jsonl_of_a_count() -> None:
     assert JsonLinesPrinter().get(r.RangeResponse(HEADER, [], False, 0)) == b""
 
 
-def test_jsonl_is_an_object_an_event() -> None:
+def test_jsonl_has_one_object_per_event() -> None:
     events = [Event(EventType.PUT, PAIR), Event(EventType.DELETE, GONE, PAIR)]
     printed = objects(JsonLinesPrinter().watch(WatchEvents(HEADER, r.Batch(Revision(7), events))))
     pair = {"key": "cfg/a", "value": "blue", "create_revision": 2, "mod_revision": 5, "version": 3}
@@ -138,7 +138,7 @@ def test_alarms_in_every_format() -> None:
     assert shown["alarms"] == [{"memberID": MEMBER, "alarm": 1}]
 
 
-def test_what_is_wrong_with_an_endpoint() -> None:
+def test_the_errors_of_an_endpoint_are_printed() -> None:
     healths = [r.Health("e1", False, 0.0, "context deadline exceeded")]
     expected = b"e1 is unhealthy: failed to commit proposal: context deadline exceeded\n"
     assert SimplePrinter().health(healths) == expected
@@ -239,7 +239,7 @@ def test_json_is_escaped_as_go_does() -> None:
         (3661.25, "1h1m1.25s"),
     ],
 )
-def test_durations_are_gos(seconds: float, text: str) -> None:
+def test_durations_are_formatted_as_in_go(seconds: float, text: str) -> None:
     assert go_duration(seconds) == text
 
 
@@ -255,5 +255,5 @@ def test_durations_are_gos(seconds: float, text: str) -> None:
         (10**9, "1.0 GB"),
     ],
 )
-def test_sizes_are_for_people(size: int, text: str) -> None:
+def test_sizes_are_human_readable(size: int, text: str) -> None:
     assert human_bytes(size) == text

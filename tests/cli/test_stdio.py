@@ -63,7 +63,9 @@ def run(node: runners.Server, line: str, **streams: int) -> tuple[int, str, str]
         ("coord discover nothing --watch | true", (141, "", "")),
     ],
 )
-def test_it_ends_as_it_should(node: runners.Server, line: str, expected: tuple[int, str, str | None]) -> None:
+def test_a_broken_standard_stream_gives_the_right_exit_status_and_no_traceback(
+    node: runners.Server, line: str, expected: tuple[int, str, str | None]
+) -> None:
     status, output, errors = run(node, line)
     assert (status, output) == expected[:2]
     assert "Traceback" not in errors
@@ -111,7 +113,7 @@ def test_no_file_of_a_node_gets_the_descriptor_of_a_closed_stream(tmp_path: Path
             process.kill()
 
 
-def test_dev_ends_its_nodes_when_nobody_reads_it_any_more(tmp_path: Path, node: runners.Server) -> None:
+def test_dev_stops_its_nodes_when_its_output_is_closed(tmp_path: Path, node: runners.Server) -> None:
     port = runners.free_port() % 10_000 + 20_000
     line = f"cd {tmp_path} && coord dev --nodes=1 --port={port} | head -1"
     status, output, errors = run(node, line)

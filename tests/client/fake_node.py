@@ -38,10 +38,10 @@ class FakeNode:
     refusals: list[ApiError] = field(factory=list)
     """Errors with which the next requests and writes are answered."""
     records: dict[int, dict[int, list[Any]]] = field(factory=dict)
-    """The recorded answers of each registered client, by write number."""
+    """The recorded answers of each registered client, by sequence number."""
     lows: dict[int, int] = field(factory=dict)
     applied: list[tuple[int, int]] = field(factory=list)
-    """Client id and number of every numbered write that was applied."""
+    """Client id and sequence number of every exactly-once write that was applied."""
     is_silent: bool = False
     """Serves requests, but holds back the answers."""
     fragments: bool = False

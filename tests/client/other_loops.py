@@ -25,7 +25,7 @@ class TooSlowError(Exception):
 
 
 def _virtual() -> Any:
-    """Return the loop under test, with its `settling` and `instruments`."""
+    """Return the loop under test, with its `idle_waiters` and `instruments`."""
     return current_loop().run()
 
 
@@ -60,7 +60,7 @@ def fail_after(seconds: float) -> Iterator[Scope]:
 
 async def wait_all_tasks_blocked() -> None:
     event = current_loop().event()
-    _virtual().settling.append(event)
+    _virtual().idle_waiters.append(event)
     await event.wait()
 
 

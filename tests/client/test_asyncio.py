@@ -23,23 +23,23 @@ from tests.client.recipes.machine_node import MachineNode
 from .trio_fakes import Network
 
 ONE = "n1:1"
-Story = Callable[[Client, MachineNode], Awaitable[None]]
+Scenario = Callable[[Client, MachineNode], Awaitable[None]]
 
 
-def run_story(story: Story) -> None:
+def run_scenario(scenario: Scenario) -> None:
     async def main() -> None:
         node = MachineNode()
         async with ASYNCIO.open_nursery() as nursery:
             network = Network(nursery, {ONE: node})  # type: ignore[arg-type]  # it only starts tasks
             async with coord.connect(ONE, random=Random(1), dial=network.dial, clock=ASYNCIO.current_time) as client:
-                await story(client, node)
+                await scenario(client, node)
             nursery.cancel_scope.cancel()
 
     ASYNCIO.run(main)
 
 
 def test_a_lost_lock_cancels_its_block_with_all_tasks_in_it_and_lets_them_clean_up() -> None:
-    async def story(client: Client, node: MachineNode) -> None:
+    async def scenario(client: Client, node: MachineNode) -> None:
         done: list[str] = []
 
         async def work() -> None:
@@ -71,11 +71,11 @@ def test_a_lost_lock_cancels_its_block_with_all_tasks_in_it_and_lets_them_clean_
         assert task.cancelling() == 0
         await asyncio.sleep(1)
 
-    run_story(story)
+    run_scenario(scenario)
 
 
 def test_a_timeout_ends_a_wait_for_a_lock_and_leaves_no_key() -> None:
-    async def story(client: Client, node: MachineNode) -> None:
+    async def scenario(client: Client, node: MachineNode) -> None:
         async with client.session() as owner, owner.lock("a"), client.session() as session:
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(2), session.lock("a"):
@@ -83,11 +83,11 @@ def test_a_timeout_ends_a_wait_for_a_lock_and_leaves_no_key() -> None:
             assert len(node.keys_below(b"a/")) == 1
             await asyncio.sleep(1)
 
-    run_story(story)
+    run_scenario(scenario)
 
 
 def test_a_cancelled_task_gives_its_lock_back() -> None:
-    async def story(client: Client, node: MachineNode) -> None:
+    async def scenario(client: Client, node: MachineNode) -> None:
         async def hold() -> None:
             async with client.session() as session, session.lock("a"):
                 await asyncio.sleep(100)
@@ -101,12 +101,12 @@ def test_a_cancelled_task_gives_its_lock_back() -> None:
         assert node.keys_below(b"a/") == []
         assert node.leases_left == []
 
-    run_story(story)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("steps", range(12))
 def test_an_item_that_was_taken_when_time_was_up_is_returned(steps: int) -> None:
-    async def story(client: Client, node: MachineNode) -> None:
+    async def scenario(client: Client, node: MachineNode) -> None:
         queue = client.queue("jobs")
         await queue.put(b"one")
         taking = asyncio.create_task(queue.get())
@@ -117,7 +117,7 @@ def test_an_item_that_was_taken_when_time_was_up_is_returned(steps: int) -> None
         is_left = bool(node.keys_below(b"jobs/"))
         assert outcome == b"one" or (isinstance(outcome, asyncio.CancelledError) and is_left)
 
-    run_story(story)
+    run_scenario(scenario)
 
 
 def test_a_client_may_be_closed_by_another_task_as_fixtures_do_it() -> None:
@@ -184,13 +184,13 @@ def test_a_holder_ends_when_all_tasks_are_cancelled_as_at_the_end_of_a_run(
 
 
 def test_a_client_whose_tasks_were_cancelled_is_closed() -> None:
-    async def story(client: Client, node: MachineNode) -> None:
+    async def scenario(client: Client, node: MachineNode) -> None:
         for task in asyncio.all_tasks() - {asyncio.current_task()}:
             task.cancel()
         with pytest.raises(ClientClosed):
             await client.put("k", b"v")
 
-    run_story(story)
+    run_scenario(scenario)
 
 
 def test_settings_end_though_their_client_was_closed_before_their_task_began() -> None:
@@ -210,7 +210,7 @@ def test_settings_end_though_their_client_was_closed_before_their_task_began() -
 
 
 def test_cleanup_that_anyio_shields_is_not_cancelled_after_a_lock() -> None:
-    async def story(client: Client, node: MachineNode) -> None:
+    async def scenario(client: Client, node: MachineNode) -> None:
         with anyio.move_on_after(1) as scope:
             try:
                 async with client.session() as session, session.lock("a"):
@@ -223,20 +223,20 @@ def test_cleanup_that_anyio_shields_is_not_cancelled_after_a_lock() -> None:
         assert node.keys_below(b"a/") == []
         assert node.keys_below(b"cleaned/") == [b"cleaned/up"]
 
-    run_story(story)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("text", ["Cancelled by cancel scope 7f00", "Cancelled via cancel scope 7f00 by <Task>"])
 def test_a_cancellation_of_anyio_is_not_repeated_in_either_wording(text: str) -> None:
     """anyio has the first wording from 4.0 to 4.10."""
 
-    async def story(client: Client, node: MachineNode) -> None:
+    async def scenario(client: Client, node: MachineNode) -> None:
         async with client.session() as session, session.lock("a"):
             asyncio.get_running_loop().call_soon(asyncio.current_task().cancel, text)
         await asyncio.sleep(1)
         assert asyncio.current_task().uncancel() == 0
 
-    run_story(story)
+    run_scenario(scenario)
 
 
 async def wait_for_a_lock(session: coord.Session) -> None:
@@ -262,7 +262,7 @@ async def clean_up_past_a_timeout(session: coord.Session) -> None:
 
 @pytest.mark.parametrize("then", [wait_for_a_lock, wait_under_a_timeout, clean_up_past_a_timeout])
 def test_a_loss_during_the_release_of_another_lock_is_not_swallowed_by_the_next_timeout(then) -> None:
-    async def story(client: Client, node: MachineNode) -> None:
+    async def scenario(client: Client, node: MachineNode) -> None:
         async def hold() -> None:
             async with client.session() as lost, client.session() as items, lost.lock("outer") as outer:
                 async with items.lock("item"):
@@ -277,12 +277,12 @@ def test_a_loss_during_the_release_of_another_lock_is_not_swallowed_by_the_next_
         assert not went_on
         assert asyncio.current_task().cancelling() == 0
 
-    run_story(story)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("then", [wait_for_a_lock, wait_under_a_timeout])
 def test_a_cancellation_of_the_task_is_not_swallowed_by_the_next_timeout(then) -> None:
-    async def story(client: Client, node: MachineNode) -> None:
+    async def scenario(client: Client, node: MachineNode) -> None:
         async def work() -> None:
             async with client.session() as items:
                 async with items.lock("item"):
@@ -294,14 +294,14 @@ def test_a_cancellation_of_the_task_is_not_swallowed_by_the_next_timeout(then) -
         await asyncio.wait([task])
         assert task.cancelled()
 
-    run_story(story)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("is_dropped", [True, False])
 def test_a_generator_that_ends_in_another_task_releases_its_lock_and_does_not_cancel_the_first_task(
     is_dropped: bool,
 ) -> None:
-    async def story(client: Client, node: MachineNode) -> None:
+    async def scenario(client: Client, node: MachineNode) -> None:
         async def rows(session: coord.Session) -> AsyncGenerator[int]:
             async with coord.connect(ONE, dial=client._dial, clock=client.clock), session.lock("export"):
                 yield 1
@@ -323,7 +323,7 @@ def test_a_generator_that_ends_in_another_task_releases_its_lock_and_does_not_ca
             await hold()
         assert seen == [[]]
 
-    run_story(story)
+    run_scenario(scenario)
 
 
 async def export(session: coord.Session) -> AsyncGenerator[int]:
@@ -333,7 +333,7 @@ async def export(session: coord.Session) -> AsyncGenerator[int]:
 
 
 def test_a_block_that_reads_from_a_generator_with_a_lock_is_notified_of_its_own_loss() -> None:
-    async def story(client: Client, node: MachineNode) -> None:
+    async def scenario(client: Client, node: MachineNode) -> None:
         async with client.session() as lost, client.session() as session:
 
             async def hold() -> None:
@@ -349,18 +349,18 @@ def test_a_block_that_reads_from_a_generator_with_a_lock_is_notified_of_its_own_
             await asyncio.sleep(1)
             assert node.keys_below(b"export/") == []
 
-    run_story(story)
+    run_scenario(scenario)
 
 
 def test_a_task_can_take_the_lock_of_a_generator_that_it_has_just_dropped() -> None:
-    async def story(client: Client, node: MachineNode) -> None:
+    async def scenario(client: Client, node: MachineNode) -> None:
         async with client.session() as session:
             async for _ in export(session):
                 break
             assert [row async for row in export(session)] == [1, 2]
             assert node.keys_below(b"export/") == []
 
-    run_story(story)
+    run_scenario(scenario)
 
 
 def test_a_loop_that_is_closed_by_hand_does_not_complain_of_the_timer_of_links() -> None:

@@ -1,4 +1,4 @@
-"""Users come, change and go while clients run. Those who do as the manual says notice nothing."""
+"""Users are added, changed and deleted while clients run. Clients that follow the manual notice nothing."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ def play(scenario: Callable[[Cluster, Client], Awaitable[None]]) -> None:
 
     async def main() -> None:
         async with open_cluster(3, seed=1, founds_newest=True) as cluster:
-            async with cluster.client("setup") as nobody:
+            async with cluster.client("setup") as anonymous:
                 await until(lambda: all(cluster.node(name).machine.version > 1 for name in cluster.names))
-                await nobody.role_add("app")
-                await nobody.role_grant("app", "readwrite", "app/", prefix=True)
+                await anonymous.role_add("app")
+                await anonymous.role_grant("app", "readwrite", "app/", prefix=True)
                 for name, role in (("root", "root"), ("ann", "app"), ("bob", "app")):
-                    await nobody._driver.send(requests.auth_change(Op.USER_ADD, name, hashed("old")), None)
-                    await nobody.user_grant(name, role)
+                    await anonymous._driver.send(requests.auth_change(Op.USER_ADD, name, hashed("old")), None)
+                    await anonymous.user_grant(name, role)
             async with cluster.client("admin", user="root", password="old") as root:
                 await scenario(cluster, root)
 
@@ -68,7 +68,7 @@ class Load:
                 self.seen += [int(event.kv.value) for event in batch.events]
 
     async def go_on(self, count: int = 20) -> None:
-        """Return when so many more writes are made and seen."""
+        """Wait until this many more writes are made and seen."""
         wanted = self.written + count
         await until(lambda: len(self.seen) >= wanted, within_s=60)
         assert self.seen == list(range(1, len(self.seen) + 1)), "an event is missing"
@@ -107,7 +107,7 @@ def test_clients_write_and_watch_while_authentication_is_enabled_and_members_res
     play(scenario)
 
 
-def test_programs_with_the_old_password_go_on_until_it_is_ended() -> None:
+def test_clients_with_the_old_password_work_until_it_is_revoked() -> None:
     async def scenario(cluster: Cluster, root: Client) -> None:
         await root.auth_enable(insecure=True)
         async with trio.open_nursery() as nursery, cluster.client("1", user="bob", password="old") as first:
@@ -136,7 +136,7 @@ def test_programs_with_the_old_password_go_on_until_it_is_ended() -> None:
     play(scenario)
 
 
-def test_leases_end_in_time_whoever_may_log_in() -> None:
+def test_leases_expire_in_time_regardless_of_authentication() -> None:
     """etcd's leases never ended when the login of the member that ends them had run out."""
 
     async def scenario(cluster: Cluster, root: Client) -> None:

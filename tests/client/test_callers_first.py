@@ -18,7 +18,7 @@ from coord.codec import encode
 from coord.protocol.ops import ServerMessage
 
 from .fake_node import FakeNode, Session
-from .trio_fakes import Network, a_client, a_network, run, settle
+from .trio_fakes import Network, a_client, a_network, run, run_until_idle
 
 ONE = "n1:1"
 LARGE_VALUE = bytes(FAN_OUT_BYTES)
@@ -65,9 +65,9 @@ async def a_scenario(nursery: trio.Nursery) -> AsyncIterator[Scenario]:
         async with trio.open_nursery() as inner:
             inner.start_soon(scenario.call_twice)
             inner.start_soon(scenario.call_twice)
-            await settle()
+            await run_until_idle()
             yield scenario
-            await settle()
+            await run_until_idle()
             inner.cancel_scope.cancel()
 
 
@@ -86,7 +86,7 @@ def test_events_are_not_held_back_if_no_caller_was_answered() -> None:
     async def test(nursery: trio.Nursery) -> None:
         async with a_scenario(nursery) as scenario, trio.open_nursery() as watching:
             watching.start_soon(scenario.follow)
-            await settle()
+            await run_until_idle()
             driver = scenario.client._driver
             channel = next(channel for channel in driver._channels.values() if channel.connection.subscriptions)
             messages: list[bytes] = []
@@ -96,7 +96,7 @@ def test_events_are_not_held_back_if_no_caller_was_answered() -> None:
             for message in messages:
                 driver._receive(channel, [message])
                 assert not channel.held
-                await settle()
+                await run_until_idle()
             assert scenario.happened == ["watched"] * 3
             watching.cancel_scope.cancel()
 
@@ -110,11 +110,11 @@ def test_the_next_call_is_sent_before_many_watchers_are_woken(size: str) -> None
         for _ in range(20):
             async with a_scenario(nursery) as scenario, trio.open_nursery() as watching:
                 watching.start_soon(scenario.follow)
-                await settle()
+                await run_until_idle()
                 note_sends(scenario)
                 scenario.answer()
                 scenario.node.put(b"k", LARGE_VALUE if size == "many" else b"")
-                await settle()
+                await run_until_idle()
                 watching.cancel_scope.cancel()
                 order = [what for what in scenario.happened if what != "answered"]
                 assert order == (["sent", "watched"] if size == "many" else ["watched", "sent"])
@@ -134,7 +134,7 @@ def test_messages_behind_held_events_keep_their_order() -> None:
                 asked.extend(batch.revision for batch in scenario.watch.take())
 
             asking.start_soon(ask)
-            await settle()
+            await run_until_idle()
             progress = scenario.session.withheld.pop()
             scenario.answer()
             scenario.node.put(b"k", LARGE_VALUE)
@@ -142,7 +142,7 @@ def test_messages_behind_held_events_keep_their_order() -> None:
             progress[1:] = [revision, revision]
             scenario.session.send_replies([progress])
             scenario.node.put(b"k", LARGE_VALUE)
-            await settle()
+            await run_until_idle()
             assert asked == [revision, revision, revision, revision + 1]
 
     run(test)
@@ -163,7 +163,7 @@ def test_messages_that_arrive_while_events_are_held_keep_their_order() -> None:
             driver._receive(channel, [events[0]])
             assert channel.held == [events[0]]
             driver._receive(channel, [events[1]])
-            await settle()
+            await run_until_idle()
             assert [batch.revision for batch in scenario.watch.take()] == [last - 1, last]
 
     run(test)
@@ -177,7 +177,7 @@ def test_events_that_came_before_the_end_of_the_connection_are_seen() -> None:
             scenario.node.put(b"k", LARGE_VALUE)
             for _, wire in scenario.network.wires:
                 wire.server.close()
-            await settle()
+            await run_until_idle()
             assert [batch.revision for batch in scenario.watch.take()] == [scenario.node.revision]
 
     run(test)
@@ -203,7 +203,7 @@ def test_malformed_events_end_the_connection(monkeypatch: pytest.MonkeyPatch) ->
             assert [why for why in whys if "not a message of coord.v1" in why]
             assert len(scenario.network.dialed) > dialed
             scenario.node.put(b"k", b"")
-            await settle()
+            await run_until_idle()
             assert [batch.revision for batch in scenario.watch.take()] == [scenario.node.revision]
 
     run(test)
@@ -217,7 +217,7 @@ def test_events_do_not_wait_for_a_node_that_does_not_read(monkeypatch: pytest.Mo
             scenario.answer()
             scenario.node.put(b"k", LARGE_VALUE)
             for _ in range(2):
-                await settle()
+                await run_until_idle()
                 assert len(scenario.watch.take()) == 1
                 scenario.node.put(b"k", LARGE_VALUE)
 
@@ -240,7 +240,7 @@ def test_nothing_more_is_sent_to_a_node_that_does_not_read(monkeypatch: pytest.M
             async with trio.open_nursery() as calling:
                 calling.start_soon(client.put, "k", b"1")
                 calling.start_soon(client.get, "k")
-                await settle()
+                await run_until_idle()
                 assert len(network.nodes[ONE].frames) == sent
                 calling.cancel_scope.cancel()
 

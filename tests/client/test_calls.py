@@ -26,7 +26,7 @@ from coord.errors import (
 )
 from coord.types import AlarmType, SortOrder, SortTarget
 
-from .trio_fakes import a_client, a_network, run, settle
+from .trio_fakes import a_client, a_network, run, run_until_idle
 
 ONE = "n1:7379"
 
@@ -180,7 +180,7 @@ def test_a_single_call_of_a_cancelled_task_is_not_sent() -> None:
             with trio.CancelScope() as scope:
                 scope.cancel()
                 await client.put_many({"k": b"too late"})
-            await settle()
+            await run_until_idle()
             assert network.nodes[ONE].keys[b"k"][5] == b"v"
 
     run(test)
@@ -221,7 +221,7 @@ def test_a_single_call_is_not_sent_to_a_node_that_shuts_down() -> None:
             await client.put("k", b"v")
             network.down.add(ONE)
             node.sessions[0].send(encode([3, "stopping"]))
-            await settle()
+            await run_until_idle()
             node.frames.clear()
             with pytest.raises(DeadlineExceeded):
                 await client.put("k", b"late", timeout=1)
@@ -296,7 +296,7 @@ def test_more_calls_than_a_connection_may_have_open_wait_their_turn() -> None:
             async with trio.open_nursery() as callers:
                 for _ in range(16_400):
                     callers.start_soon(client.get, "k")
-                await settle()
+                await run_until_idle()
                 assert sum(count for _, count in node.frames) == 16_384
                 node.is_silent = False
                 node.sessions[0].release()
@@ -319,7 +319,7 @@ def test_a_timeout_error_says_whether_a_write_may_be_applied() -> None:
                 assert trio.current_time() - started == pytest.approx(timeout or 2.0)
             with pytest.raises(DeadlineExceeded):
                 await client.get("k", timeout=1.0)
-            await settle()
+            await run_until_idle()
             # The client told the node to forget the read, and the late answers are ignored.
             assert len(node.sessions[0].withheld) == 2
             node.is_silent = False
@@ -329,7 +329,7 @@ def test_a_timeout_error_says_whether_a_write_may_be_applied() -> None:
     run(test)
 
 
-def test_short_and_long_timeouts_live_side_by_side() -> None:
+def test_concurrent_calls_keep_their_own_timeouts() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         network.nodes[ONE].is_silent = True
@@ -366,7 +366,7 @@ def test_timeouts_hold_while_the_link_is_full() -> None:
             async with trio.open_nursery() as callers:
                 for _ in range(3):
                     callers.start_soon(put_much)
-                await settle()
+                await run_until_idle()
                 started = trio.current_time()
                 with pytest.raises(DeadlineExceeded):
                     await client.get("k", timeout=0.5)
@@ -495,13 +495,13 @@ def test_what_the_body_raises_is_not_wrapped() -> None:
         with pytest.raises(KeyError):
             async with a_client(network):
                 raise KeyError
-        await settle()
+        await run_until_idle()
         assert network.nodes[ONE].sessions == []
 
     run(test)
 
 
-def test_closing_ends_what_is_open_and_refuses_what_comes() -> None:
+def test_closing_fails_pending_calls_and_refuses_new_ones() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         node = network.nodes[ONE]
@@ -516,7 +516,7 @@ def test_closing_ends_what_is_open_and_refuses_what_comes() -> None:
         async with trio.open_nursery() as callers, a_client(network) as client:
             callers.start_soon(end, lambda: client.get("k"), "read")
             callers.start_soon(end, lambda: client.put("k", b"v"), "write")
-            await settle()
+            await run_until_idle()
         assert sorted(ended) == ["read", "write"]
         for late in (client.get("k"), client.watch("k").__aenter__()):
             with pytest.raises(ClientClosed):

@@ -12,7 +12,7 @@ from coord.client.client import Client, connect
 from coord.errors import no_leader
 
 from .fake_node import FakeNode
-from .trio_fakes import Network, a_client, a_network, run, settle
+from .trio_fakes import Network, a_client, a_network, run, run_until_idle
 
 ONE = "n1:1"
 
@@ -124,7 +124,7 @@ def test_cancelling_at_every_await(body: Callable[[Client], Awaitable[None]]) ->
                     node.refusals = [no_leader()]
                 has_ended = await cancelled_at(steps, lambda: body(client))
                 node.refusals.clear()
-                await settle()
+                await run_until_idle()
                 assert_clean(client, node)
                 await client.put("still", b"usable")
                 if has_ended:
@@ -146,13 +146,13 @@ def test_cancelling_while_the_node_is_silent() -> None:
                 with trio.move_on_after(1) as scope:
                     await body(client)
                 assert scope.cancelled_caught
-                await settle()
+                await run_until_idle()
                 session = node.sessions[0]
                 assert session.watches == {}
                 assert not any(connection.pending for connection in client._core.connections)
             node.is_silent = False
             session.release()
-            await settle()
+            await run_until_idle()
             assert await client.get("k") is not None
 
     run(test)
@@ -164,7 +164,7 @@ def test_cancelling_without_a_connection() -> None:
         node = network.nodes[ONE]
         async with a_client(network) as client:
             network.cut(ONE)
-            await settle()
+            await run_until_idle()
             for body in (put, get, watch):
                 with trio.move_on_after(0.01):
                     await body(client)
@@ -187,7 +187,7 @@ def test_cancelling_the_connecting_at_every_await() -> None:
 
         for step in range(1, 100):
             has_ended = await cancelled_at(step, body)
-            await settle()
+            await run_until_idle()
             assert network.nodes[ONE].sessions == []
             if has_ended:
                 assert step >= 3, "the hello, the put, the end"
@@ -205,7 +205,7 @@ def test_cancelling_from_outside_is_not_taken_for_an_error() -> None:
                 async for _ in batches:
                     pass
         assert scope.cancelled_caught
-        await settle()
+        await run_until_idle()
         assert network.nodes[ONE].sessions == []
 
     run(test)

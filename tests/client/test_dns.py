@@ -41,7 +41,7 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[object]]:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_silent_name_server_holds_up_no_other_endpoint(asked: list[object], seed: int) -> None:
+def test_a_silent_dns_server_delays_no_other_endpoint(asked: list[object], seed: int) -> None:
     with listening(FakeNode()) as (listener,):
         endpoints = ["silent.example:1", listener.endpoint]
         with coord.connect_sync(endpoints, random=Random(seed), timeout=20) as client:
@@ -51,7 +51,7 @@ def test_a_silent_name_server_holds_up_no_other_endpoint(asked: list[object], se
 
 
 def test_the_timeout_bounds_a_dns_lookup_and_names_it(asked: list[object]) -> None:
-    # Another port, or it could share the look-up that the test before has left.
+    # Another port, or it could share the lookup that the previous test has left.
     with coord.connect_sync("silent.example:2", timeout=0.3) as client:
         for _ in range(3):
             began = time.monotonic()
@@ -70,7 +70,7 @@ def test_an_unknown_or_invalid_host_name_is_reported() -> None:
         client.get("k")
 
 
-def test_a_silent_name_server_holds_up_no_trio_client(asked: list[object]) -> None:
+def test_a_silent_dns_server_does_not_block_the_trio_client(asked: list[object]) -> None:
     async def work(port: int, seed: int) -> None:
         endpoints = ["silent.example:1", f"127.0.0.1:{port}"]
         async with coord.connect(endpoints, random=Random(seed), timeout=20) as client:

@@ -14,12 +14,12 @@ from coord.protocol.cluster_ids import restored_id
 from coord.transport.link import Link
 
 from .fake_node import FakeNode
-from .trio_fakes import Network, a_client, a_network, run, settle
+from .trio_fakes import Network, a_client, a_network, run, run_until_idle
 
 NAMES = ("n1:1", "n2:2", "n3:3")
 
 
-def portal(network: Network) -> str:
+def serving_endpoint(network: Network) -> str:
     """Return the endpoint that served the last frame."""
     return max(network.nodes, key=lambda name: len(network.nodes[name].frames))
 
@@ -29,7 +29,7 @@ async def use(network: Network, client: object) -> str:
     for node in network.nodes.values():
         node.frames.clear()
     await client.get("k")  # type: ignore[attr-defined]
-    return portal(network)
+    return serving_endpoint(network)
 
 
 def test_a_standby_takes_over_without_dialing() -> None:
@@ -37,14 +37,14 @@ def test_a_standby_takes_over_without_dialing() -> None:
         network = a_network(nursery, *NAMES)
         async with a_client(network) as client:
             first = await use(network, client)
-            await settle()
+            await run_until_idle()
             assert len(network.dialed) == 2
             network.cut(first)
             started = trio.current_time()
             second = await use(network, client)
             assert second == network.dialed[1] != first
             assert trio.current_time() == started
-            # The client then prepares a spare connection, and not to the dead node.
+            # The client then prepares a standby connection, and not to the dead node.
             await trio.sleep(30)
             assert network.dialed[-1] not in (first, second)
 
@@ -71,7 +71,7 @@ def test_without_exactly_once_reads_in_flight_fail_over_and_writes_do_not() -> N
             async with trio.open_nursery() as callers:
                 callers.start_soon(read)
                 callers.start_soon(write)
-                await settle()
+                await run_until_idle()
                 network.cut(first)
             assert sorted(ended) == ["read", "write"]
             assert not any(("writes", 1) in network.nodes[name].frames for name in NAMES if name != first)
@@ -84,7 +84,7 @@ def test_a_write_that_was_not_sent_waits_for_a_connection() -> None:
         network = a_network(nursery, "n1:1")
         async with a_client(network) as client:
             network.cut("n1:1")
-            await settle()
+            await run_until_idle()
 
             async def come_back() -> None:
                 await trio.sleep(2)
@@ -100,10 +100,10 @@ def test_without_any_node_calls_end_at_their_timeout_and_say_why() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, *NAMES)
         async with a_client(network, timeout=4.0) as client:
-            await settle()
+            await run_until_idle()
             for name in NAMES:
                 network.cut(name)
-            await settle()
+            await run_until_idle()
             started = trio.current_time()
             with pytest.raises(ConnectionFailed, match=r"n1:1: .*n2:2: .*n3:3: .*") as caught:
                 await client.put("k", b"v")
@@ -156,7 +156,7 @@ def test_after_a_failover_a_silent_endpoint_delays_no_call() -> None:
         network = a_network(nursery, *NAMES)
         async with a_client(network) as client:
             first = await use(network, client)
-            await settle()
+            await run_until_idle()
             second = next(name for name in network.dialed if name != first)
             (third,) = set(NAMES) - {first, second}
             network.stopped.add(third)
@@ -165,7 +165,7 @@ def test_after_a_failover_a_silent_endpoint_delays_no_call() -> None:
             # Both connections are lost: one node died, the other restarted.
             network.cut(first)
             network.cut(second, is_down=False)
-            await settle()
+            await run_until_idle()
             await client.put("k", b"v")
             assert trio.current_time() - started <= 2 * STAGGER_S
 
@@ -177,7 +177,7 @@ def test_a_node_that_refuses_is_left_and_its_pending_answers_still_arrive() -> N
         network = a_network(nursery, *NAMES)
         async with a_client(network) as client:
             first = await use(network, client)
-            await settle()
+            await run_until_idle()
             node = network.nodes[first]
             node.is_silent = True
             owed: list[int] = []
@@ -186,14 +186,14 @@ def test_a_node_that_refuses_is_left_and_its_pending_answers_still_arrive() -> N
                 owed.append(await client.put("k", b"v"))
 
             nursery.start_soon(write)
-            await settle()
+            await run_until_idle()
             session = node.sessions[0]
             node.is_silent = False
             node.refusals = [no_leader() for _ in range(5)]
             await client.get("k")
             assert await use(network, client) != first
             session.release()
-            await settle()
+            await run_until_idle()
             assert owed == [2]
 
     run(test)
@@ -204,12 +204,12 @@ def test_a_shutdown_notice_moves_calls_before_the_connection_ends() -> None:
         network = a_network(nursery, "n1:1", "n2:2")
         async with a_client(network) as client:
             first = await use(network, client)
-            await settle()
+            await run_until_idle()
             from coord.codec import encode
 
             network.nodes[first].refusals = [server_stopped() for _ in range(9)]
             network.nodes[first].sessions[0].send(encode([3, "stopping"]))
-            await settle()
+            await run_until_idle()
             assert await use(network, client) != first
 
     run(test)
@@ -221,7 +221,7 @@ def test_the_leader_is_followed_once_it_is_known() -> None:
         async with a_client(network) as client:
             first = await use(network, client)
             other = next(name for name in network.nodes if name != first)
-            await settle()
+            await run_until_idle()
             for node in network.nodes.values():
                 node.leader_id = network.nodes[other].member_id
             await client.get("k")
@@ -264,7 +264,7 @@ def test_a_standby_with_pending_calls_is_not_replaced_by_the_leader() -> None:
         network = a_network(nursery, *NAMES)
         async with a_client(network) as client:
             first = await use(network, client)
-            await settle()
+            await run_until_idle()
             second = network.dialed[1]
             third = next(name for name in NAMES if name not in (first, second))
             node = network.nodes[first]
@@ -296,7 +296,7 @@ def test_an_endpoint_of_another_cluster_is_not_used() -> None:
     run(test)
 
 
-def test_clients_go_on_with_a_restored_cluster_and_never_go_back() -> None:
+def test_clients_switch_to_a_restored_cluster_and_never_return_to_the_old_one() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, "n1:1")
         async with connect("n1:1", random=Random(1), dial=network.dial, timeout=3.0) as client:
@@ -321,9 +321,9 @@ def test_a_node_that_violates_the_protocol_is_left(rubbish: bytes) -> None:
         network = a_network(nursery, "n1:1", "n2:2")
         async with a_client(network) as client:
             first = await use(network, client)
-            await settle()
+            await run_until_idle()
             network.nodes[first].sessions[0].send(rubbish)
-            await settle()
+            await run_until_idle()
             network.down.add(first)
             assert await use(network, client) != first
 
@@ -339,7 +339,7 @@ def test_a_message_that_the_node_could_not_read_ends_the_connection() -> None:
             node.is_silent = True
 
             async def complain() -> None:
-                await settle()
+                await run_until_idle()
                 node.sessions[0].send_replies([[0, 0, None, ["InvalidArgument", "coord: cut off", []]]])
 
             nursery.start_soon(complain)

@@ -31,16 +31,16 @@ def play(scenario: Callable[[Cluster, Client], Awaitable[None]], **options: Any)
 
     async def main() -> None:
         async with open_cluster(3, seed=1, founds_newest=True, **options) as cluster:
-            async with cluster.client("admin") as nobody:
+            async with cluster.client("admin") as anonymous:
                 await until(lambda: all(cluster.node(name).machine.version > 1 for name in cluster.names))
                 for name in ("root", *map(str, range(CLIENTS))):
-                    await nobody._driver.send(requests.auth_change(Op.USER_ADD, name, hashed("old")), None)
-                await nobody.role_add("all")
-                await nobody.role_grant("all", "readwrite", "", prefix=True)
+                    await anonymous._driver.send(requests.auth_change(Op.USER_ADD, name, hashed("old")), None)
+                await anonymous.role_add("all")
+                await anonymous.role_grant("all", "readwrite", "", prefix=True)
                 for name in map(str, range(CLIENTS)):
-                    await nobody.user_grant(name, "all")
-                await nobody.user_grant("root", "root")
-                await nobody.auth_enable(insecure=True)
+                    await anonymous.user_grant(name, "all")
+                await anonymous.user_grant("root", "root")
+                await anonymous.auth_enable(insecure=True)
             async with cluster.client("admin", user="root", password="old") as root:
                 await scenario(cluster, root)
 
@@ -69,7 +69,7 @@ def test_a_node_that_restarts_hashes_no_password_again(monkeypatch: pytest.Monke
             ]
             await put_by_all(clients)
             assert hashes(cluster) <= CLIENTS + 1, "the second connection of each client comes with a token"
-            # The tokens of the beginning have ended by then.
+            # The first tokens have expired by then.
             await cluster.advance(30.0)
             for name in cluster.names:
                 await cluster.kill(name)
@@ -81,7 +81,7 @@ def test_a_node_that_restarts_hashes_no_password_again(monkeypatch: pytest.Monke
     play(scenario, token_life_s=20.0)
 
 
-def test_a_client_whose_password_was_set_again_comes_back_by_itself() -> None:
+def test_a_client_whose_password_was_set_again_logs_in_again() -> None:
     async def scenario(cluster: Cluster, root: Client) -> None:
         async with cluster.client("c", user="1", password="old") as client:
             await client.put("k", b"1")

@@ -17,7 +17,7 @@ from coord.protocol.ops import Method
 
 from .fake_node import FakeNode
 from .threaded_fakes import Listener, listening
-from .trio_fakes import a_client, a_network, run, settle
+from .trio_fakes import a_client, a_network, run, run_until_idle
 
 NAMES = ("n1:7379", "n2:7379", "n3:7379")
 URL = "http://10.0.0.4:7380"
@@ -46,7 +46,7 @@ CHANGES: list[Change] = [
 
 
 @define
-class MortalNode(FakeNode):
+class CrashingNode(FakeNode):
     """Makes a change, and dies before it can answer."""
 
     die: Callable[[], Any] = bool
@@ -87,7 +87,7 @@ def test_each_change_returns_what_the_node_answered() -> None:
     run(test)
 
 
-def test_the_blocking_client_does_the_same() -> None:
+def test_each_change_of_the_blocking_client_returns_what_the_node_answered() -> None:
     with listening(FakeNode()) as (listener,), a_blocking_client(listener) as client:
         assert client.member_add([URL], is_learner=True).member.id == LEARNER
         assert client.member_update(LEARNER, ["http://10.0.0.5:7380", URL]).members[1].peer_urls[1] == URL
@@ -118,7 +118,7 @@ def test_a_change_whose_node_is_lost_is_not_made_elsewhere(change: Callable[[Cli
 
             async with trio.open_nursery() as callers:
                 callers.start_soon(ask)
-                await settle()
+                await run_until_idle()
                 network.cut(first)
             # The client still works.
             assert await client.get("k") is None
@@ -147,7 +147,7 @@ def test_a_change_that_is_not_answered_in_time_may_have_happened(change: Callabl
 
 @pytest.mark.parametrize("change", CHANGES)
 def test_the_blocking_client_makes_no_change_twice(change: Callable[[BlockingClient], Any]) -> None:
-    nodes = [MortalNode(), MortalNode(member_id=8)]
+    nodes = [CrashingNode(), CrashingNode(member_id=8)]
     with listening(*nodes) as listeners:
         for node, listener in zip(nodes, listeners, strict=True):
             node.die = listener.hang_up

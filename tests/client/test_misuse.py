@@ -164,7 +164,7 @@ def test_objects_of_a_client_cannot_be_pickled_and_say_what_to_do() -> None:
     run(test)
 
 
-def test_what_is_not_held_by_a_block_says_how_it_is() -> None:
+def test_a_lock_or_session_used_without_a_with_block_says_what_to_write() -> None:
     with coord.connect_sync(ENDPOINT) as client:
         session = client.session()
         lock: Any = session.lock("a")

@@ -18,7 +18,7 @@ from coord.transport.memory import MemoryWire
 from .fake_node import FakeNode
 from .sync import test_client as test_blocking
 from .threaded_fakes import listening
-from .trio_fakes import Network, a_client, a_network, run, settle
+from .trio_fakes import Network, a_client, a_network, run, run_until_idle
 
 ALONE = "etcdserver: no leader: n1 waits for n2, n3"
 
@@ -28,7 +28,7 @@ def test_the_first_no_leader_error_makes_a_client_fail_over() -> None:
         network = a_network(nursery, "n1:1", "n2:2")
         async with a_client(network) as client:
             await client.get("k")
-            await settle()
+            await run_until_idle()
             first = max(network.nodes, key=lambda name: len(network.nodes[name].frames))
             network.nodes[first].refusals = [no_leader(f"n{number} waits") for number in range(100)]
             await client.put("k", b"v")
@@ -78,7 +78,7 @@ def test_a_watch_that_lost_its_leader_resumes_elsewhere_without_a_gap_or_a_dupli
         state = FakeNode()
         network = Network(nursery, {"n1:1": state, "n2:2": state})
         async with a_client(network) as client, client.watch("k", prefix=True) as watch:
-            await settle()
+            await run_until_idle()
             state.put(b"k1", b"1")
             first, standby = state.sessions
             (watch_id,) = first.watches
@@ -88,7 +88,7 @@ def test_a_watch_that_lost_its_leader_resumes_elsewhere_without_a_gap_or_a_dupli
             first.watches.clear()
             state.put(b"k2", b"2")
             first.send_notifications([[int(Notification.CANCELED), [watch_id], 0, no_leader().text]])
-            await settle()
+            await run_until_idle()
             await trio.sleep(0.1)
             assert not first.watches
             assert standby.watches, "it went to the other member at once"
@@ -99,7 +99,7 @@ def test_a_watch_that_lost_its_leader_resumes_elsewhere_without_a_gap_or_a_dupli
     run(test)
 
 
-def test_a_node_without_a_cluster_says_whom_it_waits_for() -> None:
+def test_a_node_without_a_cluster_names_the_members_it_waits_for() -> None:
     async def dial(endpoint: Endpoint, timeout: float) -> Link:
         await trio.lowlevel.checkpoint()
         wire = MemoryWire(client="client", server=str(endpoint))
@@ -161,7 +161,7 @@ def test_a_blocking_client_of_a_node_without_a_cluster_waits_for_it() -> None:
             client.get("k", timeout=0.3)
 
 
-def test_a_blocking_client_tries_until_its_time_is_over() -> None:
+def test_a_blocking_client_retries_until_its_deadline() -> None:
     """The pauses between tries must not make the client miss a cluster that is back before the deadline."""
     with listening(FakeNode()) as (listener,), test_blocking.a_client(listener, timeout=3.0) as client:
         rotation = client._driver.rotation
@@ -171,7 +171,7 @@ def test_a_blocking_client_tries_until_its_time_is_over() -> None:
         assert client.put("k", b"v", timeout=0.9) == 2
 
 
-def test_a_call_that_was_refused_says_so_even_if_nobody_is_left() -> None:
+def test_a_refused_call_reports_the_refusal_even_if_all_nodes_are_down_by_then() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, "n1:1")
         async with a_client(network, timeout=2.0) as client:
@@ -223,7 +223,7 @@ def test_a_blocking_watch_is_created_again_where_there_is_a_leader() -> None:
         watch.close()
 
 
-def test_a_serializable_transaction_does_not_go_back() -> None:
+def test_a_serializable_transaction_carries_the_highest_revision_seen() -> None:
     """S29: like a serializable read, it sends the latest revision that this client has seen."""
 
     async def test(nursery: trio.Nursery) -> None:

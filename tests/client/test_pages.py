@@ -155,7 +155,7 @@ def a_machine(randomness: random.Random) -> StateMachine:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_list_in_pages_is_what_a_node_answers_at_once(seed: int) -> None:
+def test_a_paged_range_equals_the_unpaged_answer(seed: int) -> None:
     """The pages together equal a node's single answer, for each order, limit and filter."""
     randomness = random.Random(seed)
     machine = a_machine(randomness)
@@ -182,7 +182,7 @@ def test_a_list_in_pages_is_what_a_node_answers_at_once(seed: int) -> None:
 @pytest.mark.parametrize("printer", [SimplePrinter(), JsonLinesPrinter(), FieldsPrinter(), JsonPrinter()])
 @pytest.mark.parametrize("count", [0, 1, 250, 251, 700])
 @pytest.mark.parametrize("limit", [0, 251])
-def test_what_is_printed_in_pages_is_what_is_printed_at_once(printer: Any, count: int, limit: int) -> None:
+def test_paged_output_equals_unpaged_output(printer: Any, count: int, limit: int) -> None:
     store = Store([pair(number) for number in range(count)])
     at_once = printer.get(store.fetch(b"k", {"limit": limit}))
     in_pages = printer.get_pages(pages(Cursor.of("k", {"prefix": True, "limit": limit}), store.fetch))

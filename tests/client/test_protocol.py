@@ -20,7 +20,7 @@ from coord.protocol.write_batches import encode_body
 from coord.types import CompareResult, CompareTarget, Event, EventType, KeyValue, LeaseId, Revision
 
 
-def test_writes_travel_as_one_byte_string() -> None:
+def test_writes_are_sent_as_one_byte_string() -> None:
     writes = [(0, 1, None, (b"k", b"v")), (0, 4, None, (7,))]
     frame = protocol.writes_frame([(5, 100), (6, 200)], writes, client=9, low=3)
     kind, client, low, ids, body = decode(frame)
@@ -52,7 +52,7 @@ WRITES = st.tuples(
 
 @settings(max_examples=50, deadline=None, derandomize=True)
 @given(st.lists(st.tuples(PUTS | PUTS | WRITES, UINT, UINT), min_size=1, max_size=40), UINT, UINT)
-def test_writes_are_the_bytes_of_the_codec(writes: list[Any], client: int, low: int) -> None:
+def test_writes_are_encoded_as_the_codec_encodes_them(writes: list[Any], client: int, low: int) -> None:
     ids = [(request_id, timeout_ms) for _, request_id, timeout_ms in writes]
     body = encode_body([write for write, _, _ in writes])
     sent = [write for write, _, _ in writes]
@@ -66,8 +66,8 @@ def test_writes_are_the_bytes_of_the_codec(writes: list[Any], client: int, low: 
 
 def test_timeouts_are_whole_milliseconds_that_a_node_takes() -> None:
     seconds = [-1, 0, 0.0001, 0.0039, 0.1, 1, 2.5, 5, 1e6, float("inf")]
-    told_ms = [protocol.milliseconds(one) for one in seconds]
-    assert told_ms == [1, 1, 1, 1, 50, 800, 2250, 4700, 600_000, 600_000]
+    sent_ms = [protocol.milliseconds(one) for one in seconds]
+    assert sent_ms == [1, 1, 1, 1, 50, 800, 2250, 4700, 600_000, 600_000]
 
 
 def test_items_of_later_releases_are_ignored() -> None:
@@ -143,7 +143,7 @@ def test_a_compare_is_no_truth_value_and_takes_its_own_kind_only() -> None:
         coord.version("k", prefix=True, range_end="z")
 
 
-def test_operations_are_the_schemas() -> None:
+def test_operations_match_the_schema() -> None:
     compare = Compare(CompareTarget.VERSION, CompareResult.EQUAL, b"k", 0)
     then = [coord.op.put("k", b"v"), coord.op.put("k", b"v", lease=7, prev_kv=True), coord.op.delete("k", prefix=True)]
     orelse = [coord.op.get("k"), coord.op.get("k", limit=2), coord.op.txn(when=[compare])]
@@ -158,7 +158,7 @@ def test_operations_are_the_schemas() -> None:
     ]
 
 
-def test_intervals_are_said_by_prefix_or_by_end() -> None:
+def test_a_key_range_is_given_by_prefix_or_by_end() -> None:
     assert range_arguments("", {"prefix": True}, 0) == [b"\0", b"\0"]
     assert range_arguments(b"\xff", {"prefix": True}, 0) == [b"\xff", b"\0"]
     assert range_arguments("a", {"range_end": b"\0"}, 0) == [b"a", b"\0"]

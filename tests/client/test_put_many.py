@@ -12,7 +12,7 @@ from coord.client.requests import put_many_arguments
 from coord.errors import ClientClosed, FenceLost, NotFound, OutcomeUnknown, PutsFailed, no_leader
 from coord.limits import CLIENT_WINDOW, PUTS_AT_ONCE_MAX
 
-from .trio_fakes import a_client, a_network, run, settle
+from .trio_fakes import a_client, a_network, run, run_until_idle
 
 ONE = "n1:7379"
 
@@ -66,7 +66,7 @@ def test_what_was_not_answered_is_sent_again_and_applied_once() -> None:
             node.is_silent = True
             async with trio.open_nursery() as callers:
                 callers.start_soon(put)
-                await settle()
+                await run_until_idle()
                 node.is_silent = False
                 network.cut(ONE, is_down=False)
             assert got == list(range(3, 53))
@@ -76,7 +76,7 @@ def test_what_was_not_answered_is_sent_again_and_applied_once() -> None:
     run(test)
 
 
-def test_some_fail_and_the_others_stand() -> None:
+def test_failed_puts_do_not_affect_the_others() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         node = network.nodes[ONE]
@@ -99,7 +99,7 @@ def test_some_fail_and_the_others_stand() -> None:
     run(test)
 
 
-def test_fence_guards_each() -> None:
+def test_the_fence_applies_to_each_put() -> None:
     class Lock:
         key, fence = b"lock/1", 7
 
@@ -116,7 +116,7 @@ def test_fence_guards_each() -> None:
     run(test)
 
 
-def test_timeout_holds_for_all_together() -> None:
+def test_the_timeout_covers_all_puts_together() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network) as client:
@@ -131,7 +131,7 @@ def test_timeout_holds_for_all_together() -> None:
     run(test)
 
 
-def test_cancelled_and_closed() -> None:
+def test_a_cancelled_call_closes_its_sequence_numbers() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         node = network.nodes[ONE]
@@ -152,7 +152,7 @@ def test_cancelled_and_closed() -> None:
     run(test)
 
 
-def test_one_task_step_for_all() -> None:
+def test_all_puts_share_one_task_step() -> None:
     class Steps(trio.abc.Instrument):
         def __init__(self) -> None:
             self.of: Counter[trio.lowlevel.Task] = Counter()
@@ -174,7 +174,7 @@ def test_one_task_step_for_all() -> None:
     run(test)
 
 
-def test_refused_before_any_is_sent() -> None:
+def test_invalid_input_is_refused_before_any_put_is_sent() -> None:
     with pytest.raises(ValueError, match="key b'a' is given twice"):
         put_many_arguments([("a", b"1"), (b"a", b"2")], 0)
     with pytest.raises(ValueError, match="more than 10000 puts"):

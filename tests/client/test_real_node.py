@@ -89,7 +89,7 @@ def test_both_clients_agree_with_the_node(node: RealNode) -> None:
     trio.run(main)
 
 
-def test_more_than_an_answer_holds_comes_in_pages(node: RealNode) -> None:
+def test_a_range_larger_than_one_answer_is_paged(node: RealNode) -> None:
     count = 56
     with coord.connect_sync(node.endpoint, timeout=60) as client:
         for number in range(count):
@@ -128,7 +128,7 @@ def test_an_idle_watch_outlives_a_compaction_and_a_restart(tmp_path: Path) -> No
         real.kill()
 
 
-def test_members_come_and_go(node: RealNode) -> None:
+def test_members_are_added_and_removed(node: RealNode) -> None:
     url, other = "http://127.0.0.1:1", "http://127.0.0.1:2"
 
     async def main() -> None:

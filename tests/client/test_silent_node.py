@@ -16,7 +16,7 @@ from coord.transport.link import CLIENT_PING_TIMEOUTS
 
 from .fake_node import FakeNode
 from .threaded_fakes import listening
-from .trio_fakes import Network, a_client, run, settle
+from .trio_fakes import Network, a_client, run, run_until_idle
 
 TTL_S = 5
 
@@ -39,7 +39,7 @@ def test_a_keep_alive_is_retried_elsewhere_after_a_sixth_of_the_ttl() -> None:
         network = two_of_one_cluster(nursery)
         async with a_client(network) as client:
             lease = await client.lease_grant(TTL_S)
-            await settle()
+            await run_until_idle()
             network.stop(active(client))
             started = trio.current_time()
             assert (await client.lease_keep_alive_once(lease.id, ttl_s=TTL_S)).ttl_s == TTL_S
@@ -53,7 +53,7 @@ def test_without_the_ttl_a_keep_alive_is_retried_as_any_call_is() -> None:
         network = two_of_one_cluster(nursery)
         async with a_client(network) as client:
             lease = await client.lease_grant(TTL_S)
-            await settle()
+            await run_until_idle()
             network.stop(active(client))
             started = trio.current_time()
             await client.lease_keep_alive_once(lease.id, timeout=3)
@@ -112,7 +112,7 @@ def test_a_node_that_let_a_call_time_out_is_left_for_the_next_call() -> None:
         network = two_of_one_cluster(nursery)
         async with a_client(network) as client:
             await client.get("k")
-            await settle()
+            await run_until_idle()
             first = active(client)
             network.stop(first)
             started = trio.current_time()
@@ -126,7 +126,7 @@ def test_a_node_that_let_a_call_time_out_is_left_for_the_next_call() -> None:
     run(test)
 
 
-def test_the_blocking_client_leaves_it_too() -> None:
+def test_the_blocking_client_leaves_a_node_that_let_a_call_time_out() -> None:
     with listening(FakeNode(), FakeNode()) as listeners:
         endpoints = [listener.endpoint for listener in listeners]
         with coord.connect_sync(endpoints, random=Random(1)) as client:
@@ -148,7 +148,7 @@ def test_a_watch_resumes_elsewhere_when_its_node_falls_silent() -> None:
         network.ping_timeouts = CLIENT_PING_TIMEOUTS
         async with a_client(network) as client:
             await client.get("k")
-            await settle()
+            await run_until_idle()
             name = active(client)
             (rest,) = network.nodes.keys() - {name}
             async with client.watch("k", since=2) as watch:

@@ -11,7 +11,7 @@ from coord.client.watch import Watch
 from coord.errors import ApiError, ClientClosed, Compacted, ConnectionFailed, DeadlineExceeded
 from coord.types import EventType
 
-from .trio_fakes import Network, a_client, a_network, run, settle
+from .trio_fakes import Network, a_client, a_network, run, run_until_idle
 
 ONE = "n1:1"
 
@@ -53,7 +53,7 @@ def test_a_watch_sees_each_revision_as_one_batch() -> None:
                 assert watch.next_revision == 7
             async with client.watch("cfg/", prefix=True, since=3, no_delete=True) as watch:
                 assert revisions(await take(watch, 2)) == [3, 5]
-            await settle()
+            await run_until_idle()
             assert watching(network) == 0
 
     run(test)
@@ -69,7 +69,7 @@ def test_leaving_early_leaves_nothing_behind() -> None:
                 async for batch in watch:
                     assert batch.revision == 2
                     break
-            await settle()
+            await run_until_idle()
             assert watching(network) == 0
             with pytest.raises(ClientClosed):
                 await watch.__anext__()
@@ -87,12 +87,12 @@ def test_a_watch_resumes_at_the_next_whole_revision(breaks_after: str) -> None:
         network.nodes["n2:2"] = node = network.nodes["n1:1"]
         node.fragments = True
         async with a_client(network) as client, client.watch("k", prefix=True) as watch:
-            await settle()
+            await run_until_idle()
             session = next(session for session in node.sessions if session.watches)
             first = next(name for name, wire in network.wires if wire.server.send == session.send)
             if breaks_after == "first event":
                 node.put(b"k1", b"")
-                await settle()
+                await run_until_idle()
             if breaks_after == "a fragment":
                 # Only the first fragment of the next revision arrives.
                 whole = session.send_notifications
@@ -102,7 +102,7 @@ def test_a_watch_resumes_at_the_next_whole_revision(breaks_after: str) -> None:
                 node.history[-2:] = [(node.revision, events)]
                 session.watches, parts = {}, session.parts(list(session.watches), node.revision, events)
                 whole([parts[0]])
-                await settle()
+                await run_until_idle()
             network.cut(first)
             # A change made while the client is disconnected is delivered too.
             node.put(b"k9", b"")
@@ -154,7 +154,7 @@ def test_compacted_is_raised_after_the_batches_that_arrived() -> None:
                     assert caught.value.compact_revision == 2
             async with client.watch("k") as watch:
                 node.put(b"k", b"2")
-                await settle()
+                await run_until_idle()
                 network.cut(ONE, is_down=False)
                 node.put(b"k", b"3")
                 node.put(b"k", b"4")
@@ -182,7 +182,7 @@ def test_an_idle_watch_resumes_from_its_last_progress_notification() -> None:
                 node.put(b"other", b"")
             (session,) = [session for session in node.sessions if session.watches]
             session.send_notifications([[1, [], 10]])
-            await settle()
+            await run_until_idle()
             assert watch.next_revision == 11
             assert not watch._subscription.batches, "nobody asked for it"
             network.cut(ONE, is_down=False)
@@ -198,7 +198,7 @@ def test_request_progress_raises_why_a_watch_has_ended() -> None:
         network = a_network(nursery, ONE)
         network.nodes[ONE].compact_revision = 5
         async with a_client(network) as client, client.watch("k", since=1) as watch:
-            await settle()
+            await run_until_idle()
             with pytest.raises(Compacted):
                 await watch.request_progress()
 
@@ -210,7 +210,7 @@ def test_a_watch_that_a_node_cannot_serve_goes_on_and_one_that_it_refuses_ends()
         network = a_network(nursery, "n1:1", "n2:2")
         network.nodes["n2:2"] = node = network.nodes["n1:1"]
         async with a_client(network) as client, client.watch("k") as watch:
-            await settle()
+            await run_until_idle()
             for _ in range(3):
                 session = next(session for session in node.sessions if session.watches)
                 ids = list(session.watches)
@@ -226,7 +226,7 @@ def test_a_watch_that_a_node_cannot_serve_goes_on_and_one_that_it_refuses_ends()
     run(test)
 
 
-def test_progress_comes_after_the_events_it_vouches_for() -> None:
+def test_progress_comes_after_the_events_that_it_covers() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, "n1:1", "n2:2")
         network.nodes["n2:2"] = node = network.nodes["n1:1"]
@@ -263,7 +263,7 @@ def test_a_slow_watcher_is_bounded_and_loses_nothing(monkeypatch: pytest.MonkeyP
         async with a_client(network) as client, client.watch("k") as watch:
             for _ in range(100):
                 node.put(b"k", bytes(1000))
-            await settle()
+            await run_until_idle()
             assert watching(network) == 0
             assert len(watch._subscription.batches) < 20
             # A watch that is not connected cannot report progress, so the request times out.
@@ -302,7 +302,7 @@ def test_watches_of_one_connection_wake_once_a_frame_and_share_its_batches() -> 
             async with trio.open_nursery() as consumers:
                 consumers.start_soon(consume, first)
                 consumers.start_soon(consume, second)
-                await settle()
+                await run_until_idle()
                 session.send_notifications([[0, ids, 2, events], [0, ids, 3, events]])
             assert wakes == 2
             # Both watches receive the same objects, which are decoded once.
@@ -323,7 +323,7 @@ def test_creating_a_watch_has_a_timeout() -> None:
             with pytest.raises(ApiError, match="no answer within 1 s"):
                 await client.watch("k", timeout=1.0).__aenter__()
             assert trio.current_time() - started == pytest.approx(1.0)
-            await settle()
+            await run_until_idle()
             assert watching(network) == 0
             network.cut(ONE)
             with pytest.raises(ConnectionFailed):

@@ -106,9 +106,9 @@ def run(test: Callable[[trio.Nursery], Awaitable[None]]) -> None:
     trio.run(main, clock=MockClock(autojump_threshold=0))
 
 
-async def settle() -> None:
+async def run_until_idle() -> None:
     """Run all tasks until each of them waits."""
     await trio.testing.wait_all_tasks_blocked()
 
 
-__all__ = ["Network", "a_client", "a_network", "coord", "run", "settle"]
+__all__ = ["Network", "a_client", "a_network", "coord", "run", "run_until_idle"]

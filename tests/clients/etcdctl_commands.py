@@ -129,7 +129,7 @@ def endpoints(ctl: Transcript) -> None:
 
 
 def wait_until_members_may_change(ctl: Transcript) -> None:
-    """etcd adds nobody until its members have been connected for five seconds. On a fast machine, that is later."""
+    """etcd adds no member until its members have been connected for five seconds. A fast machine must wait."""
     give_up = time.monotonic() + TIMEOUT_S
     for name in ctl.cluster.nodes:
         # The address is taken, so this never adds a member.
@@ -144,7 +144,7 @@ def members(ctl: Transcript) -> None:
     ctl("member add n4 --peer-urls=nowhere")
     ctl("member add n4")
     ctl(f"member add n4 --peer-urls={ctl.cluster['n1'].peer_url}")
-    # Nobody listens on these ports. etcd derives a member's ID from its address and the second in which it is added.
+    # Nothing listens on these ports. etcd derives a member's ID from its address and the second in which it is added.
     for peer, flags, why in (("http://127.0.0.1:8", "--learner", ""), ("http://127.0.0.1:9", "", LEARNS_FIRST)):
         number = make(ctl, f"member add n4 --peer-urls={peer} {flags}", why)
         ctl("member list", why_other=why)

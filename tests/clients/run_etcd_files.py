@@ -149,7 +149,7 @@ def without_revisions(state: dict[str, Any]) -> dict[str, Any]:
 
 
 def compare(name: str, expected: dict[str, Any], found: dict[str, Any]) -> None:
-    """Raise a `Fault` that names what is other than in the first etcd."""
+    """Raise a `Fault` that names the differences from the first etcd."""
     others = [what for what in expected if expected[what] != found[what]]
     if others:
         output = "\n".join(f"{what}: {found[what]!r:.2000}, not {expected[what]!r:.2000}" for what in others)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from tests.integration.processes import ProcessCluster
 
-from .tools import BUILD_TIMEOUT_S, run, run_through_failovers, workshop
+from .tools import BUILD_TIMEOUT_S, build_directory, run, run_through_failovers
 
 
 def check(cluster: ProcessCluster) -> None:
-    place = workshop("java")
+    place = build_directory("java")
     steps = ("compile", "dependency:build-classpath", "-Dmdep.outputFile=target/libraries")
     run("mvn", "--quiet", "--batch-mode", *steps, timeout_s=BUILD_TIMEOUT_S, directory=place)
     libraries = (place / "target" / "libraries").read_text()

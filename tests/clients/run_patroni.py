@@ -85,7 +85,7 @@ class PatroniNode:
             os.kill(int((self.directory / "data" / "postmaster.pid").read_text().split()[0]), signal.SIGKILL)
 
     def is_now(self, role: str) -> bool:
-        """Tell whether Patroni reports this role for its node: leader or replica."""
+        """Return whether Patroni reports this role for its node: leader or replica."""
         with suppress(OSError), urllib.request.urlopen(f"http://127.0.0.1:{self.rest_port}/{role}", timeout=5):
             return True
         return False
@@ -95,7 +95,7 @@ class PatroniNode:
         return run(find("psql"), *address, "--no-psqlrc", "--tuples-only", "--no-align", f"--command={text}")
 
     def has(self, rows: str) -> bool:
-        """Tell whether the test's table exists and has these rows."""
+        """Return whether the test's table exists and has these rows."""
         with suppress(Fault):
             return self.sql("SELECT what FROM told") == rows
         return False

@@ -63,7 +63,7 @@ def run(
     return printed
 
 
-def workshop(name: str) -> Path:
+def build_directory(name: str) -> Path:
     """Return a copy of a client's sources in which to build. Earlier build results are kept."""
     place = BUILT / name
     shutil.copytree(SOURCES / name, place, dirs_exist_ok=True)

@@ -1,6 +1,6 @@
 """As much of ZooKeeper as kazoo needs for a lock, an election and a watch on a value, over ZooKeeper's own protocol.
 
-It serves one client. So nobody waits for a lock, and nodes need not go with a session.
+It serves one client. So no client waits for a lock, and nodes need not be deleted with their session.
 """
 
 from __future__ import annotations

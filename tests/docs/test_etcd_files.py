@@ -50,7 +50,7 @@ def test_the_page_moves_the_data_of_an_etcd_and_takes_it_back(shell: Shell) -> N
     would, done = shell.run(bring).split("would be written")
     assert "new, app/color\n" in would
     assert "The cluster now has 503 keys, 1 leases, 3 users, 1 roles." in done
-    assert everything in (told := shell.run(back))
-    assert "coord.snapshot is good: revision" in told
+    assert everything in (output := shell.run(back))
+    assert "coord.snapshot is good: revision" in output
     shell.run("coord put cfg/color blue")
     assert shell.run(text) == "0 keys would be written, 1 are the same\n"

@@ -136,7 +136,7 @@ def assert_watches(words: list[str], endpoint: str) -> None:
     assert printed[: len(expected)] == expected
 
 
-def test_the_session_of_the_readme_says_what_it_should(endpoint: str) -> None:
+def test_the_shell_session_of_the_readme_prints_what_it_shows(endpoint: str) -> None:
     """`put` followed by `get`, as shown in the README."""
     put, get = README_COMMANDS[:2]
     for command, printed in ((put, "OK\n"), (get, "greeting\nhello\n")):

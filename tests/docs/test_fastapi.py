@@ -46,7 +46,7 @@ def wait_until(condition: Callable[[], bool]) -> None:
         time.sleep(0.05)
 
 
-def test_its_service_sells_and_follows_its_settings_in_two_processes(tmp_path: Path) -> None:
+def test_the_example_service_serves_and_follows_its_settings_in_two_processes(tmp_path: Path) -> None:
     ((_, code),) = examples("python", "docs/fastapi.md")
     tmp_path.joinpath("shop.py").write_text(code, encoding="utf-8")
     node = NodeProcess(tmp_path)
@@ -68,7 +68,7 @@ def test_its_service_sells_and_follows_its_settings_in_two_processes(tmp_path: P
             sold = [ask(at, "/buy", "POST") for at in (first, second, first)]
             assert sold == [1, 2, 3]
 
-            # One process writes the reports. When it ends, the other one does, and nobody finds the first one any more.
+            # One process writes the reports. When it ends, the other one does, and the first is no longer discovered.
             wait_until(lambda: client.get("shop/report") is not None)
             leader = next(owner.value.decode() for owner in leaders if owner)
             other = second if leader == first else first

@@ -74,7 +74,7 @@ def hosts(tmp_path: Path) -> Iterator[Hosts]:
         shell.close()
 
 
-def test_the_page_is_true(hosts: Hosts) -> None:
+def test_the_commands_of_the_page_work_as_described(hosts: Hosts) -> None:
     shell = hosts.shell
     for number in range(2, 6):
         name = f"n{number}"

@@ -20,7 +20,7 @@ until coord endpoint health > health.txt 2>&1; do sleep 0.5; done
 PAGE = Path(__file__).parents[2] / "docs" / "operations.md"
 
 
-def test_the_drill_brings_everything_back(shell: Shell) -> None:
+def test_the_restore_drill_recovers_all_data(shell: Shell) -> None:
     sections = SECTION.split(PAGE.read_text(encoding="utf-8"))
     start, save, destroy, restore, compare, go_on = BLOCK.findall(sections[sections.index("Practise a restore") + 1])
     shell.run(start)

@@ -23,12 +23,12 @@ CODE = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)
 
 
 @pytest.mark.parametrize("path", MADE, ids=lambda path: path.name)
-def test_a_page_made_from_the_code_is_current(path: Path) -> None:
+def test_generated_pages_are_current(path: Path) -> None:
     assert path.read_text(encoding="utf-8") == MADE[path](), "run `make docs`"
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_links_between_pages_lead_somewhere(page: Path) -> None:
+def test_no_link_between_pages_is_broken(page: Path) -> None:
     targets = [link for link in LINK.findall(page.read_text(encoding="utf-8")) if "://" not in link[0]]
     broken = [link for link in targets if not is_there(page.parent / link[0] if link[0] else page, link[1])]
     assert not broken
@@ -86,7 +86,7 @@ def test_the_sample_configuration_is_valid_unchanged() -> None:
     assert (config.auto_compaction_mode, config.auto_compaction_retention) == ("periodic", 3_600_000)
 
 
-def test_its_examples_are_options_and_its_defaults_are_the_defaults() -> None:
+def test_the_sample_configuration_shows_real_options_and_their_defaults() -> None:
     text = uncommented((ROOT / "configs" / "coord.toml").read_text(encoding="utf-8"))
     document = tomllib.loads(text)
     assert document.keys() == {option.name for option in OPTIONS} - {"config-file"}, "every option is in the sample"
@@ -125,11 +125,11 @@ def service() -> configparser.SectionProxy:
         ("CapabilityBoundingSet", ""),
     ],
 )
-def test_the_unit_is_supervised_and_hardened(key: str, value: str) -> None:
+def test_the_systemd_unit_is_supervised_and_hardened(key: str, value: str) -> None:
     assert service()[key] == value
 
 
-def test_the_unit_starts_what_there_is() -> None:
+def test_the_systemd_unit_runs_serve_with_valid_flags() -> None:
     command = service()["ExecStart"].split()
     assert command[1:2] == ["serve"]
     flags = {word.removeprefix("--"): "x" for word in command if word.startswith("--")}
@@ -138,7 +138,7 @@ def test_the_unit_starts_what_there_is() -> None:
     assert int(service()["TimeoutStopSec"]) > 10, "a node may take 10 s to end"
 
 
-def test_the_unit_is_started_again_for_ever() -> None:
+def test_the_systemd_unit_restarts_without_limit() -> None:
     unit = configparser.ConfigParser(strict=False, interpolation=None)
     unit.read(ROOT / "configs" / "coord.service")
     assert unit["Unit"]["StartLimitIntervalSec"] == "0"

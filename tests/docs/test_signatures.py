@@ -34,12 +34,12 @@ def open_types(thing: Any) -> list[str]:
     return [name for name, hint in hints.items() if re.search(r"\bAny\b", str(hint)) and name != "metadata"]
 
 
-def test_only_json_has_an_open_type() -> None:
+def test_only_json_values_are_typed_any() -> None:
     everything = dict(public())
     assert len(everything) > 200
     found = {name: wrong for name, thing in everything.items() if (wrong := open_types(thing))}
     assert found.keys() == OF_JSON, found
 
 
-def test_coord_says_that_it_has_types() -> None:
+def test_the_package_is_marked_as_typed() -> None:
     assert files("coord").joinpath("py.typed").is_file()

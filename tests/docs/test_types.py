@@ -95,15 +95,15 @@ def test_there_are_examples_to_check(directory: Path) -> None:
     assert len(list(directory.glob("*.py"))) >= 20
 
 
-def test_mypy_follows_them(directory: Path) -> None:
+def test_the_examples_pass_mypy(directory: Path) -> None:
     # Some libraries that users come from have no types.
     flags = ["--strict", "--disable-error-code=import-untyped", f"--cache-dir={ROOT / '.mypy_cache'}"]
     found = check([sys.executable, "-m", "mypy", *flags, "--scripts-are-modules", "."], directory)
     assert found.returncode == 0, found.stdout + found.stderr
 
 
-def test_pyright_follows_them(directory: Path) -> None:
+def test_the_examples_pass_pyright(directory: Path) -> None:
     found = check([sys.executable, "-m", "pyright", "--outputjson", "--pythonpath", sys.executable, "."], directory)
-    told = json.loads(found.stdout)
-    assert told["summary"]["filesAnalyzed"] >= 20
-    assert not told["generalDiagnostics"], json.dumps(told["generalDiagnostics"], indent=1)
+    output = json.loads(found.stdout)
+    assert output["summary"]["filesAnalyzed"] >= 20
+    assert not output["generalDiagnostics"], json.dumps(output["generalDiagnostics"], indent=1)

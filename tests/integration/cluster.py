@@ -69,7 +69,7 @@ def free_port() -> int:
 
 @define(eq=False)
 class NodeProcess:
-    """A node that can be started many times on one data directory. `directory` also gets one log per life."""
+    """A node that can be started many times on one data directory. `directory` also gets one log per run."""
 
     directory: Path
     name: str = "n1"
@@ -78,7 +78,7 @@ class NodeProcess:
     advertised_port: int = 0
     """The port at which its peers reach it. With 0, it is the port that the node listens on."""
     flags: tuple[str, ...] = ()
-    """The flags of every life."""
+    """The flags of every run."""
     wrapper: tuple[str, ...] = ()
     """Words before the command, such as a program that runs it."""
     ca_file: str = ""
@@ -154,7 +154,7 @@ class NodeProcess:
             self.kill()
 
     def http(self, path: str) -> tuple[int, str]:
-        """Get a page; the status is 0 if nobody answers."""
+        """Get a page; the status is 0 if the node does not answer."""
         try:
             trust = ssl.create_default_context(cafile=self.ca_file) if self.ca_file else None
             scheme = "https" if self.ca_file else "http"
@@ -168,11 +168,11 @@ class NodeProcess:
 
     @property
     def log_path(self) -> Path:
-        """The log of the current or last life."""
+        """The log of the current or last run."""
         return self.directory / f"{self.name}.{self.lives}.log"
 
     def log(self) -> list[dict[str, Any]]:
-        """Return the log lines of the current or last life. Each must match the catalogue."""
+        """Return the log lines of the current or last run. Each must match the catalogue."""
         # Ignore a last line that is still being written.
         text = self.log_path.read_text(encoding="utf-8")
         lines = [json.loads(line) for line in text[: text.rfind("\n") + 1].splitlines()]
@@ -186,7 +186,7 @@ class NodeProcess:
         return [line for line in self.log() if line["event"] == name]
 
     def wait_for_event(self, name: str, /, timeout_s: float = EVENT_TIMEOUT_S, **wanted: Any) -> dict[str, Any]:
-        """Wait until the current life has logged `name` with these fields; return the first such line."""
+        """Wait until the current run has logged `name` with these fields; return the first such line."""
         deadline = time.monotonic() + timeout_s
         while True:
             for line in self.events(name):
@@ -212,7 +212,7 @@ def check_line(line: dict[str, Any]) -> None:
 
 @define(eq=False)
 class Load:
-    """Writers that each count up in a key of their own, over several lives of the node."""
+    """Writers that each count up in a key of their own, over several restarts of the node."""
 
     endpoint: str
     connections: int = 3

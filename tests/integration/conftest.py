@@ -14,7 +14,7 @@ from .releases import EARLIER, Release, unpack
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[NodeProcess]:
-    """A node that does not run yet. After the test, its last life's log is checked against the catalogue."""
+    """A node that does not run yet. After the test, the log of its last run is checked against the catalogue."""
     node = NodeProcess(tmp_path)
     try:
         yield node

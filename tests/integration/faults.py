@@ -71,7 +71,7 @@ class FaultProxies:
         names = {node.peer_url: node.name for node in nodes}
         relay = partial(TlsRelay, nodes=nodes) if has_tls else Relay
         self.relays = {node.name: relay(node.advertised_port, node.peer_port, names) for node in nodes}
-        self.spoiled = 0
+        self.faults_on_live_links = 0
         """How many faults were set on links that had a connection."""
         self._started = threading.Event()
         self._token: trio.lowlevel.TrioToken | None = None
@@ -87,28 +87,30 @@ class FaultProxies:
         self._thread.join(START_TIMEOUT_S)
         assert not self._thread.is_alive()
 
-    def spoil(self, source: str, target: str, fault: LinkFault) -> None:
+    def set_link_fault(self, source: str, target: str, fault: LinkFault) -> None:
         """Set the fault of the link that `source` dials to `target`. This link carries the messages of `source`."""
         relay = self.relays[target]
-        self.spoiled += fault != HEALTHY and self._do(lambda: any(one.dialer == source for one in relay._connections))
+        self.faults_on_live_links += fault != HEALTHY and self._do(
+            lambda: any(one.dialer == source for one in relay._connections)
+        )
         self._do(lambda: relay.set_fault(source, fault))
 
     def isolate(self, name: str, fault: LinkFault) -> None:
         """Set a fault on all links of a node, in both directions."""
         for other in self.relays:
             if other != name:
-                self.spoil(name, other, fault)
-                self.spoil(other, name, fault)
+                self.set_link_fault(name, other, fault)
+                self.set_link_fault(other, name, fault)
 
     def heal(self) -> None:
         for source in self.relays:
             for target in self.relays:
-                self.spoil(source, target, HEALTHY)
+                self.set_link_fault(source, target, HEALTHY)
 
     def apply(self, faults: Mapping[tuple[str, str], LinkFault]) -> None:
         """Set the faults of several directed links."""
         for (source, target), fault in faults.items():
-            self.spoil(source, target, fault)
+            self.set_link_fault(source, target, fault)
 
     def _do(self, call: Callable[[], Answer]) -> Answer:
         assert self._token is not None

@@ -62,7 +62,7 @@ class Release:
         assert process.returncode == 0, f"with the client of {self.name}:\n{said}"
 
     def put_on(self, node: NodeProcess) -> None:
-        """Make a node's next life run this release."""
+        """Make a node use this release from its next start on."""
         node.wrapper = self.wrapper
 
 

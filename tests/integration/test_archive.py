@@ -1,4 +1,4 @@
-"""Somebody deletes everything by mistake, and gets back the state of the second before."""
+"""An operator deletes everything by mistake, and gets back the state of the second before."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ def state(endpoint: str) -> tuple[str, str, str]:
 
 def restore(cluster: ProcessCluster, backup: Path, archive: Path, *flags: str) -> subprocess.CompletedProcess[str]:
     node = cluster["n1"]
-    told = (f"--name={node.name}", f"--data-dir={node.data}", f"--initial-advertise-peer-urls={node.peer_url}")
+    node_flags = (f"--name={node.name}", f"--data-dir={node.data}", f"--initial-advertise-peer-urls={node.peer_url}")
     command = [sys.executable, "-m", "coord", "snapshot", "restore", str(backup), f"--archive={archive}"]
     return subprocess.run(
-        [*command, *told, node.flags[0], *flags], check=False, capture_output=True, text=True, timeout=120
+        [*command, *node_flags, node.flags[0], *flags], check=False, capture_output=True, text=True, timeout=120
     )
 
 
@@ -48,7 +48,7 @@ def test_a_restore_goes_back_to_the_moment_before_a_mistake(make_cluster: MakeCl
         client.put("short", b"x", lease=short)
         client.put("long", b"x", lease=long)
         client.put_many([(f"key/{number}", b"1") for number in range(500)])
-        # Users need all members of a new cluster to have come.
+        # Users can be added only once all members of a new cluster have joined.
         run("user", "add", "ann", "--no-password", f"--endpoints={cluster.endpoints}")
         leader = cluster.leader()
         cluster[leader].kill()
@@ -68,13 +68,13 @@ def test_a_restore_goes_back_to_the_moment_before_a_mistake(make_cluster: MakeCl
         node.kill()
         cluster.wipe(node.name)
 
-    told = restore(cluster, backup, archive, f"--at={revision + 99}")
-    assert told.returncode == 1
-    assert f"ends before revision {revision + 99}" in told.stderr
+    result = restore(cluster, backup, archive, f"--at={revision + 99}")
+    assert result.returncode == 1
+    assert f"ends before revision {revision + 99}" in result.stderr
     for at in (moment, str(revision)):
-        told = restore(cluster, backup, archive, f"--at={at}")
-        assert told.returncode == 0, told.stderr
-        assert f"The archive brought it to revision {revision}, of 20" in told.stdout
+        result = restore(cluster, backup, archive, f"--at={at}")
+        assert result.returncode == 0, result.stderr
+        assert f"The archive brought it to revision {revision}, of 20" in result.stdout
         cluster["n1"].spawn()
         cluster["n1"].wait_ready()
         assert state(cluster["n1"].endpoint) == before

@@ -42,19 +42,19 @@ def filled(made_once: ProcessCluster) -> ProcessCluster:
     return made_once
 
 
-def test_any_node_gives_a_backup_that_was_read_back(filled: ProcessCluster, tmp_path: Path) -> None:
+def test_any_node_gives_a_verified_backup(filled: ProcessCluster, tmp_path: Path) -> None:
     found = set()
     for name, node in filled.nodes.items():
         saved = run("snapshot", "save", str(tmp_path / name), f"--endpoints={node.endpoint}")
         pattern = rf"Snapshot saved at .*{name}: (revision \d+, \d+ keys, .* MB), [\d.]+ s\n"
-        told = re.fullmatch(pattern, saved.stdout.decode())
-        assert told, saved
-        found.add(told[1])
-        assert told[1] in run("snapshot", "verify", str(tmp_path / name)).stdout.decode()
+        match = re.fullmatch(pattern, saved.stdout.decode())
+        assert match, saved
+        found.add(match[1])
+        assert match[1] in run("snapshot", "verify", str(tmp_path / name)).stdout.decode()
     assert len(found) == 1
 
 
-def test_a_terminal_shows_how_far_it_is(filled: ProcessCluster, tmp_path: Path) -> None:
+def test_a_terminal_shows_the_progress(filled: ProcessCluster, tmp_path: Path) -> None:
     ours, theirs = pty.openpty()
     words = command("snapshot", "save", str(tmp_path / "file"), f"--endpoints={filled.endpoints}")
     with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=theirs) as process:
@@ -82,7 +82,7 @@ def test_a_backup_goes_through_pipes_and_back(filled: ProcessCluster, tmp_path: 
     assert b"Wait out the longest TTL" in restored.stdout
 
 
-def test_nothing_looks_whole_when_the_pipe_breaks(filled: ProcessCluster, tmp_path: Path) -> None:
+def test_a_backup_into_a_broken_pipe_does_not_look_complete(filled: ProcessCluster, tmp_path: Path) -> None:
     words = command("snapshot", "save", "-", f"--endpoints={filled.endpoints}")
     with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         assert process.stdout is not None

@@ -40,7 +40,7 @@ def command(cluster: ProcessCluster, *words: str) -> tuple[float, str]:
     return time.monotonic() - started, done.stdout
 
 
-def test_a_stopped_node_in_the_list_holds_up_nobody(shared: ProcessCluster) -> None:
+def test_a_stopped_node_among_the_endpoints_delays_no_client(shared: ProcessCluster) -> None:
     shared.put("k", b"v")
     stopped, _ = shared.followers()
     shared.pause(stopped)

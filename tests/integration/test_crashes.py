@@ -36,12 +36,12 @@ def load_until(load: Load, count: int, end: Callable[[], object]) -> None:
 def test_kill_under_load_loses_nothing_acknowledged(node: NodeProcess) -> None:
     randomness = random.Random(7)
     load = Load(node.endpoint)
-    for life in range(5):
+    for restarts in range(5):
         node.start("--snapshot-count=500")
         load.check()
         load_until(load, randomness.randint(50, 1_000), node.kill)
         assert all(isinstance(error, OutcomeUnknown | ConnectionFailed) for error in load.errors), load.errors
-        assert [line["boot"] for line in node.events("node.identity.loaded")] == [life + 1]
+        assert [line["boot"] for line in node.events("node.identity.loaded")] == [restarts + 1]
     node.start()
     load.check()
     assert node.terminate() == 0

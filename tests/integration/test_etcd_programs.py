@@ -50,7 +50,7 @@ def test_while_nodes_are_killed(program: str, shared: ProcessCluster) -> None:
 
 
 def test_with_certificates_and_a_user(tmp_path: Path) -> None:
-    """Whenever the program connects to another node, its last token has ended."""
+    """Whenever the program connects to another node, its last token has expired."""
     cluster = SecuredCluster(tmp_path)
     try:
         cluster.start()

@@ -41,16 +41,16 @@ def cluster(shared: ProcessCluster) -> ProcessCluster:
 
 
 @define(eq=False)
-class AnswerThief:
+class ReplyDropper:
     """A relay between clients and one node.
 
-    While it steals, it passes requests and drops answers. Then it breaks the link.
+    With `is_dropping`, it passes requests and drops answers. Then it breaks the link.
     """
 
     target_port: int
     port: int = field(factory=free_port)
-    is_stealing: bool = False
-    stolen: int = 0
+    is_dropping: bool = False
+    dropped_bytes: int = 0
     connections: set[trio.CancelScope] = field(factory=set)
     token: trio.lowlevel.TrioToken | None = None
 
@@ -63,27 +63,27 @@ class AnswerThief:
             node = await trio.open_tcp_stream("127.0.0.1", self.target_port)
             async with node, trio.open_nursery() as nursery:
                 self.connections.add(nursery.cancel_scope)
-                nursery.start_soon(self._carry, client, node, False)
-                await self._carry(node, client, True)
+                nursery.start_soon(self._forward, client, node, False)
+                await self._forward(node, client, True)
                 nursery.cancel_scope.cancel()
         except* OSError:
             pass
         except* trio.BrokenResourceError:
             pass
 
-    async def _carry(self, source: trio.SocketStream, target: trio.SocketStream, is_answer: bool) -> None:
+    async def _forward(self, source: trio.SocketStream, target: trio.SocketStream, is_answer: bool) -> None:
         while data := await source.receive_some():
-            if is_answer and self.is_stealing:
-                self.stolen += len(data)
+            if is_answer and self.is_dropping:
+                self.dropped_bytes += len(data)
             else:
                 await target.send_all(data)
 
-    def stop_stealing(self) -> None:
-        """Stop stealing. Call this from another thread than the relay's."""
+    def stop_dropping(self) -> None:
+        """Stop dropping replies. Call this from another thread than the relay's."""
         trio.from_thread.run_sync(self._break_links, trio_token=self.token)
 
     def _break_links(self) -> None:
-        self.is_stealing = False
+        self.is_dropping = False
         for scope in self.connections:
             scope.cancel()
         self.connections.clear()
@@ -94,7 +94,7 @@ class Counters:
     """Clients in a thread. Each has one key, which its tasks put again and again."""
 
     endpoints: str
-    ports: dict[int, AnswerThief] = field(factory=dict)
+    ports: dict[int, ReplyDropper] = field(factory=dict)
     clients: int = 4
     tasks: int = 3
     acknowledged: dict[str, int] = field(factory=dict)
@@ -134,8 +134,8 @@ class Counters:
 
     async def _run(self) -> None:
         async with trio.open_nursery() as nursery:
-            for thief in self.ports.values():
-                nursery.start_soon(thief.run)
+            for dropper in self.ports.values():
+                nursery.start_soon(dropper.run)
             async with trio.open_nursery() as clients:
                 for number in range(self.clients):
                     clients.start_soon(self._client, f"once/{time.monotonic_ns()}/{number}")
@@ -178,15 +178,15 @@ def counting(counters: Counters, check_at: str, *, unknown_max: int = 0) -> Iter
 
 
 def test_lost_answers_lose_no_increment_and_double_none(cluster: ProcessCluster) -> None:
-    thieves = {node.client_port: AnswerThief(node.client_port) for node in cluster.nodes.values()}
-    endpoints = ",".join(f"127.0.0.1:{thief.port}" for thief in thieves.values())
-    with counting(Counters(endpoints, thieves), cluster.endpoints) as counters:
-        for thief in [*thieves.values()] * 2:
-            thief.is_stealing = True
+    droppers = {node.client_port: ReplyDropper(node.client_port) for node in cluster.nodes.values()}
+    endpoints = ",".join(f"127.0.0.1:{dropper.port}" for dropper in droppers.values())
+    with counting(Counters(endpoints, droppers), cluster.endpoints) as counters:
+        for dropper in [*droppers.values()] * 2:
+            dropper.is_dropping = True
             counters.wait_for(50)
-            thief.stop_stealing()
+            dropper.stop_dropping()
             counters.wait_for(50)
-    assert any(thief.stolen for thief in thieves.values())
+    assert any(dropper.dropped_bytes for dropper in droppers.values())
     cluster.check_agreement()
 
 
@@ -200,7 +200,7 @@ def test_leaders_that_die_between_append_and_answer_leave_nothing_unknown(cluste
     cluster.check_agreement()
 
 
-def test_a_follower_that_is_paused_with_forwarded_writes_inside(cluster: ProcessCluster) -> None:
+def test_writes_forwarded_by_a_paused_follower_are_answered_by_another_node(cluster: ProcessCluster) -> None:
     """Writes that it forwarded before are answered by another node.
 
     Writes that it still held arrive late, and are recognized.
@@ -263,7 +263,7 @@ def check_order(cluster: ProcessCluster, links: list[ClientConnection]) -> None:
             if batch:
                 for write, reply in zip(batch, ask(links[place], client, 1, batch), strict=True):
                     answers.setdefault(write[0], set()).add(tuple(reply[1:]))
-    assert all(len(told) == 1 for told in answers.values()), "each sending gets the answer of the first"
+    assert all(len(distinct) == 1 for distinct in answers.values()), "each sending gets the answer of the first"
     with coord.connect_sync(cluster.endpoints, timeout=TIMEOUT_S) as reader:
         pair = reader.get(key)
         assert pair is not None

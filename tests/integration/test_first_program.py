@@ -21,7 +21,7 @@ pytestmark = pytest.mark.slow
 TTL_S = 3
 
 
-def test_any_of_several_endpoints_will_do(shared: ProcessCluster) -> None:
+def test_any_of_several_endpoints_is_enough(shared: ProcessCluster) -> None:
     shared.put("some_key", b"some_value")
     shared[shared.leader()].kill()
     for seed in range(6):
@@ -45,7 +45,7 @@ def test_the_key_is_below_the_name_and_names_its_session(shared: ProcessCluster)
         assert (held.value, held.create_revision) == (b"me", lock.fence)
 
 
-def test_it_is_kept_alive_while_the_work_takes_long_and_the_leader_dies(shared: ProcessCluster) -> None:
+def test_a_lock_is_kept_alive_during_long_work_and_a_leader_failure(shared: ProcessCluster) -> None:
     leader = shared.leader()
     with (
         coord.connect_sync(shared.endpoints) as client,

@@ -51,8 +51,8 @@ def test_a_member_with_another_value_is_named_and_replaced(make_cluster: Callabl
     change_last_value(node, b"wrong")
     node.spawn()
 
-    told = cluster[leader].wait_for_event("state.check.failed")
-    assert told["members"] == [ids[name]]
+    event = cluster[leader].wait_for_event("state.check.failed")
+    assert event["members"] == [ids[name]]
     remedy = f"{name} differs from the others: replace it, then run 'coord alarm disarm'"
     until(lambda: remedy in cluster[leader].http("/readyz")[1], TIMEOUT_S, "the way out is told")
     with coord.connect_sync(cluster[leader].endpoint, timeout=TIMEOUT_S) as client:
@@ -77,7 +77,7 @@ def test_a_member_with_another_value_is_named_and_replaced(make_cluster: Callabl
     cluster.check_agreement()
 
 
-def test_the_first_release_is_left_out_and_hears_nothing_of_it(
+def test_a_member_of_the_first_release_is_skipped_and_gets_no_hash_check_message(
     make_cluster: Callable[..., ProcessCluster], tmp_path: Path
 ) -> None:
     """The first release closes the link at an unknown message. It may also replace the node that asked for reports."""
@@ -97,15 +97,15 @@ def test_the_first_release_is_left_out_and_hears_nothing_of_it(
         cluster[name].kill()
         cluster[name].start(environ=often)
         if (leader := cluster.leader()) != name:
-            told = cluster[leader].wait_for_event("state.check.passed")
-            assert len(told["members"]) >= 2
+            event = cluster[leader].wait_for_event("state.check.passed")
+            assert len(event["members"]) >= 2
         assert not cluster[name].events("peer.message.refused")
         TODAY.put_on(cluster[name])
         cluster[name].kill()
         cluster[name].start(environ=often)
         assert not any(node.events("state.check.failed") for node in cluster.nodes.values())
     until(
-        lambda: any(len(told["members"]) == 3 for told in cluster[cluster.leader()].events("state.check.passed")),
+        lambda: any(len(event["members"]) == 3 for event in cluster[cluster.leader()].events("state.check.passed")),
         TIMEOUT_S,
         "all three are compared, whatever release wrote their stores",
     )

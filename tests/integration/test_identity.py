@@ -30,7 +30,7 @@ def remedy(node: NodeProcess) -> str:
     return found
 
 
-def test_a_restart_is_the_same_member(cluster: ProcessCluster) -> None:
+def test_a_restarted_node_keeps_its_identity(cluster: ProcessCluster) -> None:
     before = {name: cluster.status(name).header.member_id for name in cluster.nodes}  # type: ignore[union-attr]
     cluster.stop()
     cluster.start()
@@ -51,9 +51,9 @@ def test_a_wiped_directory_is_refused_with_a_remedy_that_works(cluster: ProcessC
     cluster["n3"].kill()
     cluster.wipe("n3")
     cluster["n3"].spawn()
-    told = remedy(cluster["n3"])
-    assert "coord member remove" in told
-    assert "coord member add" in told
+    advice = remedy(cluster["n3"])
+    assert "coord member remove" in advice
+    assert "coord member add" in advice
     cluster.put("served meanwhile")
 
     cluster["n3"].cleanup()
@@ -133,7 +133,7 @@ def test_a_member_with_a_rolled_back_disk_does_not_vote(cluster: ProcessCluster,
         assert client.get("acknowledged/4") is not None
 
 
-def test_a_member_that_moved_is_told_how_the_others_learn_of_it(cluster: ProcessCluster) -> None:
+def test_a_member_at_a_new_address_logs_how_to_update_its_peer_url(cluster: ProcessCluster) -> None:
     """The others answer it, but call its old address. Without the message it would wait for a leader forever."""
     node = cluster["n3"]
     node.terminate()

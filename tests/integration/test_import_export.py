@@ -35,28 +35,28 @@ def test_settings_are_edited_as_text(node: NodeProcess, tmp_path: Path) -> None:
         _, text = run(node, "export", "--prefix", "cfg/")
         file = written(tmp_path / "cfg.jsonl", text.replace("red", "green").encode())
         revision = client.revision
-        status, told = run(node, "import", str(file), "--dry-run")
-        assert (status, told) == (0, "changed, cfg/color\n1 keys would be written, 1 are the same\n")
+        status, output = run(node, "import", str(file), "--dry-run")
+        assert (status, output) == (0, "changed, cfg/color\n1 keys would be written, 1 are the same\n")
         assert client.status().header.revision == revision
         assert run(node, "import", str(file))[0] == 0
         assert [pair.value for pair in client.range("cfg/", prefix=True)] == [b"green", b"\xff"]
 
 
-def test_all_that_etcd_had_comes_along(node: NodeProcess, tmp_path: Path) -> None:
+def test_all_data_of_an_etcd_snapshot_is_imported(node: NodeProcess, tmp_path: Path) -> None:
     node.start()
     file = written(tmp_path / "etcd.snapshot", real("3.5"))
     cut = written(tmp_path / "cut", real("3.5")[:50_000])
     with coord.connect_sync(node.endpoint) as client:
         client.put("app/color", b"red")
-        status, told = run(node, "import", str(cut))
-        assert (status, f"{cut} is cut off: it ends at byte 50000 of 106496" in told) == (1, True)
-        status, told = run(node, "import", str(file), "--dry-run", "-w", "json")
-        rows = {row["key"]: row["change"] for row in json.loads(told)["keys"]}
+        status, output = run(node, "import", str(cut))
+        assert (status, f"{cut} is cut off: it ends at byte 50000 of 106496" in output) == (1, True)
+        status, output = run(node, "import", str(file), "--dry-run", "-w", "json")
+        rows = {row["key"]: row["change"] for row in json.loads(output)["keys"]}
         assert (len(rows), rows["app/color"], rows["leased"], rows["alice"]) == (507, "changed", "new", "new user")
         assert len(list(client.range("", prefix=True))) == 1
-        status, told = run(node, "import", str(file))
+        status, output = run(node, "import", str(file))
         both = "503 keys, 1 leases, 3 users, 1 roles"
-        assert (status, f"The file has {both}. The cluster now has {both}." in told) == (0, True)
+        assert (status, f"The file has {both}. The cluster now has {both}." in output) == (0, True)
         assert "0 keys were written, 503 are the same" in run(node, "import", str(file))[1]
         (lease,) = client.leases()
         answer = client.lease_time_to_live(lease, keys=True)
@@ -83,7 +83,7 @@ def test_text_comes_from_a_named_pipe_and_from_powershell(node: NodeProcess, tmp
     assert run(node, "import", str(file)) == (0, "0 keys were written, 1 are the same\n")
 
 
-def test_a_lease_without_keys_comes_along(node: NodeProcess, tmp_path: Path) -> None:
+def test_a_lease_without_keys_is_imported(node: NodeProcess, tmp_path: Path) -> None:
     """A session that holds no lock at the moment has such a lease."""
     node.start()
     file = etcd_file(tmp_path / "etcd.snapshot", lease=[((7).to_bytes(8, "big"), write("Lease", [7, 600, 0]))])
@@ -91,9 +91,9 @@ def test_a_lease_without_keys_comes_along(node: NodeProcess, tmp_path: Path) -> 
     with coord.connect_sync(node.endpoint) as client:
         assert run(node, "import", str(file), "--dry-run")[0] == 0
         assert client.leases() == []
-        status, told = run(node, "import", str(file))
+        status, output = run(node, "import", str(file))
         assert client.lease_time_to_live(7).granted_ttl_s == 600
-        assert (status, "The cluster now has 1 keys, 1 leases, 0 users, 0 roles." in told) == (0, True)
+        assert (status, "The cluster now has 1 keys, 1 leases, 0 users, 0 roles." in output) == (0, True)
 
 
 def test_the_cluster_finishes_an_import_whose_command_and_node_were_killed(node: NodeProcess, tmp_path: Path) -> None:

@@ -62,11 +62,11 @@ def move(etcd: Side, ours: Side) -> None:
             running.kill()
     root.put("app/last")
     root.call("auth/user/changepw", name="alice", password="second")
-    status, told, error = run_here([*words, "--finish"], clean_environ(), b"")
+    status, output, error = run_here([*words, "--finish"], clean_environ(), b"")
     both = "2 keys, 2 leases, 2 users, 1 roles"
     assert (status, error) == (0, b""), error
-    assert f"The source has {both}. The cluster now has {both}.\n" in told.decode(), told
-    assert b"coord auth enable" in told
+    assert f"The source has {both}. The cluster now has {both}.\n" in output.decode(), output
+    assert b"coord auth enable" in output
     with coord.connect_sync(ours.endpoint, timeout=TIMEOUT_S) as client:
         assert [client.lease_time_to_live(lease, keys=True).keys for lease in leases] == [[b"app/leased"], []]
         assert sorted(client.leases()) == sorted(leases)
@@ -78,7 +78,7 @@ def move(etcd: Side, ours: Side) -> None:
 
 
 @pytest.mark.parametrize("kind", ["coord", pytest.param("etcd", marks=pytest.mark.conformance)])
-def test_keys_leases_users_and_roles_come_along(kind: str, tmp_path: Path) -> None:
+def test_keys_leases_users_and_roles_are_imported(kind: str, tmp_path: Path) -> None:
     with sides(tmp_path, kind, "coord") as (etcd, ours):
         move(etcd, ours)
 
@@ -105,7 +105,7 @@ def signalled(name: str, moment: object, words: list[str]) -> Iterator[subproces
             process.kill()
 
 
-def wait_told(process: subprocess.Popen[bytes], words: bytes) -> bytes:
+def wait_for_stderr(process: subprocess.Popen[bytes], words: bytes) -> bytes:
     """Return the next line of errors that has these words."""
     assert process.stderr is not None
     return next(line for line in process.stderr if words in line)
@@ -117,7 +117,7 @@ def put_many(side: Side, value: str = "x") -> None:
 
 
 def batch_of(side: Side) -> int:
-    """Return the lease of the batch that the mark names, or 0."""
+    """Return the lease of the batch that the checkpoint names, or 0."""
     checkpoints = side.call("kv/range", key=text("coord/mirror/")).get("kvs", ())
     return sum(Checkpoint.from_value(b64decode(checkpoint["value"])).batch for checkpoint in checkpoints)
 
@@ -192,7 +192,7 @@ def test_an_import_that_was_taken_over_cannot_commit_its_old_keys(tmp_path: Path
         assert ours.call("kv/range", key=text("many/000"))["kvs"][0]["version"] == "1"
 
 
-def test_a_follower_that_was_taken_over_leaves_the_batch_of_the_switch_alone(tmp_path: Path) -> None:
+def test_a_following_import_that_was_taken_over_leaves_the_final_batch_alone(tmp_path: Path) -> None:
     with sides(tmp_path, "coord", "coord") as (etcd, ours):
         etcd.put("leased", lease=etcd.call("lease/grant", TTL="600")["ID"])
         with signalled("KILL", "never", importing(etcd, ours)) as follower:
@@ -207,7 +207,7 @@ def test_a_follower_that_was_taken_over_leaves_the_batch_of_the_switch_alone(tmp
         assert counts(ours) == (1, 1, 0)
 
 
-def test_a_follower_whose_batch_has_ended_stores_it_again(tmp_path: Path) -> None:
+def test_a_following_import_whose_batch_has_ended_stores_it_again(tmp_path: Path) -> None:
     with sides(tmp_path, "coord", "coord") as (etcd, ours):
         put_many(etcd)
         with signalled("STOP", "commit", importing(etcd, ours)) as follower:
@@ -218,14 +218,14 @@ def test_a_follower_whose_batch_has_ended_stores_it_again(tmp_path: Path) -> Non
             assert follower.poll() is None
 
 
-def test_a_follower_outlasts_a_target_that_is_killed_after_the_commit(tmp_path: Path) -> None:
+def test_a_following_import_survives_a_target_that_is_killed_after_the_commit(tmp_path: Path) -> None:
     with sides(tmp_path, "coord", "coord") as (etcd, ours):
         put_many(etcd)
         with signalled("STOP", "wait", importing(etcd, ours, "--command-timeout=2s")) as follower:
             os.waitpid(follower.pid, os.WUNTRACED)
             ours.cluster["n1"].kill()
             follower.send_signal(signal.SIGCONT)
-            assert b"trying again" in wait_told(follower, b"not finished")
+            assert b"trying again" in wait_for_stderr(follower, b"not finished")
             ours.cluster["n1"].start()
             etcd.put("later")
             wait_equal(etcd, ours)
@@ -243,7 +243,7 @@ def test_a_mirror_can_make_the_first_copy(tmp_path: Path) -> None:
         assert ours.pairs() == copies
 
 
-def test_a_first_copy_begins_again_if_the_source_compacts_its_moment(tmp_path: Path) -> None:
+def test_a_first_copy_restarts_if_the_source_compacts_its_revision(tmp_path: Path) -> None:
     with sides(tmp_path, "coord", "coord") as (etcd, ours):
         # So many that the last ones are read after the first part is sent.
         for hundred in range(40):
@@ -253,13 +253,13 @@ def test_a_first_copy_begins_again_if_the_source_compacts_its_moment(tmp_path: P
             etcd.delete("00/")
             etcd.compact()
             follower.send_signal(signal.SIGCONT)
-            wait_told(follower, b"has compacted the moment")
+            wait_for_stderr(follower, b"has compacted the moment")
             wait_equal(etcd, ours)
         then = ours.call("kv/range", **interval("00/"), revision=ours.pairs()["01/00"]["create_revision"])
         assert "kvs" not in then, "nothing of the first try was ever there"
 
 
-def test_a_follower_waits_for_space_in_a_full_target(tmp_path: Path) -> None:
+def test_a_following_import_waits_for_space_in_a_full_target(tmp_path: Path) -> None:
     with sides(tmp_path, "coord", "coord") as (etcd, ours):
         put_many(etcd)
         alarm = {"alarm": "NOSPACE", "memberID": ours.call("maintenance/status")["header"]["member_id"]}
@@ -267,7 +267,7 @@ def test_a_follower_waits_for_space_in_a_full_target(tmp_path: Path) -> None:
             os.waitpid(follower.pid, os.WUNTRACED)
             ours.call("maintenance/alarm", action="ACTIVATE", **alarm)
             follower.send_signal(signal.SIGCONT)
-            wait_told(follower, b"database space exceeded; trying again")
+            wait_for_stderr(follower, b"database space exceeded; trying again")
             assert not ours.pairs()
             ours.call("maintenance/alarm", action="DEACTIVATE", **alarm)
             wait_equal(etcd, ours)

@@ -38,7 +38,7 @@ def test_a_leader_that_is_cut_off_is_replaced_and_follows_later(cluster: Process
     assert load.longest_gap_s < 6
 
 
-def test_a_follower_that_is_cut_off_disturbs_nobody(cluster: ProcessCluster) -> None:
+def test_a_follower_that_is_cut_off_does_not_disrupt_the_cluster(cluster: ProcessCluster) -> None:
     """PreVote: the follower does not raise the term while it is away, and deposes no leader when it returns."""
     leader, away = cluster.leader(), cluster.followers()[0]
     before = cluster.status(leader)
@@ -59,7 +59,7 @@ def test_a_link_that_fails_one_way_leaves_a_cluster_that_serves(cluster: Process
     leader, follower = cluster.leader(), cluster.followers()[0]
     source, target = (follower, leader) if direction == "to the leader" else (leader, follower)
     with loaded(cluster) as load:
-        cluster.proxies.spoil(source, target, SILENT)
+        cluster.proxies.set_link_fault(source, target, SILENT)
         time.sleep(FAULT_S)
         load.wait_for_writes(20)
         cluster.proxies.heal()
@@ -70,11 +70,11 @@ def test_slow_links_and_resets_in_the_middle_of_frames(cluster: ProcessCluster) 
     links = [(source, target) for source in cluster.nodes for target in cluster.nodes if source != target]
     with loaded(cluster) as load:
         for link in links:
-            cluster.proxies.spoil(*link, LinkFault(delay_s=0.02))
+            cluster.proxies.set_link_fault(*link, LinkFault(delay_s=0.02))
         load.wait_for_writes(20)
         for _ in range(8):
             link = randomness.choice(links)
-            cluster.proxies.spoil(*link, LinkFault(bytes_left=randomness.randrange(20_000)))
+            cluster.proxies.set_link_fault(*link, LinkFault(bytes_left=randomness.randrange(20_000)))
             time.sleep(0.1)
-            cluster.proxies.spoil(*link, HEALTHY)
+            cluster.proxies.set_link_fault(*link, HEALTHY)
         cluster.proxies.heal()

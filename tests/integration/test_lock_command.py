@@ -115,7 +115,7 @@ def lock_line(name: str) -> list[str]:
     return [name, f"--ttl={TTL_S}"]
 
 
-def test_the_command_knows_key_and_token(node: NodeProcess, client: BlockingClient) -> None:
+def test_the_command_gets_the_key_and_the_fencing_token(node: NodeProcess, client: BlockingClient) -> None:
     with Running(node, "env", *command('echo "$COORD_LOCK_KEY $COORD_LOCK_REV"; read line')) as running:
         key, token = running.line().split()
         assert key.startswith("env/")

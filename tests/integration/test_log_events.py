@@ -46,7 +46,7 @@ def test_the_log_events_of_a_failed_election(cluster: ProcessCluster) -> None:
     """A member that does not hear the living leader asks for votes in vain, and the refusals say why."""
     ids = member_ids(cluster)
     leader, deaf, other = roles(cluster)
-    cluster.proxies.spoil(leader, deaf, SILENT)
+    cluster.proxies.set_link_fault(leader, deaf, SILENT)
 
     lost = cluster[deaf].wait_for_event("raft.leader.lost", leader=ids[leader])
     assert lost["reason"]
@@ -117,7 +117,7 @@ def order_of(lines: list[dict[str, Any]], *names: str) -> list[str]:
     return list(dict.fromkeys(line["event"] for line in lines if line["event"] in names))
 
 
-def test_a_write_without_a_quorum_names_who_is_missing(cluster: ProcessCluster) -> None:
+def test_a_write_without_a_quorum_names_the_missing_members(cluster: ProcessCluster) -> None:
     leader, *others = roles(cluster)
     for name in others:
         cluster[name].kill()
@@ -164,15 +164,15 @@ def test_the_log_events_of_a_membership_change(cluster: ProcessCluster) -> None:
     every = [*old, new]
     member = coord_command(cluster, "member", "add", f"--peer-urls={new.peer_url}", "--learner", "n4").split()[1]
     for node in old:
-        told = node.wait_for_event("cluster.member.added", member=member, learner=True)
-        assert told["peer_urls"] == [new.peer_url]
+        event = node.wait_for_event("cluster.member.added", member=member, learner=True)
+        assert event["peer_urls"] == [new.peer_url]
         assert node.wait_for_event("raft.configuration.applied", learners=[member])["blank"] == [member]
 
     new.spawn()
     incarnation = new.wait_for_event("node.identity.loaded")["incarnation"]
     for node in every:
-        told = node.wait_for_event("cluster.member.published", member=member, name="n4", incarnation=incarnation)
-        assert told["client_urls"] == [f"http://{new.endpoint}"]
+        event = node.wait_for_event("cluster.member.published", member=member, name="n4", incarnation=incarnation)
+        assert event["client_urls"] == [f"http://{new.endpoint}"]
     leader.wait_for_event("raft.peer.replicating", peer=member)
     new.wait_for_event("raft.role.changed", to_role="learner")
     until(lambda: all(configured(node) == (ids, {member}) for node in every), EVENT_TIMEOUT_S, "a learner")

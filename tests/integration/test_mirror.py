@@ -110,7 +110,7 @@ def test_killed_at_any_moment_it_loses_and_doubles_nothing(two: Two) -> None:
     assert versions[0] == versions[1], "each put came once"
 
 
-def test_finishing_takes_leases_along_and_ends_the_mirror(two: Two) -> None:
+def test_finishing_copies_leases_and_ends_the_mirror(two: Two) -> None:
     source, target = two
     lease = source.call("lease/grant", TTL="600")["ID"]
     source.put("leased", lease=lease)

@@ -44,7 +44,7 @@ def two(started: Two) -> Two:
 def test_it_goes_on_after_each_side_was_down(two: Two, tmp_path: Path) -> None:
     source, target = two
     source.put("a")
-    with (tmp_path / "told").open("w") as told, mirror(source, target, stderr=told):
+    with (tmp_path / "told").open("w") as report, mirror(source, target, stderr=report):
         wait_equal(source, target)
         for side in (source, target):
             node = side.cluster["n1"]
@@ -60,7 +60,7 @@ def test_it_goes_on_after_each_side_was_down(two: Two, tmp_path: Path) -> None:
             until(
                 lambda: "both sides answer again" in (tmp_path / "told").read_text(), TIMEOUT_S, "the report of its end"
             )
-            told.truncate(0)
+            report.truncate(0)
 
 
 def test_the_lag_is_a_metric_that_grows_while_the_source_is_away(two: Two) -> None:
@@ -121,7 +121,7 @@ def test_keys_that_seldom_change_are_not_overtaken_by_a_compaction(two: Two) -> 
         until(lambda: checkpoint() >= last, TIMEOUT_S, "the checkpoint of the last revision")
 
 
-class Losing(Cluster):
+class LossyClient(Cluster):
     """Loses the answer of each fourth transaction, after it was applied."""
 
     count = 0
@@ -153,7 +153,7 @@ def make(two: Two) -> Iterator[Make]:
                 TxnLimits(4, 10_000),
                 lambda lease: pytest.fail(f"no import has left batch {lease}"),
                 owner,
-                lambda told: None,
+                lambda report: None,
             )
 
         yield make_one
@@ -165,7 +165,7 @@ def begin(mirror: Mirror) -> None:
 
 def test_a_lost_answer_doubles_nothing(two: Two, make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(engine, "RETRY_PAUSE_S", 0.01)
-    mirror = make("losing", Losing)
+    mirror = make("losing", LossyClient)
     begin(mirror)
     ended: list[str] = []
 

@@ -58,9 +58,9 @@ def test_each_side_has_its_own_tls_and_user_who_needs_few_permissions(tmp_path: 
                 until(lambda: client.get("app/2"), TIMEOUT_S, "a change")
             finally:
                 running.kill()
-            status, told, error = run_here([*words, "--finish"], clean_environ(), b"")
+            status, output, error = run_here([*words, "--finish"], clean_environ(), b"")
             assert status == 0, error
-            assert b"Both sides have the same keys: 2," in told
+            assert b"Both sides have the same keys: 2," in output
             assert [pair.key for pair in client.range("", prefix=True)] == [b"app/1", b"app/2"]
     finally:
         for node in nodes.values():

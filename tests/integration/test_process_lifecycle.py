@@ -100,31 +100,31 @@ def service_manager(path: Path) -> Iterator[socket.socket]:
         yield manager
 
 
-def test_systemd_hears_ready_watchdog_and_stopping(node: NodeProcess) -> None:
+def test_systemd_is_notified_of_ready_watchdog_and_stopping(node: NodeProcess) -> None:
     # The path of a socket has a short limit, which a test's directory may exceed.
     path = Path(f"/tmp/coord-notify-{os.getpid()}")
     try:
         with service_manager(path) as manager:
             node.start(environ={"NOTIFY_SOCKET": str(path), "WATCHDOG_USEC": "1000000"})
-            told: list[str] = []
+            notifications: list[str] = []
             deadline = time.monotonic() + READ_TIMEOUT_S
-            while told.count("WATCHDOG=1") < 3:
-                assert time.monotonic() < deadline, told
-                told += manager.recv(4096).decode().splitlines()
+            while notifications.count("WATCHDOG=1") < 3:
+                assert time.monotonic() < deadline, notifications
+                notifications += manager.recv(4096).decode().splitlines()
             assert node.terminate() == 0
-            while "STOPPING=1" not in told:
-                told += manager.recv(4096).decode().splitlines()
+            while "STOPPING=1" not in notifications:
+                notifications += manager.recv(4096).decode().splitlines()
     finally:
         path.unlink(missing_ok=True)
-    ready, watchdog, stopping = (told.index(what) for what in ("READY=1", "WATCHDOG=1", "STOPPING=1"))
+    ready, watchdog, stopping = (notifications.index(what) for what in ("READY=1", "WATCHDOG=1", "STOPPING=1"))
     assert ready < stopping
     assert watchdog < stopping
-    assert any(line.startswith("EXTEND_TIMEOUT_USEC=") for line in told[:ready]), "a long start is no hang"
-    assert told[ready + 1].startswith("STATUS=leader term=1 commit=")
-    assert told[-1] == "STATUS=stopping after SIGTERM"
+    assert any(line.startswith("EXTEND_TIMEOUT_USEC=") for line in notifications[:ready]), "a long start is no hang"
+    assert notifications[ready + 1].startswith("STATUS=leader term=1 commit=")
+    assert notifications[-1] == "STATUS=stopping after SIGTERM"
 
 
-def test_pages_over_http(node: NodeProcess) -> None:
+def test_health_and_metrics_are_served_over_http(node: NodeProcess) -> None:
     node.start()
     with coord.connect_sync(node.endpoint) as client:
         client.put("a", b"1")
@@ -168,7 +168,7 @@ def write_much(client: coord.BlockingClient) -> float:
     return slowest_s
 
 
-def test_a_client_that_never_reads_costs_bounded_memory_and_holds_up_nobody(node: NodeProcess) -> None:
+def test_a_client_that_never_reads_costs_bounded_memory_and_delays_no_other(node: NodeProcess) -> None:
     node.start("--quota-backend-bytes=0")
     with socket.socket() as deaf, coord.connect_sync(node.endpoint) as client:
         write_much(client)
@@ -192,7 +192,7 @@ def test_a_client_that_never_reads_costs_bounded_memory_and_holds_up_nobody(node
     assert node.terminate() == 0
 
 
-def test_a_half_open_handshake_and_garbage_end_alone(node: NodeProcess) -> None:
+def test_a_half_open_handshake_and_garbage_end_only_their_own_connections(node: NodeProcess) -> None:
     node.start()
     with socket.create_connection(("127.0.0.1", node.client_port)) as silent:
         silent.sendall(b"GET / HTTP/1.1\r\nHost: ")

@@ -19,7 +19,7 @@ FILES_MAX = 100
 FEW_FILES = ("sh", "-c", f'ulimit -n {FILES_MAX}; exec "$@"', "sh")
 
 
-def crowd(stack: ExitStack, endpoint: str) -> int:
+def connect_until_refused(stack: ExitStack, endpoint: str) -> int:
     """Connect until a client is turned away; return how many were let in."""
     for count in range(FILES_MAX):
         client = stack.enter_context(coord.connect_sync(endpoint, timeout=2))
@@ -32,12 +32,12 @@ def crowd(stack: ExitStack, endpoint: str) -> int:
     raise AssertionError("nobody was turned away")
 
 
-def test_clients_cannot_take_the_file_descriptors_of_the_log(node: NodeProcess) -> None:
+def test_clients_cannot_exhaust_the_file_descriptors_of_the_log(node: NodeProcess) -> None:
     node.wrapper = FEW_FILES
     node.start()
     with coord.connect_sync(node.endpoint, timeout=20) as client, ExitStack() as stack:
         client.put("a", b"1")
-        assert crowd(stack, node.endpoint) > FILES_MAX // 5
+        assert connect_until_refused(stack, node.endpoint) > FILES_MAX // 5
         value = bytes(1024 * 1024)
         for number in range(WAL_SEGMENT_BYTES // len(value) + 4):
             client.put(f"b{number % 8}", value)
@@ -48,7 +48,7 @@ def test_clients_cannot_take_the_file_descriptors_of_the_log(node: NodeProcess) 
     assert node.terminate() == 0
 
 
-def test_clients_cannot_take_the_links_between_members(make_cluster: MakeCluster) -> None:
+def test_clients_cannot_exhaust_the_file_descriptors_for_peer_links(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
     for node in cluster.nodes.values():
         node.wrapper = FEW_FILES
@@ -57,7 +57,7 @@ def test_clients_cannot_take_the_links_between_members(make_cluster: MakeCluster
     with coord.connect_sync(cluster[other].endpoint, timeout=20) as client, ExitStack() as stack:
         client.put("a", b"1")
         for node in cluster.nodes.values():
-            crowd(stack, node.endpoint)
+            connect_until_refused(stack, node.endpoint)
         cluster[follower].kill()
         # It becomes ready after the others have accepted it and sent it the writes.
         cluster[follower].start()

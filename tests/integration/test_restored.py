@@ -79,7 +79,7 @@ def test_a_restored_node_does_not_serve_beside_another_cluster(cluster: ProcessC
 
 @frozen
 class Held:
-    """A lock that its holder still believes to have."""
+    """A lock that its holder believes it still has."""
 
     key: bytes
     fence: int

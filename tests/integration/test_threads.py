@@ -32,7 +32,7 @@ TTL_S = 5
 
 
 @contextmanager
-def somebody_else(cluster: ProcessCluster) -> Iterator[BlockingClient]:
+def another_client(cluster: ProcessCluster) -> Iterator[BlockingClient]:
     with coord.connect_sync(cluster.endpoints, timeout=10) as client:
         yield client
 
@@ -48,8 +48,8 @@ def test_any_number_of_endpoints_of_which_some_are_down(shared: ProcessCluster) 
         assert not session.is_lost
 
 
-def test_the_name_is_the_users_and_the_unique_part_is_in_the_key(shared: ProcessCluster) -> None:
-    with somebody_else(shared) as client, client.session() as session:
+def test_the_key_of_a_lock_is_its_name_and_its_lease(shared: ProcessCluster) -> None:
+    with another_client(shared) as client, client.session() as session:
         before = {kv.key for kv in client.range("", prefix=True)}
         with session.lock("resource/1", value=b"mine") as lock:
             (kv,) = [kv for kv in client.range("", prefix=True) if kv.key not in before]
@@ -60,9 +60,9 @@ def test_the_name_is_the_users_and_the_unique_part_is_in_the_key(shared: Process
                 late.lock("resource/1", wait=0).__enter__()
 
 
-def test_a_lock_is_kept_over_fail_over_and_silence(shared: ProcessCluster) -> None:
+def test_a_lock_survives_failovers_and_paused_nodes(shared: ProcessCluster) -> None:
     """Leaders are killed, and nodes are paused, each for longer than the TTL."""
-    with somebody_else(shared) as client, client.session(ttl=TTL_S) as session, session.lock("kept") as lock:
+    with another_client(shared) as client, client.session(ttl=TTL_S) as session, session.lock("kept") as lock:
         fence = lock.fence
         for round_number in range(2):
             leader = shared.leader()
@@ -77,7 +77,7 @@ def test_a_lock_is_kept_over_fail_over_and_silence(shared: ProcessCluster) -> No
                 time.sleep(0.25)
             shared.resume(paused)
         assert lock.fence == fence
-        with somebody_else(shared) as other, other.session() as late:
+        with another_client(shared) as other, other.session() as late:
             with pytest.raises(LockTimeout):
                 late.lock("kept", wait=0).__enter__()
     shared.check_agreement()
@@ -110,7 +110,7 @@ def test_a_paused_process_finds_its_lock_lost_and_has_written_nothing(shared: Pr
         try:
             assert holder.stdout is not None
             fence = int(holder.stdout.readline())
-            with somebody_else(shared) as client:
+            with another_client(shared) as client:
                 until(lambda: client.get("paused by"), WAIT_S, "it writes")
                 holder.send_signal(signal.SIGSTOP)
                 with client.session() as session, session.lock("paused", wait=WAIT_S) as lock:

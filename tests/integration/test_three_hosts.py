@@ -24,14 +24,14 @@ def text(name: str) -> str:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_each_is_valid_unchanged(name: str) -> None:
+def test_each_sample_configuration_is_valid_unchanged(name: str) -> None:
     config = load({"config-file": name}, {}, text)
     assert config.name == name
     assert not config.unrecognized
     assert [member for member, _ in config.initial_cluster] == list(NAMES)
 
 
-def test_they_differ_only_in_name_and_address() -> None:
+def test_the_configurations_differ_only_in_name_and_address() -> None:
     one = text("n1")
     for number, name in enumerate(NAMES, start=1):
         host, shared = f'"http://10.0.0.{number}:', "initial-cluster = "
@@ -41,7 +41,7 @@ def test_they_differ_only_in_name_and_address() -> None:
         assert tomllib.loads(text(name))["initial-cluster"] in next(line for line in mine if line.startswith(shared))
 
 
-def test_a_cluster_of_them_serves(make_cluster: Callable[..., ProcessCluster]) -> None:
+def test_the_configurations_start_a_working_cluster(make_cluster: Callable[..., ProcessCluster]) -> None:
     cluster = make_cluster()
     for name, node in cluster.nodes.items():
         node.flags += (f"--config-file={CONFIGS / name}.toml",)

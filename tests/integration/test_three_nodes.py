@@ -52,19 +52,19 @@ def test_killed_followers_and_leaders_cost_no_acknowledged_write(cluster: Proces
         for _ in range(2):
             leader = cluster.leader()
             survivors = [cluster[name] for name in cluster.followers()]
-            before = sum(map(prompt_campaigns, survivors))
+            before = sum(map(fast_elections, survivors))
             cluster[leader].kill()
             load.wait_for_writes(100)
             assert cluster.leader() != leader
-            assert sum(map(prompt_campaigns, survivors)) > before, "nobody waited for the election timeout"
+            assert sum(map(fast_elections, survivors)) > before, "nobody waited for the election timeout"
             cluster[leader].start()
             followed = cluster.status(leader)
             assert followed is not None
             assert followed.leader_id != followed.header.member_id, "it returns as a follower"
 
 
-def prompt_campaigns(node: NodeProcess) -> int:
-    """Return how often a node, in its current life, has noticed that the leader's process was gone."""
+def fast_elections(node: NodeProcess) -> int:
+    """Return how often a node, since its last start, has noticed that the leader's process was gone."""
     planned = node.events("raft.campaign.planned")
     return sum(line["reason"] == "the leader's port refuses connections" for line in planned)
 

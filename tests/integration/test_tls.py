@@ -230,7 +230,7 @@ def test_remote_clients_without_tls_need_an_explicit_setting_and_cause_a_warning
     assert refused.returncode != 0
     assert all(f"{url} can be reached from other machines without TLS" in refused.stderr for url in urls)
     node.start(*flags, "--insecure")
-    assert [told["url"] for told in node.events("config.bind.exposed")] == list(urls)
+    assert [event["url"] for event in node.events("config.bind.exposed")] == list(urls)
 
 
 def test_health_checks_need_no_certificate_and_cannot_reach_keys(node: NodeProcess, files: Files) -> None:
@@ -262,8 +262,8 @@ def test_a_revoked_member_is_cut_off(make_cluster: MakeCluster, files: Files) ->
     revoked.write_bytes(files.revoking(files.directory / "n3.crt"))
     until(lambda: cluster["n3"].http("/readyz")[0] == 503, 60, "n3 is alone")
     assert cluster.leader(besides="n3")
-    told = "the certificate of the other side was revoked (it is of "
-    until(lambda: any(line.get("reason", "").startswith(told) for line in cluster["n1"].log()), 60, "n1 says why")
+    reason = "the certificate of the other side was revoked (it is of "
+    until(lambda: any(line.get("reason", "").startswith(reason) for line in cluster["n1"].log()), 60, "n1 says why")
 
 
 def test_new_files_are_used_without_a_restart_and_wrong_ones_change_nothing(node: NodeProcess, files: Files) -> None:
@@ -271,8 +271,8 @@ def test_new_files_are_used_without_a_restart_and_wrong_ones_change_nothing(node
     with coord.connect_sync(node.endpoint, tls=files.tls) as open_before:
         open_before.put("k", b"1")
         (files.directory / "n1.key").write_bytes(files.issue("other", "127.0.0.1")[1].read_bytes())
-        told = node.wait_for_event("tls.files.refused")
-        assert "n1.key: this key does not belong to the certificate in" in told["reason"]
+        event = node.wait_for_event("tls.files.refused")
+        assert "n1.key: this key does not belong to the certificate in" in event["reason"]
         coord.connect_sync(node.endpoint, tls=files.tls).put("k", b"2")
         until(lambda: is_wrong(node) == "1", 15, "a metric shows it")
         assert "new files of certificates for clients are not used" in open_before.status().errors[0]
@@ -292,7 +292,7 @@ def test_a_new_certificate_that_has_expired_is_not_used(node: NodeProcess, files
     files.issue("n1", "127.0.0.1", ends=datetime.now(UTC) - timedelta(days=1))
     with coord.connect_sync(node.endpoint, tls=files.tls, timeout=10) as client:
         client.put("k", b"v")
-    assert any("n1.crt: it is not valid now" in told["reason"] for told in node.events("tls.files.refused"))
+    assert any("n1.crt: it is not valid now" in event["reason"] for event in node.events("tls.files.refused"))
 
 
 def test_members_may_call_with_a_second_certificate(make_cluster: MakeCluster, files: Files) -> None:
@@ -316,7 +316,7 @@ def is_wrong(node: NodeProcess) -> str:
 
 
 def test_new_files_heal_a_cluster_whose_certificates_have_all_expired(make_cluster: MakeCluster, files: Files) -> None:
-    """Each node was started after that day, so no link between them stands."""
+    """Each node was started after the expiry, so no link between them is open."""
     cluster, yesterday = make_cluster(), datetime.now(UTC) - timedelta(days=1)
     for node in cluster.nodes.values():
         node.ca_file = str(files.ca)
@@ -398,8 +398,8 @@ def test_the_expiry_of_a_certificate_is_announced(node: NodeProcess, files: File
     certificate, key = files.issue("short", "127.0.0.1", ends=soon)
     node.ca_file = str(files.ca)
     node.start(f"--listen-client-urls=https://{node.endpoint}", f"--cert-file={certificate}", f"--key-file={key}")
-    told = node.wait_for_event("tls.certificate.ending", used_for="clients")
-    assert told["days"] == 6
+    event = node.wait_for_event("tls.certificate.ending", used_for="clients")
+    assert event["days"] == 6
     with coord.connect_sync(node.endpoint, tls=files.tls) as client:
         assert client.status().errors == ["the certificate for clients expires in 6 days"]
     page = node.http("/metrics")[1]
@@ -407,20 +407,20 @@ def test_the_expiry_of_a_certificate_is_announced(node: NodeProcess, files: File
 
 
 def test_the_expiry_of_a_ca_is_announced(node: NodeProcess, files: Files) -> None:
-    """All certificates that it has signed end with it."""
+    """All certificates that it has signed expire with it."""
     issuer = make_ca(datetime.now(UTC) - timedelta(hours=12), 7)
     short = files.directory / "short.crt"
     short.write_bytes(issuer.certificate.public_bytes(Encoding.PEM))
     node.start(*files.flags(node.name), f"--trusted-ca-file={short}")
-    told = node.wait_for_event("tls.certificate.ending", used_for="authority of clients")
-    assert (told["file"], told["days"]) == (str(short), 6)
+    event = node.wait_for_event("tls.certificate.ending", used_for="authority of clients")
+    assert (event["file"], event["days"]) == (str(short), 6)
     with coord.connect_sync(node.endpoint) as client:
         assert client.status().errors == ["the CA for clients expires in 6 days"]
     assert 'coord_server_certificate_ends_at_seconds{used_for="authority of members"}' in node.http("/metrics")[1]
 
 
 def test_the_expiry_of_a_crl_is_announced_and_sighup_reads_a_new_one(node: NodeProcess, files: Files) -> None:
-    """An outdated list refuses everybody."""
+    """With an expired CRL, every certificate is refused."""
     revoked = files.directory / "revoked.crl"
     revoked.write_bytes(files.revoking(days=0.5))
     node.start(*files.flags(node.name), f"--peer-crl-file={revoked}")
@@ -474,7 +474,7 @@ def test_the_certificate_of_a_client_does_not_pass_for_a_new_member(node: NodePr
 
 
 @pytest.mark.parametrize(
-    ("flag", "told"),
+    ("flag", "reason"),
     [
         (
             "--peer-cert-allowed-cn=Member,other",
@@ -483,12 +483,12 @@ def test_the_certificate_of_a_client_does_not_pass_for_a_new_member(node: NodePr
         ("--peer-cert-allowed-hostname=members.example", "for n7.example: see --peer-cert-allowed-hostname"),
     ],
 )
-def test_only_allowed_names_pass_for_members(node: NodeProcess, files: Files, flag: str, told: str) -> None:
+def test_only_allowed_names_pass_for_members(node: NodeProcess, files: Files, flag: str, reason: str) -> None:
     """While a cluster moves to TLS, members without it are still taken."""
     node.start(*files.flags(node.name), flag, "--peer-tls=prefer")
-    with pytest.raises(LinkFailed, match=told):
+    with pytest.raises(LinkFailed, match=reason):
         greet(node, files, files.issue("alice", "n7.example", common_name="alice"), Purpose.MESSAGES)
-    assert told in node.events("peer.connection.refused")[-1]["reason"]
+    assert reason in node.events("peer.connection.refused")[-1]["reason"]
     member = files.issue("n7", "n7.example", "members.example", common_name="Member")
     assert isinstance(greet(node, files, member, Purpose.MESSAGES), Welcome)
     with urllib.request.urlopen(f"{node.peer_url}/version", timeout=30) as answer:
@@ -496,7 +496,7 @@ def test_only_allowed_names_pass_for_members(node: NodeProcess, files: Files, fl
 
 
 def test_a_client_ca_is_enough_to_require_client_certificates(node: NodeProcess, files: Files) -> None:
-    """It is so with etcd. As there, the name in a certificate is a user only with --client-cert-auth."""
+    """etcd does the same. As there, the name in a certificate is a user only with --client-cert-auth."""
     secured(node, files, f"--trusted-ca-file={files.ca}", "--audit")
     with pytest.raises(ConnectionFailed, match="this node wants a certificate from each client"):
         coord.connect_sync(node.endpoint, timeout=2, tls=files.tls).get("k")
@@ -506,7 +506,9 @@ def test_a_client_ca_is_enough_to_require_client_certificates(node: NodeProcess,
     assert node.wait_for_event("client.change.made")["user"] == ""
 
 
-def test_a_certificate_that_is_not_allowed_names_no_user_where_tls_is_optional(node: NodeProcess, files: Files) -> None:
+def test_a_client_certificate_that_is_not_allowed_is_refused_where_tls_is_optional(
+    node: NodeProcess, files: Files
+) -> None:
     allowed = "--client-cert-allowed-hostname=alice.example"
     node.start(*files.flags(node.name), f"--trusted-ca-file={files.ca}", "--client-cert-auth", allowed)
     with pytest.raises(ConnectionFailed, match=r"takes no certificate for bob\.example"):
@@ -535,7 +537,7 @@ def test_nodes_make_their_own_certificates(make_cluster: MakeCluster) -> None:
 
 
 @pytest.mark.parametrize("kind", ["P-521", "RSA with more than 2048 bits"])
-def test_a_slow_key_is_warned_of(node: NodeProcess, files: Files, kind: str) -> None:
+def test_a_slow_key_type_causes_a_warning(node: NodeProcess, files: Files, kind: str) -> None:
     certificate, key = files.issue("slow", "127.0.0.1")
     assert read_certificate(str(certificate), str(key)).slow_key == ""  # type: ignore[union-attr]
     files.change_key(certificate, key, rsa.generate_private_key(65537, 2048))

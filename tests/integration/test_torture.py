@@ -19,7 +19,7 @@ from .cluster import NodeProcess
 from .load import ClusterLoad
 from .processes import ProcessCluster
 from .soak.run import soak
-from .torturer import Torturer
+from .torturer import FaultInjector
 
 pytestmark = pytest.mark.torture
 
@@ -33,12 +33,12 @@ MakeCluster = Callable[..., ProcessCluster]
 def test_rounds_of_every_fault(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3, "--snapshot-count=500", has_proxies=True)
     cluster.start()
-    torturer = Torturer(cluster, random.Random(SEED))
+    injector = FaultInjector(cluster, random.Random(SEED))
     for number in range(ROUNDS):
         if number % ROUNDS_PER_CHECK == 0:
             load = ClusterLoad(cluster.endpoints)
             load.start()
-        print(f"SEED={SEED}, round {number}: {torturer.harm()}")
+        print(f"SEED={SEED}, round {number}: {injector.inject()}")
         if (number + 1) % ROUNDS_PER_CHECK == 0:
             load.wait_for_writes(50, 30)
             load.stop()

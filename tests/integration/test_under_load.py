@@ -34,7 +34,7 @@ USER, PASSWORD = "app", "secret"
 
 
 @define
-class Crowd:
+class Writers:
     """Each client writes new keys, and notes those that were acknowledged."""
 
     cluster: ProcessCluster
@@ -106,21 +106,21 @@ class Crowd:
 
 
 @contextmanager
-def writing(crowd: Crowd) -> Iterator[None]:
+def writing(writers: Writers) -> Iterator[None]:
     threads = []
-    for kind, number in ((crowd.as_own, OWN), (crowd.as_grpc, OF_ETCD), (crowd.as_json, OF_ETCD)):
+    for kind, number in ((writers.as_own, OWN), (writers.as_grpc, OF_ETCD), (writers.as_json, OF_ETCD)):
         for name in (f"{kind.__name__}-{place}" for place in range(number)):
-            crowd.written[name] = []
+            writers.written[name] = []
             threads.append(threading.Thread(target=kind, args=(name,)))
             threads[-1].start()
     try:
-        crowd.go_on()
+        writers.go_on()
         yield
     finally:
-        crowd.is_over.set()
+        writers.is_over.set()
         for thread in threads:
             thread.join()
-    assert crowd.errors == []
+    assert writers.errors == []
 
 
 def shown_by(endpoint: str, files: Files) -> bytes | None:
@@ -138,27 +138,27 @@ def test_clients_do_not_notice_authentication_new_certificates_restarts_or_a_bac
         node.ca_file = str(files.ca)
         node.flags = (*node.flags, *files.flags(node.name), f"--listen-client-urls=https://{node.endpoint}")
     cluster.start()
-    crowd = Crowd(cluster, files)
-    with crowd.connect("root", "top") as root:
+    writers = Writers(cluster, files)
+    with writers.connect("root", "top") as root:
         root.role_add("app")
         root.role_grant("app", "readwrite", "app/", prefix=True)
         for name, password, role in (("root", "top", "root"), (USER, PASSWORD, "app"), ("bob", "old", "app")):
             root.user_add(name, password)
             root.user_grant(name, role)
-        with writing(crowd):
+        with writing(writers):
             root.auth_enable()
-            crowd.go_on()
+            writers.go_on()
             root.user_password("bob", "new")
             before = {node.endpoint: shown_by(node.endpoint, files) for node in cluster.nodes.values()}
             for name in cluster.nodes:
                 files.flags(name)
             until(lambda: all(shown_by(at, files) != old for at, old in before.items()), 60, "new certificates")
             for node in cluster.nodes.values():
-                crowd.go_on()
+                writers.go_on()
                 assert node.terminate() == 0
                 node.start()
             saving = f"snapshot save {tmp_path / 'backup'} --user=root:top --cacert={files.ca}"
             assert run(cluster["n2"], saving)[0] == 0
-            crowd.go_on()
+            writers.go_on()
         stored = {pair.key for pair in root.range("app/", prefix=True, keys_only=True)}
-    assert stored >= {key for keys in crowd.written.values() for key in keys}
+    assert stored >= {key for keys in writers.written.values() for key in keys}

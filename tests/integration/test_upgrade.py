@@ -48,8 +48,8 @@ def write(client: coord.BlockingClient, name: str) -> int:
     return client.put(f"{name}/last", bytes(100_000))
 
 
-def test_a_data_directory_of_an_earlier_release_opens_whole_and_goes_back(node: NodeProcess, earlier: Release) -> None:
-    """Each life is killed, so the next life, of the other release, finds log entries that the store lacks."""
+def test_a_data_directory_is_upgraded_and_downgraded_without_loss(node: NodeProcess, earlier: Release) -> None:
+    """Each run is killed, so the next run, of the other release, finds log entries that the store lacks."""
     earlier.put_on(node)
     node.start()
     with coord.connect_sync(node.endpoint, timeout=TIMEOUT_S) as client:
@@ -102,7 +102,7 @@ def test_a_cluster_is_upgraded_node_by_node_and_back_again(make_cluster: MakeClu
 
 
 @pytest.mark.parametrize(("name", "version"), [("0.1", 1), ("0.2", 2)])
-def test_the_command_leads_through_an_upgrade_and_back(
+def test_the_command_guides_an_upgrade_and_a_downgrade(
     make_cluster: MakeCluster, tmp_path: Path, name: str, version: int
 ) -> None:
     """Following each step of `coord upgrade` leads from an earlier release to today's, and back again."""
@@ -114,34 +114,34 @@ def test_the_command_leads_through_an_upgrade_and_back(
     environ = clean_environ(COORD_ENDPOINTS=cluster.endpoints, COORD_COMMAND_TIMEOUT="60s")
 
     def upgrade(line: str) -> tuple[int, str]:
-        status, told, stderr = run_here(["upgrade", *line.split()], environ)
-        return status, (told + stderr).decode()
+        status, output, stderr = run_here(["upgrade", *line.split()], environ)
+        return status, (output + stderr).decode()
 
-    def replace_as_told(release: Release, *flags: str) -> None:
+    def replace_as_advised(release: Release, *flags: str) -> None:
         to = " ".join(flags)
         for left in (3, 2, 1):
-            status, told = upgrade(f"status {to}")
-            found = re.search(r"next: install coord [0-9.]+ on (n\d)(, then on .*)?;", told)
-            assert status == 1, told
-            assert found is not None, told
-            assert len(re.findall(r"n\d", found.group())) == left, told
+            status, output = upgrade(f"status {to}")
+            found = re.search(r"next: install coord [0-9.]+ on (n\d)(, then on .*)?;", output)
+            assert status == 1, output
+            assert found is not None, output
+            assert len(re.findall(r"n\d", found.group())) == left, output
             until(lambda: upgrade(f"check {to}")[0] == 0, LEADER_TIMEOUT_S, "that nothing is in the way")
             replace(cluster, found.group(1), release)
 
     assert ("needs coord 0.2 (unknown method 55)" if version == 1 else "cluster version 2") in upgrade("finish")[1]
-    replace_as_told(TODAY)
-    status, told = upgrade("status")
-    assert (status, "next: 'coord upgrade finish'" in told) == (1, True), told
-    status, told = upgrade("finish")
-    assert (status, told.splitlines()[0]) == (0, "cluster version 3 (coord 0.3)"), told
+    replace_as_advised(TODAY)
+    status, output = upgrade("status")
+    assert (status, "next: 'coord upgrade finish'" in output) == (1, True), output
+    status, output = upgrade("finish")
+    assert (status, output.splitlines()[0]) == (0, "cluster version 3 (coord 0.3)"), output
     assert upgrade("status")[0] == 0
     cluster.put("written by", b"today")
 
-    status, told = upgrade(f"check --to {name}")
-    assert (status, told.count(f"'coord upgrade lower --to {name}'")) == (1, 4), told
-    status, told = upgrade(f"lower --to {name}")
-    assert (status, told.splitlines()[0]) == (0, f"cluster version {version} (coord {name})"), told
-    replace_as_told(earlier, "--to", name)
+    status, output = upgrade(f"check --to {name}")
+    assert (status, output.count(f"'coord upgrade lower --to {name}'")) == (1, 4), output
+    status, output = upgrade(f"lower --to {name}")
+    assert (status, output.splitlines()[0]) == (0, f"cluster version {version} (coord {name})"), output
+    replace_as_advised(earlier, "--to", name)
     assert upgrade(f"status --to {name}")[0] == 0
     cluster.check_agreement()
 

@@ -39,7 +39,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     node = NodeProcess(tmp_path_factory.mktemp("node"), flags=("--audit",))
     try:
         node.start()
-        for line, told in (
+        for line, output in (
             ("user add root:top", "User root created"),
             ("user add alice:secret", "User alice created"),
             ("role add app", "Role app created"),
@@ -49,7 +49,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
             ("auth enable", "Authentication Enabled"),
             ("--user root:top put app/1 one", "OK"),
         ):
-            assert run(node, line) == (0, f"{told}\n"), line
+            assert run(node, line) == (0, f"{output}\n"), line
         yield node
     finally:
         node.cleanup()
@@ -64,27 +64,27 @@ def run(node: NodeProcess, line: str, stdin: bytes = b"") -> tuple[int, str]:
 
 def test_the_command_line_logs_in_and_names_a_missing_permission(node: NodeProcess) -> None:
     assert run(node, "--user=alice:secret get app/1") == (0, "app/1\none\n")
-    status, told = run(node, "get app/1")
-    assert (status, told.splitlines()[0]) == (1, "Error: etcdserver: user name is empty")
-    assert "--user" in told
-    status, told = run(node, "get app/1 --user alice --password wrong")
-    assert (status, told.splitlines()[0]) == (
+    status, output = run(node, "get app/1")
+    assert (status, output.splitlines()[0]) == (1, "Error: etcdserver: user name is empty")
+    assert "--user" in output
+    status, output = run(node, "get app/1 --user alice --password wrong")
+    assert (status, output.splitlines()[0]) == (
         2,
         "Error: etcdserver: authentication failed, invalid user ID or password",
     )
-    status, told = run(node, "--user=alice:secret get secret")
-    assert (status, told.splitlines()[0]) == (1, f"Error: {DENIED}: user 'alice': it may not read 'secret'")
+    status, output = run(node, "--user=alice:secret get secret")
+    assert (status, output.splitlines()[0]) == (1, f"Error: {DENIED}: user 'alice': it may not read 'secret'")
 
 
 def test_the_command_line_shows_users_and_roles_as_etcdctl_does(node: NodeProcess) -> None:
-    for line, told in (
+    for line, output in (
         ("user list", "alice\nroot\n"),
         ("user get alice", "User: alice\nRoles: app\n"),
         ("role get app", "Role app\nKV Read:\n\t[app/, app0) (prefix app/)\nKV Write:\n\t[app/, app0) (prefix app/)\n"),
         ("role get root", "Role root\nKV Read:\n\t[, <open ended>\nKV Write:\n\t[, <open ended>\n"),
         ("auth status", "Authentication Status: true\nAuthRevision: 7\n"),
     ):
-        assert run(node, f"--user=root:top {line}") == (0, told)
+        assert run(node, f"--user=root:top {line}") == (0, output)
 
 
 def test_both_clients_log_in_and_hold_locks(node: NodeProcess) -> None:
@@ -133,7 +133,7 @@ def call(channel: grpc.Channel, method: str, *fields: Any, gives: str = "RangeRe
     return read(gives, channel.unary_unary(path)(write(takes, fields), timeout=30, metadata=metadata))
 
 
-def test_etcd_s_clients_get_a_token_that_outlives_a_restart(node: NodeProcess) -> None:
+def test_etcd_clients_get_a_token_that_outlives_a_restart(node: NodeProcess) -> None:
     with grpc.insecure_channel(node.endpoint) as channel:
         _, token = call(channel, "Auth/Authenticate", "alice", "secret", gives="AuthenticateResponse")
         assert call(channel, "KV/Range", b"app/1", token=token)[1][0][4] == b"one"
@@ -168,7 +168,7 @@ def token_of_alice(node: NodeProcess) -> str:
     return str(ask(node, "auth/authenticate", {"name": "alice", "password": "secret"})[1]["token"])
 
 
-def test_json_takes_the_token_too(node: NodeProcess) -> None:
+def test_the_json_gateway_accepts_the_token_too(node: NodeProcess) -> None:
     token = token_of_alice(node)
     for header in (token, f"Bearer {token}"):
         assert ask(node, "kv/range", {"key": "YXBwLzE="}, header)[1].get("count") == "1"
@@ -217,12 +217,12 @@ def test_a_watch_ends_when_its_permission_is_revoked(node: NodeProcess) -> None:
 def test_the_backup_job_has_a_user_of_its_own(node: NodeProcess, tmp_path: Path) -> None:
     for line in ("user add saver:s", "user grant-role saver backup"):
         assert run(node, f"--user=root:top {line}")[0] == 0
-    status, told = run(node, f"--user=saver:s snapshot save {tmp_path / 'all.snapshot'}")
-    assert (status, told.split(":")[0]) == (0, f"Snapshot saved at {tmp_path / 'all.snapshot'}")
+    status, output = run(node, f"--user=saver:s snapshot save {tmp_path / 'all.snapshot'}")
+    assert (status, output.split(":")[0]) == (0, f"Snapshot saved at {tmp_path / 'all.snapshot'}")
     for line in ("put app/1 x", "del secret", "compaction 2", "member remove 1", "user add other:x", "alarm disarm"):
-        status, told = run(node, f"--user=saver:s {line}")
+        status, output = run(node, f"--user=saver:s {line}")
         assert status, line
-        assert "permission denied: user 'saver'" in told, line
+        assert "permission denied: user 'saver'" in output, line
     assert run(node, f"--user=alice:secret snapshot save {tmp_path / 'none'}")[0] == 1
 
 
@@ -233,8 +233,8 @@ def test_a_password_changes_without_a_gap(node: NodeProcess) -> None:
     assert run(node, "--user=root:top user get carol")[1].splitlines()[2] == "Old password: not used lately"
     for password in ("old", "new"):
         assert run(node, f"--user=carol:{password} get app/1")[0] == 0
-    told = run(node, "--user=root:top user get carol")[1].splitlines()[2]
-    assert re.fullmatch(r"Old password: coord from 127\.0\.0\.1 at n1, \d+ s ago", told)
+    output = run(node, "--user=root:top user get carol")[1].splitlines()[2]
+    assert re.fullmatch(r"Old password: coord from 127\.0\.0\.1 at n1, \d+ s ago", output)
     with coord.connect_sync(node.endpoint, user="carol", password="old", name="app") as late:
         late.put("app/2", b"x")
         assert "app from 127.0.0.1 at n1;" in run(node, "--user=root:top user get carol")[1]
@@ -258,19 +258,19 @@ def test_a_lost_root_password_is_reset_on_the_host(node: NodeProcess) -> None:
 
 def test_the_node_can_read_a_new_root_password_that_came_by_sudo(tmp_path: Path) -> None:
     """Only root can give a file away. For other users, this shows that the command still works."""
-    identity, told = tmp_path / "identity", tmp_path / RESET_FILE
+    identity, reset_file = tmp_path / "identity", tmp_path / RESET_FILE
     identity.touch()
     os.chown(identity, os.geteuid() or 12_345, -1)
     with ThreadPoolExecutor(1) as thread:
         line = ["auth", "reset-root", f"--data-dir={tmp_path}", "--interactive=false"]
         command = thread.submit(run_here, line, clean_environ(), b"found\n")
-        until(told.exists, 30, "the command leaves the hash")
-        owner = told.stat().st_uid
-        told.unlink()
+        until(reset_file.exists, 30, "the command leaves the hash")
+        owner = reset_file.stat().st_uid
+        reset_file.unlink()
     assert (command.result()[0], owner) == (0, identity.stat().st_uid)
 
 
-def test_the_log_says_who_changed_what_and_no_secret(node: NodeProcess) -> None:
+def test_the_audit_log_names_the_user_of_each_change_and_no_secret(node: NodeProcess) -> None:
     run(node, "--user=alice:secret put app/audited hidden-value")
     run(node, "--user=alice:secret put other hidden-value")
     done, refused = node.events("client.change.made")[-2:]
@@ -284,7 +284,7 @@ def test_the_log_says_who_changed_what_and_no_secret(node: NodeProcess) -> None:
     assert (status, node.events("client.write.denied")[-1]["reason"]) == (1, "etcdserver: user name is empty")
 
 
-def test_operators_see_whom_auth_would_keep_out(tmp_path: Path) -> None:
+def test_auth_check_lists_the_clients_that_authentication_would_refuse(tmp_path: Path) -> None:
     node = NodeProcess(tmp_path)
     try:
         node.start()
@@ -298,21 +298,21 @@ def test_operators_see_whom_auth_would_keep_out(tmp_path: Path) -> None:
         ):
             stranger.put("a", b"1")
             alice.put("a", b"2")
-            status, told = run(node, "auth check")
-            assert (status, "old-app from 127.0.0.1 at n1\n" in told, "new-app" in told) == (1, True, False)
+            status, output = run(node, "auth check")
+            assert (status, "old-app from 127.0.0.1 at n1\n" in output, "new-app" in output) == (1, True, False)
             call(channel, "KV/Put", b"a", b"3", gives="PutResponse")
             assert "gRPC from 127.0.0.1 at n1\n" in run(node, "auth check")[1]
             with pytest.raises(grpc.RpcError, match="authentication is not enabled"):
                 call(channel, "Auth/Authenticate", "alice", "secret", gives="AuthenticateResponse")
             assert "gRPC" not in run(node, "auth check")[1], "it will log in when authentication is enabled"
-        status, told = run(node, "auth check")
-        assert (status, told.splitlines()[0]) == (0, "nobody is connected without a user, but these were lately:")
-        assert re.search(r"old-app from 127\.0\.0\.1 at n1, \d+ s ago", told)
+        status, output = run(node, "auth check")
+        assert (status, output.splitlines()[0]) == (0, "nobody is connected without a user, but these were lately:")
+        assert re.search(r"old-app from 127\.0\.0\.1 at n1, \d+ s ago", output)
     finally:
         node.cleanup()
 
 
-def test_a_full_disk_for_the_log_stops_nobody_and_is_counted(tmp_path: Path) -> None:
+def test_a_full_disk_for_the_log_blocks_no_client_and_is_counted(tmp_path: Path) -> None:
     node = NodeProcess(tmp_path, flags=("--audit",), wrapper=("sh", "-c", 'exec "$@" 2>/dev/full', "sh"))
     try:
         node.start()
@@ -325,7 +325,7 @@ def test_a_full_disk_for_the_log_stops_nobody_and_is_counted(tmp_path: Path) -> 
         node.cleanup()
 
 
-def test_a_strict_audit_refuses_writes_while_nobody_reads_the_log(tmp_path: Path) -> None:
+def test_a_strict_audit_refuses_writes_while_the_log_is_not_read(tmp_path: Path) -> None:
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
     node = NodeProcess(tmp_path, flags=("--audit", "--audit-strict"), wrapper=("sh", "-c", f'exec "$@" 2>{pipe}', "sh"))

@@ -1,4 +1,4 @@
-"""Users at three real nodes: a lost root password, a crowd that logs in, and tokens that outlive every process."""
+"""Authentication on three real nodes: a lost root password, many logins at once, and tokens that outlive restarts."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster
         yield cluster
 
 
-def test_a_crowd_logs_in_while_others_write(cluster: ProcessCluster) -> None:
+def test_many_clients_log_in_while_others_write(cluster: ProcessCluster) -> None:
     """A password costs 60 ms of a core. So many at once have stopped clusters elsewhere."""
     changes = {name: _metric(cluster, name, "coord_server_leader_changes_seen_total") for name in cluster.nodes}
     with (
@@ -58,7 +58,7 @@ def test_a_crowd_logs_in_while_others_write(cluster: ProcessCluster) -> None:
         assert _metric(cluster, name, "coord_server_leader_changes_seen_total") == before
 
 
-def test_a_token_outlives_the_process_that_gave_it(cluster: ProcessCluster) -> None:
+def test_a_token_outlives_the_process_that_issued_it(cluster: ProcessCluster) -> None:
     with grpc.insecure_channel(cluster["n1"].endpoint) as channel:
         _, token = call(channel, "Auth/Authenticate", "ann", "old", gives="AuthenticateResponse")
     for name in cluster.nodes:
@@ -69,7 +69,7 @@ def test_a_token_outlives_the_process_that_gave_it(cluster: ProcessCluster) -> N
             call(channel, "KV/Put", b"a", b"1", gives="PutResponse", token=token)
 
 
-def test_a_lost_root_password_is_set_on_one_host_and_works_at_all(cluster: ProcessCluster) -> None:
+def test_a_root_password_that_is_reset_on_one_host_works_on_all_members(cluster: ProcessCluster) -> None:
     with coord.connect_sync(cluster["n3"].endpoint, user="root", password="old") as root:
         root.user_list()
         reset = f"auth reset-root --data-dir={cluster['n2'].data} --interactive=false"

@@ -16,19 +16,19 @@ from .cluster import NodeProcess
 from .faults import CUT, HEALTHY, SILENT
 from .processes import ProcessCluster
 
-Harm = Callable[[], str]
+Fault = Callable[[], str]
 DISK_COPY = "old"
 """The copy of a node's data directory, beside it."""
 UNNOTICED = " (without effect)"
 
 
-class Torturer:
+class FaultInjector:
     """Causes one fault after the other in a cluster. Each is over before the next begins."""
 
     def __init__(self, cluster: ProcessCluster, randomness: random.Random) -> None:
         self.cluster = cluster
         self.randomness = randomness
-        self.harms = (
+        self.faults = (
             self.kill,
             self.kill_all,
             self.stop,
@@ -42,17 +42,20 @@ class Torturer:
         self.fired: Counter[str] = Counter()
         """How often each fault had an effect."""
 
-    def harm(self, harm: Harm | None = None) -> str:
+    def inject(self, fault: Fault | None = None) -> str:
         """Cause a fault, or any, and undo it; return its description."""
-        harm = harm or self.randomness.choice(self.harms)
+        fault = fault or self.randomness.choice(self.faults)
         ended = [node.log_path for node in self.cluster.nodes.values() if node not in self.cluster.running]
         assert not ended, f"a node has ended by itself: {ended}"
-        spoiled = self.cluster.proxies.spoiled
-        told = harm()
-        if harm in (self.isolate, self.one_way, self.slow, self.reset) and self.cluster.proxies.spoiled == spoiled:
-            told += UNNOTICED
-        self.fired[harm.__name__] += not told.endswith(UNNOTICED)
-        return told
+        faults_on_live_links = self.cluster.proxies.faults_on_live_links
+        description = fault()
+        if (
+            fault in (self.isolate, self.one_way, self.slow, self.reset)
+            and self.cluster.proxies.faults_on_live_links == faults_on_live_links
+        ):
+            description += UNNOTICED
+        self.fired[fault.__name__] += not description.endswith(UNNOTICED)
+        return description
 
     def victim(self) -> NodeProcess:
         if self.randomness.random() < 0.5:
@@ -101,7 +104,7 @@ class Torturer:
 
     def one_way(self) -> str:
         source, target = self.randomness.sample(sorted(self.cluster.nodes), 2)
-        self.cluster.proxies.spoil(source, target, self.randomness.choice((CUT, SILENT)))
+        self.cluster.proxies.set_link_fault(source, target, self.randomness.choice((CUT, SILENT)))
         self.last()
         self.cluster.proxies.heal()
         return f"spoil {source} to {target}"
@@ -109,7 +112,7 @@ class Torturer:
     def slow(self) -> str:
         delay_s = self.randomness.choice((0.01, 0.1, 0.3))
         for link in self._links():
-            self.cluster.proxies.spoil(*link, LinkFault(delay_s=delay_s))
+            self.cluster.proxies.set_link_fault(*link, LinkFault(delay_s=delay_s))
         self.last()
         self.cluster.proxies.heal()
         return f"slow by {delay_s}"
@@ -117,9 +120,9 @@ class Torturer:
     def reset(self) -> str:
         for _ in range(10):
             link = self.randomness.choice(self._links())
-            self.cluster.proxies.spoil(*link, LinkFault(bytes_left=self.randomness.randrange(50_000)))
+            self.cluster.proxies.set_link_fault(*link, LinkFault(bytes_left=self.randomness.randrange(50_000)))
             time.sleep(0.1)
-            self.cluster.proxies.spoil(*link, HEALTHY)
+            self.cluster.proxies.set_link_fault(*link, HEALTHY)
         return "reset in mid-frame"
 
     def disk_rollback(self) -> str:

@@ -23,7 +23,7 @@ EVERYTHING = (b"\0", b"\0")
 
 
 @define
-class Perfect:
+class PerfectServer:
     """A single server. Each call takes effect at one moment between its beginning and its end."""
 
     randomness: random.Random
@@ -129,10 +129,10 @@ def random_request(randomness: random.Random, tag: bytes) -> tuple[Kind, list[An
             return Kind.READ, [key], False
 
 
-def perfect(seed: int, calls: int = 120, clients: int = 5) -> Perfect:
+def perfect(seed: int, calls: int = 120, clients: int = 5) -> PerfectServer:
     """Return a random history with overlapping calls, some of which never get an answer."""
     randomness = random.Random(seed)
-    server = Perfect(randomness)
+    server = PerfectServer(randomness)
     sessions = [server.write(0, 0, [0, int(Op.REGISTER), None, []]).result for _ in range(clients)]
     numbers = [0] * clients
     open_calls: dict[int, tuple[Operation, Any]] = {}

@@ -18,7 +18,7 @@ from tests.simulation.faults import TTL_S, disturb
 NAME = "step"
 
 
-def test_a_dead_waiter_is_replaced_and_a_dead_participant_blocks_nobody() -> None:
+def test_a_dead_waiter_is_replaced_and_a_dead_participant_blocks_no_other() -> None:
     async def scenario(cluster: Cluster) -> None:
         log: list[str] = []
 

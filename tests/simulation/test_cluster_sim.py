@@ -61,7 +61,7 @@ def test_the_seeds_cover_the_common_events(reports: Reports) -> None:
 
 
 @pytest.mark.parametrize("seed", TWICE)
-def test_a_seed_plays_one_run(seed: int) -> None:
+def test_the_same_seed_gives_the_same_run(seed: int) -> None:
     """Law 10: a real clock, thread or source of randomness would make the two runs differ."""
     first, second = (run(seed, plan=plan(seed, 4.0)) for _ in range(2))
     assert first.digest == second.digest
@@ -75,11 +75,11 @@ def test_members_of_two_releases_work_together(seed: int) -> None:
     assert report.faults["other release"] or report.faults["change version"]
 
 
-def test_another_seed_plays_another_run() -> None:
+def test_another_seed_gives_another_run() -> None:
     assert run(1, plan=plan(1, 1.0)).digest != run(2, plan=plan(2, 1.0)).digest
 
 
-def test_the_command_plays_a_seed_and_prints_its_trace(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_command_runs_a_seed_and_prints_its_trace(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seed", "3", "--trace"]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert lines[-1].startswith("seed 3: ok")

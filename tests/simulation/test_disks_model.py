@@ -1,4 +1,4 @@
-"""S31 to S35: the model of disk rollbacks finds each fault of the protocol, and none where the protocol is right.
+"""S31 to S35: the model of disk rollbacks finds each bug planted in the protocol, and none where the protocol is right.
 
 `make model` runs larger searches.
 """
@@ -21,7 +21,7 @@ FOUND = {
 
 
 @pytest.mark.parametrize("fault", [fault for fault in Fault if fault is not Fault.NONE])
-def test_a_fault_is_found(fault: Fault) -> None:
+def test_a_bug_planted_in_the_protocol_is_found(fault: Fault) -> None:
     bounds, failure = FOUND[fault]
     result = search(bounds, fault)
     assert failure in result.failure
@@ -29,7 +29,7 @@ def test_a_fault_is_found(fault: Fault) -> None:
 
 
 @pytest.mark.parametrize("fault", [Fault.STALE_EVIDENCE, Fault.CONFIRMS_AT_ONCE, Fault.NEVER_COUNTS_AGAIN])
-def test_the_protocol_passes_where_a_fault_fails(fault: Fault) -> None:
+def test_the_correct_protocol_passes_within_the_same_bounds(fault: Fault) -> None:
     result = search(FOUND[fault][0])
     assert not result.failure, result.way
     assert result.states > 500

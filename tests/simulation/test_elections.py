@@ -108,7 +108,7 @@ def elect(seed: int, faults: int) -> None:
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-def test_no_two_lead_and_all_see_the_owners_in_order(seed: int) -> None:
+def test_there_is_one_owner_at_a_time_and_observers_see_them_in_order(seed: int) -> None:
     elect(seed, faults=5)
 
 

@@ -23,7 +23,7 @@ RARE = {
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
-def test_one_write(name: str) -> None:
+def test_each_scripted_scenario_passes(name: str) -> None:
     play(SCENARIOS[name], **OPTIONS.get(name, {}))
 
 
@@ -51,7 +51,7 @@ def test_the_seeds_cover_the_common_events(reports: Reports) -> None:
     assert not never, happened
 
 
-def test_a_seed_plays_one_run(reports: Reports) -> None:
+def test_the_same_seed_gives_the_same_run(reports: Reports) -> None:
     assert reports.of(played, 3).digest == played(3).digest
     assert reports.of(played, 3).digest != reports.of(played, 5).digest
 

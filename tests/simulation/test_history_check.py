@@ -11,7 +11,7 @@ from coord.protocol.ops import Op
 from coord.testing.checks.history import Kind, Operation, Outcome
 from coord.testing.checks.ledger import Ledger, LogDivergence
 from simulators.model.replay import replay
-from tests.simulation.histories import Perfect, perfect
+from tests.simulation.histories import PerfectServer, perfect
 
 SEEDS = range(12)
 
@@ -24,7 +24,7 @@ def test_a_perfect_history_is_accepted(seed: int) -> None:
     assert server.history.count(Kind.READ, Outcome.DONE) > 5
 
 
-def done(server: Perfect, kind: Kind, *ops: Op) -> list[Operation]:
+def done(server: PerfectServer, kind: Kind, *ops: Op) -> list[Operation]:
     found = [one for one in server.history.operations if one.kind is kind and one.is_done]
     return [one for one in found if not ops or one.request[1] in ops]
 
@@ -60,7 +60,7 @@ def test_a_stale_read_is_found_by_revisions_and_by_values(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_read_of_what_never_was_is_found(seed: int) -> None:
+def test_a_read_of_a_value_that_was_never_written_is_found(seed: int) -> None:
     server = perfect(seed)
     read = done(server, Kind.READ)[-1]
     read.result = [[[read.request[0], 2, 2, 1, 0, b"invented"]], False, 1]
@@ -77,7 +77,7 @@ def test_a_write_applied_twice_is_found() -> None:
 
 
 def test_an_exactly_once_write_may_be_in_the_log_twice() -> None:
-    server = Perfect(perfect(0).randomness)
+    server = PerfectServer(perfect(0).randomness)
     session = server.write(0, 0, [0, int(Op.REGISTER), None, []]).result
     operation = server.do("c", Kind.WRITE, [1, int(Op.PUT), None, [b"a", b"once"]], session)
     server.write(session, 1, operation.request)
@@ -86,7 +86,7 @@ def test_an_exactly_once_write_may_be_in_the_log_twice() -> None:
 
 
 def test_a_refused_write_that_happened_is_found() -> None:
-    server = Perfect(perfect(0).randomness)
+    server = PerfectServer(perfect(0).randomness)
     operation = server.call("c", Kind.WRITE, [0, int(Op.PUT), None, [b"a", b"x"]])
     server.act(operation)
     server.history.failed(operation, FailedPrecondition("etcdserver: no leader"), server.now)
@@ -94,7 +94,7 @@ def test_a_refused_write_that_happened_is_found() -> None:
 
 
 def test_a_write_of_unknown_outcome_may_have_happened_or_not() -> None:
-    server = Perfect(perfect(0).randomness)
+    server = PerfectServer(perfect(0).randomness)
     for value in (b"x", b"y"):
         operation = server.call("c", Kind.WRITE, [0, int(Op.PUT), None, [b"a", value]])
         if value == b"x":
@@ -105,7 +105,7 @@ def test_a_write_of_unknown_outcome_may_have_happened_or_not() -> None:
 
 
 def test_a_wrong_answer_is_found() -> None:
-    server = Perfect(perfect(0).randomness)
+    server = PerfectServer(perfect(0).randomness)
     session = server.write(0, 0, [0, int(Op.REGISTER), None, []]).result
     server.put(b"a", b"1")
     operation = server.do("c", Kind.WRITE, [1, int(Op.DELETE_RANGE), None, [b"a"]], session)
@@ -113,16 +113,16 @@ def test_a_wrong_answer_is_found() -> None:
     assert any("was answered wrongly" in what for what in server.check())
 
 
-def test_a_revision_that_is_not_its_own_is_found() -> None:
-    server = Perfect(perfect(0).randomness)
+def test_an_answer_with_a_wrong_revision_is_found() -> None:
+    server = PerfectServer(perfect(0).randomness)
     server.put(b"a", b"1")
     operation = server.put(b"a", b"2")
     operation.revision -= 1
     assert any("was answered wrongly" in what for what in server.check())
 
 
-def test_a_log_against_the_real_time_order_is_found() -> None:
-    server = Perfect(perfect(0).randomness)
+def test_a_log_that_violates_real_time_order_is_found() -> None:
+    server = PerfectServer(perfect(0).randomness)
     first, second = (
         server.call("c", Kind.WRITE, [0, int(Op.TXN), None, [[], [[int(Op.PUT), [key, key]]], []]])
         for key in (b"a", b"b")
@@ -136,7 +136,7 @@ def test_a_log_against_the_real_time_order_is_found() -> None:
 
 
 def test_a_local_read_may_be_old_but_not_older_than_its_client_has_seen() -> None:
-    server = Perfect(perfect(0).randomness)
+    server = PerfectServer(perfect(0).randomness)
     request = [b"\0", b"\0", 0, 0, 0, 0, True]
     server.put(b"a", b"1")
     old = server.model.read(request)

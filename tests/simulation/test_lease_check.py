@@ -10,15 +10,15 @@ from coord.protocol.ops import Op
 from coord.testing.checks.history import Kind, Operation, Outcome
 from simulators.checks.leases import LeaseDurations, check_durations, check_leases
 from simulators.model.replay import replay
-from tests.simulation.histories import Perfect
+from tests.simulation.histories import PerfectServer
 
 LEASE = 0xBEEF
 TTL_S = 10
 
 
-def scenario() -> Perfect:
+def scenario() -> PerfectServer:
     """Return a lease of ten seconds with two keys, granted at about 0 and renewed at 5."""
-    server = Perfect(random.Random(1))
+    server = PerfectServer(random.Random(1))
     server.do("holder", Kind.WRITE, [0, int(Op.LEASE_GRANT), None, [TTL_S, LEASE]])
     server.put(b"a", b"1", LEASE)
     server.put(b"b", b"2", LEASE)
@@ -27,11 +27,11 @@ def scenario() -> Perfect:
     return server
 
 
-def renew(server: Perfect) -> Operation:
+def renew(server: PerfectServer) -> Operation:
     return server.do("holder", Kind.RENEWAL, [LEASE])
 
 
-def problems(server: Perfect) -> list[str]:
+def problems(server: PerfectServer) -> list[str]:
     return check_leases(server.history, replay(server.ledger))
 
 
@@ -83,7 +83,7 @@ def test_a_lease_that_exists_is_not_reported_as_gone() -> None:
     assert any("before it was" in what for what in problems(server))
 
 
-def test_a_lease_that_never_was_is_not_renewed() -> None:
+def test_a_lease_that_was_never_granted_is_not_renewed() -> None:
     server = scenario()
     server.do("holder", Kind.RENEWAL, [77]).result = [[77, 5]]
     assert any("which never was" in what for what in problems(server))
@@ -98,12 +98,12 @@ def test_a_ttl_is_the_granted_one() -> None:
 # ---- how long they last (S23)
 
 
-def busy(ends: float, *changes: float, quiet: tuple[float, float] = (0.0, 0.0)) -> Perfect:
+def busy(ends: float, *changes: float, quiet: tuple[float, float] = (0.0, 0.0)) -> PerfectServer:
     """Return a cluster that commits all the time except in `quiet`, and whose leader changes at `changes`.
 
     It has a lease of 10 s, which is renewed at 0 and 5, and expires at `ends`.
     """
-    server = Perfect(random.Random(1))
+    server = PerfectServer(random.Random(1))
     server.do("holder", Kind.WRITE, [0, int(Op.LEASE_GRANT), None, [TTL_S, LEASE]])
     while server.now < ends:
         if server.now > 5.0 and server.history.count(Kind.RENEWAL, Outcome.DONE) == 0:
@@ -116,7 +116,7 @@ def busy(ends: float, *changes: float, quiet: tuple[float, float] = (0.0, 0.0)) 
     return server
 
 
-def durations(server: Perfect) -> LeaseDurations:
+def durations(server: PerfectServer) -> LeaseDurations:
     found = check_durations(server.history, replay(server.ledger), server.ledger)
     assert found.checked
     return found
@@ -154,12 +154,12 @@ def test_a_lease_that_never_ends_is_found() -> None:
     assert len(durations(server).found) == 1
 
 
-def test_nobody_counts_while_nothing_is_committed() -> None:
+def test_time_without_commits_does_not_count_against_a_lease() -> None:
     assert durations(busy(18.0, quiet=(7.0, 9.8))).found == []
     assert len(durations(busy(18.0, quiet=(2.0, 4.8))).found) == 1
 
 
-def test_a_lease_whose_holder_may_have_been_heard_later_is_not_checked() -> None:
+def test_a_lease_with_an_unanswered_renewal_is_not_checked() -> None:
     server = busy(17.0)
     server.call("holder", Kind.RENEWAL, [LEASE])
     assert check_durations(server.history, replay(server.ledger), server.ledger) == LeaseDurations()

@@ -70,16 +70,16 @@ ILLEGAL = {
 
 
 @pytest.mark.parametrize("name", LEGAL)
-def test_legal(name: str) -> None:
+def test_a_linearizable_history_is_accepted(name: str) -> None:
     assert search(LEGAL[name]) is Verdict.LEGAL
 
 
 @pytest.mark.parametrize("name", ILLEGAL)
-def test_illegal(name: str) -> None:
+def test_a_history_that_is_not_linearizable_is_rejected(name: str) -> None:
     assert search(ILLEGAL[name]) is Verdict.ILLEGAL
 
 
-def crowd(seed: int, calls: int = 200, clients: int = 8) -> list[Call]:
+def concurrent_history(seed: int, calls: int = 200, clients: int = 8) -> list[Call]:
     """Return a legal history of a register with overlapping calls. The outcome of two calls is unknown."""
     randomness = random.Random(seed)
     value: Value = None
@@ -102,7 +102,7 @@ def crowd(seed: int, calls: int = 200, clients: int = 8) -> list[Call]:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_two_hundred_calls_of_eight_clients_are_checked(seed: int) -> None:
-    calls = crowd(seed)
+    calls = concurrent_history(seed)
     assert search(calls) is Verdict.LEGAL
     calls.append(get(b"0", 10_000, 10_001))
     assert search(calls) is not Verdict.LEGAL

@@ -24,14 +24,14 @@ def played(seed: int, on: str) -> Report:
 
 @pytest.mark.parametrize("on", RUNS)
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_client_keeps_its_promises_whatever_fails(seed: int, on: str) -> None:
+def test_the_guarantees_of_a_client_hold_under_random_faults(seed: int, on: str) -> None:
     report = played(seed, on)
     assert report.found == []
     assert min(report.happened[name] for name in ("writes done", "writes cancelled", "locks owned", "items taken")) > 5
 
 
 @pytest.mark.parametrize("on", RUNS)
-def test_a_seed_plays_one_run(on: str) -> None:
+def test_the_same_seed_gives_the_same_run(on: str) -> None:
     def digest(seed: int) -> str:
         faults = ("break links",)
         plan = Plan(seed, on, 1.0, nodes=2, programs=1, tasks=1, timeout=1.0, faults=faults, tracks=1, clients_max=9)

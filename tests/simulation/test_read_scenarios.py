@@ -14,7 +14,7 @@ from simulators.nodes.scenarios import play
 
 @pytest.mark.parametrize("seed", [0, 1, 2])
 @pytest.mark.parametrize("name", READ_SCENARIOS)
-def test_a_scenario_holds(name: str, seed: int) -> None:
+def test_each_scripted_scenario_passes(name: str, seed: int) -> None:
     play(READ_SCENARIOS[name], seed)
 
 

@@ -24,7 +24,7 @@ RARE = {"ownerships lost", "sessions lost", "resigned"}
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
-def test_a_rule_holds(name: str) -> None:
+def test_each_scripted_scenario_passes(name: str) -> None:
     play(SCENARIOS[name])
 
 
@@ -80,7 +80,7 @@ def test_the_long_run_covers_all_events(reports: Reports) -> None:
 
 Recipe = Callable[[Client, str], Awaitable[None]]
 STEP_S = 0.0009
-"""Shorter than the way of a message, so that each wait for a message is cancelled."""
+"""Shorter than the latency of a message, so that each wait for a message is cancelled."""
 
 
 async def session(client: Client, name: str) -> None:

@@ -14,7 +14,9 @@ PAUSES_S = (0.01, 0.05, 0.5)
 
 
 @pytest.mark.parametrize("seed", [1, *[pytest.param(seed, marks=pytest.mark.sim) for seed in range(2, 40)]])
-def test_drawn_faults_meet_entries_that_are_half_applied(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_guarantees_hold_under_random_faults_while_entries_are_half_applied(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     randomness, honest = Random(seed), Applier.turn
     goes_on_at: dict[int, float] = {}
 

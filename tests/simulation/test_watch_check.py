@@ -10,12 +10,12 @@ import pytest
 from coord.protocol.ops import Op
 from coord.testing.checks.history import Kind, WatchEnd, WatchEvents, WatchProgress, WatchRecord
 from simulators.checks.watches import check_watches
-from tests.simulation.histories import Perfect
+from tests.simulation.histories import PerfectServer
 
 
-def scenario(*, asked: int = 1, prev_kv: bool = True) -> tuple[Perfect, WatchRecord]:
+def scenario(*, asked: int = 1, prev_kv: bool = True) -> tuple[PerfectServer, WatchRecord]:
     """Return a watch that received every event: puts, a second put of a key, and a revision with two events."""
-    server = Perfect(random.Random(1))
+    server = PerfectServer(random.Random(1))
     server.put(b"a", b"1")
     server.put(b"b", b"2")
     server.put(b"a", b"3")
@@ -80,7 +80,7 @@ def end_without_cause(record: WatchRecord) -> None:
     record.received.append(WatchEnd(4, "compacted"))
 
 
-SPOILERS: dict[Callable[[WatchRecord], None], str] = {
+VIOLATIONS: dict[Callable[[WatchRecord], None], str] = {
     swap: "late",
     lose: "got 0 of 1 events of revision 3",
     repeat: "got revision 3 again",
@@ -102,12 +102,12 @@ def test_a_complete_watch_is_accepted() -> None:
         assert check_watches(server.history, server.model) == []
 
 
-@pytest.mark.parametrize("spoil", SPOILERS, ids=lambda spoil: spoil.__name__)
-def test_each_violation_is_found(spoil: Callable[[WatchRecord], None]) -> None:
+@pytest.mark.parametrize("violate", VIOLATIONS, ids=lambda violate: violate.__name__)
+def test_each_violation_is_found(violate: Callable[[WatchRecord], None]) -> None:
     server, record = scenario()
-    spoil(record)
+    violate(record)
     found = check_watches(server.history, server.model)
-    assert any(SPOILERS[spoil] in what for what in found), found
+    assert any(VIOLATIONS[violate] in what for what in found), found
 
 
 def test_a_filter_leaves_out_what_it_says() -> None:
@@ -120,7 +120,7 @@ def test_a_filter_leaves_out_what_it_says() -> None:
     assert check_watches(server.history, server.model)
 
 
-def test_a_watch_resumes_behind_its_last_whole_revision() -> None:
+def test_a_watch_resumes_after_its_last_whole_revision() -> None:
     _, record = scenario()
     assert record.next_revision == 6
     halve_and_say_so(record)
@@ -128,8 +128,8 @@ def test_a_watch_resumes_behind_its_last_whole_revision() -> None:
     assert record.next_revision == 5
 
 
-def test_a_watch_from_now_on_starts_behind_what_was_acknowledged() -> None:
-    server = Perfect(random.Random(1))
+def test_a_watch_without_a_start_revision_starts_after_all_acknowledged_writes() -> None:
+    server = PerfectServer(random.Random(1))
     server.put(b"a", b"1")
     record = server.watch(asked=0)
     server.put(b"a", b"2")

@@ -27,7 +27,7 @@ def applied(cluster: Cluster, name: str) -> int:
     return cluster.node(name).machine.applied_index
 
 
-def test_what_is_written_through_one_is_read_through_another() -> None:
+def test_a_write_through_one_member_is_read_through_another() -> None:
     async def scenario(cluster: Cluster) -> None:
         for name in cluster.names:
             await cluster.connection(name).put(b"k", name.encode())
@@ -39,7 +39,7 @@ def test_what_is_written_through_one_is_read_through_another() -> None:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_a_killed_leader_is_replaced_at_once_and_nothing_is_lost(seed: int) -> None:
-    """S10: the leader's links break and its port refuses connections, so nobody waits for a timeout."""
+    """S10: the leader's links break and its port refuses connections, so no member waits for a timeout."""
 
     async def scenario(cluster: Cluster) -> None:
         leader, one, _ = await others(cluster)
@@ -58,7 +58,7 @@ def test_a_killed_leader_is_replaced_at_once_and_nothing_is_lost(seed: int) -> N
     play(scenario, seed)
 
 
-def test_a_leader_that_was_paused_answers_nothing_old() -> None:
+def test_a_leader_that_was_paused_serves_no_stale_read() -> None:
     """S8, S11: it answers requests from before the pause with the state that the others have reached since."""
 
     async def scenario(cluster: Cluster) -> None:
@@ -134,7 +134,7 @@ def test_an_isolated_member_campaigns_without_raising_its_term() -> None:
     play(scenario)
 
 
-def test_power_that_fails_everywhere_loses_nothing_acknowledged() -> None:
+def test_a_power_failure_of_all_members_loses_nothing_acknowledged() -> None:
     async def scenario(cluster: Cluster) -> None:
         for place in range(5):
             await cluster.connection(cluster.names[place % 3]).put(b"k", b"%d" % place)
@@ -168,11 +168,11 @@ def test_a_member_that_was_down_for_long_gets_a_snapshot() -> None:
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
-def test_a_rule_holds_in_a_scenario_that_random_faults_seldom_reach(name: str) -> None:
+def test_each_scripted_scenario_passes(name: str) -> None:
     play(SCENARIOS[name], size=SIZES.get(name, 3))
 
 
-def test_a_client_that_comes_under_the_corrupt_alarm_can_disarm_it() -> None:
+def test_a_client_that_connects_during_the_corrupt_alarm_can_disarm_it() -> None:
     """No client can be registered under this alarm, so disarming it must work without a registration."""
 
     async def scenario(cluster: Cluster) -> None:

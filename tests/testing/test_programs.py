@@ -97,7 +97,7 @@ def test_a_paused_member_is_silent_and_its_links_stay_open() -> None:
     play(scenario)
 
 
-def test_what_is_cut_one_way_is_written_and_not_answered() -> None:
+def test_a_write_is_applied_and_not_answered_if_replies_are_cut() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader = await cluster.leader()
         async with cluster.client("me", endpoints=[leader]) as client, cluster.client("she") as other:
@@ -114,7 +114,7 @@ def test_what_is_cut_one_way_is_written_and_not_answered() -> None:
     play(scenario)
 
 
-def test_what_is_cut_the_other_way_is_not_written() -> None:
+def test_a_write_is_not_applied_if_requests_are_cut() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader = await cluster.leader()
         async with cluster.client("me", endpoints=[leader]) as client, cluster.client("she") as other:
@@ -129,7 +129,7 @@ def test_what_is_cut_the_other_way_is_not_written() -> None:
     play(scenario)
 
 
-def test_a_member_that_is_silent_to_clients_leads_on() -> None:
+def test_a_member_that_is_silent_to_clients_stays_the_leader() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader = await cluster.leader()
         async with cluster.client(endpoints=[leader]) as client:
@@ -147,7 +147,7 @@ def test_a_member_that_is_silent_to_clients_leads_on() -> None:
     play(scenario)
 
 
-def test_a_reset_loses_what_is_on_its_way_and_the_client_comes_again() -> None:
+def test_a_reset_loses_messages_in_flight_and_the_client_reconnects() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader = await cluster.leader()
         async with cluster.client("me", endpoints=[leader]) as client:
@@ -188,7 +188,7 @@ def test_a_delay_is_as_long_as_asked_for() -> None:
     play(scenario)
 
 
-def test_a_partition_takes_programs_in() -> None:
+def test_a_partition_applies_to_programs_too() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader, one, other = await others(cluster)
         answered = {"near": 0.0, "far": 0.0}
@@ -217,7 +217,7 @@ def test_a_partition_takes_programs_in() -> None:
 
 
 @pytest.mark.parametrize("pause_s", [0.5, PING_TIMEOUT_S - 2])
-def test_a_paused_program_takes_no_step_and_goes_on_on_its_links(pause_s: float) -> None:
+def test_a_paused_program_takes_no_step_and_resumes_on_the_same_links(pause_s: float) -> None:
     async def scenario(cluster: Cluster) -> None:
         ticks: list[float] = []
         cluster.launch("ticker", tick, cluster, ticks, timeout=60.0)
@@ -279,7 +279,7 @@ def test_a_program_that_fails_fails_the_run() -> None:
         play(scenario)
 
 
-def test_a_name_is_of_one_process_at_a_time() -> None:
+def test_two_running_processes_cannot_share_a_name() -> None:
     async def scenario(cluster: Cluster) -> None:
         program = cluster.launch("a", trio.sleep, 1.0)
         with pytest.raises(ValueError, match="a is running"):

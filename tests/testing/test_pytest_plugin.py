@@ -67,7 +67,7 @@ async def test_it(coord_cluster, coord_seed):
     run(pytester, test).assert_outcomes(failed=1)
 
 
-def test_one_seed_plays_one_test(pytester: pytest.Pytester) -> None:
+def test_the_same_seed_gives_the_same_test_run(pytester: pytest.Pytester) -> None:
     test = """
 async def test_it(coord_cluster):
     async with coord_cluster.client() as client:
@@ -80,7 +80,7 @@ async def test_it(coord_cluster):
     assert took[0] == took[1] != took[2]
 
 
-def test_a_test_that_waits_for_ever_fails_in_virtual_time(pytester: pytest.Pytester) -> None:
+def test_a_test_that_waits_forever_fails_in_virtual_time(pytester: pytest.Pytester) -> None:
     result = run(
         pytester,
         """

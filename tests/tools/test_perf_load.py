@@ -56,7 +56,7 @@ def test_the_rate_is_kept() -> None:
     assert "PASS: Slowest request took 0.010000s\n" in text
 
 
-def test_a_slow_cluster_fails() -> None:
+def test_a_slow_cluster_fails_the_check() -> None:
     report, _ = run([Store(1.0)], Model(100, 10), duration_s=5.0)
     assert report.puts_per_second < 20
     text, is_good = verdict(report, 100)
@@ -66,7 +66,7 @@ def test_a_slow_cluster_fails() -> None:
     assert text.endswith("\nFAIL\n")
 
 
-def test_errors_fail() -> None:
+def test_errors_fail_the_check() -> None:
     report, _ = run([Store(0.001, fails_every=10)], Model(100, 10))
     assert report.errors == Counter({"etcdserver: no leader": 20})
     text, is_good = verdict(report, 100)
@@ -74,7 +74,7 @@ def test_errors_fail() -> None:
     assert "FAIL: ERROR(etcdserver: no leader) -> 20\n" in text
 
 
-def test_an_unsteady_cluster_fails() -> None:
+def test_an_unsteady_cluster_fails_the_check() -> None:
     report = Report(took_s=[0.0, 0.4] * 100, lasted_s=1.0)
     text, is_good = verdict(report, 100)
     assert not is_good

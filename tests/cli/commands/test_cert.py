@@ -50,7 +50,7 @@ def context(protocol: int, name: str, directory: str = "certs") -> ssl.SSLContex
 
 
 def shake_hands(client: str, server: str, host: str) -> str:
-    """Connect in memory, each side with its certificate. Return whom the server sees."""
+    """Connect in memory, each side with its certificate. Return the client's name as the server sees it."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     caller = context(CLIENT, client).wrap_bio(to_client, to_server, server_hostname=host)
     callee = context(SERVER, server).wrap_bio(to_server, to_client, server_side=True)
@@ -76,7 +76,7 @@ def test_nodes_and_clients_verify_each_other() -> None:
         shake_hands("alice", "n1", "n2")
 
 
-def test_nobody_can_serve_with_the_certificate_of_a_client() -> None:
+def test_a_client_certificate_cannot_be_used_by_a_server() -> None:
     make("ca", "client localhost", "node n1")
     with pytest.raises(ssl.SSLCertVerificationError, match="purpose"):
         shake_hands("n1", "localhost", "localhost")
@@ -97,7 +97,7 @@ def test_one_command_secures_a_cluster() -> None:
     assert shake_hands("n4", "n1", "10.0.0.5") == "n4"
 
 
-def test_a_name_that_is_not_ascii_is_found_by_clients() -> None:
+def test_a_host_name_that_is_not_ascii_passes_verification() -> None:
     make("ca", "client alice", "node n1 bücher.example")
     assert shake_hands("alice", "n1", "bücher.example") == "alice"
 
@@ -153,7 +153,7 @@ def test_a_name_that_another_command_takes_meanwhile_is_not_replaced(
 
 
 @pytest.mark.parametrize(
-    ("line", "told"),
+    ("line", "message"),
     [
         ("ca here", "coord cert ca takes no arguments, but got here"),
         ("ca --days 0", "--days takes 1 to 36500, not 0"),
@@ -179,34 +179,34 @@ def test_a_name_that_another_command_takes_meanwhile_is_not_replaced(
         ("client CA", "CA is the name of the CA's files"),
     ],
 )
-def test_wrong_arguments_are_refused_and_write_nothing(directory: Path, line: str, told: str) -> None:
+def test_wrong_arguments_are_refused_and_write_nothing(directory: Path, line: str, message: str) -> None:
     status, stdout, stderr = coord(line)
     assert (status, stdout) == (128, "")
-    assert told in stderr
+    assert message in stderr
     assert not directory.exists()
 
 
 def test_a_ca_that_cannot_sign_is_reported(directory: Path) -> None:
-    def told() -> str:
+    def error_text() -> str:
         status, _, stderr = coord("node n1")
         assert status == 1
         return stderr
 
-    assert told() == "Error: certs has no CA\n'coord cert ca --dir certs' makes one\n"
+    assert error_text() == "Error: certs has no CA\n'coord cert ca --dir certs' makes one\n"
     now = datetime.now(UTC)
     write_all(directory, {"ca": make_ca(now - timedelta(days=9), 8)}, replace=False)
-    assert "the CA in certs/ca.crt expired on " in told()
+    assert "the CA in certs/ca.crt expired on " in error_text()
     make("ca --force", "client alice", "ca --dir other")
     key = (directory / "ca.key").read_bytes()
     (directory / "ca.key").unlink()
-    assert "certs/ca.key is missing" in told()
+    assert "certs/ca.key is missing" in error_text()
     (directory / "ca.key").write_bytes(Path("other/ca.key").read_bytes())
-    assert "certs/ca.key is not the key of certs/ca.crt" in told()
+    assert "certs/ca.key is not the key of certs/ca.crt" in error_text()
     (directory / "ca.key").write_bytes(key[:50])
-    assert "certs/ca.key holds no private key that can be read" in told()
+    assert "certs/ca.key holds no private key that can be read" in error_text()
     for kind in KINDS:
         (directory / f"ca.{kind}").write_bytes((directory / f"alice.{kind}").read_bytes())
-    assert "certs/ca.crt is not a CA certificate" in told()
+    assert "certs/ca.crt is not a CA certificate" in error_text()
 
 
 def test_a_certificate_expires_no_later_than_its_ca() -> None:
@@ -232,7 +232,7 @@ def test_show_describes_a_certificate() -> None:
     assert len(coord("show")[1].splitlines()) == 18
 
 
-def wrongs(line: str) -> list[str]:
+def problems(line: str) -> list[str]:
     status, stdout, stderr = coord(line)
     found = [text.removeprefix("  wrong").strip() for text in stdout.splitlines() if text.startswith("  wrong")]
     assert (status, stderr) == (1 if found else 0, "")
@@ -247,30 +247,30 @@ def test_show_reports_what_is_wrong(directory: Path) -> None:
     early = make_client(ca, "early", now + timedelta(days=9), 8)
     write_all(directory, {"old": expired, "early": early}, replace=False)
     (directory / "n2.key").write_bytes((directory / "n1.key").read_bytes())
-    assert wrongs("show certs/n1.crt") == []
-    assert wrongs("show certs/n2.crt") == ["certs/n2.key is not its key"]
-    assert wrongs("show certs/old.crt") == ["it has expired"]
-    assert wrongs("show certs/early.crt")[0].startswith("it is not valid before ")
-    assert wrongs("show certs/none.crt certs/n1.key certs/n1.crt") == [
+    assert problems("show certs/n1.crt") == []
+    assert problems("show certs/n2.crt") == ["certs/n2.key is not its key"]
+    assert problems("show certs/old.crt") == ["it has expired"]
+    assert problems("show certs/early.crt")[0].startswith("it is not valid before ")
+    assert problems("show certs/none.crt certs/n1.key certs/n1.crt") == [
         "cannot read certs/none.crt: No such file or directory",
         "certs/n1.key holds a key, and no certificate",
     ]
-    assert len(wrongs("show")) == 3
+    assert len(problems("show")) == 3
 
 
 def test_show_follows_the_signatures_of_other_cas(directory: Path) -> None:
-    """A company's own: its file holds the certificates between the node's and the CA's."""
+    """With a company's CA, the node's file also holds the intermediate certificates."""
     make("ca")
     company = trustme.CA()
     company.cert_pem.write_to_path("company.pem")
     issued = company.create_child_ca().issue_cert("n1.example")
     issued.private_key_and_cert_chain_pem.write_to_path("certs/n1.crt")
-    assert wrongs("show certs/n1.crt") == ["the CA in certs/ca.crt did not sign it"]
-    assert wrongs("show certs/n1.crt --ca company.pem") == []
+    assert problems("show certs/n1.crt") == ["the CA in certs/ca.crt did not sign it"]
+    assert problems("show certs/n1.crt --ca company.pem") == []
 
 
 def test_a_ca_of_trustme_can_sign(directory: Path) -> None:
-    """One that `coord cert` did not make works as well."""
+    """A CA that `coord cert` did not make works as well."""
     directory.mkdir()
     company = trustme.CA()
     company.cert_pem.write_to_path("certs/ca.crt")
@@ -294,7 +294,7 @@ def test_without_cryptography_the_error_says_how_to_install_it(monkeypatch: pyte
         )
 
 
-def test_nodes_on_this_machine_get_files_that_last(directory: Path) -> None:
+def test_certificates_for_localhost_are_made_once_and_reused(directory: Path) -> None:
     """`local_files` makes them once, and again when one is lost, with the same CA."""
     files = local_files(directory)
     assert [files.ca.name, files.certificate.name, files.key.name] == [

@@ -64,7 +64,7 @@ def test_text_is_read_as_other_programs_save_it(data: bytes, monkeypatch: pytest
 
 
 @pytest.mark.parametrize(
-    ("wrong", "told"),
+    ("wrong", "message"),
     [
         (b"x", "is no JSON at column 1"),
         (b'{"key":"a","value":"cut', "is no JSON at column 20"),
@@ -83,9 +83,9 @@ def test_text_is_read_as_other_programs_save_it(data: bytes, monkeypatch: pytest
     ],
 )
 @pytest.mark.parametrize("chunk_bytes", [17, 30, 1000])
-def test_a_wrong_line_is_named(wrong: bytes, told: str, chunk_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_wrong_line_is_named(wrong: bytes, message: str, chunk_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(json_lines, "_CHUNK_BYTES", chunk_bytes)
-    with pytest.raises(CommandError, match=f"cfg.jsonl, line 2 {told}: nothing was written"):
+    with pytest.raises(CommandError, match=f"cfg.jsonl, line 2 {message}: nothing was written"):
         read_pairs(b'{"key":"k","value":"v"}\r\n' + wrong, "cfg.jsonl")
 
 
@@ -101,7 +101,7 @@ def test_too_many_lines_are_refused(limit: str, monkeypatch: pytest.MonkeyPatch)
         read_pairs(LINES.encode(), "f")
 
 
-def test_a_compressed_file_is_no_text() -> None:
+def test_a_compressed_file_is_refused_as_text_input() -> None:
     with pytest.raises(CommandError, match=r"cfg\.gz is no text"):
         read_pairs(gzip.compress(LINES.encode()), "cfg.gz")
 
@@ -201,14 +201,14 @@ def test_a_killed_import_leaves_nothing_or_all(
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("words", "message"),
     [
         (["127.0.0.1:1"], "a running etcd needs its scheme: coord import http://127.0.0.1:1"),
         (["cfg.jsonl", "--replace"], "--replace takes the URL of a running etcd"),
         (["http://127.0.0.1:1", "--dry-run"], "--dry-run takes a file"),
     ],
 )
-def test_a_file_and_a_running_cluster_are_not_mixed_up(words: list[str], told: str) -> None:
+def test_a_file_and_a_running_cluster_are_not_mixed_up(words: list[str], message: str) -> None:
     with pytest.raises(CommandError) as caught:
         import_.run(parse(words, import_.flags), settings_of(parse([], []), {}))
-    assert told in f"{caught.value.text} {caught.value.hint}"
+    assert message in f"{caught.value.text} {caught.value.hint}"

@@ -66,7 +66,7 @@ def of_etcd(path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("change", "told"),
+    ("change", "message"),
     [
         pytest.param(cut("identity"), "/identity is damaged: take the directory of another", id="identity cut"),
         pytest.param(remove("identity"), "it has no identity file", id="no identity"),
@@ -85,8 +85,8 @@ def of_etcd(path: Path) -> None:
         pytest.param(shutil.rmtree, "it is missing", id="missing"),
     ],
 )
-def test_what_is_wrong_is_named(
-    change: Change, told: str, made: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+def test_an_unusable_data_directory_is_refused_with_the_reason(
+    change: Change, message: str, made: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "n1"
     shutil.copytree(made, path)
@@ -95,7 +95,7 @@ def test_what_is_wrong_is_named(
     for line in (["recover", "--show", str(path)], ["recover", "--yes", f"--data-dir={path}"]):
         assert main(line) == 1
         error = capfd.readouterr().err
-        assert told in error
+        assert message in error
         assert str(path) in error
         assert {**contents(path), "lock": b""} == {**before, "lock": b""}
 
@@ -153,13 +153,13 @@ def test_the_files_belong_to_the_owner_of_the_directory(made: Path) -> None:
 
 
 class Terminal(io.StringIO):
-    """Somebody who answers."""
+    """Standard input that is a terminal, with a user's answer."""
 
     def isatty(self) -> bool:
         return True
 
 
-def test_only_yes_goes_on(
+def test_only_the_answer_yes_confirms(
     made: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "n1"

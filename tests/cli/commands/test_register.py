@@ -77,13 +77,13 @@ def test_an_instance_is_discovered_until_register_ends(server: Server) -> None:
     assert said(server, "discover", "api") == (0, "", "")
 
 
-def test_discover_watch_shows_instances_that_come_and_go(server: Server) -> None:
+def test_discover_watch_shows_added_and_removed_instances(server: Server) -> None:
     watch = ("discover", "web", "--watch")
     with running(server, *watch) as plain, running(server, *watch, "-w", "jsonl") as lines:
         for address in ("10.0.0.1:80", "10.0.0.2:80"):
             with running(server, "register", "web", address, "-w", "json") as process:
-                told = json.loads(line(process))
-                assert (told["registered"], told["service"], told["address"]) == (True, "web", address)
+                output = json.loads(line(process))
+                assert (output["registered"], output["service"], output["address"]) == (True, "web", address)
                 assert line(plain) == f"+ {address}\n"
                 up = json.loads(line(lines))
                 assert (up["type"], up["address"]) == ("UP", address)

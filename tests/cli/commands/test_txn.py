@@ -1,4 +1,4 @@
-"""The syntax of `coord txn`. S42: no part of its input is passed over."""
+"""The syntax of `coord txn`. S42: no part of its input is ignored."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ from simulators.fuzz.txn_input import read, try_surplus
         ("  put   a ", ["put", "a"]),
     ],
 )
-def test_words(line: str, words: list[str]) -> None:
+def test_a_line_is_split_into_words(line: str, words: list[str]) -> None:
     assert split_words(line) == words
 
 
-def test_an_escape_that_does_not_exist() -> None:
+def test_an_invalid_escape_is_refused() -> None:
     with pytest.raises(CommandError) as caught:
         split_words(r'put "\q" x')
     assert caught.value.status == 3
@@ -50,7 +50,7 @@ def test_an_escape_that_does_not_exist() -> None:
         ('value("a(b)\\x00") = "\\u00e9"', Compare(CompareTarget.VALUE, CompareResult.EQUAL, b"a(b)\0", "é".encode())),
     ],
 )
-def test_compares(line: str, compare: Compare) -> None:
+def test_compares_are_parsed(line: str, compare: Compare) -> None:
     assert parse_compare(line) == compare
 
 
@@ -58,7 +58,7 @@ def test_compares(line: str, compare: Compare) -> None:
     "line",
     ["", "value", 'value("k")', 'value("k") =', 'value("k") = v', 'mod("k")>"0"', 'mod("k") == "0"', 'm("k") = ""'],
 )
-def test_what_is_no_compare(line: str) -> None:
+def test_an_invalid_compare_is_refused(line: str) -> None:
     with pytest.raises(CommandError) as caught:
         parse_compare(line)
     assert caught.value.status == 3
@@ -83,7 +83,7 @@ def test_operations_take_the_flags_of_their_commands() -> None:
 
 
 @pytest.mark.parametrize(("line", "status"), [("put", 3), ("move a b", 3), ("get a --bogus", 3), ("put a", 128)])
-def test_what_is_no_operation(line: str, status: int) -> None:
+def test_an_invalid_operation_is_refused(line: str, status: int) -> None:
     with pytest.raises(CommandError) as caught:
         parse_operation(line)
     assert caught.value.status == status
@@ -120,7 +120,7 @@ def test_only_blank_lines_may_follow_the_transaction() -> None:
     assert read(first + "\n" * 100_000 + "put b 2") is read(first + first) is None
 
 
-def test_whatever_is_added_is_obeyed_or_refused() -> None:
+def test_random_extra_input_is_obeyed_or_refused() -> None:
     for seed in range(200):
         try_surplus(random.Random(seed))
 

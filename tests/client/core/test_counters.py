@@ -10,7 +10,7 @@ from coord.errors import no_leader
 from coord.protocol.ops import Notification
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode
-from tests.client.trio_fakes import Client, Network, a_client, a_network, run, settle
+from tests.client.trio_fakes import Client, Network, a_client, a_network, run, run_until_idle
 
 NAMES = ("n1:1", "n2:2")
 
@@ -19,7 +19,7 @@ def grown(counters: Counters, before: dict[str, int]) -> dict[str, int]:
     return {name: number - before[name] for name, number in counters if number != before[name]}
 
 
-def test_calls_and_failures() -> None:
+def test_calls_and_failures_are_counted() -> None:
     async def test(nursery: trio.Nursery) -> None:
         async with a_client(a_network(nursery, ONE)) as client:
             assert dict(client.counters) == {**dict(Counters()), "connections": 1}
@@ -35,21 +35,21 @@ def test_a_failover_is_counted() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, *NAMES)
         async with a_client(network) as client, client.watch("k"):
-            await settle()
+            await run_until_idle()
             before = dict(client.counters)
             active = network.dialed[0]
             network.nodes[active].is_silent = True
             nursery.start_soon(client.get, "k")
-            await settle()
+            await run_until_idle()
             network.cut(active)
-            await settle()
+            await run_until_idle()
             expected = {"calls": 1, "retries": 1, "connections_lost": 1, "watches_resumed": 1}
             assert grown(client.counters, before) == expected
 
     run(test)
 
 
-def test_a_node_without_a_leader() -> None:
+def test_retries_and_resumed_watches_without_a_leader_are_counted() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network) as client, client.watch("k"):
@@ -60,13 +60,13 @@ def test_a_node_without_a_leader() -> None:
             (session,) = network.nodes[ONE].sessions
             (watch_id,) = session.watches
             session.send_notifications([[int(Notification.CANCELED), [watch_id], 0, no_leader().text]])
-            await settle()
+            await run_until_idle()
             assert client.counters.watches_resumed == 1
 
     run(test)
 
 
-def test_closing_a_client_loses_no_connection() -> None:
+def test_closing_a_client_counts_no_lost_connection() -> None:
     async def test(nursery: trio.Nursery) -> None:
         async with a_client(a_network(nursery, ONE)) as client:
             pass
@@ -75,7 +75,7 @@ def test_closing_a_client_loses_no_connection() -> None:
     run(test)
 
 
-def test_calls_that_time_out() -> None:
+def test_calls_that_time_out_are_counted() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network) as client:
@@ -88,7 +88,7 @@ def test_calls_that_time_out() -> None:
     run(test)
 
 
-def test_sessions_in_danger_and_lost() -> None:
+def test_endangered_and_lost_sessions_are_counted() -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         client = opened[0]
         async with client.session(ttl=9):

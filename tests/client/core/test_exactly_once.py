@@ -29,7 +29,7 @@ from coord.protocol.ops import Op
 from coord.protocol.write_batches import registers
 from tests.client.fake_node import FakeNode
 from tests.client.threaded_fakes import listening
-from tests.client.trio_fakes import Network, a_client, run, settle
+from tests.client.trio_fakes import Network, a_client, run, run_until_idle
 
 
 def a_cluster(nursery: trio.Nursery, *names: str) -> tuple[FakeNode, Network]:
@@ -38,7 +38,7 @@ def a_cluster(nursery: trio.Nursery, *names: str) -> tuple[FakeNode, Network]:
     return state, Network(nursery, dict.fromkeys(names, state))
 
 
-# -- numbers
+# -- sequence numbers
 
 
 def test_low_is_the_lowest_open_sequence_number() -> None:
@@ -78,7 +78,7 @@ def test_a_write_whose_answer_is_lost_with_its_connection_is_applied_once_and_an
             state.is_silent = True
 
             async def die() -> None:
-                await settle()
+                await run_until_idle()
                 state.is_silent = False
                 network.cut(str(client._core.active.endpoint))  # type: ignore[union-attr]
 
@@ -95,7 +95,7 @@ def test_a_write_that_a_silent_node_has_applied_is_answered_by_another() -> None
         state, network = a_cluster(nursery, "n1:1", "n2:2")
         async with a_client(network) as client:
             await client.put("k", b"before")
-            await settle()
+            await run_until_idle()
             silent = str(client._core.active.endpoint)  # type: ignore[union-attr]
             for name, wire in network.wires:
                 if name == silent:
@@ -114,7 +114,7 @@ def test_a_third_endpoint_is_tried_when_both_connections_are_silent() -> None:
         state, network = a_cluster(nursery, "n1:1", "n2:2", "n3:3")
         async with a_client(network) as client:
             await client.put("k", b"before")
-            await settle()
+            await run_until_idle()
             for name in network.dialed:
                 network.stop(name)
             assert len(set(network.dialed)) == 2
@@ -221,14 +221,14 @@ def test_each_attempt_of_a_single_write_is_counted() -> None:
         _, network = a_cluster(nursery, "n1:1", "n2:2")
         async with a_client(network) as client:
             await client.put("k", b"before")
-            await settle()
+            await run_until_idle()
             first = str(client._core.active.endpoint)  # type: ignore[union-attr]
             for name, wire in network.wires:
                 if name == first:
                     wire.hold()
 
             async def cut() -> None:
-                await settle()
+                await run_until_idle()
                 network.cut(first)
 
             nursery.start_soon(cut)
@@ -259,7 +259,7 @@ def test_a_timed_out_write_is_never_applied_once_a_later_one_was() -> None:
         state, network = a_cluster(nursery, "n1:1", "n2:2")
         async with a_client(network) as client:
             await client.put("k", b"before")
-            await settle()
+            await run_until_idle()
             first = str(client._core.active.endpoint)  # type: ignore[union-attr]
             stuck = [wire for name, wire in network.wires if name == first]
             for wire in stuck:
@@ -270,7 +270,7 @@ def test_a_timed_out_write_is_never_applied_once_a_later_one_was() -> None:
             for wire in stuck:
                 wire.client.is_held = False
                 wire.client.transmit()
-            await settle()
+            await run_until_idle()
             assert state.revision == 3
             assert state.keys[b"k"][5] == b"v"
 
@@ -307,7 +307,7 @@ def test_a_write_before_the_registration_says_why_it_had_to_wait() -> None:
     run(test)
 
 
-def test_a_first_write_with_little_time_leaves_more_to_the_registration() -> None:
+def test_the_registration_gets_a_longer_timeout_than_a_short_first_write() -> None:
     async def test(nursery: trio.Nursery) -> None:
         state, network = a_cluster(nursery, "n1:1")
 

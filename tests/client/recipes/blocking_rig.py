@@ -16,7 +16,7 @@ from tests.client.recipes.machine_node import MachineNode
 from tests.client.threaded_fakes import Listener, listening
 
 
-class HandClock:
+class ManualClock:
     """The clock of sessions, moved by the test."""
 
     def __init__(self) -> None:
@@ -35,7 +35,7 @@ class HandClock:
 
 def a_client(*listeners: Listener, seed: int = 1, timeout: float = 5.0, clock: Clock | None = None) -> BlockingClient:
     endpoints = [listener.endpoint for listener in listeners]
-    return coord.connect_sync(endpoints, timeout=timeout, random=Random(seed), clock=clock or HandClock())
+    return coord.connect_sync(endpoints, timeout=timeout, random=Random(seed), clock=clock or ManualClock())
 
 
 @contextmanager

@@ -29,10 +29,10 @@ class MachineNode(FakeNode):
         self.ttl_s_min = 1
 
     def guarded(self, guard: Any, op: int, arguments: list[Any] | bytes) -> Any:
-        settled = {}
+        resolved = {}
         if op == Op.LEASE_GRANT:
-            settled = {0: (1, arguments[1], max(arguments[0], self.ttl_s_min))}
-        frame = Frame(0, 0, "", settled, encode_body([[0, op, guard, arguments]]))
+            resolved = {0: (1, arguments[1], max(arguments[0], self.ttl_s_min))}
+        frame = Frame(0, 0, "", resolved, encode_body([[0, op, guard, arguments]]))
         entry = encode_writes(WritesHeader(7, 1, 128), [frame])
         applied = self.rig.apply(entry)
         self.publish(applied)
@@ -72,7 +72,7 @@ class MachineNode(FakeNode):
         return [lease for lease, _ in self.rig.machine.leases()]
 
 
-class Walker:
+class RecipeStepper:
     """Runs a recipe on a node, one step at a time."""
 
     def __init__(self, node: MachineNode, steps: Generator[Any, Any, Any]) -> None:

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from coord.errors import SessionLost
-from tests.client.recipes.blocking_rig import HandClock, a_client, ended, in_thread, served, wait_until
+from tests.client.recipes.blocking_rig import ManualClock, a_client, ended, in_thread, served, wait_until
 
 
 def test_a_barrier_blocks_waiting_threads() -> None:
@@ -61,7 +61,7 @@ def test_parties_enter_and_leave_together() -> None:
 
 
 def test_a_party_whose_session_is_lost_does_not_enter() -> None:
-    clock = HandClock()
+    clock = ManualClock()
     with served() as (node, listener), a_client(listener, clock=clock) as client, client.session(ttl=9) as session:
         waiting, raised = in_thread(lambda: session.double_barrier("step", 2).__enter__())
         wait_until(lambda: len(node.keys_below(b"step/")) == 1)

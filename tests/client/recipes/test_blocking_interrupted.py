@@ -65,7 +65,7 @@ def interrupted_everywhere(scenario: Callable[[BlockingClient], None], *, others
     """Run a scenario repeatedly, interrupted a little later each time. Other clients have `others` keys below `a/`."""
     wrong = []
     with served() as (node, listener), a_client(listener) as client, a_client(listener, seed=2) as other:
-        with other.session() as holding, other.session() as nobody:
+        with other.session() as holding, other.session() as idle:
             with holding.lock("a") if others else nullcontext():
                 scenario(client)
                 for at in range(1, 100_000):
@@ -80,7 +80,7 @@ def interrupted_everywhere(scenario: Callable[[BlockingClient], None], *, others
                         time.sleep(0.002)
                     if left:
                         wrong.append((interrupter.where, left))
-                    for lease in set(node.leases_left) - {holding.lease, nobody.lease}:
+                    for lease in set(node.leases_left) - {holding.lease, idle.lease}:
                         with listener.lock:
                             node.expire(lease)
                 # After all these interrupts, the client's internal locks are free, and its connection works.
@@ -112,15 +112,15 @@ def a_registration(client: BlockingClient) -> None:
         pass
 
 
-def test_a_lock() -> None:
+def test_interrupting_a_lock_leaves_nothing() -> None:
     interrupted_everywhere(a_lock)
 
 
-def test_a_wait_for_a_lock() -> None:
+def test_interrupting_a_wait_for_a_lock_leaves_nothing() -> None:
     interrupted_everywhere(a_wait, others=1)
 
 
-def test_a_registration() -> None:
+def test_interrupting_a_registration_leaves_nothing() -> None:
     interrupted_everywhere(a_registration)
 
 
@@ -132,7 +132,7 @@ USES: dict[str, Use] = {
 
 
 @pytest.mark.parametrize("use", USES.values(), ids=USES)
-def test_recipes_of_a_session_that_lives_on(use: Use) -> None:
+def test_interrupting_recipes_leaves_nothing_in_a_session_that_stays_open(use: Use) -> None:
     """The session stays open, so the end of the block itself must remove the keys."""
     with served() as (node, listener), a_client(listener) as client:
         for at in range(1, 100_000):

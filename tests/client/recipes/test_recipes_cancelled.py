@@ -13,7 +13,7 @@ from tests.client.recipes.async_rig import run_scenario
 from tests.client.recipes.lock.test_locks_cancelled import assert_clean
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.test_cancelling import cancelled_at
-from tests.client.trio_fakes import Network, settle
+from tests.client.trio_fakes import Network, run_until_idle
 
 Use = Callable[[MachineNode, Session, Client], Awaitable[object]]
 
@@ -43,10 +43,10 @@ async def register(node: MachineNode, session: Session, client: Client) -> None:
 
 
 async def register_with_a_check(node: MachineNode, session: Session, client: Client) -> None:
-    async def is_well() -> None:
+    async def is_healthy() -> None:
         await trio.sleep(0.1)
 
-    async with session.register("a", "a:1", check=is_well, check_interval=0.5) as registration:
+    async with session.register("a", "a:1", check=is_healthy, check_interval=0.5) as registration:
         await registration.wait_registered()
         await trio.sleep(1)
 
@@ -98,7 +98,7 @@ def test_cancelling_at_every_await(use: Use) -> None:
             tasks = len(client._nursery.child_tasks)
             for step in range(1, 100):
                 has_ended = await cancelled_at(step, lambda: use(node, session, client))
-                await settle()
+                await run_until_idle()
                 if use is not barrier or has_ended:
                     assert node.rig.keys() == []
                 assert_clean(node, client, 1, tasks, 0)
@@ -126,7 +126,7 @@ def test_cancelling_a_registration_that_goes_on_after_its_session_leaves_no_leas
         tasks = len(client._nursery.child_tasks)
         for step in range(1, 100):
             has_ended = await cancelled_at(step, go_on)
-            await settle()
+            await run_until_idle()
             await trio.sleep(4)
             assert node.rig.keys() == []
             assert_clean(node, client, 0, tasks, 0)
@@ -152,13 +152,13 @@ def test_cancelling_a_registration_while_it_gets_a_new_lease_leaves_none(step: i
 
             lost: list[Session] = []
             nursery.start_soon(go_on)
-            await settle()
+            await run_until_idle()
             node.expire(lost[0].lease)
             await lost[0].wait_lost()
             for _ in range(step):
                 await trio.lowlevel.checkpoint()
             nursery.cancel_scope.cancel()
-        await settle()
+        await run_until_idle()
         assert node.rig.keys() == []
         assert node.leases_left == []
 
@@ -180,7 +180,7 @@ def test_cancelling_a_queue_at_every_await() -> None:
             for item in (b"1", b"2"):
                 await jobs.put(item)
             has_ended = await cancelled_at(step, get)
-            await settle()
+            await run_until_idle()
             left = [pair.value async for pair in client.range("jobs/", prefix=True)]
             assert sorted(got + left) == [b"1", b"2"], "taken and returned, or still there"
             await client.delete("jobs/", prefix=True)

@@ -24,7 +24,7 @@ SLACK_S = 0.5
 
 @contextmanager
 def stopped(count: int) -> Iterator[list[str]]:
-    """Yield endpoints that act like stopped processes: the kernel accepts connections, but nobody answers."""
+    """Yield endpoints that act like stopped processes: the kernel accepts connections, but no process answers."""
     with ExitStack() as stack:
         listeners = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
         yield [f"127.0.0.1:{one.getsockname()[1]}" for one in listeners]

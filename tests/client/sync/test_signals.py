@@ -105,7 +105,7 @@ WAITS = {
 
 
 @pytest.mark.parametrize("wait", WAITS.values(), ids=WAITS)
-def test_whatever_a_handler_raises_ends_what_would_wait_for_ever(wait: Callable[[BlockingClient], object]) -> None:
+def test_any_exception_of_a_handler_ends_an_endless_wait(wait: Callable[[BlockingClient], object]) -> None:
     with served() as (node, listener), coord.connect_sync(listener.endpoint) as other, other.session() as holder:
         other.barrier("up").hold()
         with holder.lock("busy"), coord.connect_sync(listener.endpoint) as client:
@@ -131,7 +131,7 @@ CALLS: dict[str, Callable[[BlockingClient], object]] = {
 
 
 @pytest.mark.parametrize("call", CALLS.values(), ids=CALLS)
-def test_whatever_a_handler_raises_ends_a_call_that_is_not_answered(call: Callable[[BlockingClient], object]) -> None:
+def test_any_exception_of_a_handler_ends_an_unanswered_call(call: Callable[[BlockingClient], object]) -> None:
     with listening(FakeNode()) as (listener,), coord.connect_sync(listener.endpoint, timeout=60) as client:
         client.put("k", b"v")
         for kind in RAISED:
@@ -145,7 +145,7 @@ def test_whatever_a_handler_raises_ends_a_call_that_is_not_answered(call: Callab
             assert client.get("k") is not None
 
 
-class Within:
+class ReentrantCaller:
     """Calls `work` in this thread at switch point number `at` of the client's code.
 
     A signal handler or a destructor can run when a function starts, and when a function written in C returns.
@@ -155,7 +155,7 @@ class Within:
         self.left = at
         self.work = work
 
-    def __enter__(self) -> Within:
+    def __enter__(self) -> ReentrantCaller:
         # Python 3.11 may call a hook again after a destructor has removed it. A bound method would be freed by then.
         sys.setprofile(self)
         return self
@@ -171,18 +171,18 @@ class Within:
                 self.work()
 
 
-def everywhere(story: Callable[[], object], work: Callable[[], object]) -> int:
-    """Run a story repeatedly, with `work` called a little later each time. Return the number of runs."""
+def run_at_every_point(scenario: Callable[[], object], work: Callable[[], object]) -> int:
+    """Run a scenario repeatedly, with `work` called a little later each time. Return the number of runs."""
     for at in range(1, 100_000):
-        within = Within(at, work)
+        within = ReentrantCaller(at, work)
         with within:
-            story()
+            scenario()
         if within.left > 0:
             return at
     raise AssertionError
 
 
-def test_a_call_from_within_another_call_is_answered_wherever_it_comes() -> None:
+def test_a_reentrant_call_is_answered_at_any_point_of_the_outer_call() -> None:
     with listening(FakeNode()) as (listener,), coord.connect_sync(listener.endpoint, timeout=5) as client:
         beats = 0
 
@@ -191,15 +191,15 @@ def test_a_call_from_within_another_call_is_answered_wherever_it_comes() -> None
             beats += 1
             client.put("beat", b"%d" % beats)
 
-        def story() -> None:
+        def scenario() -> None:
             assert client.put("k", b"%d" % beats)
             kv = client.get("k")
             assert kv is not None
             assert kv.value in (b"%d" % beats, b"%d" % (beats - 1))
 
         began = time.monotonic()
-        assert everywhere(story, beat) > 50
-        # No call waited for its timeout. No write number is left open, and none was used twice.
+        assert run_at_every_point(scenario, beat) > 50
+        # No call waited for its timeout. No sequence number is left open, and none was used twice.
         assert time.monotonic() - began < 60
         kv = client.get("beat")
         assert kv is not None
@@ -218,11 +218,11 @@ def test_a_session_may_be_used_from_within_its_own_calls() -> None:
             with session.lock("inner"):
                 pass
 
-        def story() -> None:
+        def scenario() -> None:
             with session.lock("outer", wait=5):
                 pass
 
-        assert everywhere(story, hold_another) > 100
+        assert run_at_every_point(scenario, hold_another) > 100
         assert node.keys_below(b"inner/") == node.keys_below(b"outer/") == []
 
 
@@ -232,7 +232,7 @@ def test_a_handler_that_raises_at_any_line_costs_a_watch_no_batch() -> None:
         with client.watch("k") as batches:
             for at in range(1, 100_000):
                 listener.put(b"k", b"%d" % at)
-                within = Within(at, raising(TimeoutError))
+                within = ReentrantCaller(at, raising(TimeoutError))
                 while len(seen) < at:
                     with suppress(TimeoutError), within:
                         batch = batches.next(5)
@@ -243,7 +243,7 @@ def test_a_handler_that_raises_at_any_line_costs_a_watch_no_batch() -> None:
         assert seen == [b"%d" % number for number in range(1, at + 1)]
 
 
-def test_a_watch_that_is_waited_for_refuses_a_second_and_is_closed_at_once() -> None:
+def test_a_handler_can_close_a_waiting_watch_but_cannot_read_it() -> None:
     with listening(FakeNode()) as (listener,), coord.connect_sync(listener.endpoint) as client:
         with client.watch("never") as batches:
             with pytest.raises(ValueError, match="make another one"), alarm(lambda: batches.next(1)):
@@ -269,7 +269,7 @@ def test_a_client_may_be_closed_from_within_its_calls(call: Callable[[BlockingCl
             call(client)
 
 
-def test_a_queue_is_taken_from_within_a_wait_for_it() -> None:
+def test_a_handler_can_get_from_a_queue_during_a_wait_for_it() -> None:
     with served() as (_, listener), coord.connect_sync(listener.endpoint) as client:
         jobs = client.queue("jobs")
         taken = []

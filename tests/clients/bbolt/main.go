@@ -14,7 +14,7 @@ import (
 func main() {
 	status := 0
 	for _, path := range os.Args[1:] {
-		if err := judge(path); err != nil {
+		if err := verify(path); err != nil {
 			fmt.Printf("%s: %v\n", path, err)
 			status = 1
 		}
@@ -22,7 +22,7 @@ func main() {
 	os.Exit(status)
 }
 
-func judge(path string) (err error) {
+func verify(path string) (err error) {
 	defer func() {
 		if why := recover(); why != nil {
 			err = fmt.Errorf("panic: %v", why)

@@ -35,7 +35,7 @@ func main() {
 	must(client.Close())
 }
 
-// settings takes the endpoints, and for a secured cluster the authority, a certificate, its key, a user and a password.
+// settings takes the endpoints, and for a secured cluster the CA, a certificate, its key, a user and a password.
 func settings(endpoints string, credentials ...string) clientv3.Config {
 	made := clientv3.Config{Endpoints: strings.Split(endpoints, ","), DialTimeout: limit}
 	if len(credentials) > 0 {

@@ -59,7 +59,7 @@ class NativeApi:
             raise Unavailable(str(error)) from None
 
     def watch(self, record: WatchRecord, is_over: Callable[[], bool]) -> None:
-        """Note what a watch is told, until it ends or `is_over`."""
+        """Record what a watch receives, until it ends or `is_over`."""
         with self.client.watch(
             record.key, range_end=record.range_end, since=record.requested_start, prev_kv=True
         ) as watch:

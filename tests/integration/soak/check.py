@@ -32,7 +32,7 @@ from tests.integration.processes import until
 from .clients import WAIT_TIMEOUT_S, Round
 
 DRIFT = 0.05
-"""The nodes count a TTL by one clock, and tell the time by another."""
+"""The nodes count a TTL by one clock, and take timestamps from another."""
 
 
 @define(eq=False)

@@ -25,7 +25,7 @@ from coord.store.snapshot.contents import inspect
 from tests.integration.processes import until
 from tests.integration.releases import SECOND, TODAY, unpack
 from tests.integration.secured import SecuredCluster
-from tests.integration.torturer import DISK_COPY, Torturer, shut_down_gracefully
+from tests.integration.torturer import DISK_COPY, FaultInjector, shut_down_gracefully
 
 from .apis import APIS, PASSWORD
 from .check import RoundChecker
@@ -83,7 +83,7 @@ class Soak:
 
     cluster: SoakCluster
     seed: int
-    torturer: Torturer
+    injector: FaultInjector
     checker: RoundChecker
     began: float = field(factory=time.monotonic)
     rounds: int = 0
@@ -104,31 +104,38 @@ class Soak:
 
     def run(self, minutes: float) -> None:
         self.upgrade()
-        harms, randomness, is_restored = self.torturer.harms, self.torturer.randomness, False
+        faults, randomness, is_restored = self.injector.faults, self.injector.randomness, False
         waiting: list[Callable[[], str]] = []
         while self.minutes < minutes or waiting or not is_restored:
             if not waiting:
-                waiting = [partial(self.torturer.harm, harm) for harm in randomness.sample(harms, len(harms))]
+                waiting = [partial(self.injector.inject, fault) for fault in randomness.sample(faults, len(faults))]
             steps, waiting = waiting[:FAULTS_PER_ROUND], waiting[FAULTS_PER_ROUND:]
             self.play(steps)
             if not is_restored and self.minutes >= minutes / 2:
                 is_restored = self.restore()
-                waiting = waiting or [self.torturer.harm]
+                waiting = waiting or [self.injector.inject]
         self.check_counts(minutes)
 
     def upgrade(self) -> None:
         """Replace one node after the other, with a fault after each. Only faults that the last release survives."""
-        torturer, randomness = self.torturer, self.torturer.randomness
-        harms = randomness.sample((torturer.kill, torturer.pause, torturer.isolate, torturer.one_way), 2)
+        injector, randomness = self.injector, self.injector.randomness
+        faults = randomness.sample((injector.kill, injector.pause, injector.isolate, injector.one_way), 2)
         first, second, third = (
             partial(self.replace, name) for name in randomness.sample(sorted(self.cluster.nodes), 3)
         )
-        steps = [first, partial(torturer.harm, harms[0]), second, partial(torturer.harm, harms[1]), third, self.finish]
+        steps = [
+            first,
+            partial(injector.inject, faults[0]),
+            second,
+            partial(injector.inject, faults[1]),
+            third,
+            self.finish,
+        ]
         self.play(steps, has_old_members=True)
 
     def replace(self, name: str) -> str:
         node = self.cluster[name]
-        if self.torturer.randomness.random() < 0.5:
+        if self.injector.randomness.random() < 0.5:
             node.kill()
         else:
             shut_down_gracefully(node)
@@ -145,7 +152,7 @@ class Soak:
                 "the end of the upgrade",
             )
             until(lambda: root.status().cluster_version == NEWEST, WAIT_TIMEOUT_S, "the new cluster version")
-        self.torturer.fired["upgrade"] += 1
+        self.injector.fired["upgrade"] += 1
         return "finish the upgrade"
 
     def play(self, steps: Sequence[Callable[[], str]], *, has_old_members: bool = False) -> None:
@@ -209,7 +216,7 @@ class Soak:
         if found:
             (self.cluster.directory / "history.txt").write_text("\n".join(map(str, operations)))
             raise AssertionError(f"{len(found)} faults in round {self.rounds}:\n" + "\n".join(found[:10]))
-        self.torturer.fired["backup"] += len(self.backups)
+        self.injector.fired["backup"] += len(self.backups)
         self.backups.clear()
         self.done += round_.done
         answered = sum(one.is_done for one in operations)
@@ -235,19 +242,19 @@ class Soak:
         with self.cluster.root() as root:
             until(lambda: not any(one.is_learner for one in root.member_list().members), WAIT_TIMEOUT_S, "three voters")
             assert [list(pair) for pair in root.range("", prefix=True)] == sorted(self.checker.model.now.values())
-        self.torturer.fired["restore"] += 1
+        self.injector.fired["restore"] += 1
         self.say("restore")
         return True
 
     def check_counts(self, minutes: float) -> None:
         """A soak in which little has happened shows nothing."""
-        fired = self.torturer.fired
+        fired = self.injector.fired
         self.say("faults: " + ", ".join(f"{count} {kind}" for kind, count in sorted(fired.items())))
         for api in APIS:
             done = [f"{count} {kind}" for (name, kind), count in sorted(self.done.items()) if name == api.name and kind]
             self.say(f"{api.name}: {', '.join(done)}")
         self.say(f"the search for an order gave up on {self.checker.undecided} keys")
-        kinds = ("backup", *(harm.__name__ for harm in self.torturer.harms))
+        kinds = ("backup", *(fault.__name__ for fault in self.injector.faults))
         few = [kind for kind in kinds if fired[kind] < max(1, minutes // MINUTES_PER_FAULT)]
         assert not few, f"too few faults had an effect: {few}"
         wanted = {(api.name, kind): least for api in APIS for kind, least in LEAST_PER_MINUTE.items()}
@@ -264,7 +271,9 @@ def soak(directory: Path, seed: int, minutes: float) -> None:
             before.put_on(node)
         cluster.start()
         cluster.add_users()
-        Soak(cluster, seed, Torturer(cluster, random.Random(seed)), RoundChecker(directory / "archive")).run(minutes)
+        Soak(cluster, seed, FaultInjector(cluster, random.Random(seed)), RoundChecker(directory / "archive")).run(
+            minutes
+        )
     except BaseException as failure:
         failure.add_note(f"SEED={seed}. The nodes' logs, data and archives are in {directory}")
         raise

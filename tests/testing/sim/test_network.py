@@ -96,7 +96,7 @@ def test_a_kill_resets_the_links_that_are_not_cut() -> None:
     play(body)
 
 
-def test_a_stopped_process_is_silent_and_takes_what_came_later() -> None:
+def test_a_stopped_process_is_silent_and_receives_its_messages_when_it_resumes() -> None:
     async def body(network: SimNetwork, near: Link, far: Link) -> None:
         network.stop("b")
         far.send(b"late")

@@ -78,7 +78,7 @@ def test_keys_act_on_the_chosen_node(board: Board) -> None:
     assert board.press("q") == [KeyCommand(Action.QUIT)]
 
 
-def test_bring_back_mends_whatever_is_wrong(board: Board) -> None:
+def test_bring_back_undoes_any_fault(board: Board) -> None:
     assert board.press("r") == []
     assert board.notice == "nothing is wrong with n1"
     board.node.condition, board.node.is_cut = Condition.DEAD, True
@@ -94,7 +94,7 @@ def test_a_dead_node_can_neither_die_nor_pause(board: Board) -> None:
         assert board.notice == "n1 is dead: r brings it back"
 
 
-def test_keys_without_meaning_do_nothing_and_help_helps(board: Board) -> None:
+def test_unbound_keys_do_nothing_and_the_help_key_shows_help(board: Board) -> None:
     for key in ("4", "0", "x", "\x1b", "²"):
         assert (board.press(key), board.notice, board.selected) == ([], "", 0)
     board.press("h")
@@ -103,7 +103,7 @@ def test_keys_without_meaning_do_nothing_and_help_helps(board: Board) -> None:
     assert (board.shows_all, board.notice) == (True, "all log events")
 
 
-def test_the_status_line_shows_who_leads_and_who_is_down(board: Board) -> None:
+def test_the_status_line_shows_the_leader_and_the_nodes_that_are_down(board: Board) -> None:
     assert " no leader term 0 │ ▸n1 silent │ n2 silent" in board.status_line(200, False)
     board.update("n1", term=3, leader_id=0xB, revision=12)
     board.update("n2", term=3, leader_id=0xB, revision=13)
@@ -137,7 +137,7 @@ def test_a_cluster_is_stable_once_all_follow_one_leader(board: Board) -> None:
     assert board.is_stable
 
 
-def test_nodes_have_ports_apart_and_ids_that_follow_from_their_flags(tmp_path: Any) -> None:
+def test_nodes_have_distinct_ports_and_ids_that_follow_from_their_flags(tmp_path: Any) -> None:
     nodes = nodes_of(3, 7379, tmp_path)
     assert [node.endpoint for node in nodes] == ["127.0.0.1:7379", "127.0.0.1:17379", "127.0.0.1:27379"]
     ports = [port for node in nodes for port in (node.client_port, node.relay_port, node.peer_port)]

@@ -45,7 +45,7 @@ def test_the_hello_is_found_however_the_bytes_are_cut(payload: bytes) -> None:
         assert (passed, held, found) == (HEAD, frame(payload), payload)
 
 
-def test_what_is_no_websocket_is_refused() -> None:
+def test_a_stream_that_is_no_websocket_is_refused() -> None:
     with pytest.raises(ProtocolViolation):
         HelloReader().feed(HEAD + b"\x82\x01x")
     with pytest.raises(ProtocolViolation):
@@ -200,7 +200,7 @@ async def test_a_reset_in_the_middle_of_a_frame() -> None:
 
 
 @played
-async def test_a_delay_holds_up() -> None:
+async def test_a_delay_postpones_delivery() -> None:
     async with relayed() as (relay, node):
         relay.set_fault("n1", LinkFault(delay_s=0.1))
         started = trio.current_time()
@@ -218,15 +218,15 @@ async def test_it_listens_only_while_its_node_does() -> None:
         nursery.start_soon(relay.run)
         for _ in range(2):
             listeners = await trio.open_tcp_listeners(node.port, host=HOST)
-            life = trio.CancelScope()
+            scope = trio.CancelScope()
 
-            async def serve(life: trio.CancelScope, listeners: list[trio.SocketListener]) -> None:
-                with life:
+            async def serve(scope: trio.CancelScope, listeners: list[trio.SocketListener]) -> None:
+                with scope:
                     await trio.serve_listeners(node.serve, listeners)
 
-            nursery.start_soon(serve, life, listeners)
+            nursery.start_soon(serve, scope, listeners)
             stream = await dial(relay, N1)
-            life.cancel()
+            scope.cancel()
             assert await ends(stream)
             with pytest.raises(OSError, match="failed"):
                 await trio.open_tcp_stream(HOST, relay.port)

@@ -73,8 +73,8 @@ class RunningGuardian:
             assert data, "the guardian has gone"
             self.received += data
         line, _, self.received = self.received.partition(b"\n")
-        told, *numbers = line.decode().split()
-        assert told == word
+        first_word, *numbers = line.decode().split()
+        assert first_word == word
         return [int(number) for number in numbers]
 
     def ended(self) -> tuple[int, bool]:
@@ -118,7 +118,7 @@ def test_the_command_is_terminated_at_the_deadline() -> None:
         assert 0.8 <= boot_time() - began < 0.8 + 2
 
 
-def test_what_ignores_that_is_killed_after_the_grace() -> None:
+def test_a_command_that_ignores_sigterm_is_killed_after_the_grace_period() -> None:
     began = boot_time()
     with RunningGuardian("sh", "-c", STUBBORN, deadline_s=0.8, grace_s=0.4) as running:
         running.said("ready")
@@ -140,7 +140,7 @@ def test_a_renewal_moves_the_deadline() -> None:
 
 
 @pytest.mark.parametrize("how", ["lost", "gone"])
-def test_the_command_is_terminated_when_the_lock_is_lost_and_when_nobody_is_at_the_pipe(how: str) -> None:
+def test_the_command_is_terminated_when_the_lock_is_lost_or_the_pipe_is_closed(how: str) -> None:
     with RunningGuardian("sh", "-c", STUBBORN, grace_s=0.2) as running:
         running.said("ready")
         if how == "lost":
@@ -150,7 +150,7 @@ def test_the_command_is_terminated_when_the_lock_is_lost_and_when_nobody_is_at_t
         assert running.ended() == (-signal.SIGKILL, True)
 
 
-def test_what_is_stopped_is_terminated_too() -> None:
+def test_a_stopped_command_is_terminated_too() -> None:
     with RunningGuardian("sh", "-c", POLITE, grace_s=30) as running:
         running.said("ready")
         os.killpg(running.group, signal.SIGSTOP)
@@ -166,7 +166,7 @@ def test_the_whole_group_is_gone_before_the_end_is_reported() -> None:
         assert set(guardian._states_of(running.group)) <= {b"Z"}
 
 
-def test_nobody_ends_the_guardian_by_the_signals_of_a_terminal() -> None:
+def test_the_signals_of_a_terminal_do_not_end_the_guardian() -> None:
     with RunningGuardian("sh", "-c", POLITE) as running:
         running.said("ready")
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP):
@@ -212,7 +212,7 @@ sys.exit(subprocess.run(sys.argv[1:], close_fds=False).returncode)
 """
 
 
-def test_an_orphan_that_nobody_reaps_is_not_waited_for() -> None:
+def test_an_unreaped_orphan_is_not_waited_for() -> None:
     """In a container, the first process may be a program that never reaps orphans."""
     script = "(exec sleep 0.1) & (exec sleep 30) & exit 6"
     with RunningGuardian("sh", "-c", script, grace_s=30, under=[sys.executable, "-c", NEVER_WAITS]) as running:

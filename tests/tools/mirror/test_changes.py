@@ -112,7 +112,7 @@ def test_a_foreign_value_is_no_checkpoint() -> None:
             Checkpoint.from_value(value)
 
 
-def test_the_lag_grows_while_something_is_missing_or_nobody_answers() -> None:
+def test_the_lag_grows_while_changes_are_missing_or_the_source_is_silent() -> None:
     lag = Lag(0.0, revision=10)
     lag.observe(10, 1.0)
     assert (lag.revisions, lag.seconds(1.0), lag.seconds(60.0)) == (0, 0.0, 59.0)

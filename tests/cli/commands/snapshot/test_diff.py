@@ -33,8 +33,8 @@ def test_it_names_the_keys_that_differ(tmp_path: Path, capfdbinary: Printed) -> 
         assert main(["snapshot", "save", new, at]) == 0
         capfdbinary.readouterr()
         assert diff(old, new) == 1
-        told = capfdbinary.readouterr().out
-        assert told == b"changed, a/changed\nremoved, a/gone\nadded, added\n1 added, 1 removed, 1 changed, 2 same\n"
+        output = capfdbinary.readouterr().out
+        assert output == b"changed, a/changed\nremoved, a/gone\nadded, added\n1 added, 1 removed, 1 changed, 2 same\n"
         assert diff(old, "--prefix=a/", "-w", "json", at) == 1, "with the running node"
         found = json.loads(capfdbinary.readouterr().out)
         assert found["keys"] == [{"change": "changed", "key": "a/changed"}, {"change": "removed", "key": "a/gone"}]

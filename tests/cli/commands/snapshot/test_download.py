@@ -1,4 +1,4 @@
-"""A backup that did not come whole leaves no file, and the one before stays."""
+"""An incomplete backup leaves no file, and the previous backup stays."""
 
 from __future__ import annotations
 
@@ -26,15 +26,15 @@ def data(tmp_path_factory: pytest.TempPathFactory) -> bytes:
     return make_snapshot(tmp_path_factory.mktemp("snapshot"))[0].read_bytes()
 
 
-def pieces(data: bytes) -> Iterator[bytes]:
+def chunks(data: bytes) -> Iterator[bytes]:
     for offset in range(0, len(data), 100):
         yield data[offset : offset + 100]
 
 
-def test_a_file_is_whole_and_for_its_owner_only(data: bytes, tmp_path: Path) -> None:
+def test_a_saved_file_is_complete_and_readable_only_by_its_owner(data: bytes, tmp_path: Path) -> None:
     path = tmp_path / "backup"
     path.write_text("the backup before")
-    assert to_file(pieces(data), path).keys == 2
+    assert to_file(chunks(data), path).keys == 2
     assert path.read_bytes() == data
     assert path.stat().st_mode & 0o777 == 0o600
     assert list(tmp_path.iterdir()) == [path]
@@ -50,16 +50,16 @@ def test_an_incomplete_backup_does_not_replace_the_file(data: bytes, tmp_path: P
     with pytest.raises(CommandError, match="gone"):
         to_file(broken(), path)
     with pytest.raises(DamageError, match="backup is not a complete snapshot"):
-        to_file(pieces(data[:-1]), path)
+        to_file(chunks(data[:-1]), path)
     assert path.read_text() == "the backup before"
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_what_a_killed_save_has_left_is_used_again(data: bytes, tmp_path: Path) -> None:
+def test_the_temporary_file_of_a_killed_save_is_reused(data: bytes, tmp_path: Path) -> None:
     path, left = tmp_path / "backup", tmp_path / ".backup.part"
     left.write_bytes(data + b"more than the new backup has")
     left.chmod(0o644)
-    assert to_file(pieces(data), path).keys == 2
+    assert to_file(chunks(data), path).keys == 2
     assert path.read_bytes() == data
     assert path.stat().st_mode & 0o777 == 0o600
     assert list(tmp_path.iterdir()) == [path]
@@ -69,7 +69,7 @@ def test_a_killed_save_leaves_the_backup_before_or_the_new_one(data: bytes, tmp_
     path, before = tmp_path / "backup", b"the backup before"
     path.write_bytes(before)
     found = []
-    for _ in kill_at_every_step(lambda: to_file(pieces(data), path)):
+    for _ in kill_at_every_step(lambda: to_file(chunks(data), path)):
         found.append(path.read_bytes())
         path.write_bytes(before)
     assert found == sorted(found, key=[before, data].index), "one step decides"
@@ -84,19 +84,19 @@ def test_two_saves_do_not_write_one_file(data: bytes, tmp_path: Path) -> None:
     def interrupted() -> Iterator[bytes]:
         yield data[:100]
         with pytest.raises(CommandError, match="belongs to a save that still runs"):
-            to_file(pieces(data), path)
+            to_file(chunks(data), path)
         yield data[100:]
 
     assert to_file(interrupted(), path).keys == 2
     assert path.read_bytes() == data
 
 
-def test_a_pipe_gets_the_same_bytes_and_a_cut_one_fails(data: bytes) -> None:
+def test_a_pipe_gets_the_same_bytes_and_a_truncated_backup_fails(data: bytes) -> None:
     out = io.BytesIO()
-    assert to_pipe(pieces(data), out).keys == 2
+    assert to_pipe(chunks(data), out).keys == 2
     assert out.getvalue() == data
     with pytest.raises(DamageError):
-        to_pipe(pieces(data[:-1]), io.BytesIO())
+        to_pipe(chunks(data[:-1]), io.BytesIO())
 
 
 @frozen

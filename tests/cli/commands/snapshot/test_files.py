@@ -20,7 +20,7 @@ from tests.store.offline.test_restore import make_snapshot
 
 
 @pytest.mark.parametrize(
-    ("data", "told"),
+    ("data", "message"),
     [
         (gzip.compress(b"x", mtime=0), "it is compressed\ngunzip <"),
         (b"age-encryption.org/v1\n", "it is encrypted\nage -d"),
@@ -29,14 +29,16 @@ from tests.store.offline.test_restore import make_snapshot
         (b"", "it is empty"),
     ],
 )
-def test_a_foreign_file(data: bytes, told: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_file_that_is_no_snapshot_is_refused_with_its_type(
+    data: bytes, message: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
     file = tmp_path / "file"
     file.write_bytes(data)
     for line in (["verify", str(file)], ["restore", str(file), f"--data-dir={tmp_path / 'data'}"]):
         assert main(["snapshot", *line]) == 1
         error = capfd.readouterr().err
         assert error.startswith(f"Error: {file} is no")
-        assert told in error
+        assert message in error
     assert list(tmp_path.iterdir()) == [file]
 
 
@@ -54,7 +56,7 @@ def test_a_backup_is_restored_and_not_imported(tmp_path: Path, capfd: pytest.Cap
 
 
 @pytest.mark.parametrize(("bump", "jump"), [(5, JUMP), (JUMP, JUMP), (3 * JUMP, 3 * JUMP)])
-def test_the_flags_of_etcd_make_the_jump_larger_and_never_smaller(
+def test_etcds_flags_can_only_increase_the_revision_bump(
     bump: int, jump: int, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     file, rig = make_snapshot(tmp_path)
@@ -67,31 +69,31 @@ def test_the_flags_of_etcd_make_the_jump_larger_and_never_smaller(
 
 
 @pytest.mark.parametrize(
-    ("flag", "told"),
+    ("flag", "message"),
     [("--wal-dir=wal", "keeps its log in the data directory"), (f"--bump-revision={2**63 - 1}", "at most")],
 )
-def test_a_flag_of_etcd_that_cannot_be_followed_changes_nothing(
-    flag: str, told: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+def test_an_unsupported_flag_of_etcd_is_refused_and_changes_nothing(
+    flag: str, message: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     file, _ = make_snapshot(tmp_path)
     assert main(["snapshot", "restore", str(file), f"--data-dir={tmp_path / 'data'}", flag])
-    assert told in capfd.readouterr().err
+    assert message in capfd.readouterr().err
     assert not (tmp_path / "data").exists()
 
 
-def test_a_pipe_brings_a_file_of_etcd_too_and_names_a_foreign_one(tmp_path: Path) -> None:
+def test_an_etcd_snapshot_is_read_from_a_pipe_and_bad_input_is_named(tmp_path: Path) -> None:
     words = ["snapshot", "restore", "-", f"--data-dir={tmp_path / 'data'}"]
-    for data, told in ((gzip.compress(real("3.5")), b"it is compressed"), (real("3.5")[:50_000], b"is cut off")):
+    for data, message in ((gzip.compress(real("3.5")), b"it is compressed"), (real("3.5")[:50_000], b"is cut off")):
         status, _, error = run_here(words, clean_environ(), data)
-        assert (status, told in error) == (1, True)
+        assert (status, message in error) == (1, True)
     assert b"Restored 503 keys" in run_here(words, clean_environ(), real("3.5"))[1]
 
 
 @pytest.mark.parametrize(
-    ("name", "told"), [("missing/file", "No such file or directory"), ("-", "cannot go to a pipe")]
+    ("name", "message"), [("missing/file", "No such file or directory"), ("-", "cannot go to a pipe")]
 )
-def test_an_export_names_a_place_that_it_cannot_write(
-    name: str, told: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+def test_an_export_reports_an_unwritable_destination(
+    name: str, message: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     file, _ = make_snapshot(tmp_path)
     monkeypatch.setattr(
@@ -99,7 +101,7 @@ def test_an_export_names_a_place_that_it_cannot_write(
     )
     monkeypatch.chdir(tmp_path)
     assert main(["export", f"--etcd={name}"])
-    assert told in capfd.readouterr().err
+    assert message in capfd.readouterr().err
 
 
 def test_a_killed_save_leaves_the_file_before_or_a_whole_one(tmp_path: Path) -> None:

@@ -30,14 +30,14 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path, History]
 
 
 def restore(file: Path, path: Path, *flags: str) -> list[str]:
-    """Restore as the command does. Return what it tells besides."""
+    """Restore as the command does. Return its notes about the replay."""
     line = parse([str(file), *flags], REPLAY_FLAGS)
     result = path.with_name("result")
-    with file.open("rb") as read, replayed(line, read.read, file.name, path) as (later, _, told):
+    with file.open("rb") as read, replayed(line, read.read, file.name, path) as (later, _, notes):
         result.write_bytes(later(1 << 30))
     restored(result, path)
     result.unlink()
-    return told
+    return notes
 
 
 @pytest.mark.parametrize(
@@ -48,12 +48,12 @@ def restore(file: Path, path: Path, *flags: str) -> list[str]:
         ("2027-01-15 09:00:20.5+01:00", RestorePoint(time_ms=1_800_000_020_500)),
     ],
 )
-def test_a_moment_is_a_revision_or_a_time(text: str, moment: RestorePoint) -> None:
+def test_the_restore_point_is_a_revision_or_a_time(text: str, moment: RestorePoint) -> None:
     assert parse(["--at", text], REPLAY_FLAGS).given["at"] == moment
 
 
 @pytest.mark.parametrize("text", ["", "yesterday", "-5", "5m", "08:00", "2027-13-01", "٣"])
-def test_any_other_moment_is_refused(text: str) -> None:
+def test_an_invalid_restore_point_is_refused(text: str) -> None:
     with pytest.raises(CommandError, match=r"--at.*allowed are a revision, and a time such as 2027-01-31T09:55:00Z"):
         parse([f"--at={text}"], REPLAY_FLAGS)
 

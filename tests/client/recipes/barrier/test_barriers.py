@@ -18,8 +18,8 @@ from coord.errors import SessionLost
 from coord.protocol.ops import Op
 from coord.types import LeaseId
 from tests.client.recipes.async_rig import ONE, run_scenario
-from tests.client.recipes.machine_node import MachineNode, Walker
-from tests.client.trio_fakes import Network, settle
+from tests.client.recipes.machine_node import MachineNode, RecipeStepper
+from tests.client.trio_fakes import Network, run_until_idle
 
 NAME = "step-1"
 
@@ -56,13 +56,13 @@ def test_a_barrier_blocks_all_waiters_until_it_is_released() -> None:
             assert await opened[1].barrier("maintenance").release()
         assert passed == [released_at] * 2
         assert not await barrier.release()
-        await settle()
+        await run_until_idle()
         assert watches(node) == 0
 
     run_scenario(scenario, 2)
 
 
-def test_a_barrier_with_a_lease_comes_down_with_its_session() -> None:
+def test_a_barrier_with_a_lease_is_released_when_its_session_ends() -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         barrier = opened[0].barrier("maintenance")
         async with trio.open_nursery() as nursery:
@@ -98,7 +98,7 @@ def test_parties_enter_and_leave_together_round_after_round() -> None:
             for number in range(3):
                 nursery.start_soon(take_part, number)
         assert sorted(left) == sorted(3 * [0, 1, 2, 3])
-        await settle()
+        await run_until_idle()
         assert node.rig.keys() == []
         assert watches(node) == 0
 
@@ -129,7 +129,7 @@ def test_extra_parties_form_the_next_round() -> None:
     run_scenario(scenario)
 
 
-def test_a_party_that_fails_blocks_nobody() -> None:
+def test_a_party_that_fails_blocks_no_other() -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         left: list[str] = []
 
@@ -139,18 +139,18 @@ def test_a_party_that_fails_blocks_nobody() -> None:
                     await trio.sleep(1)
                 left.append(name)
 
-        stumbled_at: list[float] = []
+        failed_at: list[float] = []
 
-        async def stumble(session: Session) -> None:
+        async def fail_midway(session: Session) -> None:
             async with session.double_barrier(NAME, 3):
-                stumbled_at.append(trio.current_time())
+                failed_at.append(trio.current_time())
                 raise ZeroDivisionError
 
         async def raise_inside() -> None:
             async with opened[0].session() as session:
                 with pytest.raises(ZeroDivisionError):
-                    await stumble(session)
-                assert trio.current_time() == stumbled_at[0], "it waits for nobody"
+                    await fail_midway(session)
+                assert trio.current_time() == failed_at[0], "it waits for nobody"
                 await trio.sleep(10)
 
         async def crash_inside() -> None:
@@ -169,7 +169,7 @@ def test_a_party_that_fails_blocks_nobody() -> None:
     run_scenario(scenario, 2)
 
 
-def test_a_stale_round_key_blocks_nobody() -> None:
+def test_a_stale_round_key_blocks_no_party() -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async def take_part() -> None:
             async with opened[0].session() as session, session.double_barrier(NAME, 2):
@@ -246,9 +246,9 @@ def test_cancelling_at_any_step_leaves_nothing(steps: int) -> None:
                 for _ in range(steps):
                     await trio.lowlevel.checkpoint()
                 nursery.cancel_scope.cancel()
-            await settle()
+            await run_until_idle()
             others.cancel_scope.cancel()
-        await settle()
+        await run_until_idle()
         assert node.rig.keys() == []
         assert node.leases_left == []
         assert watches(node) == 0
@@ -273,67 +273,67 @@ def begins_round(request: Any) -> bool:
 def test_a_round_that_is_written_late_does_not_end_another() -> None:
     node = MachineNode()
     one, two, three = (a_party(node, number, 2) for number in range(3))
-    first, second = Walker(node, one.enter()), Walker(node, two.enter())
+    first, second = RecipeStepper(node, one.enter()), RecipeStepper(node, two.enter())
     first.go_on()
     while not begins_round(second.step.request if isinstance(second.step, CallCluster) else second.asked[-1]):
         second.go()
     late = second.step.request
     # The second party is cancelled while this write is in flight. Meanwhile others meet.
-    Walker(node, two.leave()).go_on()
-    third = Walker(node, three.enter())
+    RecipeStepper(node, two.leave()).go_on()
+    third = RecipeStepper(node, three.enter())
     third.go_on()
     assert third.is_done
     node.guarded(None, late.code, late.arguments)
     first.go_on()
     assert first.is_done
-    Walker(node, one.leave()).go_on()
-    waiting = Walker(node, one.await_others())
+    RecipeStepper(node, one.leave()).go_on()
+    waiting = RecipeStepper(node, one.await_others())
     waiting.go_on()
     assert not waiting.is_done, "the third is inside"
-    Walker(node, three.leave()).go_on()
+    RecipeStepper(node, three.leave()).go_on()
     waiting.go_on()
     assert waiting.is_done
     assert node.rig.keys() == []
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_in_every_order_nobody_enters_alone_and_nobody_is_forgotten(seed: int) -> None:
+def test_in_every_order_no_party_enters_alone_or_waits_forever(seed: int) -> None:
     randomness = Random(seed)
     node = MachineNode()
     size = randomness.choice([1, 2, 3])
     crowd = size * randomness.choice([1, 2, 3])
     parties: list[Party] = []
-    walkers: dict[int, Walker] = {}
+    steppers: dict[int, RecipeStepper] = {}
     stages: dict[int, str] = {}
     gathered: dict[int, int] = {}
 
     begun = 0
     for number in range(crowd):
         parties.append(a_party(node, number, size))
-        walkers[number], stages[number] = Walker(node, parties[number].enter()), "entering"
+        steppers[number], stages[number] = RecipeStepper(node, parties[number].enter()), "entering"
     for _ in range(100_000):
-        able = [number for number, walker in walkers.items() if not walker.is_blocked and stages[number] != "out"]
+        able = [number for number, stepper in steppers.items() if not stepper.is_blocked and stages[number] != "out"]
         if not able:
             break
         number = randomness.choice(able)
-        walker = walkers[number]
-        if not walker.is_done:
-            walker.go()
+        stepper = steppers[number]
+        if not stepper.is_done:
+            stepper.go()
             continue
-        assert walker.error is None
+        assert stepper.error is None
         if stages[number] == "entering":
             round_ = json.loads(node.rig.get(b"step-1/party/round")[5])
             assert len(round_) == size
             gathered[number] = min(round_.values())
-            begun += sum(begins_round(request) for request in walker.asked)
+            begun += sum(begins_round(request) for request in stepper.asked)
             # Parties of two different rounds are never inside at the same time.
             inside = {gathered[other] for other, stage in stages.items() if stage == "inside"}
             assert inside <= {gathered[number]}
             stages[number] = "inside"
         elif stages[number] == "inside":
-            walkers[number], stages[number] = Walker(node, parties[number].leave()), "leaving"
+            steppers[number], stages[number] = RecipeStepper(node, parties[number].leave()), "leaving"
         elif stages[number] == "leaving":
-            walkers[number], stages[number] = Walker(node, parties[number].await_others()), "waiting"
+            steppers[number], stages[number] = RecipeStepper(node, parties[number].await_others()), "waiting"
         else:
             others = [other for other, of in gathered.items() if of == gathered[number]]
             assert all(stages[other] in ("leaving", "waiting", "out") for other in others)
@@ -345,7 +345,7 @@ def test_in_every_order_nobody_enters_alone_and_nobody_is_forgotten(seed: int) -
     assert node.rig.keys() == []
 
 
-def test_nobody_enters_with_a_lease_that_has_ended() -> None:
+def test_no_party_enters_with_an_expired_lease() -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session() as session:
             # The session has not learned yet that its lease has ended.

@@ -15,7 +15,7 @@ from coord.client.responses import Batch, Header, RangeResponse
 from coord.errors import ClientClosed, ConnectionFailed, FailedPrecondition, NoInstance
 from coord.types import Event, EventType, KeyValue, LeaseId, Revision
 from tests.client.fake_node import FakeNode
-from tests.client.trio_fakes import Network, a_client, a_network, run, settle
+from tests.client.trio_fakes import Network, a_client, a_network, run, run_until_idle
 
 ONE, TWO = "n1:1", "n2:2"
 
@@ -32,7 +32,7 @@ def register(node: FakeNode, lease: int, address: str, service: str = "api") -> 
     node.put(instance_key(service, lease), encode_document(address, None), lease)
 
 
-def withdraw(node: FakeNode, lease: int) -> None:
+def deregister(node: FakeNode, lease: int) -> None:
     node.delete(instance_key("api", lease))
 
 
@@ -41,7 +41,7 @@ def watching(network: Network) -> int:
     return sum(len(session.watches) for node in nodes.values() for session in node.sessions)
 
 
-def portal(network: Network, node: FakeNode) -> str:
+def watch_endpoint(network: Network, node: FakeNode) -> str:
     """Return the endpoint that carries the client's watch."""
     session = next(session for session in node.sessions if session.watches)
     return next(name for name, wire in network.wires if wire.server.send == session.send)
@@ -67,23 +67,23 @@ def test_a_view_follows_added_and_removed_instances() -> None:
                     assert await api.changed() == api.instances
                     assert addresses(api) == ["a:1", "b:1"]
                     known = api.version
-                    withdraw(node, 7)
-                    await settle()
+                    deregister(node, 7)
+                    await run_until_idle()
                     # The change came before this call, which still returns at once.
                     await api.changed(known)
                     assert addresses(api) == ["b:1"]
-                    withdraw(node, 10)
+                    deregister(node, 10)
                     await api.changed(api.version)
                 with pytest.raises(NoInstance, match="is registered"):
                     api.pick()
                 assert not api
-                # A put that does not change the view wakes nobody.
+                # A put that does not change the view wakes no waiter.
                 with trio.move_on_after(5) as scope:
                     node.put(b"api/instance/foreign", b"x")
                     register(node, 11, "inner:2", "api/v2")
                     await api.changed()
                 assert scope.cancelled_caught
-            await settle()
+            await run_until_idle()
             assert watching(network) == 0
 
     run(test)
@@ -147,13 +147,13 @@ def test_a_view_survives_a_broken_connection_and_compaction(is_compacted: bool) 
         register(node, 7, "a:1")
         register(node, 8, "b:1")
         async with a_client(network) as client, client.discover("api") as api:
-            await settle()
+            await run_until_idle()
             network.down.update(network.nodes)
             for name in (ONE, TWO):
                 network.cut(name)
-            withdraw(node, 7)
+            deregister(node, 7)
             register(node, 9, "c:1")
-            withdraw(node, 9)
+            deregister(node, 9)
             register(node, 10, "d:1")
             if is_compacted:
                 # The watch cannot resume after a compaction, so the view reads all instances again.
@@ -168,7 +168,7 @@ def test_a_view_survives_a_broken_connection_and_compaction(is_compacted: bool) 
             with trio.fail_after(10):
                 await api.changed(api.version)
                 assert addresses(api) == ["b:1", "d:1", "e:1"]
-            await settle()
+            await run_until_idle()
             assert not api.is_stale
             assert watching(network) == 1
 
@@ -180,11 +180,11 @@ def test_an_outage_only_makes_the_view_stale() -> None:
         network, node = one_state(nursery)
         register(node, 7, "a:1")
         async with a_client(network, clock=trio.current_time) as client, client.discover("api") as api:
-            await settle()
+            await run_until_idle()
             for name in (ONE, TWO):
                 network.cut(name)
             began = trio.current_time()
-            await settle()
+            await run_until_idle()
             assert api.is_stale
             assert api.stale_since == began
             for _ in range(100):
@@ -199,7 +199,7 @@ def test_an_outage_only_makes_the_view_stale() -> None:
             ids = list(session.watches)
             session.watches.clear()
             session.send_notifications([[2, ids, 0, "etcdserver: no leader"]])
-            await settle()
+            await run_until_idle()
             assert api.is_stale
             register(node, 8, "b:1")
             with trio.fail_after(5):
@@ -215,14 +215,14 @@ def test_a_view_is_stale_while_the_relist_fails() -> None:
         node = network.nodes[ONE]
         register(node, 7, "a:1")
         async with a_client(network) as client, client.discover("api") as api:
-            await settle()
+            await run_until_idle()
             session = next(session for session in node.sessions if session.watches)
             (watch_id,) = session.watches
             session.watches.clear()
             node.refusals = [FailedPrecondition("not now")] * 3
             register(node, 8, "b:1")
             session.send_notifications([[2, [watch_id], node.revision, "compacted"]])
-            await settle()
+            await run_until_idle()
             assert api.is_stale
             assert addresses(api) == ["a:1"]
             started = trio.current_time()
@@ -266,7 +266,7 @@ def test_an_exception_of_the_block_propagates_unchanged() -> None:
                 async with client.discover("api") as api:
                     await trio.sleep_forever()
             assert scope.cancelled_caught
-            await settle()
+            await run_until_idle()
             assert watching(network) == 0
             assert api.is_stale, "nobody tells it of changes any more"
             with pytest.raises(ClientClosed):
@@ -286,7 +286,7 @@ def test_waiters_get_an_error_when_the_view_is_left() -> None:
         async with a_client(network) as client, trio.open_nursery() as waiters, client.discover("api") as api:
             waiters.start_soon(wait, api)
             waiters.start_soon(wait, api)
-            await settle()
+            await run_until_idle()
 
     run(test)
 
@@ -297,7 +297,7 @@ def test_a_view_of_a_closed_client_is_stale() -> None:
         register(network.nodes[ONE], 7, "a:1")
         async with a_client(network) as client, client.discover("api") as api:
             client._driver.close()
-            await settle()
+            await run_until_idle()
             assert api.is_stale
             assert api.pick().address == "a:1"
 

@@ -12,7 +12,7 @@ from coord.errors import NotFound, OutOfRange, Unavailable
 from coord.protocol.ops import Op
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode
-from tests.client.trio_fakes import Network, settle
+from tests.client.trio_fakes import Network, run_until_idle
 
 
 def test_one_process_runs_the_function_and_the_next_one_after_it() -> None:
@@ -37,7 +37,7 @@ def test_one_process_runs_the_function_and_the_next_one_after_it() -> None:
         async with trio.open_nursery() as nursery:
             for client, name in zip(opened, "abc", strict=True):
                 nursery.start_soon(call, client, name)
-                await settle()
+                await run_until_idle()
         assert clean.__doc__ == "Clean."
         assert sorted(fences, key=lambda name: fences[name]) == ["a", "b", "c"]
         assert node.keys_below(b"cleaner/") == []
@@ -65,7 +65,7 @@ def test_after_a_loss_or_an_outage_the_function_begins_again() -> None:
             return "done"
 
         async def lose() -> None:
-            await settle()
+            await run_until_idle()
             # An outage that lasts longer than the lease.
             network.cut(ONE)
             await trio.sleep(60)

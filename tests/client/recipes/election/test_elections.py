@@ -14,7 +14,7 @@ from coord.protocol.ops import Op
 from coord.types import KeyValue, LeaseId, Revision
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode
-from tests.client.trio_fakes import Network, settle
+from tests.client.trio_fakes import Network, run_until_idle
 
 NAME = "db/primary"
 
@@ -50,13 +50,13 @@ def test_candidates_lead_in_the_order_in_which_they_came_and_everybody_sees_it()
             await assert_nothing_comes(owners)
             for client, value in zip(opened[:2], (b"n1", b"n2"), strict=True):
                 nursery.start_soon(lead, client, value)
-                await settle()
+                await run_until_idle()
             seen = [await next_of(owners) for _ in range(3)]
         assert [value for value, _ in led] == [b"n1", b"n2"]
         assert [(owner.value, owner.fence) for owner in seen if owner] == led
         assert seen[-1] is None
         assert led[0][1] < led[1][1]
-        await settle()
+        await run_until_idle()
         assert node.keys_below(b"db/") == []
         assert watches(node) == 0
 
@@ -193,9 +193,9 @@ def test_resigning_ends_the_block_and_only_then_another_leads() -> None:
         leaderships: list[Leadership] = []
         async with trio.open_nursery() as nursery:
             nursery.start_soon(lead)
-            await settle()
+            await run_until_idle()
             nursery.start_soon(follow)
-            await settle()
+            await run_until_idle()
             await leaderships[0].resign()
             steps.append("has resigned")
             with pytest.raises(LeadershipLost, match="it was resigned"):
@@ -217,7 +217,7 @@ def test_resigning_from_inside_goes_to_the_end_of_the_block() -> None:
                 raise AssertionError("the block goes on")
             assert node.keys_below(b"db/") == []
 
-            async def stumble() -> None:
+            async def fail_midway() -> None:
                 async with session.lead(NAME) as leadership:
                     try:
                         await leadership.resign()
@@ -225,7 +225,7 @@ def test_resigning_from_inside_goes_to_the_end_of_the_block() -> None:
                         raise ZeroDivisionError
 
             with pytest.raises(ZeroDivisionError):
-                await stumble()
+                await fail_midway()
             assert node.keys_below(b"db/") == []
 
     run_scenario(scenario)
@@ -247,7 +247,7 @@ def test_observing_resumes_after_an_outage_with_the_current_owner(is_compacted: 
             assert await next_of(owners) is None
             assert not owners.is_stale
             network.cut(ONE)
-            await settle()
+            await run_until_idle()
             assert owners.is_stale
             # Three leaders follow each other during the outage. After a compaction, only the last one is seen.
             for lease in (1, 2, 3):
@@ -268,7 +268,7 @@ def test_observing_resumes_after_an_outage_with_the_current_owner(is_compacted: 
             assert not owners.is_stale
             node.expire(3)
             assert await next_of(owners) is None
-        await settle()
+        await run_until_idle()
         assert watches(node) == 0
 
     run_scenario(scenario)
@@ -282,7 +282,7 @@ def test_a_slow_observer_gets_the_newest_owner() -> None:
                 node.guarded(None, Op.PUT, [b"db/primary/%x" % lease, b"v", lease, False, False, False])
                 if lease > 1:
                     node.expire(lease - 1)
-            await settle()
+            await run_until_idle()
             owner = await next_of(owners)
             assert owner is not None
             assert owner.key == b"db/primary/31"

@@ -32,32 +32,32 @@ SPOILED: dict[str, Callable[[Any], Any]] = {
 }
 
 
-class SpoilingNode(MachineNode):
-    """Spoils every second answer to a keep-alive."""
+class CorruptingNode(MachineNode):
+    """Corrupts every second answer to a keep-alive."""
 
-    def __init__(self, spoil: Callable[[Any], Any]) -> None:
+    def __init__(self, corrupt: Callable[[Any], Any]) -> None:
         super().__init__()
-        self.spoil = spoil
-        self.is_spoiling = False
-        self.spoiled = 0
+        self.corrupt = corrupt
+        self.is_corrupting = False
+        self.corrupted = 0
 
     def ask(self, method: int, arguments: list[Any]) -> Any:
         self.revision = self.rig.machine.revision
         answer = super().ask(method, arguments)
         if method == Method.LEASE_KEEP_ALIVE:
-            self.is_spoiling = not self.is_spoiling
-            if self.is_spoiling:
-                self.spoiled += 1
-                return self.spoil(answer)
+            self.is_corrupting = not self.is_corrupting
+            if self.is_corrupting:
+                self.corrupted += 1
+                return self.corrupt(answer)
         return answer
 
 
-def spoil_the_header(node: SpoilingNode) -> Callable[[Any], Any]:
-    def spoil(answer: Any) -> Any:
+def corrupt_header(node: CorruptingNode) -> Callable[[Any], Any]:
+    def corrupt(answer: Any) -> Any:
         node.revision = None  # type: ignore[assignment]  # a revision that no client can compare
         return answer
 
-    return spoil
+    return corrupt
 
 
 def lives(node: MachineNode, work: Callable[[Client], Any]) -> None:
@@ -72,18 +72,18 @@ def lives(node: MachineNode, work: Callable[[Client], Any]) -> None:
     run(test)
 
 
-@pytest.mark.parametrize("spoil", [*SPOILED.values(), None], ids=[*SPOILED, "a header that is none"])
-def test_the_session_survives_a_malformed_answer(spoil: Callable[[Any], Any] | None) -> None:
-    node = SpoilingNode(spoil or str)
-    if spoil is None:
-        node.spoil = spoil_the_header(node)
+@pytest.mark.parametrize("corrupt", [*SPOILED.values(), None], ids=[*SPOILED, "a header that is none"])
+def test_the_session_survives_a_malformed_answer(corrupt: Callable[[Any], Any] | None) -> None:
+    node = CorruptingNode(corrupt or str)
+    if corrupt is None:
+        node.corrupt = corrupt_header(node)
 
     async def work(client: Client) -> None:
         async with client.session(ttl=9) as session, session.lock("a") as lock:
             await trio.sleep(60)
             lock.check()
             assert session.remaining_s > 4
-        assert node.spoiled > 5
+        assert node.corrupted > 5
 
     lives(node, work)
 
@@ -151,7 +151,9 @@ def test_a_session_whose_thread_cannot_be_started_leaves_no_lease(monkeypatch: p
             pass
 
 
-def test_a_key_that_no_thread_could_remove_is_removed_for_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_pending_delete_whose_thread_failed_to_start_is_done_before_the_next_claim(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """S26: the session removes the key before it claims the name again."""
     with served() as (node, listener), a_client(listener) as client, client.session(ttl=9) as session:
         lock = session.lock("a").__enter__()
@@ -176,14 +178,16 @@ class Check:
             raise self.error
 
 
-class Mute(Exception):
+class Unprintable(Exception):
     """An exception whose text cannot be read."""
 
     def __str__(self) -> str:
         raise Unavailable("no text")
 
 
-@pytest.mark.parametrize("error", [SystemExit(3), ValueError(), MemoryError(), Mute()], ids=lambda e: type(e).__name__)
+@pytest.mark.parametrize(
+    "error", [SystemExit(3), ValueError(), MemoryError(), Unprintable()], ids=lambda e: type(e).__name__
+)
 def test_a_check_that_raises_anything_fails_and_runs_again(error: BaseException) -> None:
     check = Check(error)
 

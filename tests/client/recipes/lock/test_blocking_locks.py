@@ -17,11 +17,11 @@ from coord.client.recipes.lock.steps import lock_of
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.sync.client import BlockingClient
 from coord.errors import FenceLost, LockLost, LockTimeout, SessionLost
-from tests.client.recipes.blocking_rig import HandClock, a_client, ended, in_thread, served, wait_until
+from tests.client.recipes.blocking_rig import ManualClock, a_client, ended, in_thread, served, wait_until
 
 
 def test_a_session_is_a_lease_that_lives_as_long_as_its_block() -> None:
-    clock = HandClock()
+    clock = ManualClock()
     with served() as (node, listener), a_client(listener, clock=clock) as client:
         with client.session(ttl=9) as session:
             assert node.leases_left == [session.lease]
@@ -44,7 +44,7 @@ def test_a_session_is_a_lease_that_lives_as_long_as_its_block() -> None:
 
 
 def test_sessions_of_one_client_share_renewals() -> None:
-    clock = HandClock()
+    clock = ManualClock()
     with served() as (node, listener), a_client(listener, clock=clock) as client:
         with client.session(ttl=9) as first, client.session(ttl=9) as second, client.session(ttl=60) as slow:
             clock.advance(client, 3)
@@ -56,7 +56,7 @@ def test_sessions_of_one_client_share_renewals() -> None:
 
 
 def test_a_long_call_of_the_client_delays_no_renewal() -> None:
-    clock = HandClock()
+    clock = ManualClock()
     with served() as (node, listener), a_client(listener, clock=clock) as client:
         with client.session(ttl=9) as session, client.watch("never") as watch:
             waiting, _ = in_thread(watch.next)
@@ -68,7 +68,7 @@ def test_a_long_call_of_the_client_delays_no_renewal() -> None:
 
 
 def test_a_session_that_is_not_renewed_in_time_is_lost() -> None:
-    clock = HandClock()
+    clock = ManualClock()
     with served() as (node, listener), a_client(listener, clock=clock) as client:
         with client.session(ttl=9) as session:
             # The end of the block raises as well, for work that never checked the lock.
@@ -92,7 +92,7 @@ def test_a_session_that_is_not_renewed_in_time_is_lost() -> None:
 
 def test_a_queued_write_is_not_sent_once_the_lock_is_lost() -> None:
     """S24: the lock is checked again directly before the write is sent."""
-    clock = HandClock()
+    clock = ManualClock()
     with served() as (node, listener), a_client(listener, clock=clock) as client, client.session(ttl=9) as session:
         with pytest.raises(LockLost), session.lock("a") as lock:
             frames, is_free = len(node.frames), threading.Event()
@@ -116,7 +116,7 @@ def test_a_lost_session_is_reported_in_time_though_a_renewal_is_not_answered() -
 
 
 def test_a_loss_wakes_waiting_threads() -> None:
-    clock = HandClock()
+    clock = ManualClock()
     with served() as (node, listener), a_client(listener, clock=clock) as client:
         with pytest.raises(LockLost, match="ended its lease"), client.session(ttl=9) as session:
             with session.lock("a") as lock:
@@ -141,7 +141,7 @@ def test_the_holder_learns_that_its_key_was_deleted() -> None:
         assert node.keys_below(b"") == []
 
 
-def test_a_lock_is_held_by_one_at_a_time_and_fences_rise() -> None:
+def test_a_lock_has_one_owner_at_a_time_and_fences_increase() -> None:
     fences: list[int] = []
     holders: list[int] = []
     with served() as (node, listener):
@@ -211,7 +211,7 @@ def test_readers_share_and_writers_do_not() -> None:
 
 
 def test_a_waiter_whose_lease_has_gone_never_gets_the_lock() -> None:
-    clock = HandClock()
+    clock = ManualClock()
     with served() as (node, listener), a_client(listener) as client, a_client(listener, seed=2, clock=clock) as other:
         with client.session() as session, other.session(ttl=9) as late:
             with session.lock("a"):
@@ -309,7 +309,7 @@ def test_a_closed_client_ends_its_sessions() -> None:
 
 
 def test_an_unanswered_renewal_does_not_delay_closing_the_client() -> None:
-    clock = HandClock()
+    clock = ManualClock()
     with served() as (node, listener):
         client = a_client(listener, clock=clock)
         client.session(ttl=60).__enter__()

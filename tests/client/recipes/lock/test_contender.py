@@ -22,7 +22,7 @@ from coord.codec import encode
 from coord.errors import AnswerGone, LockLost, SessionLost
 from coord.protocol.ops import Op
 from coord.types import LeaseId
-from tests.client.recipes.machine_node import MachineNode, Walker
+from tests.client.recipes.machine_node import MachineNode, RecipeStepper
 
 Make = Callable[[LeaseDeadline], Contender]
 
@@ -46,16 +46,16 @@ def a_lock(node: MachineNode, lease: int, name: str = "a") -> Contender:
     return lock_of(a_lease_deadline(node, lease), name)
 
 
-def entering(node: MachineNode, contender: Contender, **how: bool) -> Walker:
-    walker = Walker(node, contender.enter(**how))
-    walker.go_on()
-    return walker
+def entering(node: MachineNode, contender: Contender, **how: bool) -> RecipeStepper:
+    stepper = RecipeStepper(node, contender.enter(**how))
+    stepper.go_on()
+    return stepper
 
 
 def left(node: MachineNode, contender: Contender) -> None:
-    walker = Walker(node, contender.leave())
-    walker.go_on()
-    assert (walker.is_done, walker.error) == (True, None)
+    stepper = RecipeStepper(node, contender.leave())
+    stepper.go_on()
+    assert (stepper.is_done, stepper.error) == (True, None)
 
 
 def test_the_key_is_the_name_and_the_lease_in_hex() -> None:
@@ -71,8 +71,8 @@ def test_the_key_is_the_name_and_the_lease_in_hex() -> None:
 def test_an_uncontended_lock_takes_one_write() -> None:
     node = MachineNode()
     contender = a_lock(node, 5)
-    walker = entering(node, contender)
-    assert [request.is_write for request in walker.asked] == [True]
+    stepper = entering(node, contender)
+    assert [request.is_write for request in stepper.asked] == [True]
     assert contender.create_revision == node.revision
 
 
@@ -86,31 +86,31 @@ def test_queueing_is_a_transaction_as_the_codec_would_write_it() -> None:
     assert request.arguments == encode([alone, [put], [*newest, put]])
 
 
-def test_each_waits_for_the_one_before_it_and_for_nobody_else() -> None:
+def test_each_contender_waits_only_for_its_predecessor() -> None:
     node = MachineNode()
     contenders = [a_lock(node, 10 + place) for place in range(5)]
-    walkers = [entering(node, contender) for contender in contenders]
-    assert [walker.outcome for walker in walkers] == [True, None, None, None, None]
-    for before, walker in zip(contenders, walkers[1:], strict=False):
-        assert isinstance(walker.step, AwaitChange)
-        assert (walker.step.key, walker.step.range_end) == (before.key, b"")
+    steppers = [entering(node, contender) for contender in contenders]
+    assert [stepper.outcome for stepper in steppers] == [True, None, None, None, None]
+    for before, stepper in zip(contenders, steppers[1:], strict=False):
+        assert isinstance(stepper.step, AwaitChange)
+        assert (stepper.step.key, stepper.step.range_end) == (before.key, b"")
     left(node, contenders[0])
-    assert [walker.is_blocked for walker in walkers[1:]] == [False, True, True, True]
-    walkers[1].go_on()
-    assert walkers[1].outcome is True
+    assert [stepper.is_blocked for stepper in steppers[1:]] == [False, True, True, True]
+    steppers[1].go_on()
+    assert steppers[1].outcome is True
 
 
 def test_a_contender_that_gives_up_is_skipped() -> None:
     node = MachineNode()
     contenders = [a_lock(node, 10 + place) for place in range(4)]
-    walkers = [entering(node, contender) for contender in contenders]
+    steppers = [entering(node, contender) for contender in contenders]
     left(node, contenders[2])
-    walkers[3].go_on()
-    assert walkers[3].step.key == contenders[1].key
+    steppers[3].go_on()
+    assert steppers[3].step.key == contenders[1].key
     left(node, contenders[0])
     left(node, contenders[1])
-    walkers[3].go_on()
-    assert walkers[3].outcome is True
+    steppers[3].go_on()
+    assert steppers[3].outcome is True
 
 
 @pytest.mark.parametrize("was_sent_once", [True, False])
@@ -118,12 +118,12 @@ def test_an_event_between_the_answer_and_the_watch_is_not_missed(was_sent_once: 
     node = MachineNode()
     first, second = a_lock(node, 10), a_lock(node, 11)
     entering(node, first)
-    walker = Walker(node, second.enter())
-    walker.go(was_sent_once=was_sent_once)
-    assert isinstance(walker.step, AwaitChange)
+    stepper = RecipeStepper(node, second.enter())
+    stepper.go(was_sent_once=was_sent_once)
+    assert isinstance(stepper.step, AwaitChange)
     left(node, first)
-    walker.go_on()
-    assert walker.outcome is True
+    stepper.go_on()
+    assert stepper.outcome is True
 
 
 @pytest.mark.parametrize(
@@ -136,9 +136,9 @@ def test_a_later_contender_learns_its_predecessor_with_one_write(
     contenders = [make(a_lease_deadline(node, 10 + place), "a") for place in range(5)]
     for contender in contenders[:4]:
         entering(node, contender)
-    walker = entering(node, contenders[4])
-    assert [request.is_write for request in walker.asked] == [True]
-    assert walker.step.key == contenders[3].key
+    stepper = entering(node, contenders[4])
+    assert [request.is_write for request in stepper.asked] == [True]
+    assert stepper.step.key == contenders[3].key
 
 
 def test_a_leftover_key_waits_only_for_older_contenders() -> None:
@@ -183,29 +183,29 @@ def test_a_retried_write_proves_no_ownership() -> None:
     """S20: the answer may be outdated. Only a read that finds the own key first in line proves ownership."""
     node = MachineNode()
     contender = a_lock(node, 5)
-    walker = Walker(node, contender.enter())
-    walker.go(was_sent_once=False)
-    assert not walker.is_done
-    walker.go_on()
-    assert walker.outcome is True
+    stepper = RecipeStepper(node, contender.enter())
+    stepper.go(was_sent_once=False)
+    assert not stepper.is_done
+    stepper.go_on()
+    assert stepper.outcome is True
     # Meanwhile the lease may have ended, and the name may have another owner.
     contender = a_lock(node, 6, "b")
-    walker = Walker(node, contender.enter())
-    walker.go(was_sent_once=False)
+    stepper = RecipeStepper(node, contender.enter())
+    stepper.go(was_sent_once=False)
     node.expire(6)
     entering(node, a_lock(node, 7, "b"))
-    walker.go_on()
-    assert isinstance(walker.error, LockLost)
+    stepper.go_on()
+    assert isinstance(stepper.error, LockLost)
 
 
 def test_an_answer_that_was_too_large_to_keep_is_read_again() -> None:
     node = MachineNode()
     contender = a_lock(node, 5)
-    walker = Walker(node, contender.enter())
-    node.guarded(None, walker.step.request.code, walker.step.request.arguments)
-    walker._advance(lambda: walker.steps.throw(AnswerGone("gone", 9, True)))
-    walker.go_on()
-    assert walker.outcome is True
+    stepper = RecipeStepper(node, contender.enter())
+    node.guarded(None, stepper.step.request.code, stepper.step.request.arguments)
+    stepper._advance(lambda: stepper.steps.throw(AnswerGone("gone", 9, True)))
+    stepper.go_on()
+    assert stepper.outcome is True
     assert contender.create_revision == node.revision
 
 
@@ -216,23 +216,23 @@ def test_a_contender_whose_key_was_deleted_never_gets_the_lock(make: Callable[[L
     node = MachineNode()
     first, second = make(a_lease_deadline(node, 5), "a"), make(a_lease_deadline(node, 6), "a")
     entering(node, first)
-    walker = entering(node, second)
+    stepper = entering(node, second)
     node.expire(6)
     left(node, first)
-    walker.go_on()
-    assert isinstance(walker.error, LockLost)
+    stepper.go_on()
+    assert isinstance(stepper.error, LockLost)
 
 
 def test_a_contender_whose_key_was_recreated_never_gets_the_lock() -> None:
     node = MachineNode()
     first, second = a_lock(node, 5), a_lock(node, 6)
     entering(node, first)
-    walker = entering(node, second)
+    stepper = entering(node, second)
     node.guarded(None, Op.DELETE_RANGE, [second.key])
     node.guarded(None, Op.PUT, [second.key, b"", 6])
     left(node, first)
-    walker.go_on()
-    assert isinstance(walker.error, LockLost)
+    stepper.go_on()
+    assert isinstance(stepper.error, LockLost)
 
 
 def test_an_answer_after_the_lease_deadline_gives_no_ownership() -> None:
@@ -243,14 +243,14 @@ def test_an_answer_after_the_lease_deadline_gives_no_ownership() -> None:
         first, second = a_lock(node, 10 * asks), lock_of(a_lease_deadline(node, 10 * asks + 1, clock), "a")
         if asks == 2:
             entering(node, first)
-        walker = Walker(node, second.enter())
+        stepper = RecipeStepper(node, second.enter())
         if asks == 2:
-            walker.go_on()
+            stepper.go_on()
             left(node, first)
-            walker.go()
+            stepper.go()
         clock.now += 9
-        walker.go()
-        assert isinstance(walker.error, SessionLost)
+        stepper.go()
+        assert isinstance(stepper.error, SessionLost)
         left(node, second)
 
 
@@ -259,42 +259,42 @@ def test_nothing_is_sent_after_the_deadline() -> None:
     clock = Clock()
     contender = lock_of(a_lease_deadline(node, 5, clock), "a")
     clock.now += 9
-    walker = Walker(node, contender.enter())
-    assert walker.asked == []
-    assert isinstance(walker.error, SessionLost)
+    stepper = RecipeStepper(node, contender.enter())
+    assert stepper.asked == []
+    assert isinstance(stepper.error, SessionLost)
 
 
 def test_a_lease_that_the_cluster_has_ended_ends_the_session() -> None:
     node = MachineNode()
     contender = a_lock(node, 5)
     node.expire(5)
-    walker = entering(node, contender)
-    assert isinstance(walker.error, SessionLost)
+    stepper = entering(node, contender)
+    assert isinstance(stepper.error, SessionLost)
     assert contender.lease_deadline.is_lost
 
 
 def test_trying_once_does_not_wait() -> None:
     node = MachineNode()
     entering(node, a_lock(node, 5))
-    walker = entering(node, a_lock(node, 6), tries_once=True)
-    assert walker.outcome is False
+    stepper = entering(node, a_lock(node, 6), tries_once=True)
+    assert stepper.outcome is False
 
 
 def test_watching_an_owners_key_ends_when_it_is_deleted() -> None:
     node = MachineNode()
     contender = a_lock(node, 5)
     entering(node, contender)
-    walker = Walker(node, contender.watch_key())
-    walker.go_on()
-    assert not walker.is_done
+    stepper = RecipeStepper(node, contender.watch_key())
+    stepper.go_on()
+    assert not stepper.is_done
     # A new value leaves the ownership as it is. A key that was deleted and created again is a different one.
     node.guarded(None, Op.PUT, [contender.key, b"new", 5])
-    walker.go_on()
-    assert not walker.is_done
+    stepper.go_on()
+    assert not stepper.is_done
     node.guarded(None, Op.DELETE_RANGE, [contender.key])
     node.guarded(None, Op.PUT, [contender.key, b"", 5])
-    walker.go_on()
-    assert (walker.is_done, walker.error) == (True, None)
+    stepper.go_on()
+    assert (stepper.is_done, stepper.error) == (True, None)
 
 
 def test_readers_share_and_writers_do_not() -> None:
@@ -302,12 +302,12 @@ def test_readers_share_and_writers_do_not() -> None:
     kinds = "rrwrrwr"
     makes = {"r": read_lock_of, "w": write_lock_of}
     contenders = [makes[kind](a_lease_deadline(node, 10 + place), "a") for place, kind in enumerate(kinds)]
-    walkers = [entering(node, contender) for contender in contenders]
+    steppers = [entering(node, contender) for contender in contenders]
 
     def owners() -> str:
-        for walker in walkers:
-            walker.go_on()
-        return "".join(str(place) for place, walker in enumerate(walkers) if walker.outcome and place not in gone)
+        for stepper in steppers:
+            stepper.go_on()
+        return "".join(str(place) for place, stepper in enumerate(steppers) if stepper.outcome and place not in gone)
 
     gone: set[int] = set()
     scenario = [owners()]
@@ -323,30 +323,30 @@ def test_a_writer_waits_for_one_key_though_many_are_ahead() -> None:
     readers = [read_lock_of(a_lease_deadline(node, 10 + place), "a") for place in range(3)]
     for reader in readers:
         entering(node, reader)
-    walker = entering(node, write_lock_of(a_lease_deadline(node, 20), "a"))
-    assert walker.step.key == readers[2].key
+    stepper = entering(node, write_lock_of(a_lease_deadline(node, 20), "a"))
+    assert stepper.step.key == readers[2].key
     left(node, readers[0])
-    assert walker.is_blocked
+    assert stepper.is_blocked
     left(node, readers[2])
-    walker.go_on()
-    assert walker.step.key == readers[1].key
+    stepper.go_on()
+    assert stepper.step.key == readers[1].key
 
 
 def test_a_permit_that_comes_free_goes_to_the_first_waiter_and_wakes_no_other() -> None:
     node = MachineNode()
     contenders = [semaphore_of(a_lease_deadline(node, 10 + place), "s", 3) for place in range(8)]
-    walkers = [entering(node, contender) for contender in contenders]
-    assert [walker.outcome for walker in walkers] == [True] * 3 + [None] * 5
+    steppers = [entering(node, contender) for contender in contenders]
+    assert [stepper.outcome for stepper in steppers] == [True] * 3 + [None] * 5
     # Whichever owner leaves, only the next one in line wakes.
     for gone, (place, waiter) in enumerate(((1, 3), (3, 4), (0, 5), (2, 6))):
         left(node, contenders[place])
-        awake = [number for number in range(waiter, 8) if not walkers[number].is_blocked]
+        awake = [number for number in range(waiter, 8) if not steppers[number].is_blocked]
         assert awake == [waiter], gone
-        walkers[waiter].go_on()
-        assert walkers[waiter].outcome is True
-        for walker in walkers:
-            walker.go_on()
-    assert sum(walker.outcome is True for walker in walkers) == 7
+        steppers[waiter].go_on()
+        assert steppers[waiter].outcome is True
+        for stepper in steppers:
+            stepper.go_on()
+    assert sum(stepper.outcome is True for stepper in steppers) == 7
 
 
 def test_the_owner_is_the_first_contender_with_its_value() -> None:
@@ -354,12 +354,12 @@ def test_the_owner_is_the_first_contender_with_its_value() -> None:
     entering(node, lock_of(a_lease_deadline(node, 0xF), "a", b"me"))
     second = a_lock(node, 1)
     entering(node, second)
-    walker = Walker(node, second.find_owner())
-    walker.go_on()
-    assert (walker.outcome.key, walker.outcome.value) == (b"a/f", b"me")
-    walker = Walker(node, a_lock(node, 2, "nobody").find_owner())
-    walker.go_on()
-    assert (walker.is_done, walker.outcome) == (True, None)
+    stepper = RecipeStepper(node, second.find_owner())
+    stepper.go_on()
+    assert (stepper.outcome.key, stepper.outcome.value) == (b"a/f", b"me")
+    stepper = RecipeStepper(node, a_lock(node, 2, "nobody").find_owner())
+    stepper.go_on()
+    assert (stepper.is_done, stepper.outcome) == (True, None)
 
 
 MIXES: dict[str, Callable[[random.Random, LeaseDeadline], Contender]] = {
@@ -392,43 +392,43 @@ def test_mutual_exclusion_and_progress_hold_in_any_order(mix: str, seed: int) ->
     """Steps, leaves and expired leases in random order: there are never too many owners, and never a deadlock."""
     randomness = random.Random(f"{mix} {seed}")
     node = MachineNode()
-    walkers: dict[Walker, Contender] = {}
+    steppers: dict[RecipeStepper, Contender] = {}
     begun = 0
     acquired = 0
-    while begun < 40 or walkers:
+    while begun < 40 or steppers:
         held = {kv[0]: kv for kv in node.rig.range(b"a/", b"a0")[0]}
         owners = [
             contender
-            for walker, contender in walkers.items()
-            if walker.outcome and held.get(contender.key, [0, 0])[1] == contender.create_revision
+            for stepper, contender in steppers.items()
+            if stepper.outcome and held.get(contender.key, [0, 0])[1] == contender.create_revision
         ]
         assert not owners or may_share(owners)
-        free = [walker for walker in walkers if not walker.is_done and not walker.is_blocked]
-        done = [walker for walker in walkers if walker.is_done]
+        free = [stepper for stepper in steppers if not stepper.is_done and not stepper.is_blocked]
+        done = [stepper for stepper in steppers if stepper.is_done]
         assert free or done or begun < 40, "nobody can move"
         if not free:
-            for walker, contender in walkers.items():
-                assert walker.is_done or len(ahead_of(contender, held)) >= contender.permits, "nobody tells it to go"
+            for stepper, contender in steppers.items():
+                assert stepper.is_done or len(ahead_of(contender, held)) >= contender.permits, "nobody tells it to go"
         what = randomness.random()
-        if begun < 40 and (what < 0.2 or not walkers):
+        if begun < 40 and (what < 0.2 or not steppers):
             begun += 1
             contender = MIXES[mix](randomness, a_lease_deadline(node, begun + 1))
-            walkers[Walker(node, contender.enter())] = contender
+            steppers[RecipeStepper(node, contender.enter())] = contender
         elif free and what < 0.8:
-            walker = randomness.choice(free)
-            walker.go(was_sent_once=randomness.random() < 0.8)
-            acquired += walker.outcome is True
-        elif what < 0.9 and walkers and begun < 40:
+            stepper = randomness.choice(free)
+            stepper.go(was_sent_once=randomness.random() < 0.8)
+            acquired += stepper.outcome is True
+        elif what < 0.9 and steppers and begun < 40:
             # The contender gives up, or its lease ends.
-            walker = randomness.choice(list(walkers))
-            contender = walkers[walker]
+            stepper = randomness.choice(list(steppers))
+            contender = steppers[stepper]
             if randomness.random() < 0.5 and contender.lease_deadline.lease in node.leases_left:
                 node.expire(contender.lease_deadline.lease)
             else:
-                left(node, walkers.pop(walker))
+                left(node, steppers.pop(stepper))
         elif done:
-            walker = randomness.choice(done)
-            assert walker.error is None or isinstance(walker.error, LockLost | SessionLost)
-            left(node, walkers.pop(walker))
+            stepper = randomness.choice(done)
+            assert stepper.error is None or isinstance(stepper.error, LockLost | SessionLost)
+            left(node, steppers.pop(stepper))
     assert acquired >= 10
     assert node.keys_below(b"a/") == []

@@ -12,7 +12,7 @@ from coord.errors import LockLost
 from coord.runtime.current import current_loop
 from tests.client.recipes.async_rig import run_scenario
 from tests.client.recipes.machine_node import MachineNode
-from tests.client.trio_fakes import Network, run, settle
+from tests.client.trio_fakes import Network, run, run_until_idle
 
 
 class Owned:
@@ -33,7 +33,7 @@ def test_each_lock_that_is_still_held_is_watched() -> None:
             lasting, over = [Owned(), Owned()], Owned(is_lost=True)
             for owned in (lasting[0], over, lasting[1]):
                 key_watchers.add(owned)
-            await settle()
+            await run_until_idle()
             assert [owned.is_watched for owned in lasting] == [True, True]
             assert not over.is_watched
 
@@ -45,11 +45,11 @@ def test_a_lock_acquired_while_the_client_closes_wakes_no_task() -> None:
         async with trio.open_nursery() as ending:
             key_watchers, owned = KeyWatchers(current_loop(), ending), Owned()
             key_watchers.add(owned)
-            await settle()
+            await run_until_idle()
             ending.cancel_scope.cancel()
         late = Owned()
         key_watchers.add(late)
-        await settle()
+        await run_until_idle()
         assert owned.is_watched
         assert not late.is_watched
 
@@ -93,7 +93,7 @@ def test_a_short_block_leaves_no_watch() -> None:
                 async with session.lock("a"):
                     for _ in range(number % 4):
                         await trio.lowlevel.checkpoint()
-                await settle()
+                await run_until_idle()
                 assert client._nursery.child_tasks == tasks
                 assert not node.sessions[0].watches
 

@@ -11,7 +11,7 @@ from coord.client.recipes.session.aio import Session
 from coord.errors import DeadlineExceeded, FenceLost, LockLost, LockTimeout, OutcomeUnknown, SessionLost
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode
-from tests.client.trio_fakes import Network, run, settle
+from tests.client.trio_fakes import Network, run, run_until_idle
 
 
 def test_a_session_is_a_lease_that_lives_as_long_as_its_block() -> None:
@@ -34,7 +34,7 @@ def test_a_session_is_a_lease_that_lives_as_long_as_its_block() -> None:
     run_scenario(scenario)
 
 
-def test_a_lock_is_held_by_one_and_handed_on() -> None:
+def test_a_lock_has_one_owner_and_passes_to_the_next() -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         fences = []
 
@@ -49,7 +49,7 @@ def test_a_lock_is_held_by_one_and_handed_on() -> None:
         async with trio.open_nursery() as nursery:
             for client in opened:
                 nursery.start_soon(work, client)
-                await settle()
+                await run_until_idle()
         assert fences == sorted(fences)
         assert len(fences) == 3
         assert node.keys_below(b"jobs/") == []
@@ -262,7 +262,7 @@ def test_closing_the_client_before_its_session_loses_the_locks() -> None:
             async with connect([ONE], dial=network.dial, clock=trio.current_time) as client:
                 nursery.start_soon(hold, client)
                 await trio.sleep(1)
-            await settle()
+            await run_until_idle()
             assert ended == ["lock 'a' is lost: the client was closed"]
 
     run_scenario(scenario)
@@ -296,7 +296,7 @@ def test_closing_takes_a_second_at_most_and_ends_what_other_tasks_own() -> None:
                 began = trio.current_time()
                 await session.close()
                 assert trio.current_time() - began == pytest.approx(1)
-                await settle()
+                await run_until_idle()
                 assert sorted(ended) == [
                     "lock 'a' is lost: it was closed",
                     f"session {session.lease:x} is lost: it was closed",
@@ -330,7 +330,7 @@ def test_a_wait_ends_and_leaves_no_key() -> None:
     run_scenario(scenario, 2)
 
 
-def test_a_wait_ends_in_time_though_nobody_answers() -> None:
+def test_a_wait_ends_in_time_though_no_node_answers() -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session(ttl=60) as session:
             network.stop(ONE)
@@ -409,7 +409,7 @@ def test_other_errors_in_the_block_of_a_lost_lock_propagate_without_the_cancella
             async with session.lock("a"), trio.open_nursery() as nursery:
                 nursery.start_soon(fail)
                 nursery.start_soon(trio.sleep_forever)
-                await settle()
+                await run_until_idle()
                 await opened[0].delete(f"a/{session.lease:x}")
 
         async with opened[0].session(ttl=9) as session:

@@ -13,7 +13,7 @@ from coord.errors import LockTimeout
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.test_cancelling import cancelled_at
-from tests.client.trio_fakes import Network, settle
+from tests.client.trio_fakes import Network, run_until_idle
 
 
 async def open_a_session(client: Client) -> None:
@@ -76,7 +76,7 @@ def test_cancelling_a_session_at_every_await() -> None:
         tasks = len(client._nursery.child_tasks)
         for step in range(1, 100):
             has_ended = await cancelled_at(step, lambda: open_a_session(client))
-            await settle()
+            await run_until_idle()
             assert_clean(node, client, 0, tasks, 0)
             assert node.keys_below(b"k") == []
             if has_ended:
@@ -105,7 +105,7 @@ def test_cancelling_a_lock_at_every_await(use: Use) -> None:
                 await nursery.start(hold)
                 (held,) = node.keys_below(b"held/")
                 has_ended = await cancelled_at(step, lambda: use(session, mine))
-                await settle()
+                await run_until_idle()
                 assert set(node.keys_below(b"held/")) <= {held}
                 assert node.keys_below(b"a/") == node.keys_below(b"rw/") == node.keys_below(b"s/") == []
                 assert_clean(node, mine, 2, tasks, 0)

@@ -14,7 +14,7 @@ from coord.client.recipes.session.aio import Session
 from coord.errors import ClientClosed, LockLost, LockTimeout, OwnershipLost, SessionLost
 from tests.client.recipes.async_rig import run_scenario
 from tests.client.recipes.machine_node import MachineNode
-from tests.client.trio_fakes import Network, settle
+from tests.client.trio_fakes import Network, run_until_idle
 
 Make = Callable[[Session], AbstractAsyncContextManager[Any]]
 OWNINGS: dict[str, Make] = {
@@ -50,7 +50,7 @@ def a_scenario(work: Callable[[MachineNode, Session, Client], Any]) -> None:
 
             nursery.start_soon(other_task)
             await work(node, session, client)
-            await settle()
+            await run_until_idle()
             assert node.keys_below(b"a/") == []
             assert not session._claims
             assert session.dependents == {}
@@ -68,7 +68,7 @@ def test_an_object_is_entered_again_after_its_block(make: Make) -> None:
         shared = make(session)
         for _ in range(3):
             async with shared:
-                await settle()
+                await run_until_idle()
                 assert node.keys_below(b"a/")
             assert node.keys_below(b"a/") == []
 
@@ -134,10 +134,10 @@ def test_a_cancelled_waiter_is_skipped() -> None:
         async with trio.open_nursery() as nursery, shared:
             for name, scope in zip("abcd", scopes, strict=True):
                 nursery.start_soon(one, name, scope)
-                await settle()
+                await run_until_idle()
             scopes[0].cancel()
             scopes[2].cancel()
-            await settle()
+            await run_until_idle()
         assert got == ["b", "d"]
 
     a_scenario(work)
@@ -165,7 +165,7 @@ def test_a_loss_ends_the_block_of_its_holder_and_the_next_one_goes_on() -> None:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(first)
-            await settle()
+            await run_until_idle()
             nursery.start_soon(second)
         assert ended == ["first", "second"]
 
@@ -203,7 +203,7 @@ def test_reentering_is_refused_and_the_lock_stays_held(make: Make) -> None:
             async with shared:
                 with pytest.raises(ValueError, match=r"already holds or awaits .*: leave that block first"):
                     await inner.__aenter__()
-                await settle()
+                await run_until_idle()
                 assert node.keys_below(b"a/")
 
     a_scenario(work)
@@ -232,7 +232,7 @@ def test_leaving_without_entering_or_twice_does_nothing(make: Make) -> None:
                 pass
             await shared.__aexit__(None, None, None)
             async with shared:
-                await settle()
+                await run_until_idle()
                 assert node.keys_below(b"a/")
 
     a_scenario(work)
@@ -249,7 +249,7 @@ def test_a_task_does_not_leave_the_block_of_another(make: Make) -> None:
 
         async with shared as held, trio.open_nursery() as nursery:
             nursery.start_soon(other)
-            await settle()
+            await run_until_idle()
             held.check()
 
     a_scenario(work)
@@ -382,7 +382,7 @@ def test_a_watch_and_an_observation_serve_one_task_at_a_time_and_can_be_reentere
                 assert await anext(owners) is None
             with pytest.raises(ClientClosed):
                 await anext(watch)
-        await settle()
+        await run_until_idle()
         assert node.sessions[0].watches == {}
 
     a_scenario(work)

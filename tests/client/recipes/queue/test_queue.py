@@ -14,7 +14,7 @@ from coord.errors import OutcomeUnknown, no_leader
 from coord.protocol.ops import Op
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode
-from tests.client.trio_fakes import Network, settle
+from tests.client.trio_fakes import Network, run_until_idle
 
 
 def watches(node: MachineNode) -> int:
@@ -46,11 +46,11 @@ def test_waiting_consumers_get_new_items_in_order() -> None:
         async with trio.open_nursery() as nursery:
             for number in range(5):
                 nursery.start_soon(take, number)
-                await settle()
+                await run_until_idle()
             assert watches(node) == 1, "the tasks of one program ask one at a time"
             for number in range(5):
                 await opened[1].queue("jobs").put(b"%d" % number)
-                await settle()
+                await run_until_idle()
                 assert len(got) == number + 1
         assert got == [(number, b"%d" % number) for number in range(5)]
 
@@ -87,7 +87,7 @@ def test_many_consumers_get_each_item_once_despite_outages() -> None:
         for name in (b"a", b"b"):
             mine = [int(item[1:]) for item in got if item.startswith(name)]
             assert mine == sorted(mine)
-        await settle()
+        await run_until_idle()
         assert node.rig.keys() == []
         assert watches(node) == 0
 
@@ -195,7 +195,7 @@ def test_a_cancelled_get_has_taken_nothing_or_returns_it(steps: int) -> None:
             for _ in range(steps):
                 await trio.lowlevel.checkpoint()
             nursery.cancel_scope.cancel()
-        await settle()
+        await run_until_idle()
         assert len(got) + len(node.keys_below(b"jobs/")) == 1
         assert watches(node) == 0
         # The queue can still be used.

@@ -12,7 +12,7 @@ import time
 import pytest
 
 from coord.errors import ClientClosed, SessionLost
-from tests.client.recipes.blocking_rig import HandClock, a_client, served, wait_until
+from tests.client.recipes.blocking_rig import ManualClock, a_client, served, wait_until
 
 ADDRESS = "10.0.0.5:80"
 
@@ -42,7 +42,7 @@ def test_an_instance_is_registered_while_the_block_runs() -> None:
 
 def test_it_is_registered_again_after_its_session_is_lost_and_its_block_goes_on() -> None:
     """S28."""
-    clock = HandClock()
+    clock = ManualClock()
     with served() as (node, listener), a_client(listener, clock=clock) as client:
         with client.session(ttl=9) as session:
             first = session.lease
@@ -121,7 +121,7 @@ def test_a_forked_process_deregisters_nothing() -> None:
             assert len(node.keys_below(b"api/")) == 1
 
 
-def test_a_check_function_that_blocks_delays_nobody_else() -> None:
+def test_a_check_function_that_blocks_delays_nothing_else() -> None:
     is_over = threading.Event()
     with served() as (_, listener), a_client(listener) as client, client.session() as session:
         with session.register("api", ADDRESS, check=lambda: is_over.wait(20), check_timeout=0.05) as registration:

@@ -88,7 +88,7 @@ Serve = Callable[[trio.SocketStream], Awaitable[None]]
 
 
 def against(serve: Serve | None, path: str | None, timeout: float = 5.0) -> str:
-    """Check a server on loopback that runs `serve` for each connection. With None, nobody listens."""
+    """Check a server on loopback that runs `serve` for each connection. With None, the port is closed."""
 
     async def main() -> str:
         (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")

@@ -13,8 +13,8 @@ from coord.client.recipes.registration.steps import RETRY_S, Registrar
 from coord.errors import ClientClosed, FailedPrecondition, SessionLost, Unavailable
 from coord.protocol.ops import Op
 from tests.client.recipes.async_rig import ONE, run_scenario
-from tests.client.recipes.machine_node import MachineNode, Walker
-from tests.client.trio_fakes import Network, settle
+from tests.client.recipes.machine_node import MachineNode, RecipeStepper
+from tests.client.trio_fakes import Network, run_until_idle
 
 ADDRESS = "10.0.0.5:80"
 
@@ -40,7 +40,7 @@ def test_an_instance_is_registered_while_the_block_runs() -> None:
                 assert list(api) == [registration.instance]
                 assert (registration.instance.key, registration.instance.lease) == (key, session.lease)
                 await registration.update({"zone": "b"})
-                await settle()
+                await run_until_idle()
                 assert api.pick().metadata == {"zone": "b"}
                 assert repr(registration) == f"<registration of api at {ADDRESS}, registered>"
                 await trio.sleep(60)
@@ -132,24 +132,24 @@ def test_a_write_with_an_unknown_outcome_does_not_count_as_registered() -> None:
     lease = node.guarded(None, Op.LEASE_GRANT, [10, 77])[0]
     registrar = Registrar("api", ADDRESS)
     registrar.move_to(lease)
-    settling = Walker(node, registrar.reconcile())
+    reconciling = RecipeStepper(node, registrar.reconcile())
     # The put was cancelled while it was in flight, so it may or may not be written.
-    settling.steps.close()
+    reconciling.steps.close()
     assert not registrar.is_registered
     registrar.is_healthy = False
     assert not registrar.is_reconciled
     node.guarded(None, Op.PUT, [registrar.key, b"late", lease, False, False, False])
-    Walker(node, registrar.reconcile()).go_on()
+    RecipeStepper(node, registrar.reconcile()).go_on()
     assert registered(node) == []
     assert registrar.is_reconciled
     # A change made during a write is written after it.
     registrar.is_healthy = True
-    settling = Walker(node, registrar.reconcile())
+    reconciling = RecipeStepper(node, registrar.reconcile())
     registrar.set_metadata({"a": 1})
-    settling.go_on()
-    assert settling.error is None
+    reconciling.go_on()
+    assert reconciling.error is None
     assert json.loads(node.rig.range(b"api/", b"api0")[0][0][5])["metadata"] == {"a": 1}
-    assert len(settling.asked) == 2
+    assert len(reconciling.asked) == 2
 
 
 def test_a_permanent_error_is_raised_at_once() -> None:
@@ -219,7 +219,7 @@ def test_an_instance_is_deregistered_while_its_check_fails() -> None:
         verdict: list[object] = [False]
         asked: list[float] = []
 
-        async def is_well() -> object:
+        async def health_check() -> object:
             asked.append(trio.current_time())
             found = verdict[0]
             if found == "hangs":
@@ -230,7 +230,7 @@ def test_an_instance_is_deregistered_while_its_check_fails() -> None:
 
         async with opened[0].session() as session:
             registration = session.register(
-                "api", ADDRESS, check=is_well, check_interval=2, check_timeout=1, fail_after=3, pass_after=2
+                "api", ADDRESS, check=health_check, check_interval=2, check_timeout=1, fail_after=3, pass_after=2
             )
             async with registration:
                 assert not registration.is_healthy
@@ -269,18 +269,18 @@ def test_an_instance_is_deregistered_while_its_check_fails() -> None:
 
 def test_the_first_check_decides_at_once_and_checks_go_on_after_the_session_is_lost() -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
-        is_well = True
+        is_healthy = True
         options = {"check_interval": 1, "fail_after": 1, "pass_after": 9}
         async with opened[0].session() as session:
-            async with session.register("api", ADDRESS, check=lambda: is_well, **options) as registration:  # type: ignore[arg-type]
+            async with session.register("api", ADDRESS, check=lambda: is_healthy, **options) as registration:  # type: ignore[arg-type]
                 with trio.fail_after(0.1):
                     await registration.wait_registered()
                 node.expire(session.lease)
-                is_well = False
+                is_healthy = False
                 await trio.sleep(10)
                 assert registered(node) == []
                 assert registration.why_not == "<lambda>: False"
-                is_well = True
+                is_healthy = True
                 await trio.sleep(10)
                 assert len(registered(node)) == 1
             assert node.leases_left == []
@@ -300,7 +300,7 @@ def test_waiters_get_an_error_when_the_block_ends() -> None:
             session.register("api", ADDRESS, check=lambda: False) as registration,
         ):
             nursery.start_soon(wait, registration)
-            await settle()
+            await run_until_idle()
 
     run_scenario(scenario)
 
@@ -332,7 +332,7 @@ def test_a_key_that_could_not_be_removed_in_time_is_removed_later() -> None:
     run_scenario(scenario)
 
 
-def test_a_lease_that_has_ended_already_is_no_reason_not_to_serve() -> None:
+def test_registering_with_an_expired_lease_does_not_raise() -> None:
     # S28: entering the block must not raise either, as that would keep the program from starting.
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         async with opened[0].session() as session:

@@ -61,7 +61,7 @@ def test_classes_of_three_libraries_are_built_alike(kind: Any) -> None:
             form.build(wrong)
 
 
-def test_a_class_that_knows_no_settings_is_refused() -> None:
+def test_a_class_that_takes_no_arguments_is_refused() -> None:
     class Forgotten:
         """It would keep its rate forever."""
 

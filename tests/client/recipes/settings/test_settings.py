@@ -12,7 +12,7 @@ from coord.client.client import Client
 from coord.client.recipes.settings.aio import Settings
 from coord.errors import ClientClosed, ConnectionFailed
 from tests.client.fake_node import FakeNode
-from tests.client.trio_fakes import a_client, a_network, run, settle
+from tests.client.trio_fakes import a_client, a_network, run, run_until_idle
 
 ONE = "n1:1"
 
@@ -51,7 +51,7 @@ def test_settings_follow_the_keys() -> None:
                 node.delete(b"api/rate")
                 with trio.fail_after(1):
                     assert await settings.changed() == Limits(100, "7")
-            await settle()
+            await run_until_idle()
             assert watches(node) == 0
             assert settings.current == Limits(100, "7")
             with pytest.raises(ClientClosed):
@@ -66,20 +66,20 @@ def test_invalid_settings_change_nothing_and_are_logged_once(caplog: pytest.LogC
         node = network.nodes[ONE]
         async with a_client(network) as client, limits(client) as settings:
             node.put(b"api/rate", b"many")
-            await settle()
+            await run_until_idle()
             node.put(b"api/colour", b"red")
-            await settle()
+            await run_until_idle()
             assert settings.current == Limits()
-            assert told() == ["the settings below api/ stay as they were: rate: 'many' is no int"]
+            assert logged() == ["the settings below api/ stay as they were: rate: 'many' is no int"]
             node.put(b"api/rate", b"7")
-            await settle()
+            await run_until_idle()
             assert settings.current == Limits(7, "red")
             node.put(b"api/rate", b"many")
-            await settle()
+            await run_until_idle()
             assert settings.current == Limits(7, "red")
-            assert len(told()) == 2
+            assert len(logged()) == 2
 
-    def told() -> list[str]:
+    def logged() -> list[str]:
         return [one.getMessage() for one in caplog.records if one.levelno >= logging.WARNING]
 
     run(test)
@@ -94,7 +94,7 @@ def test_invalid_settings_at_the_start_are_an_error() -> None:
             with pytest.raises(ValueError, match=r"^there are no valid settings below api/: rate: 'many' is no int$"):
                 async with limits(client):
                     raise AssertionError
-            await settle()
+            await run_until_idle()
             assert watches(node) == 0
 
     run(test)
@@ -105,7 +105,7 @@ def test_settings_outlive_an_outage() -> None:
         network = a_network(nursery, ONE)
         node = network.nodes[ONE]
         async with a_client(network) as client, limits(client) as settings:
-            await settle()
+            await run_until_idle()
             network.cut(ONE)
             node.put(b"api/rate", b"7")
             # The watch cannot resume after a compaction, so all settings are read again.
@@ -119,7 +119,7 @@ def test_settings_outlive_an_outage() -> None:
     run(test)
 
 
-def test_settings_say_how_they_are_entered() -> None:
+def test_settings_that_were_not_entered_say_how_to_enter_them() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network) as client:
