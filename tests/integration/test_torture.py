@@ -16,10 +16,10 @@ from pathlib import Path
 import pytest
 
 from .cluster import NodeProcess
+from .fault_injector import FaultInjector
 from .load import ClusterLoad
 from .processes import ProcessCluster
 from .soak.run import soak
-from .torturer import FaultInjector
 
 pytestmark = pytest.mark.torture
 

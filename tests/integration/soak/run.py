@@ -22,10 +22,10 @@ from attrs import define, field
 import coord
 from coord.protocol.features import NEWEST
 from coord.store.snapshot.contents import inspect
+from tests.integration.fault_injector import DISK_COPY, FaultInjector, shut_down_gracefully
 from tests.integration.processes import until
 from tests.integration.releases import SECOND, TODAY, unpack
 from tests.integration.secured import SecuredCluster
-from tests.integration.torturer import DISK_COPY, FaultInjector, shut_down_gracefully
 
 from .apis import APIS, PASSWORD
 from .check import RoundChecker

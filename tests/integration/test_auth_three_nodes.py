@@ -13,7 +13,7 @@ from coord.errors import Unauthenticated
 
 from .conftest import clusters
 from .processes import ProcessCluster
-from .test_users import call, run
+from .test_auth import call, run
 
 pytestmark = pytest.mark.slow
 

@@ -24,7 +24,7 @@ import coord
 from .certificates import Files
 from .conftest import MakeCluster
 from .processes import ProcessCluster, until
-from .test_users import call, run
+from .test_auth import call, run
 
 pytestmark = pytest.mark.slow
 
