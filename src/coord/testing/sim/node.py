@@ -180,7 +180,7 @@ class SimHost:
         members = founders(_IDENTITY, settings.flags, identity, machine, recovery)
         options = options_of(settings.flags, identity, members, **{**changed, **settings.options})
         env = Environment(
-            trio.lowlevel.current_clock().current_time,
+            trio.current_time,
             self._new_id,
             self.log,
             *workers,
@@ -222,7 +222,7 @@ class SimHost:
             network,
             self.log,
             fork(self.randomness),
-            trio.lowlevel.current_clock().current_time,
+            trio.current_time,
             _JOIN_TIMEOUT_S,
             release=self.release,
         )
