@@ -219,7 +219,7 @@ def test_an_instance_is_deregistered_while_its_check_fails() -> None:
         verdict: list[object] = [False]
         asked: list[float] = []
 
-        async def health_check() -> object:
+        async def is_well() -> object:
             asked.append(trio.current_time())
             found = verdict[0]
             if found == "hangs":
@@ -230,7 +230,7 @@ def test_an_instance_is_deregistered_while_its_check_fails() -> None:
 
         async with opened[0].session() as session:
             registration = session.register(
-                "api", ADDRESS, check=health_check, check_interval=2, check_timeout=1, fail_after=3, pass_after=2
+                "api", ADDRESS, check=is_well, check_interval=2, check_timeout=1, fail_after=3, pass_after=2
             )
             async with registration:
                 assert not registration.is_healthy
