@@ -26,5 +26,5 @@ def test_opentelemetry(endpoint: str) -> None:
     (resource,) = json.loads(printed("opentelemetry", endpoint))["resource_metrics"]
     (scope,) = resource["scope_metrics"]
     numbers = {metric["name"]: metric["data"]["data_points"][0]["value"] for metric in scope["metrics"]}
-    assert numbers["coord.client.core.calls"] == 1
+    assert numbers["coord.client.calls"] == 1
     assert numbers["coord.client.failures"] == 0

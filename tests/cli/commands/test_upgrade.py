@@ -190,7 +190,7 @@ FINDINGS: list[tuple[str, Callable[[FakeCluster], object], str]] = [
     ("", lambda fake: lose(fake, "n2", index=5), "n2, lacks 4 entries of the log, wait until it has caught up"),
     ("", lambda fake: lose(fake, "n2", is_learner=True, becomes_voter=True), "n2, is being brought up to date"),
     ("", lambda fake: lose(fake, "n2", errors=["etcdserver: no leader"]), "n2, etcdserver: no leader, wait until"),
-    ("", lambda fake: lose(fake, "n1", errors=["there is no backup: x"]), "n1, there is no backup: x, mend"),
+    ("", lambda fake: lose(fake, "n1", errors=["there is no backup: x"]), "n1, there is no backup: x, fix"),
     ("", lambda fake: lose(fake, "n2", release="9.1.0"), "n2, runs coord 9.1.0, and this command is of"),
     ("", lambda fake: lose(fake, "n2", hashed=1), "n2, holds other keys than the others, replace it: 'coord member"),
     ("", lambda fake: (lose(fake, "n2", hashed=1), lose(fake, "n3", hashed=2)), "n1, n2, n3, hold different keys, "),
