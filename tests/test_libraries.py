@@ -14,6 +14,7 @@ import tomllib
 from collections import deque
 from pathlib import Path
 
+import pytest
 import trio
 from websockets.exceptions import PayloadTooBig
 from websockets.frames import Close
@@ -43,6 +44,7 @@ def modules_of_others(tree: ast.Module) -> set[str]:
     return found - sys.stdlib_module_names - OF_TYPES - {"coord"}
 
 
+@pytest.mark.slow
 def test_every_library_that_is_imported_is_declared() -> None:
     project = tomllib.loads(ROOT.joinpath("pyproject.toml").read_text())["project"]
     requirements = project["dependencies"] + project["optional-dependencies"]["tls"]
@@ -51,6 +53,7 @@ def test_every_library_that_is_imported_is_declared() -> None:
     assert imported - OF_TESTS == declared
 
 
+@pytest.mark.slow
 def test_no_other_private_names_are_used() -> None:
     found = set()
     for tree in TREES:

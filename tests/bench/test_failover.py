@@ -18,6 +18,7 @@ def failover(module: Callable[[str], ModuleType]) -> ModuleType:
     return module("failover")
 
 
+@pytest.mark.slow
 def test_nodes_fail_and_restart_and_no_write_is_missing(tmp_path: Path) -> None:
     """The gaps have no limit here, because the machine may be busy."""
     kept = tmp_path / "losses.json"

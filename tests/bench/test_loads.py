@@ -24,6 +24,7 @@ READY_AFTER = 100
 """`coordload.py` makes this many writes before it looks for gaps."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 def test_every_load_runs_and_ends(endpoint: str, mode: str) -> None:
     sizes = ["--conns=2", "--clients=10", "--seconds=0.2", "--keys=200", "--total=100"]
@@ -38,6 +39,7 @@ def test_every_load_runs_and_ends(endpoint: str, mode: str) -> None:
     assert (report["gap_ms"] > 0) is (mode == "failover" and report["operations"] > READY_AFTER)
 
 
+@pytest.mark.slow
 def test_many_waiters_are_no_thundering_herd() -> None:
     """A released lock wakes one waiter, which sends one request. No session misses a renewal."""
     output = run("recipes.py", "waiters", "--waiters=40", "--json", "--check").stdout
@@ -47,6 +49,7 @@ def test_many_waiters_are_no_thundering_herd() -> None:
     assert figures["hand-offs a second"] > 0
 
 
+@pytest.mark.slow
 def test_many_watchers_receive_every_event() -> None:
     sizes = ["--counts=30,60", "--conns=4", "--events=100", "--json"]
     figures = {figure["what"]: figure["value"] for figure in json.loads(run("watchers.py", *sizes).stdout)}

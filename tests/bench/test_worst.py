@@ -7,11 +7,13 @@ from collections.abc import Callable
 from pathlib import Path
 from types import ModuleType
 
+import pytest
 import trio
 
 from tests.bench.programs import run
 
 
+@pytest.mark.slow
 def test_a_row_is_answered_on_every_api() -> None:
     _, *lines, last = run("worst_requests.py", "history-200MB", "--scale=0.01").stdout.splitlines()
     assert [line.split()[1] for line in lines] == ["coord", "grpc", "json"]

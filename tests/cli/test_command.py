@@ -146,6 +146,7 @@ def test_completion(shell: str) -> None:
     assert "_COORD_COMPLETE" in text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "proposal"),
     [("coord le", "lease"), ("coord lease ti", "timetolive"), ("coord get --pre", "--prefix"), ("coord -", "--hex")],
@@ -215,6 +216,7 @@ def test_errors_name_the_next_step(error: ConnectionFailed, text: str, hint: str
     assert hint in next_step
 
 
+@pytest.mark.slow
 def test_a_compacted_watch_says_where_to_begin(node: runners.Server) -> None:
     environ = environ_of(node)
     for line in ("put c 1", "put c 2"):
@@ -238,6 +240,7 @@ def test_count_only(node: runners.Server) -> None:
     assert run_here(["get", "count/", "--prefix", "--count-only", "-w", "jsonl"], environ)[1] == b'{"count":2}\n'
 
 
+@pytest.mark.slow
 def test_binary_data_passes_through_unchanged(node: runners.Server) -> None:
     environ = environ_of(node)
     data = bytes(set(range(256)) - {0})
@@ -260,6 +263,7 @@ def test_check_perf_refuses_a_prefix_with_keys(node: runners.Server) -> None:
     assert stderr.startswith(b'Error: prefix "p/" has keys. Delete with coord del --prefix p/ first\n')
 
 
+@pytest.mark.slow
 def test_check_perf_writes_and_cleans_up(node: runners.Server) -> None:
     environ = environ_of(node)
     status, stdout, _ = run_here(["check", "perf", "--duration=500ms", "--auto-compact"], environ)
@@ -271,6 +275,7 @@ def test_check_perf_writes_and_cleans_up(node: runners.Server) -> None:
     assert run_here(["get", "/coord-check-perf/", "--prefix"], environ)[1] == b""
 
 
+@pytest.mark.slow
 def test_keep_alive_goes_on_until_the_lease_is_gone(node: runners.Server) -> None:
     environ = environ_of(node)
     lease = run_here(["lease", "grant", "3"], environ)[1].split()[1].decode()
@@ -284,6 +289,7 @@ def test_keep_alive_goes_on_until_the_lease_is_gone(node: runners.Server) -> Non
     assert process.returncode == 0
 
 
+@pytest.mark.slow
 def test_ctrl_c_ends_a_watch_as_a_signal_does(node: runners.Server) -> None:
     process = subprocess.Popen(
         [*PROGRAM, "watch", "c", "--rev=0"], env=environ_of(node), stdout=subprocess.PIPE, stderr=subprocess.PIPE
@@ -318,6 +324,7 @@ def test_a_closed_output_pipe_is_no_error(node: runners.Server) -> None:
         assert process.stderr.read() == b""
 
 
+@pytest.mark.slow
 def test_get_is_cheap(node: runners.Server, tmp_path: Path) -> None:
     environ = environ_of(node)
     # Use compiled modules, like an installed coord, even if the tests run without them.

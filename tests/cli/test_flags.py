@@ -169,6 +169,7 @@ def test_an_invalid_duration_is_refused(text: str) -> None:
         duration_value(text)
 
 
+@pytest.mark.slow
 @given(st.binary())
 def test_quoting_loses_nothing(data: bytes) -> None:
     assert unquote(quote(data)) == data

@@ -33,6 +33,7 @@ def expected(row: Row, results: list[tuple[str, Outcome]]) -> Outcome:
     return Outcome(row.instead.exit, row.instead.stdout, [row.instead.error] if row.instead.error else [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("chapter", [name for name in CHAPTERS if name != "unreachable"])
 def test_coord_matches_the_recorded_results_of_etcdctl(chapter: str, tmp_path: Path) -> None:
     results = golden.read(chapter)
@@ -40,6 +41,7 @@ def test_coord_matches_the_recorded_results_of_etcdctl(chapter: str, tmp_path: P
         check(chapter, results, runners.coord(server.endpoint))
 
 
+@pytest.mark.slow
 def test_an_unreachable_endpoint_fails_as_in_etcdctl() -> None:
     check("unreachable", golden.read("unreachable"), runners.coord(f"127.0.0.1:{runners.free_port()}"))
 

@@ -14,6 +14,8 @@ import pytest
 
 from tests.cli import runners
 
+pytestmark = pytest.mark.slow
+
 WAIT_S = 60.0
 COORD = f"{sys.executable} -m coord"
 BAD_INPUT = "Error: cannot read standard input: bad file descriptor\n"

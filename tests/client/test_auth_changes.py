@@ -16,6 +16,8 @@ from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import run_seeded
 from tests.node.cluster_rig import until
 
+pytestmark = pytest.mark.slow
+
 
 def hashed(password: str) -> str:
     """Return a hash that takes a millisecond."""

@@ -50,6 +50,7 @@ def test_a_silent_dns_server_delays_no_other_endpoint(asked: list[object], seed:
             assert time.monotonic() - began < SOON_S
 
 
+@pytest.mark.slow
 def test_the_timeout_bounds_a_dns_lookup_and_names_it(asked: list[object]) -> None:
     # Another port, or it could share the lookup that the previous test has left.
     with coord.connect_sync("silent.example:2", timeout=0.3) as client:
@@ -70,6 +71,7 @@ def test_an_unknown_or_invalid_host_name_is_reported() -> None:
         client.get("k")
 
 
+@pytest.mark.slow
 def test_a_silent_dns_server_does_not_block_the_trio_client(asked: list[object]) -> None:
     async def work(port: int, seed: int) -> None:
         endpoints = ["silent.example:1", f"127.0.0.1:{port}"]

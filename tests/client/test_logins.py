@@ -57,6 +57,7 @@ async def put_by_all(clients: list[Client]) -> None:
             nursery.start_soon(client.put, "k", b"x")
 
 
+@pytest.mark.slow
 def test_a_node_that_restarts_hashes_no_password_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.client.reconnect.TOKEN_TTL_S_DEFAULT", 20.0)
     monkeypatch.setattr("coord.node.clients.logins._CLOCK_SKEW_S", 0.0)

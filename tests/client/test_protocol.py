@@ -86,6 +86,7 @@ def test_items_of_later_releases_are_ignored() -> None:
     assert event([0, [b"k", 2, 3, 2, 0, b"v", "new"], None, "new"]) == Event(EventType.PUT, pair)
 
 
+@pytest.mark.slow
 def test_a_large_reply_is_not_refused_for_its_items() -> None:
     items = [[number, 1, [[], False, 0]] for number in range(100_000)]
     frame = protocol.decode_message(encode([1, 2, 3, 4, 5, items]))

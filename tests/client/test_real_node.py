@@ -69,6 +69,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealNode]:
     real.kill()
 
 
+@pytest.mark.slow
 def test_both_clients_agree_with_the_node(node: RealNode) -> None:
     async def main() -> None:
         with coord.connect_sync(node.endpoint) as blocking:
@@ -89,6 +90,7 @@ def test_both_clients_agree_with_the_node(node: RealNode) -> None:
     trio.run(main)
 
 
+@pytest.mark.slow
 def test_a_range_larger_than_one_answer_is_paged(node: RealNode) -> None:
     count = 56
     with coord.connect_sync(node.endpoint, timeout=60) as client:
@@ -112,6 +114,7 @@ def test_a_range_larger_than_one_answer_is_paged(node: RealNode) -> None:
         client.delete("bulk/", prefix=True)
 
 
+@pytest.mark.slow
 def test_an_idle_watch_outlives_a_compaction_and_a_restart(tmp_path: Path) -> None:
     real = RealNode(tmp_path)
     real.start()
@@ -194,6 +197,7 @@ def test_compacted_names_the_lowest_revision_left(node: RealNode) -> None:
     trio.run(main)
 
 
+@pytest.mark.slow
 def test_calls_and_watches_go_on_after_the_node_was_killed(tmp_path: Path) -> None:
     node = RealNode(tmp_path)
     node.start()

@@ -183,6 +183,7 @@ def test_the_blocking_client_retries_elsewhere_too() -> None:
                 client.lease_keep_alive_once(404, ttl_s=3)
 
 
+@pytest.mark.slow
 def test_the_attempt_timeout_grows_with_each_attempt() -> None:
     node = FakeNode()
     node.leases[9] = 2

@@ -36,6 +36,7 @@ def test_row(row: Row) -> None:
     run(row, ModelDriver(), is_etcd=False)
 
 
+@pytest.mark.slow
 @settings(max_examples=60, derandomize=True, deadline=None)
 @given(requests=SEQUENCES)
 def test_machine_answers_as_the_model(requests: list[Request]) -> None:

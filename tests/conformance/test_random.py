@@ -33,6 +33,7 @@ def beside_etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lockstep]:
         driver.close()
 
 
+@pytest.mark.slow
 @settings(RANDOM, max_examples=25)
 @given(requests=SEQUENCES)
 def test_random_sequences_match_a_real_node(beside_node: Lockstep, requests: list[Request]) -> None:

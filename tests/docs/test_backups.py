@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.docs.test_walkthrough import BLOCK, SECTION, Shell
 
 PAGE = Path(__file__).parents[2] / "docs" / "backups.md"
 
 
+@pytest.mark.slow
 def test_a_restore_goes_back_to_the_moment_before_a_mistake(shell: Shell) -> None:
     sections = SECTION.split(PAGE.read_text(encoding="utf-8"))
     start, wait, restore = BLOCK.findall(sections[sections.index("Go back to any moment") + 1])

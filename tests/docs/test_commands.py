@@ -43,6 +43,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
         node.cleanup()
 
 
+@pytest.mark.slow
 def test_the_page_runs_unchanged(node: NodeProcess, tmp_path: Path) -> None:
     blocks = BLOCK.findall(PAGE.read_text(encoding="utf-8"))
     assert len(blocks) == len(PRINTED)

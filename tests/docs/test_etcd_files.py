@@ -36,6 +36,7 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
         shell.close()
 
 
+@pytest.mark.slow
 def test_the_page_moves_the_data_of_an_etcd_and_takes_it_back(shell: Shell) -> None:
     start, serve, bring, back, text = BLOCK.findall(PAGE.read_text(encoding="utf-8"))
     everything = "1 leases, 3 users, 1 roles"

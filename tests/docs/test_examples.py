@@ -89,12 +89,14 @@ def test_the_pages_have_examples() -> None:
     assert len(README_COMMANDS) >= 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", [code for _, code in PROGRAMS], ids=[where for where, _ in PROGRAMS])
 def test_a_program_runs_unchanged(code: str, endpoint: str) -> None:
     ended = run([sys.executable, "-c", code.replace(DEFAULT_ENDPOINT, endpoint)], endpoint)
     assert (ended.returncode, ended.stderr) == (0, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", TRANSLATED)
 def test_a_program_for_trio_runs_on_asyncio_and_threads(code: str, endpoint: str) -> None:
     assert "trio" not in code
@@ -136,6 +138,7 @@ def assert_watches(words: list[str], endpoint: str) -> None:
     assert printed[: len(expected)] == expected
 
 
+@pytest.mark.slow
 def test_the_shell_session_of_the_readme_prints_what_it_shows(endpoint: str) -> None:
     """`put` followed by `get`, as shown in the README."""
     put, get = README_COMMANDS[:2]

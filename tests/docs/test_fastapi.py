@@ -12,6 +12,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import pytest
+
 import coord
 from tests.integration.cluster import NodeProcess, free_port
 
@@ -46,6 +48,7 @@ def wait_until(condition: Callable[[], bool]) -> None:
         time.sleep(0.05)
 
 
+@pytest.mark.slow
 def test_the_example_service_serves_and_follows_its_settings_in_two_processes(tmp_path: Path) -> None:
     ((_, code),) = examples("python", "docs/fastapi.md")
     tmp_path.joinpath("shop.py").write_text(code, encoding="utf-8")

@@ -5,7 +5,11 @@ from __future__ import annotations
 import json
 import sys
 
+import pytest
+
 from .test_examples import DEFAULT_ENDPOINT, examples, run
+
+pytestmark = pytest.mark.slow
 
 
 def printed(library: str, endpoint: str) -> str:

@@ -69,6 +69,7 @@ def test_each_library_has_a_section() -> None:
     assert SECTIONS.keys() == BEFORE.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("library", SECTIONS)
 def test_both_programs_print_the_same(library: str, endpoint: str) -> None:
     before, after = (match["code"] for match in BLOCK.finditer(SECTIONS[library]))
@@ -78,6 +79,7 @@ def test_both_programs_print_the_same(library: str, endpoint: str) -> None:
     assert (ended.returncode, ended.stderr, ended.stdout) == (0, "", expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("library", SECTIONS)
 def test_the_calls_in_each_table_exist(library: str) -> None:
     rows = re.findall(r"^\| (.+?) \| (.+) \|$", SECTIONS[library], re.MULTILINE)[2:]

@@ -13,6 +13,7 @@ from tests.integration.processes import until
 PAGE = Path(__file__).parents[2] / "docs" / "mirror.md"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["coord", pytest.param("etcd", marks=pytest.mark.conformance)])
 def test_the_page_moves_keys_from_etcd_and_back(kind: str, tmp_path: Path) -> None:
     follow, finish, back, keep = BLOCK.findall(PAGE.read_text(encoding="utf-8"))

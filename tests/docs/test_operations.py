@@ -12,6 +12,8 @@ from coord.errors import Compacted
 from coord.mvcc.restore import JUMP
 from tests.docs.test_walkthrough import BLOCK, SECTION, Shell
 
+pytestmark = pytest.mark.slow
+
 SERVE = """
 export COORD_ENDPOINTS=127.0.0.1:7379
 coord serve --listen-client-urls=http://127.0.0.1:7379 --listen-peer-urls=http://127.0.0.1:7380 2> log.txt &

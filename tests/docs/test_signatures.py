@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from importlib.resources import files
 from typing import Any
 
+import pytest
+
 import coord
 from docs.make.api import fields, members, named_types
 
@@ -34,6 +36,7 @@ def open_types(thing: Any) -> list[str]:
     return [name for name, hint in hints.items() if re.search(r"\bAny\b", str(hint)) and name != "metadata"]
 
 
+@pytest.mark.slow
 def test_only_json_values_are_typed_any() -> None:
     everything = dict(public())
     assert len(everything) > 200

@@ -27,12 +27,14 @@ def files(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(pytester.path)
 
 
+@pytest.mark.slow
 def test_the_example_tests_pass(pytester: pytest.Pytester) -> None:
     began = time.process_time()
     pytester.runpytest_inprocess(*OPTIONS, "--ignore", ON_ASYNCIO).assert_outcomes(passed=9)
     assert time.process_time() - began < CPU_SECONDS_MAX
 
 
+@pytest.mark.slow
 def test_the_example_tests_with_a_real_node_pass(pytester: pytest.Pytester) -> None:
     scope = "asyncio_default_fixture_loop_scope=function"
     pytester.runpytest_subprocess(*OPTIONS, "-p", "asyncio", "-o", scope, ON_ASYNCIO).assert_outcomes(passed=2)

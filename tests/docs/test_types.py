@@ -95,6 +95,7 @@ def test_there_are_examples_to_check(directory: Path) -> None:
     assert len(list(directory.glob("*.py"))) >= 20
 
 
+@pytest.mark.slow
 def test_the_examples_pass_mypy(directory: Path) -> None:
     # Some libraries that users come from have no types.
     flags = ["--strict", "--disable-error-code=import-untyped", f"--cache-dir={ROOT / '.mypy_cache'}"]
@@ -102,6 +103,7 @@ def test_the_examples_pass_mypy(directory: Path) -> None:
     assert found.returncode == 0, found.stdout + found.stderr
 
 
+@pytest.mark.slow
 def test_the_examples_pass_pyright(directory: Path) -> None:
     found = check([sys.executable, "-m", "pyright", "--outputjson", "--pythonpath", sys.executable, "."], directory)
     output = json.loads(found.stdout)

@@ -47,6 +47,7 @@ def put(web: Http, key: str, value: str) -> int:
     return int(answer["header"]["revision"])
 
 
+@pytest.mark.slow
 def test_the_examples_of_etcd_s_guide(web: Http) -> None:
     revision = put(web, "foo", "bar")
     status, answer = web.ask("/v3/kv/range", {"key": b64("foo")})

@@ -69,6 +69,7 @@ def fast_elections(node: NodeProcess) -> int:
     return sum(line["reason"] == "the leader's port refuses connections" for line in planned)
 
 
+@pytest.mark.slow
 def test_a_paused_leader_is_replaced_and_no_lease_ends_early(cluster: ProcessCluster) -> None:
     """S22, S23: the leader is paused for longer than the election timeout and the lease."""
     leader = cluster.leader()
@@ -89,6 +90,7 @@ def test_a_paused_leader_is_replaced_and_no_lease_ends_early(cluster: ProcessClu
         until(lambda: client.get("held") is None, 10, "without a renewal it ends")
 
 
+@pytest.mark.slow
 def test_a_rolling_restart_fails_no_write(cluster: ProcessCluster) -> None:
     """S12: a stopping leader hands over. Every node finishes the writes it has, and sends its clients to others."""
     with loaded(cluster) as load:
@@ -108,6 +110,7 @@ def test_a_rolling_restart_fails_no_write(cluster: ProcessCluster) -> None:
     assert not load.errors, (load.errors, load.longest)
 
 
+@pytest.mark.slow
 def test_a_follower_that_was_away_for_long_catches_up_by_a_snapshot(cluster: ProcessCluster) -> None:
     with loaded(cluster) as load:
         away = cluster.followers()[0]
@@ -119,6 +122,7 @@ def test_a_follower_that_was_away_for_long_catches_up_by_a_snapshot(cluster: Pro
         assert len(load.acknowledged) > before, "the others serve meanwhile"
 
 
+@pytest.mark.slow
 def test_all_three_killed_at_once_come_back_with_everything(cluster: ProcessCluster) -> None:
     load = ClusterLoad(cluster.endpoints)
     load.start()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -128,7 +129,7 @@ def check_history(rig: Rig, model: Model) -> None:
     assert seen == {revision: events for revision, events in model.events.items() if revision > first}
 
 
-TestComparison = Comparison.TestCase
+TestComparison = pytest.mark.slow(Comparison.TestCase)
 TestComparison.settings = settings(
     max_examples=80,
     stateful_step_count=40,

@@ -166,6 +166,7 @@ trees = st.recursive(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=400, deadline=None, derandomize=True)
 @given(
     op=st.one_of(st.integers(0, 9), trees), guard=st.one_of(st.none(), trees), arguments=trees, place=st.integers(0, 9)
@@ -175,6 +176,7 @@ def test_garbage_is_refused_and_never_raises(op: Any, guard: Any, arguments: Any
     assert error is None or isinstance(error, ApiError)
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None, derandomize=True)
 @given(write=ops.writes(), garbage=trees, path=st.lists(st.integers(0, 5), min_size=1, max_size=6))
 def test_one_wrong_item_anywhere_never_raises(write: list[Any], garbage: Any, path: list[int]) -> None:

@@ -111,6 +111,7 @@ def test_slices_are_bounded() -> None:
     assert max(sizes) <= COMPACTION_SLICE_KEYS
 
 
+@pytest.mark.slow
 def test_records_are_removed_in_position_order() -> None:
     rig = Rig()
     for _ in range(3):
@@ -124,6 +125,7 @@ def test_records_are_removed_in_position_order() -> None:
     assert dead == sorted(dead)
 
 
+@pytest.mark.slow
 def test_a_tombstone_is_removed_after_the_put_that_it_deleted() -> None:
     """The put is far into a large revision, and the delete is at the start of the next one."""
     rig = Rig()

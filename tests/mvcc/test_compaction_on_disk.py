@@ -196,7 +196,7 @@ def test_a_member_that_crashes_after_each_flush_finishes_its_compaction(
     assert removed == 14
 
 
-TestFlushes = Flushes.TestCase
+TestFlushes = pytest.mark.slow(Flushes.TestCase)
 TestFlushes.settings = settings(
     max_examples=40,
     stateful_step_count=30,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -16,6 +17,7 @@ KEYS = st.binary(min_size=0, max_size=2).map(lambda key: bytes(byte % 4 for byte
 INTERVALS = st.lists(st.tuples(KEYS, st.none() | KEYS), max_size=12)
 
 
+@pytest.mark.slow
 @given(INTERVALS, INTERVALS, st.lists(KEYS))
 def test_union_holds_what_any_of_its_intervals_holds(first: list, second: list, keys: list[bytes]) -> None:  # type: ignore[type-arg]
     union, other = IntervalSet(), IntervalSet()
@@ -84,6 +86,7 @@ BRANCHES = st.recursive(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(BRANCHES)
 def test_a_branch_is_refused_exactly_if_the_model_refuses_it(drawn: list[Any]) -> None:

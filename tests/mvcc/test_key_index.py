@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -81,6 +82,7 @@ def test_keys_in_order_fill_their_blocks() -> None:
     assert len(keys._blocks) == -(-5000 // BLOCK_KEYS_MAX)
 
 
+@pytest.mark.slow
 def test_the_garbage_collector_tracks_no_object_per_key() -> None:
     index = KeyIndex()
     for number in range(3000):
@@ -112,6 +114,7 @@ class History:
         return (below[-1][:2], below[-1][2]) if below else (None, False)
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(
     changes=st.lists(st.tuples(st.integers(0, 2), st.booleans(), st.integers(0, 2)), max_size=60),

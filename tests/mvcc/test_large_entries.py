@@ -96,6 +96,7 @@ LARGE: dict[str, tuple[bytes, int]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", LARGE)
 def test_no_slice_visits_all_keys(many_keys: Rig, name: str) -> None:
     data, left = LARGE[name]
@@ -116,6 +117,7 @@ def test_a_large_revision_is_hashed_in_steps(many_keys: Rig) -> None:
     assert most_calls(many_keys.machine.hash_kv(many_keys.machine.revision, 100)) < CALLS_MAX
 
 
+@pytest.mark.slow
 def test_imports_are_in_steps(many_keys: Rig) -> None:
     for lease in (8, 9):
         many_keys.write(GRANT, 60, lease)
@@ -141,6 +143,7 @@ def with_users(rig: Rig, end: bytes = b"l") -> None:
         must(change(rig, op, *arguments))
 
 
+@pytest.mark.slow
 def test_permissions_on_the_keys_of_a_lease_are_checked_in_steps(many_keys: Rig) -> None:
     last = b"k00000"
     with_users(many_keys)
@@ -153,6 +156,7 @@ def test_permissions_on_the_keys_of_a_lease_are_checked_in_steps(many_keys: Rig)
     assert many_keys.last.leases_revoked == [LEASE]
 
 
+@pytest.mark.slow
 def test_a_deleted_role_is_removed_from_many_users_in_steps(many_keys: Rig) -> None:
     must(change(many_keys, Op.ROLE_ADD, "all"))
     for op, second in ((Op.USER_ADD, ""), (Op.USER_GRANT, "all")):

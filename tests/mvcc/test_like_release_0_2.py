@@ -30,6 +30,8 @@ from .drawn_logs import CLIENTS, RANGE_BYTES, LogGenerator, beginning, entry_of
 from .outcomes import outcomes
 from .rig import DELETE, PUT, RANGE, TXN, frame
 
+pytestmark = pytest.mark.slow
+
 SEEDS = range(8)
 ENTRIES = 250
 FULL_BUFFER = ENTRY_ANSWER_BYTES_MAX

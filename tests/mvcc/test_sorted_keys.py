@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -20,6 +21,7 @@ def test_slice_is_full_wherever_it_starts(start: int, count: int) -> None:
     assert keys.slice(names[start] + b"0", None, count) == names[start + 1 : start + 1 + count]
 
 
+@pytest.mark.slow
 @given(st.integers(0, 1_000), st.lists(st.binary(min_size=1, max_size=2), max_size=100))
 def test_bulk_loaded_keys_behave_like_inserted_ones(count: int, more: list[bytes]) -> None:
     names = sorted({(number * 7919 % 65536).to_bytes(2, "big") for number in range(count)})

@@ -216,6 +216,7 @@ async def counted(load: Load) -> Counter[str]:
         return tally.counts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MOST)
 def test_request_costs_stay_within_their_bounds(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.testing.sim.network.DELAY_S_MIN", 0.0)

@@ -108,6 +108,7 @@ def test_a_killed_leader_is_replaced_at_once_and_no_write_is_lost() -> None:
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 def test_writes_under_changes_of_leader_are_applied_once_or_unknown() -> None:
     """No acknowledged write is missing, and no rejected write was applied."""
 
@@ -184,6 +185,7 @@ def test_follower_that_was_down_catches_up_by_the_log() -> None:
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 def test_follower_that_was_down_for_long_catches_up_by_a_snapshot() -> None:
     """The leader keeps no log for a follower that is gone. On return it gets the state, and its watches the history."""
 
@@ -214,6 +216,7 @@ def test_follower_that_was_down_for_long_catches_up_by_a_snapshot() -> None:
     play_on_cluster(scenario, options={"catch_up_entries": 10, "catch_up_entries_max": 10})
 
 
+@pytest.mark.slow
 def test_a_partitioned_follower_gets_a_snapshot_without_a_restart() -> None:
     """S30: its watches go on from their own revisions, with every event once."""
 
@@ -343,6 +346,7 @@ def test_shutdown_after_a_stall_transfers_leadership_once_a_voter_is_heard() -> 
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 def test_rolling_restart_under_load_fails_no_write_elsewhere() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         await cluster.leader()
@@ -394,6 +398,7 @@ def test_a_new_leader_clears_the_alarm_left_by_the_previous_one() -> None:
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 def test_a_new_leader_continues_the_compaction_schedule() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         await cluster.leader()
@@ -552,6 +557,7 @@ def test_a_leader_whose_disk_hangs_transfers_leadership() -> None:
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 def test_idle_members_cost_little() -> None:
     """The loop runs once for each heartbeat sent or received, not for every tick."""
 

@@ -213,6 +213,7 @@ def test_a_token_survives_a_restart_but_not_a_key_change_or_its_expiry() -> None
     play(after, machine)
 
 
+@pytest.mark.slow
 def test_password_guesses_are_throttled_and_the_real_user_logs_in_from_elsewhere() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         await secure(SimClient(node))
@@ -251,6 +252,7 @@ def checked(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return passwords
 
 
+@pytest.mark.slow
 def test_only_five_of_ten_thousand_concurrent_guesses_are_checked(checked: list[str]) -> None:
     """A password that was right once is answered without a hash. That must not make guessing fast."""
 
@@ -316,6 +318,7 @@ def test_guesses_count_also_if_they_are_never_dequeued(checked: list[str]) -> No
     play(scenario, host())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("password", ["secret", "outdated"])
 def test_many_logins_with_one_password_cost_one_hash(checked: list[str], password: str) -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
@@ -439,6 +442,7 @@ def test_a_revocation_takes_effect_at_all_members_within_a_second() -> None:
     play_on_cluster(scenario, options=NEW)
 
 
+@pytest.mark.slow
 def test_members_agree_after_auth_changes_race_with_writes_and_after_a_snapshot() -> None:
     """S15: etcd's members authorized by copies of their own, and so came to hold different keys."""
 
@@ -523,6 +527,7 @@ def test_a_request_that_only_the_leader_can_authorize_is_logged_where_the_client
     play_on_cluster(scenario, options=NEW)
 
 
+@pytest.mark.slow
 def test_the_audit_names_each_deleted_key_and_the_user() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         await secure(SimClient(node))

@@ -121,6 +121,7 @@ def test_a_frame_carries_messages_in_order() -> None:
 entries = st.lists(st.tuples(st.integers(1, 3), st.binary(max_size=20)), max_size=20)
 
 
+@pytest.mark.slow
 @given(previous=st.integers(0, 1 << 40), term=st.integers(3, MAX), items=entries)
 def test_entries_keep_index_term_and_bytes(previous: int, term: int, items: list[tuple[int, bytes]]) -> None:
     terms = sorted(entry_term for entry_term, _ in items)
@@ -208,6 +209,7 @@ hellos = st.builds(
 )  # fmt: skip
 
 
+@pytest.mark.slow
 @given(hellos)
 def test_a_hello_survives_a_round_trip(hello: Hello) -> None:
     data = encode_hello(hello)
@@ -308,6 +310,7 @@ items = st.recursive(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(st.integers(-1, 14), st.lists(items, max_size=7))
 def test_hostile_items_are_refused_or_decoded(kind: int, rest: list[Any]) -> None:

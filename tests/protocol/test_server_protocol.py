@@ -210,18 +210,21 @@ def check_total(data: bytes) -> None:
         assert SCHEMA.allows("reply", decode(reply)), decode(reply)
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(_ITEMS)
 def test_any_cbor_tree_is_decoded_or_answered(item: Any) -> None:
     check_total(cbor2.dumps(item))
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(st.sampled_from([0, 1, 2]), st.lists(_ITEMS, max_size=6))
 def test_any_cbor_tree_behind_a_known_kind_is_decoded_or_answered(kind: int, items: list[Any]) -> None:
     check_total(cbor2.dumps([kind, *items]))
 
 
+@pytest.mark.slow
 @settings(max_examples=400, deadline=None)
 @given(st.sampled_from(_VALID), st.data())
 def test_mutated_bytes_are_decoded_or_answered(data: bytes, draw: st.DataObject) -> None:

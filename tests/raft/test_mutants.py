@@ -44,6 +44,7 @@ def test_the_simulator_finds_the_mutant(name: str) -> None:
     assert finding.failure
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "script"),
     [

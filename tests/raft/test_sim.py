@@ -46,6 +46,7 @@ def outcome() -> Outcome:
     return total
 
 
+@pytest.mark.slow
 def test_all_seeds_keep_the_invariants(outcome: Outcome) -> None:
     assert not outcome.failures
 

@@ -101,6 +101,7 @@ trio.run(main)
 """
 
 
+@pytest.mark.slow
 def test_killed_process_is_seen_at_once() -> None:
     async def main() -> None:
         async with members(2) as (one, two):

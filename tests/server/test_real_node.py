@@ -61,6 +61,7 @@ def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     assert process.wait(60) == 0, (directory / "log").read_text()
 
 
+@pytest.mark.slow
 def test_the_example_in_the_protocol_docs_runs(endpoint: str) -> None:
     [example] = re.findall(r"^```python\n(.*?)^```", PAGE, re.M | re.S)
     assert len([line for line in example.splitlines() if line.strip()]) <= 24
@@ -207,6 +208,7 @@ def test_text_message_is_closed_with_its_code(client: Client) -> None:
     assert closed.value.rcvd.code == 1003
 
 
+@pytest.mark.slow
 def test_member_that_waits_to_join_can_be_stopped(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as probe:
         gone = probe.getsockname()[1]

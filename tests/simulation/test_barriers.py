@@ -15,6 +15,8 @@ from coord.testing import Cluster
 from simulators.nodes.scenarios import play
 from tests.simulation.faults import TTL_S, disturb
 
+pytestmark = pytest.mark.slow
+
 NAME = "step"
 
 

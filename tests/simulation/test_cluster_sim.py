@@ -48,7 +48,7 @@ def played(seed: int) -> Report:
     return run(seed, plan=plan(seed))
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [seed if seed == 1 else pytest.param(seed, marks=pytest.mark.slow) for seed in SEEDS])
 def test_nothing_is_lost_and_every_reply_is_right(reports: Reports, seed: int) -> None:
     assert reports.of(played, seed).found == []
 
@@ -60,6 +60,7 @@ def test_the_seeds_cover_the_common_events(reports: Reports) -> None:
     assert not never, happened
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", TWICE)
 def test_the_same_seed_gives_the_same_run(seed: int) -> None:
     """Law 10: a real clock, thread or source of randomness would make the two runs differ."""
@@ -68,6 +69,7 @@ def test_the_same_seed_gives_the_same_run(seed: int) -> None:
     assert (first.lines, first.done, first.entries) == (second.lines, second.done, second.entries)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", MIXED)
 def test_members_of_two_releases_work_together(seed: int) -> None:
     report = run_mixed(seed)
@@ -75,10 +77,12 @@ def test_members_of_two_releases_work_together(seed: int) -> None:
     assert report.faults["other release"] or report.faults["change version"]
 
 
+@pytest.mark.slow
 def test_another_seed_gives_another_run() -> None:
     assert run(1, plan=plan(1, 1.0)).digest != run(2, plan=plan(2, 1.0)).digest
 
 
+@pytest.mark.slow
 def test_the_command_runs_a_seed_and_prints_its_trace(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seed", "3", "--trace"]) == 0
     lines = capsys.readouterr().out.splitlines()
@@ -88,6 +92,7 @@ def test_the_command_runs_a_seed_and_prints_its_trace(capsys: pytest.CaptureFixt
     assert capsys.readouterr().out == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [3, *(pytest.param(seed, marks=pytest.mark.sim) for seed in ROLLBACKS)])
 def test_disk_rollbacks_lose_nothing(reports: Reports, seed: int) -> None:
     report = reports.of_long_run(run_rollbacks, seed)

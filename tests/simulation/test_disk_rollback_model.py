@@ -20,6 +20,7 @@ FOUND = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", [fault for fault in Fault if fault is not Fault.NONE])
 def test_a_bug_planted_in_the_protocol_is_found(fault: Fault) -> None:
     bounds, failure = FOUND[fault]
@@ -35,6 +36,7 @@ def test_the_correct_protocol_passes_within_the_same_bounds(fault: Fault) -> Non
     assert result.states > 500
 
 
+@pytest.mark.slow
 def test_the_command_fails_with_the_path_to_a_failure(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["late-hello", "--fault", "stale-evidence"]) == 1
     assert "n1 speaks to n2 on a slow link" in capsys.readouterr().out

@@ -40,6 +40,7 @@ def played(seed: int) -> Report:
     return run(seed, plan=plan)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_nothing_is_lost_or_done_twice(reports: Reports, seed: int) -> None:
     assert reports.of(played, seed).found == []
@@ -51,6 +52,7 @@ def test_the_seeds_cover_the_common_events(reports: Reports) -> None:
     assert not never, happened
 
 
+@pytest.mark.slow
 def test_the_same_seed_gives_the_same_run(reports: Reports) -> None:
     assert reports.of(played, 3).digest == played(3).digest
     assert reports.of(played, 3).digest != reports.of(played, 5).digest

@@ -9,6 +9,7 @@ from simulators.nodes.plan import Plan
 from simulators.nodes.sim import run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_an_import_leaves_all_its_keys_or_none(seed: int) -> None:
     plan = Plan.plain(seed)

@@ -14,6 +14,7 @@ from simulators.nodes.scenarios import play
 TTL_S = 6
 
 
+@pytest.mark.slow
 def test_the_cluster_loses_its_leader_and_the_holder_its_node_but_not_the_lock() -> None:
     """S23, S30: leaders are killed, and each member is silent for longer than the TTL."""
 

@@ -22,6 +22,7 @@ def played(seed: int, on: str) -> Report:
     return run(seed, plan=plan)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("on", RUNS)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_guarantees_of_a_client_hold_under_random_faults(seed: int, on: str) -> None:
@@ -30,6 +31,7 @@ def test_the_guarantees_of_a_client_hold_under_random_faults(seed: int, on: str)
     assert min(report.happened[name] for name in ("writes done", "writes cancelled", "locks owned", "items taken")) > 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("on", RUNS)
 def test_the_same_seed_gives_the_same_run(on: str) -> None:
     def digest(seed: int) -> str:

@@ -81,6 +81,7 @@ def test_a_scripted_bug_names_a_test_that_exists(mutant: Mutant) -> None:
     assert f"def {name}(" in (ROOT / path).read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("list_name", "mutant"), FOUND, ids=[mutant.name for _, mutant in FOUND])
 def test_a_planted_bug_is_found(list_name: str, mutant: Mutant) -> None:
     assert run_in_subprocess(list_name, mutant).failure

@@ -12,12 +12,14 @@ from simulators.nodes.read_scenarios import READ_SCENARIOS
 from simulators.nodes.scenarios import play
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 1, 2])
 @pytest.mark.parametrize("name", READ_SCENARIOS)
 def test_each_scripted_scenario_passes(name: str, seed: int) -> None:
     play(READ_SCENARIOS[name], seed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_planted_bug_is_found(mutant: Mutant) -> None:
     assert "AssertionError" in run_in_subprocess("simulators.mutants.reads", mutant).failure

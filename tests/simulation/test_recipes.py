@@ -23,6 +23,7 @@ RARE = {"ownerships lost", "sessions lost", "resigned"}
 """Too rare for so few seeds. The command expects them over many seeds."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_each_scripted_scenario_passes(name: str) -> None:
     play(SCENARIOS[name])
@@ -44,11 +45,13 @@ def played(seed: int) -> Report:
     return run(seed, plan=plan)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS, ids=lambda seed: "-".join(KINDS[seed]))
 def test_ownership_is_exclusive_and_nothing_is_left(reports: Reports, seed: int) -> None:
     assert reports.of(played, seed).found == []
 
 
+@pytest.mark.slow
 def test_one_fault_at_a_time_costs_no_session() -> None:
     """S30: this holds if the program's own node is silent, and if the leader is."""
     plan = Plan.of(1)
@@ -158,6 +161,7 @@ async def queue(client: Client, name: str) -> None:
 RECIPES = (session, lock, contended, timed_out, election, registry, double_barrier, barrier, queue)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("recipe", RECIPES, ids=lambda recipe: recipe.__name__)
 def test_a_cancel_at_any_await_leaves_nothing(recipe: Recipe) -> None:
     """No key, lease, watch or task stays, and the call ends within a second."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 
 from coord.client.recipes.discovery.aio import Discovery
@@ -22,6 +23,7 @@ async def shown(api: Discovery, addresses: list[str], within_s: float) -> None:
             await api.changed()
 
 
+@pytest.mark.slow
 def test_a_service_is_gone_at_its_exit_or_after_a_crash_when_its_lease_ends() -> None:
     async def scenario(cluster: Cluster) -> None:
         left = trio.Event()
@@ -52,6 +54,7 @@ def test_a_service_is_gone_at_its_exit_or_after_a_crash_when_its_lease_ends() ->
     play(scenario)
 
 
+@pytest.mark.slow
 def test_an_outage_of_the_cluster_does_not_affect_services() -> None:
     # S28: all members are down for longer than any TTL. Services keep serving, and clients still know their addresses.
     async def scenario(cluster: Cluster) -> None:

@@ -13,6 +13,7 @@ from simulators.nodes.sim import run
 PAUSES_S = (0.01, 0.05, 0.5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, *[pytest.param(seed, marks=pytest.mark.sim) for seed in range(2, 40)]])
 def test_guarantees_hold_under_random_faults_while_entries_are_half_applied(
     seed: int, monkeypatch: pytest.MonkeyPatch

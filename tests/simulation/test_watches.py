@@ -8,6 +8,7 @@ from simulators.nodes.scenarios import play
 from simulators.programs.watch_scenarios import SCENARIOS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_a_watch_receives_every_event(name: str, seed: int) -> None:

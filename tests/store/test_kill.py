@@ -57,6 +57,7 @@ def check(store: Store) -> None:
     assert list(store.scan(0, 1_000_000)) == wanted
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_what_was_committed_outlives_the_process(open_lmdb: Callable[..., Store], directory: Path, seed: int) -> None:
     rng = random.Random(seed)

@@ -85,9 +85,9 @@ class LmdbSteps(StoreSteps):
             self.directory.cleanup()
 
 
-TestSimSteps = StoreSteps.TestCase
+TestSimSteps = pytest.mark.slow(StoreSteps.TestCase)
 TestSimSteps.settings = settings(max_examples=150, stateful_step_count=50, deadline=None)
-TestLmdbSteps = LmdbSteps.TestCase
+TestLmdbSteps = pytest.mark.slow(LmdbSteps.TestCase)
 TestLmdbSteps.settings = settings(
     max_examples=20, stateful_step_count=30, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )

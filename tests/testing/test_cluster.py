@@ -116,6 +116,7 @@ def test_a_leader_that_is_cut_off_acknowledges_nothing_and_the_others_go_on() ->
     play(scenario)
 
 
+@pytest.mark.slow
 def test_an_isolated_member_campaigns_without_raising_its_term() -> None:
     async def scenario(cluster: Cluster) -> None:
         _, one, other = await others(cluster)
@@ -167,6 +168,7 @@ def test_a_member_that_was_down_for_long_gets_a_snapshot() -> None:
     play(scenario, catch_up_entries=20)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_each_scripted_scenario_passes(name: str) -> None:
     play(SCENARIOS[name], size=SIZES.get(name, 3))

@@ -7,6 +7,8 @@ import subprocess
 import sys
 import time
 
+import pytest
+
 import coord
 
 GONE_WITHIN_S = 60.0
@@ -20,6 +22,7 @@ with local_node() as endpoint:
 """
 
 
+@pytest.mark.slow
 def test_one_test_leaves_a_key_and_a_lease(coord_endpoints: str) -> None:
     with coord.connect_sync(coord_endpoints) as client:
         lease = client.lease_grant(600)
@@ -33,6 +36,7 @@ def test_the_next_test_finds_neither(coord_endpoints: str) -> None:
         assert client.revision > 1, "it is another node, and the test shows nothing"
 
 
+@pytest.mark.slow
 def test_the_node_ends_when_its_tests_are_killed() -> None:
     with subprocess.Popen([sys.executable, "-c", TESTS], stdout=subprocess.PIPE, text=True) as tests:
         assert tests.stdout is not None

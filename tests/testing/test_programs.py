@@ -68,6 +68,7 @@ def test_a_client_fails_over_when_a_member_is_killed() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_graceful_shutdown_costs_a_client_no_call() -> None:
     async def scenario(cluster: Cluster) -> None:
         ticks: list[float] = []
@@ -292,6 +293,7 @@ def test_two_running_processes_cannot_share_a_name() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_one_seed_gives_one_run() -> None:
     def trace(seed: int) -> str:
         async def main() -> str:

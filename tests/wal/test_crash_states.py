@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import random
 
+import pytest
+
 from coord.errors import DiskFullError
 from coord.raft.types import HardState
 from coord.testing.sim.disk import SimDisk
@@ -13,6 +15,7 @@ from .crashes import check_all_crash_states, check_recovery, workload
 from .rig import Rig, random_step
 
 
+@pytest.mark.slow
 def test_every_crash_state_of_a_workload_recovers() -> None:
     rig = Rig()
     assert check_all_crash_states(rig, random_states=40) > 2000
@@ -35,6 +38,7 @@ def test_every_crash_state_of_the_first_start_recovers() -> None:
     assert rig.disk.operations
 
 
+@pytest.mark.slow
 def test_every_crash_state_of_a_recovery_recovers() -> None:
     rig = Rig()
     rig.recover()
@@ -64,6 +68,7 @@ def test_every_crash_state_of_a_recovery_recovers() -> None:
     assert images > 20
 
 
+@pytest.mark.slow
 def test_random_workloads_survive_random_crashes() -> None:
     for seed in range(150):
         rng = random.Random(seed)

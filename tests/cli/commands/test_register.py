@@ -57,6 +57,7 @@ def said(server: Server, *words: str) -> tuple[int, str, str]:
     return status, stdout.decode(), stderr.decode()
 
 
+@pytest.mark.slow
 def test_an_instance_is_discovered_until_register_ends(server: Server) -> None:
     with running(server, "register", "api", "10.0.0.5:80", "--metadata", "zone=a,version=2") as process:
         words = line(process).split()
@@ -77,6 +78,7 @@ def test_an_instance_is_discovered_until_register_ends(server: Server) -> None:
     assert said(server, "discover", "api") == (0, "", "")
 
 
+@pytest.mark.slow
 def test_discover_watch_shows_added_and_removed_instances(server: Server) -> None:
     watch = ("discover", "web", "--watch")
     with running(server, *watch) as plain, running(server, *watch, "-w", "jsonl") as lines:
@@ -93,6 +95,7 @@ def test_discover_watch_shows_added_and_removed_instances(server: Server) -> Non
         assert ended(plain) == (0, "")
 
 
+@pytest.mark.slow
 def test_a_failed_health_check_deregisters_the_instance(server: Server) -> None:
     with socket.create_server(("127.0.0.1", 0)) as checked:
         where = f"127.0.0.1:{checked.getsockname()[1]}"

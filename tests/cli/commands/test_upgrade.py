@@ -145,6 +145,7 @@ def test_status_names_each_step_of_a_downgrade(fake: FakeCluster) -> None:
     assert (status, output.splitlines()[-1]) == (0, "next: nothing, all run coord 0.1.0")
 
 
+@pytest.mark.slow
 def test_status_shows_members_that_are_down_by_their_last_name_and_needs_no_quorum(fake: FakeCluster) -> None:
     for listener in fake.listeners[:2]:
         listener.stop()
@@ -232,6 +233,7 @@ def test_check_reports_alarms_once(fake: FakeCluster, alarm: int, finding: str) 
     assert (status, len(said.splitlines()), said.startswith(finding)) == (1, 1, True), said
 
 
+@pytest.mark.slow
 def test_a_member_that_is_too_old_for_its_cluster_is_to_be_replaced_and_not_waited_for(fake: FakeCluster) -> None:
     """The previous release was started on an old copy of the member's data directory, and the others reject it."""
     fake.set_version(2)
@@ -256,6 +258,7 @@ def test_check_asks_no_hash_of_a_member_that_could_answer_only_later(fake: FakeC
     assert [node.has_hashed for node in fake.nodes.values()] == [True, True, False]
 
 
+@pytest.mark.slow
 def test_check_says_which_members_are_down_and_that_there_is_no_leader(fake: FakeCluster) -> None:
     fake.listeners[1].stop()
     try:
@@ -293,6 +296,7 @@ def test_a_refusal_shows_the_nodes_reason(fake: FakeCluster, monkeypatch: pytest
     assert stderr.partition("\n")[2] == f"Error: {why}\n'coord upgrade status' shows what each member waits for\n"
 
 
+@pytest.mark.slow
 def test_members_of_the_first_release_cannot_finish_and_need_no_lowering(fake: FakeCluster) -> None:
     fake.run_first_release("n1", "n2", "n3")
     status, _, stderr = fake.coord("finish")
@@ -315,6 +319,7 @@ def test_a_version_change_waits_for_every_member_and_names_the_late_ones(
     assert stderr.splitlines()[-2].startswith("Error: the cluster version is 2, but not yet on n2, n3")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["finish", "lower"])
 def test_nothing_is_changed_while_a_member_is_down(
     fake: FakeCluster, monkeypatch: pytest.MonkeyPatch, command: str

@@ -277,6 +277,7 @@ def test_a_timed_out_write_is_never_applied_once_a_later_one_was() -> None:
     run(test)
 
 
+@pytest.mark.slow
 def test_writes_beyond_the_window_wait() -> None:
     async def test(nursery: trio.Nursery) -> None:
         state, network = a_cluster(nursery, "n1:1")
@@ -365,6 +366,7 @@ def test_an_async_client_is_closed_in_a_forked_process(monkeypatch: pytest.Monke
 # -- the blocking client
 
 
+@pytest.mark.slow
 def test_the_blocking_client_sends_a_write_again_and_it_is_applied_once() -> None:
     state = FakeNode()
     with listening(state, state) as listeners:
@@ -452,6 +454,7 @@ def test_after_fork_a_watch_goes_on_in_both_processes() -> None:
         os.close(reading)
 
 
+@pytest.mark.slow
 def test_a_write_without_a_sequence_number_waits_for_its_node_until_its_deadline() -> None:
     state = FakeNode()
     with listening(state, state) as listeners:

@@ -112,10 +112,12 @@ def a_registration(client: BlockingClient) -> None:
         pass
 
 
+@pytest.mark.slow
 def test_interrupting_a_lock_leaves_nothing() -> None:
     interrupted_everywhere(a_lock)
 
 
+@pytest.mark.slow
 def test_interrupting_a_wait_for_a_lock_leaves_nothing() -> None:
     interrupted_everywhere(a_wait, others=1)
 

@@ -42,6 +42,7 @@ def test_silent_endpoints_delay_connecting_only_briefly(seed: int) -> None:
                 listener.hang_up()
 
 
+@pytest.mark.slow
 def test_a_slow_endpoint_is_waited_for_while_the_others_refuse() -> None:
     """Its hello arrives only after the others were tried several times."""
     with listening(FakeNode()) as (listener,):
@@ -78,6 +79,7 @@ def test_a_closed_client_opens_no_connection(monkeypatch: pytest.MonkeyPatch) ->
         assert len(listener.connections) == 1
 
 
+@pytest.mark.slow
 def test_if_all_endpoints_are_silent_the_call_times_out_and_names_them() -> None:
     with stopped(2) as silent, coord.connect_sync(silent, timeout=0.6) as client:
         started = time.monotonic()

@@ -24,6 +24,7 @@ def portal_of(client: BlockingClient) -> Portal:
     return portal
 
 
+@pytest.mark.slow
 def test_a_portal_that_fails_ends_all_waiting_callers_with_the_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     reported: list[object] = []
     monkeypatch.setattr(threading, "excepthook", lambda hook: reported.append(hook.exc_value))

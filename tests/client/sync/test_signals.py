@@ -130,6 +130,7 @@ CALLS: dict[str, Callable[[BlockingClient], object]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("call", CALLS.values(), ids=CALLS)
 def test_any_exception_of_a_handler_ends_an_unanswered_call(call: Callable[[BlockingClient], object]) -> None:
     with listening(FakeNode()) as (listener,), coord.connect_sync(listener.endpoint, timeout=60) as client:
@@ -207,6 +208,7 @@ def test_a_reentrant_call_is_answered_at_any_point_of_the_outer_call() -> None:
         assert len(listener.node.applied) == len(set(listener.node.applied))
 
 
+@pytest.mark.slow
 def test_a_session_may_be_used_from_within_its_own_calls() -> None:
     with (
         served() as (node, listener),

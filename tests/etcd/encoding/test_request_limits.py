@@ -68,6 +68,7 @@ def nested(levels: int) -> list[Any]:
     return [[], [operation], []]
 
 
+@pytest.mark.slow
 def test_the_deepest_transaction_is_served_and_the_next_refused(ask: Ask) -> None:
     assert ask("KV/Txn", *nested(TXN_LEVELS_MAX))[1]
     with pytest.raises(grpc.RpcError, match=f"at most {TXN_LEVELS_MAX} levels"):

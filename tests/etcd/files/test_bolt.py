@@ -102,6 +102,7 @@ def test_a_file_whose_first_pages_are_wrong_says_so(tmp_path: Path) -> None:
         opened(written(tmp_path / "later", bytes(later)))
 
 
+@pytest.mark.slow
 def test_only_pages_that_are_not_full_are_in_memory(tmp_path: Path) -> None:
     tracemalloc.start()
     try:

@@ -99,6 +99,7 @@ def etcd_file(path: Path, **buckets: list[Pair]) -> Path:
     return made(path, {b"key": [(KEY, write("KeyValue", [b"a", 2, 2, 1, b"1", 0]))], b"meta": [], **given})
 
 
+@pytest.mark.slow
 def test_the_imported_revision_is_at_least_the_compacted_revision(tmp_path: Path) -> None:
     """A delete can be compacted away. An empty row is what `--bump-revision` of etcd leaves."""
     compacted = b"\0\0\0\0\0\0\0\x09_" + bytes(8)

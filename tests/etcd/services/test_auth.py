@@ -84,6 +84,7 @@ def accepted(node: NodeProcess) -> Iterator[dict[str, list[str]]]:
         yield outcomes(node.client_port, lambda: client.auth_enable(insecure=True))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
 def test_only_the_password_that_was_set_authenticates(accepted: dict[str, list[str]], name: str) -> None:
     assert accepted[name] == CASES[name][2]
@@ -106,6 +107,7 @@ def test_etcd_has_the_expected_outcome_in_each_password_case(tmp_path: Any) -> N
     assert {name: accepted[name] for name in expected} == expected
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("accepted")
 def test_no_api_accepts_an_empty_password(node: NodeProcess, channel: grpc.Channel) -> None:
     def call(method: str, *fields: Any, token: str = "") -> list[Any]:

@@ -80,6 +80,7 @@ def refusal(call: Call) -> tuple[grpc.StatusCode, str]:
     return caught.value.code(), caught.value.details()
 
 
+@pytest.mark.slow
 def test_a_lock_goes_to_the_oldest_waiter(begin: Begin, grant: Grant, ask: Ask) -> None:
     leases = [grant() for _ in range(3)]
     names = [b"lock/%x" % lease for lease in leases]

@@ -15,6 +15,8 @@ from simulators.model.store import Model
 
 from .test_multi_step import KEY, LEASE, OTHER, ManualNode, begin
 
+pytestmark = pytest.mark.slow
+
 Step = Callable[[], None]
 
 

@@ -10,6 +10,7 @@ from coord.etcd.encoding.protobuf import read, write
 HEALTH = "/grpc.health.v1.Health/"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("service", "status"), [("", 1), ("etcdserverpb.KV", 3)])
 def test_a_watch_sends_the_status_and_stays_open(channel: grpc.Channel, service: str, status: int) -> None:
     watch = channel.unary_stream(HEALTH + "Watch")(write("HealthCheckRequest", [service]), timeout=30)

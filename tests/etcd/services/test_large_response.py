@@ -97,6 +97,7 @@ def unlimited_channel(node: NodeProcess) -> Iterator[grpc.Channel]:
         yield channel
 
 
+@pytest.mark.slow
 def test_a_range_above_the_size_of_a_reply_is_whole(pairs: list[Any], unlimited_channel: grpc.Channel) -> None:
     def call(method: str, *fields: Any) -> list[Any]:
         answer = unlimited_channel.unary_unary(f"/etcdserverpb.KV/{method}")(
@@ -116,6 +117,7 @@ def test_a_range_above_the_size_of_a_reply_is_whole(pairs: list[Any], unlimited_
     assert is_same
 
 
+@pytest.mark.slow
 def test_a_range_in_a_nested_transaction_is_whole(pairs: list[Any], unlimited_channel: grpc.Channel) -> None:
     request = write("TxnRequest", [[], [[None, None, None, [[], [[RANGE]], []]]], []])
     _, _, (outer,) = read("TxnResponse", unlimited_channel.unary_unary("/etcdserverpb.KV/Txn")(request, timeout=60))
@@ -124,6 +126,7 @@ def test_a_range_in_a_nested_transaction_is_whole(pairs: list[Any], unlimited_ch
     assert is_same
 
 
+@pytest.mark.slow
 def test_a_slow_client_gets_its_revision_though_that_is_compacted(
     pairs: list[Any], node: NodeProcess, ask: Ask
 ) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import grpc
+import pytest
 import trio
 import trio.testing
 
@@ -31,6 +32,7 @@ def save(channel: grpc.Channel) -> Any:
     return channel.unary_stream(PATH)(write("SnapshotRequest", []), timeout=60)
 
 
+@pytest.mark.slow
 def test_a_snapshot_is_complete_and_reports_its_remaining_bytes(
     channel: grpc.Channel, ask: Ask, tmp_path: Path
 ) -> None:

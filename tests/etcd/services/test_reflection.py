@@ -49,6 +49,7 @@ def files_with(reflect: Ask, symbol: str) -> Iterator[descriptor_pb2.FileDescrip
     return map(descriptor_pb2.FileDescriptorProto.FromString, files)
 
 
+@pytest.mark.slow
 def test_each_service_is_listed_and_its_files_are_complete(reflect: Ask) -> None:
     _, _, (services,), _ = reflect(list_services="")  # type: ignore[misc]
     assert sorted(name for (name,) in services) == sorted(SERVICES)

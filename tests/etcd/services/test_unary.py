@@ -13,6 +13,7 @@ from tests.etcd.conftest import Ask
 FUTURE = "etcdserver: mvcc: required revision is a future revision"
 
 
+@pytest.mark.slow
 def test_a_pair_is_put_read_changed_and_deleted(ask: Ask) -> None:
     header, before = ask("KV/Put", b"a", b"1")
     assert all(header)

@@ -45,6 +45,7 @@ def create(key: bytes, range_end: bytes = b"", start: int = 0, *more: Any) -> li
     return [key, range_end, start, *more]
 
 
+@pytest.mark.slow
 def test_watches_of_one_stream_get_their_own_ids_and_events(watch: Stream, ask: Ask) -> None:
     watch.send(create(b"w/", b"w0"))
     header, watch_id, created, *_ = watch.next()

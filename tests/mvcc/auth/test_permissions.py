@@ -51,6 +51,7 @@ def is_allowed(auth: AuthStore, op: int, arguments: list[Any]) -> bool:
     return True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("reads", "writes"), list(product(GRANTS, repeat=2)))
 def test_the_first_permission_check_of_a_user_equals_later_ones(
     reads: tuple[bytes, ...], writes: tuple[bytes, ...]

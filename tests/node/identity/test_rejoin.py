@@ -86,6 +86,7 @@ def test_a_restarted_member_that_waits_for_a_dead_one_logs_no_missing_leader() -
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 def test_a_rolled_back_member_of_two_still_counts() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         await cluster.leader()
@@ -101,6 +102,7 @@ def test_a_rolled_back_member_of_two_still_counts() -> None:
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 def test_a_member_stops_if_only_it_has_what_the_others_lost() -> None:
     """No guarantee covers this loss, but it must be noticed: the member would give other answers than the rest."""
 
@@ -123,6 +125,7 @@ def test_a_member_stops_if_only_it_has_what_the_others_lost() -> None:
     assert "Keep a copy of its --data-dir" in str(error)
 
 
+@pytest.mark.slow
 def test_a_hello_overtaken_by_acknowledgements_does_not_indicate_a_disk_rollback() -> None:
     """The hello says where the log ended when it was sent. Meanwhile its sender has taken more from the leader."""
 
@@ -161,6 +164,7 @@ def test_a_leader_publishes_a_new_incarnation_that_its_disk_already_knows() -> N
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["start the fifth", "stop the rolled-back member"])
 def test_three_of_five_wait_while_a_rolled_back_member_has_the_longest_log(remedy: str) -> None:
     """The limit of S35. The three cannot know that its tail was never acknowledged: one of them may be rolled back too.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from itertools import pairwise
 
+import pytest
 import trio
 
 from coord.limits import LEASES_CHECKPOINTED_PER_ENTRY, LEASES_PER_TICK
@@ -227,6 +228,7 @@ def test_a_leader_stall_is_not_deducted_from_the_checkpointed_time() -> None:
     assert [9700 <= left < 10_000 for left in left_ms(rig, 8)] == [True]
 
 
+@pytest.mark.slow
 def test_sessions_that_renew_in_time_cost_no_entries() -> None:
     """10 000 leases, renewed three times per TTL, cause no entry, and little more than one check per renewal."""
     rig = leading(ttl_s=9, count=10_000)

@@ -14,6 +14,8 @@ from coord.testing.cluster import Cluster
 from simulators.nodes.convergence import state_of
 from tests.node.members.test_clients_of_members import client, play, stable_roles
 
+pytestmark = pytest.mark.slow
+
 TTL_S = 20
 
 

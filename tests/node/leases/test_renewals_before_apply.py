@@ -26,6 +26,7 @@ async def renewed(client: SimClient, lease: int) -> int | str:
     return int(ttl_s)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("writer", "write", "lease", "before", "after"),
     [

@@ -56,6 +56,7 @@ def test_only_a_pending_revoke_or_grant_of_its_lease_holds_up_a_renewal(monkeypa
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_applied", [True, False])
 @pytest.mark.parametrize("is_stepwise", [True, False])
 def test_a_checkpoint_of_the_old_leader_does_not_shorten_a_renewed_lease(

@@ -173,6 +173,7 @@ def test_blank_member_counts_in_no_quorum() -> None:
     play_on_cluster(scenario, start=("n1", "n2"))
 
 
+@pytest.mark.slow
 def test_added_member_is_assigned_its_id_and_becomes_a_voter() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         leader = await cluster.leader()

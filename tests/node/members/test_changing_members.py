@@ -65,6 +65,7 @@ def leaves(group: BaseExceptionGroup[BaseException]) -> Iterator[BaseException]:
             yield error
 
 
+@pytest.mark.slow
 def test_the_cluster_grows_from_three_to_five_and_shrinks_to_one_under_load() -> None:
     """No write fails, whichever member receives it, and even if the leader is removed."""
 

@@ -57,6 +57,7 @@ def revisions(sink: SimClient, watch_id: int) -> list[int]:
 # -- leases
 
 
+@pytest.mark.slow
 def test_a_lease_is_kept_alive_through_a_follower_and_counts_down_there() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader, (one, other) = await stable_roles(cluster)
@@ -135,6 +136,7 @@ def test_a_keep_alive_that_waits_while_the_leader_changes_is_answered_by_the_new
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_lease_granted_repeatedly_across_leader_changes_expires_once() -> None:
     async def scenario(cluster: Cluster) -> None:
         for _ in range(3):
@@ -155,6 +157,7 @@ def test_a_lease_granted_repeatedly_across_leader_changes_expires_once() -> None
 # -- reads
 
 
+@pytest.mark.slow
 def test_reads_on_followers_see_what_was_acknowledged_anywhere_while_leaders_change() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader, (one, other) = await stable_roles(cluster)
@@ -262,6 +265,7 @@ def test_the_members_are_listed_by_a_follower_as_by_the_leader() -> None:
 # -- watches
 
 
+@pytest.mark.slow
 def test_a_watch_on_a_follower_sees_everything_in_order_over_a_leader_change() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader, (one, other) = await stable_roles(cluster)
@@ -280,6 +284,7 @@ def test_a_watch_on_a_follower_sees_everything_in_order_over_a_leader_change() -
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_member_without_a_leader_ends_its_watches_and_they_go_on_elsewhere() -> None:
     """S30: its watches are silent for little more than an election timeout."""
 
@@ -355,6 +360,7 @@ def test_metrics_show_the_leader_the_links_and_lagging_members() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_watches_continue_after_a_snapshot_that_replaced_the_state() -> None:
     """S30: a member that was paused for long gets a snapshot. Its watches get the missed events from the history."""
 
@@ -381,6 +387,7 @@ def test_watches_continue_after_a_snapshot_that_replaced_the_state() -> None:
     play(scenario, catch_up_entries=20, catch_up_entries_max=20)
 
 
+@pytest.mark.slow
 def test_a_watch_is_cancelled_if_a_snapshot_lacks_its_history() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader, (one, _) = await stable_roles(cluster)

@@ -126,6 +126,7 @@ def test_the_cluster_version_does_not_rise_while_member_states_differ() -> None:
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 def test_the_cluster_version_rises_automatically_a_day_after_the_last_member_started() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         await trio.sleep(DAY_S / 2)
@@ -138,6 +139,7 @@ def test_the_cluster_version_rises_automatically_a_day_after_the_last_member_sta
     play_on_cluster(scenario, options=OPTIONS)
 
 
+@pytest.mark.slow
 def test_the_cluster_version_does_not_rise_automatically_if_that_is_disabled() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         await trio.sleep(2 * DAY_S)
@@ -263,6 +265,7 @@ def test_members_that_differ_only_in_the_auth_revision_of_deleted_users_get_a_hi
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 def test_with_a_member_of_release_0_2_the_cluster_version_rises_to_that_releases() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         name = cluster.followers()[0]

@@ -241,6 +241,7 @@ def test_a_port_that_never_answered_is_not_reported_as_a_broken_link() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_an_isolated_node_periodically_logs_unreachable_members() -> None:
     async def scenario(cluster: PeerCluster) -> None:
         [one] = await cluster.start(1)

@@ -63,6 +63,7 @@ async def cost_of(ask: Ask, each: int, client: SimClient, leader: Node, heard: C
     return Cost(Counter(heard), sent() - before, leader.loop.passes - passes, leader.reader.ranges_served - ranges)
 
 
+@pytest.mark.slow
 def test_a_leader_does_not_notice_serializable_reads_on_a_follower(monkeypatch: pytest.MonkeyPatch) -> None:
     heard: Counter[type] = Counter()
     leaders: list[Node] = []

@@ -20,6 +20,8 @@ from coord.testing.sim.disk import SimDisk
 from coord.testing.sim.worker import SimWorker
 from tests.node.cluster_rig import NAMES, ClusterRig, play_on_cluster
 
+pytestmark = pytest.mark.slow
+
 DIRECTORY = Path("/backups")
 INTERVAL_S = 200.0
 BACKUP_S = 5.0

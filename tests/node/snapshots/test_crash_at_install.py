@@ -24,6 +24,8 @@ from tests.long_runs import long_run
 from tests.node.cluster_rig import ClusterRig, play_on_cluster
 from tests.node.test_crash_points import IMAGES, Moment, check, states_by_index
 
+pytestmark = pytest.mark.slow
+
 POINTS = 120
 """The number of points at which the power may fail. The installation ends well before the last one."""
 SETTINGS: dict[str, Any] = {"segment_bytes": 16 * 1024, "options": {"catch_up_entries": 10, "catch_up_entries_max": 10}}

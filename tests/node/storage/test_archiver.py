@@ -7,6 +7,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
+import pytest
 import trio
 
 from coord.errors import DiskError
@@ -79,6 +80,7 @@ class BrokenDisk:
         return fail
 
 
+@pytest.mark.slow
 def test_after_power_failures_the_archive_has_every_applied_entry_once() -> None:
     host = SimHost(3, SimSettings(options=OPTIONS, segment_bytes=SEGMENT_BYTES))
     seen: dict[int, Entry] = {}
@@ -111,6 +113,7 @@ def test_after_power_failures_the_archive_has_every_applied_entry_once() -> None
     assert host.log.of("archive.entries.missing") == []
 
 
+@pytest.mark.slow
 def test_the_log_keeps_its_segments_until_their_entries_are_archived() -> None:
     """S4: a node whose archive hangs loses nothing if it dies."""
     host = SimHost(1, SimSettings(options=OPTIONS, segment_bytes=SEGMENT_BYTES))
@@ -195,6 +198,7 @@ def test_the_archiver_starts_a_new_file_when_its_files_are_removed() -> None:
     play(scenario, SimHost(1, SimSettings(options=OPTIONS)))
 
 
+@pytest.mark.slow
 def test_an_archive_that_hangs_too_long_gets_a_gap_that_is_reported() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         archiver = node.archiver
@@ -220,6 +224,7 @@ def test_an_archive_that_hangs_too_long_gets_a_gap_that_is_reported() -> None:
     play(scenario, SimHost(1, SimSettings(options=OPTIONS, segment_bytes=SEGMENT_BYTES)))
 
 
+@pytest.mark.slow
 def test_a_member_that_gets_a_snapshot_has_a_gap_that_is_reported() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         late = cluster.followers()[0]

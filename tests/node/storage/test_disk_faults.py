@@ -72,6 +72,7 @@ def failure_of(scenario: Scenario, host: SimHost) -> list[BaseException]:
     return list(leaves(caught.value))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("style", list(SyncFailure))
 def test_a_sync_that_fails_ends_the_node_and_nothing_acknowledged_is_lost(style: SyncFailure) -> None:
     """Each sync of a node's life fails once, including those of its start. Then the process or the machine restarts."""
@@ -96,6 +97,7 @@ def test_a_sync_that_fails_ends_the_node_and_nothing_acknowledged_is_lost(style:
     assert total > 200
 
 
+@pytest.mark.slow
 def test_a_sync_that_fails_loses_nothing_even_if_nothing_unsynced_survives() -> None:
     """This is the worst power loss. It exposes any answer that was given before its own sync returned."""
     for number in SYNCS:
@@ -274,6 +276,7 @@ def test_the_nospace_alarm_is_raised_while_the_log_still_has_space_for_it(left_b
     play(scenario, host, limit_s=120)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("snapshot_count", [20, 10_000])
 def test_a_full_disk_does_not_stop_a_log_that_can_recycle_its_segments(snapshot_count: int) -> None:
     """S16: released segments are used again while no new file can be made, however long that lasts.
@@ -341,6 +344,7 @@ def test_a_write_that_times_out_on_a_full_disk_says_that_it_may_still_be_applied
     play(scenario, SimHost(6))
 
 
+@pytest.mark.slow
 def test_a_full_store_raises_the_alarm_and_deletes_free_space_on_its_reserve() -> None:
     host = SimHost(7)
     # The reserve holds the deletes and what is not flushed yet, up to 0.4 s of puts. Real stores have 64 MiB for this.
@@ -363,6 +367,7 @@ def test_a_full_store_raises_the_alarm_and_deletes_free_space_on_its_reserve() -
     play(scenario, host, limit_s=120)
 
 
+@pytest.mark.slow
 def test_flushes_of_a_full_store_are_retried_with_a_pause() -> None:
     """A physical compaction waits for the flush. It must not make the node repeat the flush without a pause."""
     host = SimHost(8)
@@ -380,6 +385,7 @@ def test_flushes_of_a_full_store_are_retried_with_a_pause() -> None:
     play(scenario, host, limit_s=120)
 
 
+@pytest.mark.slow
 def test_an_acknowledged_write_survives_power_loss_on_a_full_store() -> None:
     """Entries that the store has no space for are still in the log."""
     host = SimHost(9)
@@ -421,6 +427,7 @@ def test_a_node_that_cannot_start_for_lack_of_space_says_so() -> None:
     play(put, host)
 
 
+@pytest.mark.slow
 def test_a_full_disk_keeps_a_restarted_member_out_and_stops_no_node() -> None:
     """S1: recording a peer needs disk space. The others go on, and accept the member when they have space."""
 

@@ -96,6 +96,7 @@ def repair(cluster: ClusterRig, name: str) -> None:
     cluster.nodes[name].machine._leases.revoke(77)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_leader", [False, True])
 def test_a_member_that_differs_is_named_until_it_is_replaced_and_the_alarm_disarmed(is_leader: bool) -> None:
     async def scenario(cluster: ClusterRig) -> None:
@@ -146,6 +147,7 @@ def test_two_members_that_differ_are_both_named_while_the_third_is_down() -> Non
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 def test_a_restarted_member_is_checked_soon_and_once() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         leader = await cluster.leader()
@@ -165,6 +167,7 @@ def test_a_restarted_member_is_checked_soon_and_once() -> None:
     play_on_cluster(scenario, options={"hash_check_interval_s": 0.0})
 
 
+@pytest.mark.slow
 def test_regular_checks_keep_their_interval_across_leaders() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         checks = [0.0]
@@ -244,6 +247,7 @@ def test_a_hash_report_goes_only_to_the_process_that_requested_it() -> None:
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 def test_an_expired_lease_ends_when_the_alarm_is_disarmed() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         leader = await cluster.leader()

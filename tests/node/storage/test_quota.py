@@ -108,6 +108,7 @@ def test_one_member_with_a_full_disk_is_named_and_does_not_block_writes(is_leade
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 def test_writes_are_restricted_while_full_disks_leave_no_quorum() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         leader = await cluster.leader()
@@ -134,6 +135,7 @@ def test_writes_are_restricted_while_full_disks_leave_no_quorum() -> None:
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 def test_each_member_has_its_own_quota_and_reports_no_more_than_needed() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         leader = await cluster.leader()
@@ -163,6 +165,7 @@ def test_each_member_has_its_own_quota_and_reports_no_more_than_needed() -> None
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 def test_the_alarm_of_a_member_that_is_gone_does_not_stay() -> None:
     """A new leader must not clear the alarm before it has heard from the member, which may still be full."""
 

@@ -139,6 +139,7 @@ def test_a_client_that_does_not_read_holds_up_no_other() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_transfers_that_wait_keep_no_events() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         writer, clients = SimClient(node), [SlowClient(node) for _ in range(20)]
@@ -216,6 +217,7 @@ def test_a_compaction_waits_for_a_client_that_reads() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reads_every_s", [WATCH_HOLD_IDLE_S * 2, WATCH_HOLD_IDLE_S * 0.8], ids=["stuck", "crawling"])
 def test_a_compaction_waits_for_a_bounded_time_and_then_cancels_the_watch(reads_every_s: float) -> None:
     async def scenario(host: SimHost, node: Node) -> None:
@@ -252,6 +254,7 @@ def test_the_applier_waits_for_watches_that_do_not_keep_up() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_random_watches_get_exactly_the_applied_events(seed: int) -> None:
     """Watches begin and end, and snapshots replace the state, at any step of a large revision."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 
 from coord.node.node import Node
@@ -50,6 +51,7 @@ def test_progress_does_not_pass_an_unsynced_watcher() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_progress_is_sent_periodically_and_when_the_node_stops() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client, others = SimClient(node), SimClient(node)

@@ -39,6 +39,7 @@ def revisions(client: SimClient, watch_id: int) -> list[int]:
     return [note[2] for note in client.notifications if note[0] == 0 and watch_id in note[1]]
 
 
+@pytest.mark.slow
 def test_catching_up_pauses_while_the_client_is_slow() -> None:
     """A thousand large revisions at once would exceed the hard limit of the link, again after each reconnect."""
 
@@ -85,6 +86,7 @@ def test_more_unsynced_watchers_than_one_scan_takes_all_get_everything(monkeypat
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_connection_with_many_watches_leaves_in_slices() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         stays, goes, late = SimClient(node), SimClient(node), SimClient(node)

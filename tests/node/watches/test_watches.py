@@ -147,6 +147,7 @@ def test_a_revision_is_delivered_in_one_notification() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_history_then_live_without_gap_or_duplicate() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
@@ -263,6 +264,7 @@ def test_a_slow_watch_overtaken_by_compaction_is_cancelled() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_progress_is_always_answered_and_behind_the_events() -> None:
     """S30. etcd does not answer while a watch lags."""
 

@@ -62,6 +62,7 @@ def test_a_backup_that_cannot_be_read_back_is_not_renamed_into_place(series: Ser
     assert len(list(series.directory.iterdir())) == 1
 
 
+@pytest.mark.slow
 def test_a_killed_backup_leaves_the_previous_file_or_a_complete_one(series: Series) -> None:
     back_up(series, NOW)
     states = []

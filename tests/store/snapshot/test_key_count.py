@@ -5,7 +5,11 @@ from __future__ import annotations
 import random
 import tracemalloc
 
+import pytest
+
 from coord.store.snapshot.contents import KeyCount
+
+pytestmark = pytest.mark.slow
 
 
 def test_the_last_write_of_a_key_counts() -> None:

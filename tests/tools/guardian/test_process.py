@@ -109,6 +109,7 @@ def test_it_reports_a_command_that_cannot_be_run() -> None:
     running.__exit__(None, None, None)
 
 
+@pytest.mark.slow
 def test_the_command_is_terminated_at_the_deadline() -> None:
     began = boot_time()
     with RunningGuardian("sh", "-c", POLITE, deadline_s=0.8, grace_s=30) as running:
@@ -118,6 +119,7 @@ def test_the_command_is_terminated_at_the_deadline() -> None:
         assert 0.8 <= boot_time() - began < 0.8 + 2
 
 
+@pytest.mark.slow
 def test_a_command_that_ignores_sigterm_is_killed_after_the_grace_period() -> None:
     began = boot_time()
     with RunningGuardian("sh", "-c", STUBBORN, deadline_s=0.8, grace_s=0.4) as running:
@@ -126,6 +128,7 @@ def test_a_command_that_ignores_sigterm_is_killed_after_the_grace_period() -> No
         assert 1.2 <= boot_time() - began < 1.2 + 2
 
 
+@pytest.mark.slow
 def test_a_renewal_moves_the_deadline() -> None:
     with RunningGuardian("sh", "-c", POLITE, deadline_s=0.5) as running:
         running.said("ready")

@@ -58,6 +58,7 @@ def test_the_sample_conversation_has_the_expected_events() -> None:
     assert len([event for event in events if isinstance(event, Called)]) == 4
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(0, len(CONVERSATION)), max_size=30))
 def test_chunk_boundaries_change_nothing(cuts: list[int]) -> None:
     edges = [0, *sorted(cuts), len(CONVERSATION)]

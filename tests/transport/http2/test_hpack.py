@@ -20,6 +20,7 @@ FIELDS = st.tuples(
 )
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.tuples(st.lists(FIELDS, max_size=20), st.booleans(), st.sampled_from([None, 0, 100, 4_096])), max_size=20
@@ -36,6 +37,7 @@ def test_blocks_decode_correctly_while_the_dynamic_table_fills_and_shrinks(
         assert table.decode(encoder.encode(raw, huffman=is_compressed)) == fields
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.tuples(*map(st.sampled_from, (["/a/A", "/b/B"], ["x", "y" * 900, "z" * 2_000], ["1S", "2S", "3S"]))))
 )

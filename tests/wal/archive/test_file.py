@@ -32,6 +32,7 @@ def read(data: bytes) -> tuple[Origin, list[EntryChunk], str]:
     return origin, found, ""
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(1, 2**60), st.binary(max_size=300)), min_size=1), st.integers(1, 2**60))
 def test_a_chunk_is_read_as_it_was_written(entries: list[tuple[int, bytes]], first: int) -> None:
     chunk = EntryChunk(1, 2, (3, 4), [(index, term, data) for index, (term, data) in enumerate(entries, first)])

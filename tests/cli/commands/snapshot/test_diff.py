@@ -19,6 +19,7 @@ def diff(*words: str) -> int:
     return main(["snapshot", "diff", *words])
 
 
+@pytest.mark.slow
 def test_it_names_the_keys_that_differ(tmp_path: Path, capfdbinary: Printed) -> None:
     old, new = str(tmp_path / "old"), str(tmp_path / "new")
     with node(tmp_path / "node") as server, coord.connect_sync(server.endpoint) as client:

@@ -71,6 +71,7 @@ def test_wrong_flags_are_refused_before_the_replay(made: tuple[Path, Path, Histo
     assert [path.name for path in tmp_path.rglob("*")] == ["data", "mine"]
 
 
+@pytest.mark.slow
 def test_a_killed_replay_leaves_nothing(
     made: tuple[Path, Path, History], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

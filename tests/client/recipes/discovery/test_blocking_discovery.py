@@ -45,6 +45,7 @@ def test_a_view_follows_added_and_removed_instances() -> None:
             assert not api.is_stale
 
 
+@pytest.mark.slow
 def test_a_view_keeps_the_last_list_and_is_stale_during_an_outage() -> None:
     with served() as (node, listener), a_client(listener) as client:
         register(client, "10.0.0.1:80")
@@ -73,6 +74,7 @@ def test_a_view_that_was_left_has_the_last_list() -> None:
         assert str(api.pick()) == "10.0.0.1:80"
 
 
+@pytest.mark.slow
 def test_a_thread_may_wait_for_a_view_that_is_entered_later() -> None:
     with served() as (_, listener), a_client(listener) as client:
         register(client, "10.0.0.1:80")
@@ -109,6 +111,7 @@ def test_threads_that_use_instances_are_counted_right() -> None:
             assert not api._picker._in_use
 
 
+@pytest.mark.slow
 def test_the_view_of_a_forked_process_goes_on_by_itself() -> None:
     with served() as (_, listener), a_client(listener) as client, a_client(listener, seed=2) as other:
         register(client, "10.0.0.1:80")

@@ -13,6 +13,7 @@ from coord.errors import ClientClosed
 from tests.client.recipes.blocking_rig import a_client, ended, in_thread, served, wait_until
 
 
+@pytest.mark.slow
 def test_one_process_runs_the_function_again_after_a_loss_and_then_the_next_one() -> None:
     begun: list[tuple[str, BlockingLeadership]] = []
     may_end = threading.Event()

@@ -106,6 +106,7 @@ def test_a_queued_write_is_not_sent_once_the_lock_is_lost() -> None:
             assert [kind for kind, _ in node.frames[frames:] if kind == "writes"] == []
 
 
+@pytest.mark.slow
 def test_a_lost_session_is_reported_in_time_though_a_renewal_is_not_answered() -> None:
     with served() as (node, listener):
         with a_client(listener, clock=boot_time) as client, client.session(ttl=60), client.session(ttl=1) as short:

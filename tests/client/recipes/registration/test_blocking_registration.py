@@ -61,6 +61,7 @@ def test_it_is_registered_again_after_its_session_is_lost_and_its_block_goes_on(
             session.register("api", ADDRESS).__enter__()
 
 
+@pytest.mark.slow
 def test_a_key_that_was_deleted_by_mistake_comes_back() -> None:
     with served() as (node, listener), a_client(listener) as client, client.session(ttl=1) as session:
         with session.register("api", ADDRESS):
@@ -68,6 +69,7 @@ def test_a_key_that_was_deleted_by_mistake_comes_back() -> None:
             wait_until(lambda: len(node.keys_below(b"api/")) == 1)
 
 
+@pytest.mark.slow
 def test_entering_and_leaving_do_not_fail_for_an_outage() -> None:
     with served() as (node, listener), a_client(listener, timeout=0.3) as client, client.session() as session:
         listener.stop()
