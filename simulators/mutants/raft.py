@@ -12,7 +12,7 @@ from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 _CORE: Final = "coord.raft.core"
 _ELECTION: Final = "coord.raft.election"
-_FOLLOWING: Final = "coord.raft.follower"
+_FOLLOWER: Final = "coord.raft.follower"
 _READS: Final = "coord.raft.read_index"
 _REPLICATION: Final = "coord.raft.replication"
 _ROLES: Final = "coord.raft.roles"
@@ -38,12 +38,12 @@ MUTANTS: Final = (
     _mutant(
         "acknowledge before the sync",
         "I7",
-        (_FOLLOWING, "index = min(ack_due, state.log.persisted_index)", "index = ack_due"),
+        (_FOLLOWER, "index = min(ack_due, state.log.persisted_index)", "index = ack_due"),
     ),
     _mutant(
         "acknowledge in a term not yet durable",
         "I7",
-        (_FOLLOWING, " or state.durable_term < state.hard_state.term:", ":"),
+        (_FOLLOWER, " or state.durable_term < state.hard_state.term:", ":"),
     ),
     _mutant(
         "send a vote before the sync",
@@ -133,12 +133,14 @@ MUTANTS: Final = (
     _mutant(
         "keep a suffix that differs",
         "I3",
-        (_FOLLOWING, "            if log.term_at(index) != term:\n", "            if False:\n"),
+        (_FOLLOWER, "            if log.term_at(index) != term:\n", "            if False:\n"),
     ),
     _mutant(
         "tell a follower of commits it lacks",
         "I5",
         (_REPLICATION, "commit = min(progress.match, state.log.committed)", "commit = state.log.committed"),
+        # The follower's own check (S31) would hide the leader's mistake.
+        (_FOLLOWER, "if state.log.last_term == state.term:", "if True:"),
     ),
     _mutant(
         "believe a completion by its index alone",
