@@ -53,7 +53,12 @@ def binary_frame(message: bytes) -> bytes:
         return _HEADS[length] + message
     if length < 0x10000:
         return struct.pack("!BBH", BINARY, LENGTH_16, length) + message
-    return struct.pack("!BBQ", BINARY, LENGTH_64, length) + message
+    return long_frame_head(length) + message
+
+
+def long_frame_head(length: int) -> bytes:
+    """Return the head of a server's frame with a message of 64 KiB or more."""
+    return struct.pack("!BBQ", BINARY, LENGTH_64, length)
 
 
 def masked_binary_frame(message: bytes) -> bytes:

@@ -21,6 +21,7 @@ from coord.limits import (
     FRAME_BYTES_MAX,
     MESSAGE_COMPLETE_TIMEOUT_S,
     SEND_BUFFER_HARD_BYTES,
+    SEND_BUFFER_HIGH_BYTES,
 )
 from coord.transport.link import (
     CLIENT_PING_TIMEOUTS,
@@ -41,6 +42,7 @@ from coord.transport.websocket.frames import (
     binary_frame,
     close_reason,
     frame_size,
+    long_frame_head,
     masked_binary_frame,
     unmask,
 )
@@ -117,8 +119,16 @@ class WebSocketLink(SocketStream):
 
     def send(self, message: bytes) -> None:
         """Send a message without waiting."""
-        if self.closed is None:
-            self._push(binary_frame(message) if self._mask_bit else masked_binary_frame(message))
+        if self.closed is not None:
+            return
+        if not self._mask_bit:
+            self._push(masked_binary_frame(message))
+        elif len(message) <= SEND_BUFFER_HIGH_BYTES:
+            self._push(binary_frame(message))
+        else:
+            # S39: to join the head and a reply of 64 MiB can take a third of the longest pause that is allowed.
+            self._push(long_frame_head(len(message)))
+            self._push(message)
 
     def send_many(self, messages: Sequence[bytes]) -> None:
         """Send short messages with one system call."""
