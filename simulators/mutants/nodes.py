@@ -260,8 +260,8 @@ MUTANTS: Final = (
             "        if self.leader_proxy.is_leader:\n            self.reader.linearizable(read)",
             "        if self.leader_proxy.is_leader:\n            self.reader.serializable(read)",
         ),
-        setting="stale leaders",
-        seeds_max=400,
+        setting="an_isolated_leader_gets_a_renewal",
+        seeds_max=5,
     ),
     _mutant(
         "apply an expiry of an earlier term",

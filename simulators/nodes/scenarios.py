@@ -6,6 +6,7 @@ The tests run them on coord as it is, and `simulators.mutants` runs them on brok
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any, Final
 
 import trio
@@ -159,6 +160,18 @@ async def a_checkpoint_of_another_term_comes(cluster: Cluster) -> None:
     await _assert_lease_lives(cluster, _TTL_S / 2)
 
 
+async def an_isolated_leader_gets_a_renewal(cluster: Cluster) -> None:
+    """S22: it cannot know that it still leads. A later leader would not count from this renewal."""
+    leader, one, other = await others(cluster)
+    await _grant(cluster, leader)
+    cluster.partition([one, other])
+    with suppress(ApiError):
+        answer = await cluster.connection(leader).request(Method.LEASE_KEEP_ALIVE, [[_LEASE]], 0.5)
+        raise AssertionError(f"a leader without a quorum renewed a lease: {answer}")
+    cluster.heal()
+    await _renew(cluster)
+
+
 async def a_renewal_comes_late(cluster: Cluster) -> None:
     """S23: a missed renewal led to a checkpoint, and then arrived.
 
@@ -306,6 +319,7 @@ SCENARIOS: Final[dict[str, Scenario]] = (
             a_member_impersonates_another,
             an_expiry_of_another_term_comes,
             a_checkpoint_of_another_term_comes,
+            an_isolated_leader_gets_a_renewal,
             a_renewal_comes_late,
             a_renewal_overtakes_a_proposed_checkpoint,
             leaders_change_after_a_holder_died,

@@ -23,6 +23,7 @@ QUICK = {
         "consider only applied checkpoints",
         "remove records by their place in a revision",
         "remove the newest records of a key first",
+        "renew a lease without ReadIndex",
         "skip what a snapshot brought",
         "take a message of another sender",
         "trim the overlay before the commit",
