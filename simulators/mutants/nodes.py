@@ -307,7 +307,8 @@ MUTANTS: Final = (
             "(remaining_ms := self.machine.lease_remaining_ms(lease)):\n",
             "(remaining_ms := 0):\n",
         ),
-        setting="dead leaders",
+        setting="leaders_change_after_a_holder_died",
+        seeds_max=5,
     ),
     _mutant(
         "acknowledge a renewal without clearing its checkpoint",
