@@ -108,7 +108,7 @@ sim: $(VENV)/.dev ## run the simulators long (half an hour); SEED=n replays one 
 model: $(VENV)/.dev ## visit every state of the model of disk rollback (two minutes)
 	$(BIN)/python -m simulators.disks.search
 
-mutants: $(VENV)/.dev ## plant known bugs, one by one, and check that the simulators find each (some minutes)
+mutants: $(VENV)/.dev ## plant known bugs, one by one, and check that the simulators find each (a quarter of an hour)
 	$(BIN)/python -m simulators.mutants.hunt
 
 conformance: $(VENV)/.dev ## compare with the installed etcd and etcdctl, and check the systemd unit
