@@ -68,13 +68,17 @@ def check_real_time(history: History) -> list[str]:
 
 
 def check_sessions(history: History) -> list[str]:
-    """S29: a client never sees an older state than before, whichever member it asks."""
+    """S29: a client never sees an older state than before, whichever member it asks.
+
+    A renewal shows no keys. It does not wait for apply (S22), so its revision may be old.
+    """
     found = []
     seen: dict[str, Operation] = {}
     done = [one for one in history.operations if one.is_done and one.revision]
     for operation in sorted(done, key=lambda one: one.returned_order):
         before = seen.get(operation.client)
-        if before is not None and before.precedes(operation) and operation.revision < before.revision:
+        is_older = before is not None and before.precedes(operation) and operation.revision < before.revision
+        if is_older and operation.kind is not Kind.RENEWAL:
             found.append(f"one client saw less than before: {operation}\n  after {before}")
         if before is None or operation.revision > before.revision:
             seen[operation.client] = operation

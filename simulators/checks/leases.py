@@ -87,15 +87,23 @@ class LeaseDurations:
     """How many of these lasted longer than their TTL, after a change of leaders."""
 
 
-def check_durations(history: History, played: Replay, ledger: Ledger, late_s: float = LATE_S) -> LeaseDurations:
+def check_durations(
+    history: History,
+    played: Replay,
+    ledger: Ledger,
+    late_s: float = LATE_S,
+    applying: Sequence[tuple[float, float]] = (),
+) -> LeaseDurations:
     """Check how long leases lasted after their last sign of life (S23).
 
     This asks no node. The leader changed where the term in the ledger changes. If a busy cluster committed nothing for
     a while, there may have been no leader. In a run that is not busy, this allows too much.
+    `applying` has the times in which the leader applied a large entry. No lease expires then.
     """
     times = [(ledger.committed_at[index], ledger.entries[index][0]) for index in sorted(ledger.entries)]
     changes = [at for (_, before), (at, term) in pairwise(times) if term != before]
     quiet = [(begin, end) for (begin, _), (end, _) in pairwise(times) if end - begin > QUIET_S]
+    quiet = sorted([*quiet, *applying])
     ends = {end.lease: end.at for end in played.lease_ends}
     durations = LeaseDurations()
     for lease, heard_at in _heard(history, played, ledger).items():
@@ -144,4 +152,9 @@ def _heard(history: History, played: Replay, ledger: Ledger) -> dict[int, float]
 
 
 def _overlap_s(spans: Sequence[tuple[float, float]], begin: float, end: float) -> float:
-    return sum(max(0.0, min(end, until) - max(begin, since)) for since, until in spans)
+    """Return how much of the time from `begin` to `end` lies in any of the sorted `spans`."""
+    total_s = 0.0
+    for since, until in spans:
+        total_s += max(0.0, min(end, until) - max(begin, since))
+        begin = max(begin, until)
+    return total_s
