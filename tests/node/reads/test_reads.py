@@ -255,6 +255,30 @@ def test_internal_reads_are_admitted_when_clients_fill_the_queue(monkeypatch: py
     play(scenario)
 
 
+def test_reads_that_wait_to_be_served_fill_the_queue_and_renewals_still_pass(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coord.node.reads.reader.READS_PENDING_MAX", 3)
+
+    async def scenario(host: SimHost, node: Node) -> None:
+        client = SimClient(node)
+        lease, _ = await client.write(Op.LEASE_GRANT, [20])
+
+        async def resume_soon() -> None:
+            await trio.sleep(0.1)
+            node.reader.resume()
+
+        async with trio.open_nursery() as nursery:
+            node.reader.pause()
+            for _ in range(3):
+                nursery.start_soon(client.request, Method.RANGE, behind(0))
+            await trio.testing.wait_all_tasks_blocked()
+            nursery.start_soon(resume_soon)
+            with pytest.raises(ResourceExhausted):
+                await client.request(Method.RANGE, [b"a"])
+            assert await client.request(Method.LEASE_KEEP_ALIVE, [[lease]]) == [[lease, 20]]
+
+    play(scenario)
+
+
 def test_a_renewal_that_waits_for_an_expiry_times_out_and_leaves_with_its_connection() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client, gone = SimClient(node), SimClient(node)
