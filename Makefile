@@ -59,7 +59,7 @@ lint: $(VENV)/.dev ## ruff and mypy
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
 	@echo '== mypy'
-	@$(BIN)/mypy
+	@$(BIN)/mypy --num-workers 2
 
 generate: $(VENV)/.dev ## rewrite the blocking client's methods from the async ones
 	$(BIN)/python -m scripts.unasync

@@ -128,5 +128,4 @@ def test_the_table_of_old_paths_has_only_public_modules():
 
 
 def test_a_module_that_never_existed_is_not_found():
-    with pytest.raises(ModuleNotFoundError):
-        import_module("coord.client.nothing")
+    assert moved.Finder().find_spec("coord.client.nothing") is None

@@ -230,6 +230,7 @@ def test_a_compacted_watch_says_where_to_begin(node: runners.Server) -> None:
     assert "--rev=" in stderr.decode()
 
 
+@pytest.mark.slow
 def test_count_only(node: runners.Server) -> None:
     environ = environ_of(node)
     run_here(["put", "count/1", "x"], environ)

@@ -50,6 +50,7 @@ WRITES = st.tuples(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=50, deadline=None, derandomize=True)
 @given(st.lists(st.tuples(PUTS | PUTS | WRITES, UINT, UINT), min_size=1, max_size=40), UINT, UINT)
 def test_writes_are_encoded_as_the_codec_encodes_them(writes: list[Any], client: int, low: int) -> None:

@@ -131,6 +131,7 @@ def test_an_idle_watch_outlives_a_compaction_and_a_restart(tmp_path: Path) -> No
         real.kill()
 
 
+@pytest.mark.slow
 def test_members_are_added_and_removed(node: RealNode) -> None:
     url, other = "http://127.0.0.1:1", "http://127.0.0.1:2"
 

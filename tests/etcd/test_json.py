@@ -73,6 +73,7 @@ def test_the_examples_of_etcd_s_guide(web: Http) -> None:
     assert web.ask("/v3/kv/deleterange", {"key": "Zm9v", "prev_kv": True})[1]["deleted"] == "1"
 
 
+@pytest.mark.slow
 def test_defaults_are_left_out_and_unknown_fields_are_ignored(web: Http) -> None:
     status, answer = web.ask("/v3/kv/range", {"key": b64("absent"), "later": {"a": 1}, "limit": None})
     assert (status, list(answer)) == (200, ["header"])

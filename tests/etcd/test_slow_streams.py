@@ -49,6 +49,7 @@ def events(messages: list[Any], watch_id: int = 0) -> list[tuple[bytes, bytes | 
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fragment", [False, True], ids=["one message", "fragments"])
 def test_watches_of_one_stream_get_a_large_delete(fragment: bool) -> None:
     async def scenario(host: SimHost, node: Node) -> None:

@@ -286,6 +286,7 @@ def test_writes_wait_for_the_next_leader() -> None:
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 def test_an_isolated_member_keeps_its_term_until_a_second_one_starts() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         alone = cluster.nodes["n1"]

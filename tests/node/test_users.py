@@ -306,6 +306,7 @@ def test_thousands_of_unknown_users_cost_few_hashes_and_leave_no_queue_behind(ch
     play(scenario, host())
 
 
+@pytest.mark.slow
 def test_guesses_count_also_if_they_are_never_dequeued(checked: list[str]) -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         await secure(SimClient(node))

@@ -35,6 +35,7 @@ def bodies(draw: st.DrawFn) -> list[Any]:
     return writes
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None, derandomize=True)
 @given(bodies())
 def test_runs_and_lists_decode_to_the_same_writes(writes: list[Any]) -> None:
@@ -118,6 +119,7 @@ TREES = st.recursive(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=400, deadline=None, derandomize=True)
 @given(st.one_of(st.lists(st.integers(-1, 1) | TREES | st.just(K), max_size=7), TREES))
 def test_garbage_is_refused_and_never_raises(body: Any) -> None:

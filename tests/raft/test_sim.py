@@ -51,6 +51,7 @@ def test_all_seeds_keep_the_invariants(outcome: Outcome) -> None:
     assert not outcome.failures
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("what", SOMETIMES)
 def test_the_simulation_covers_the_event(outcome: Outcome, what: str) -> None:
     """A simulation in which these events never happen would find no bugs."""

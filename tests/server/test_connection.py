@@ -175,6 +175,7 @@ async def test_id_that_is_twice_in_one_message_is_refused(rig: ConnectionRig) ->
     assert rig.node.data == {}
 
 
+@pytest.mark.slow
 @with_rig
 async def test_open_requests_are_bounded(rig: ConnectionRig) -> None:
     rig.node.is_lazy = True

@@ -132,6 +132,7 @@ def client(endpoint: str) -> Iterator[Client]:
         yield Client(link)
 
 
+@pytest.mark.slow
 def test_every_write_and_its_result(client: Client) -> None:
     assert client.write(Op.PUT, [b"a", b"1"], "put") is None
     assert client.write(Op.PUT, [b"a", b"2", 0, True], "put")[5] == b"1"

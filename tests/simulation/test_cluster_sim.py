@@ -53,6 +53,7 @@ def test_nothing_is_lost_and_every_reply_is_right(reports: Reports, seed: int) -
     assert reports.of(played, seed).found == []
 
 
+@pytest.mark.slow
 def test_the_seeds_cover_the_common_events(reports: Reports) -> None:
     """A simulator in which nothing happens finds no bugs. Events that must happen are counted over more seeds."""
     happened = sum((report.happened for report in reports.of_all(played, SEEDS)), Counter())

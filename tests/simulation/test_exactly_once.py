@@ -46,6 +46,7 @@ def test_nothing_is_lost_or_done_twice(reports: Reports, seed: int) -> None:
     assert reports.of(played, seed).found == []
 
 
+@pytest.mark.slow
 def test_the_seeds_cover_the_common_events(reports: Reports) -> None:
     happened = sum((report.happened for report in reports.of_all(played, SEEDS)), Counter())
     never = [name for name in MUST_HAPPEN if not happened[name] and name not in RARE]

@@ -60,6 +60,7 @@ def test_one_fault_at_a_time_costs_no_session() -> None:
     assert run(1, plan=plan).found == []
 
 
+@pytest.mark.slow
 def test_the_seeds_cover_the_common_events(reports: Reports) -> None:
     happened = sum((report.happened for report in reports.of_all(played, SEEDS)), Counter())
     never = [name for name in MUST_HAPPEN if not happened[name] and name not in RARE]

@@ -11,6 +11,8 @@ import pytest
 
 import coord
 
+pytestmark = pytest.mark.slow
+
 GONE_WITHIN_S = 60.0
 TESTS = """
 import time
@@ -22,7 +24,6 @@ with local_node() as endpoint:
 """
 
 
-@pytest.mark.slow
 def test_one_test_leaves_a_key_and_a_lease(coord_endpoints: str) -> None:
     with coord.connect_sync(coord_endpoints) as client:
         lease = client.lease_grant(600)
@@ -36,7 +37,6 @@ def test_the_next_test_finds_neither(coord_endpoints: str) -> None:
         assert client.revision > 1, "it is another node, and the test shows nothing"
 
 
-@pytest.mark.slow
 def test_the_node_ends_when_its_tests_are_killed() -> None:
     with subprocess.Popen([sys.executable, "-c", TESTS], stdout=subprocess.PIPE, text=True) as tests:
         assert tests.stdout is not None

@@ -111,6 +111,7 @@ def test_a_failed_health_check_deregisters_the_instance(server: Server) -> None:
             assert ended(process) == (0, "")
 
 
+@pytest.mark.slow
 def test_a_check_over_http(server: Server) -> None:
     url = f"http://127.0.0.1:{server.port}/readyz"
     with running(server, "register", "http", "10.0.0.5:80", "--check-http", url) as process:

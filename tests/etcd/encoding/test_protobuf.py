@@ -86,6 +86,7 @@ def fill(message: Message, name: str, values: list[Any]) -> Message:
     return message
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_encoding_round_trips_with_googles_protobuf_library(data: st.DataObject) -> None:
     full_name = data.draw(st.sampled_from(NAMES))

@@ -83,6 +83,7 @@ def test_a_wrong_value_of_any_depth_or_length_gets_a_short_error() -> None:
         PROTOBUF.read("WatchRequest", write("WatchRequest", [[b"a", b"", 0, False, [0] * 2_000]]))
 
 
+@pytest.mark.slow
 def test_pipelined_requests_are_all_answered(node: NodeProcess) -> None:
     requests = [posted("kv/put", {"key": "YQ==", "value": "YWJj" * size}) for size in (1, 50_000, 10) * 10]
     with socket.create_connection(("127.0.0.1", node.client_port), 30) as link:

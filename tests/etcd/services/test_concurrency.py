@@ -99,6 +99,7 @@ def test_a_lock_goes_to_the_oldest_waiter(begin: Begin, grant: Grant, ask: Ask) 
     begin(LOCK + "Unlock", b"nothing").result()
 
 
+@pytest.mark.slow
 def test_the_same_lease_owns_the_same_lock(begin: Begin, grant: Grant) -> None:
     lease = grant()
     first, second = (begin(LOCK + "Lock", b"twice", lease).result() for _ in range(2))

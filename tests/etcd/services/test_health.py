@@ -19,6 +19,7 @@ def test_a_watch_sends_the_status_and_stays_open(channel: grpc.Channel, service:
     watch.cancel()
 
 
+@pytest.mark.slow
 def test_only_the_empty_service_name_is_known(channel: grpc.Channel) -> None:
     check = channel.unary_unary(HEALTH + "Check")
     assert read("HealthCheckResponse", check(b"", timeout=30)) == [1]

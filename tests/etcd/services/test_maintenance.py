@@ -51,6 +51,7 @@ def test_a_snapshot_is_complete_and_reports_its_remaining_bytes(
     assert [(key, value) for key, _, _, _, value, _ in rows][-2:] == [(b"small", b"1"), (b"large", large)]
 
 
+@pytest.mark.slow
 def test_the_json_gateway_sends_the_same_snapshot(node: NodeProcess, ask: Ask, tmp_path: Path) -> None:
     ask("KV/Put", b"small", b"1")
     request = urllib.request.Request(f"http://{node.endpoint}/v3/maintenance/snapshot", data=b"{}")

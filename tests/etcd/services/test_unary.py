@@ -28,6 +28,7 @@ def test_a_pair_is_put_read_changed_and_deleted(ask: Ask) -> None:
     assert ask("KV/Range", b"a")[1:] == [[], False, 0]
 
 
+@pytest.mark.slow
 def test_transactions_with_every_kind_of_operation(ask: Ask) -> None:
     put = [None, [b"t/1", b"x", 0, False, False, False], None, None]
     absent = [0, 1, b"t/1", None, 0, None, None, None, b""]

@@ -67,6 +67,7 @@ def test_watches_of_one_stream_get_their_own_ids_and_events(watch: Stream, ask: 
     assert watch.next()[1] == -1
 
 
+@pytest.mark.slow
 def test_a_watch_from_the_past_replays_history_or_is_cancelled_as_compacted(watch: Stream, ask: Ask) -> None:
     first = ask("KV/Put", b"p", b"1")[0][2]
     ask("KV/Put", b"p", b"2")

@@ -91,6 +91,7 @@ def test_the_cluster_grows_from_three_to_five_and_shrinks_to_one_under_load() ->
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("through", ["leader", "follower"])
 def test_a_leader_is_removed_by_its_successor(through: str) -> None:
     async def scenario(cluster: ClusterRig) -> None:

@@ -194,6 +194,7 @@ def test_reads_on_followers_see_what_was_acknowledged_anywhere_while_leaders_cha
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_member_alone_refuses_reads_with_the_reason_and_serves_serializable_ones() -> None:
     async def scenario(cluster: Cluster) -> None:
         _, followers = await stable_roles(cluster)

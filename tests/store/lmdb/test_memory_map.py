@@ -28,6 +28,7 @@ def fill(store: Store) -> None:
     store.flushed(job)
 
 
+@pytest.mark.slow
 def test_mapped_pages_are_released_and_can_be_read_again(
     directory: Path, open_lmdb: Callable[..., Store], monkeypatch: pytest.MonkeyPatch
 ) -> None:
