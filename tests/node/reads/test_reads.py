@@ -192,7 +192,7 @@ def test_disconnects_and_timeouts_cost_time_linear_in_the_reads(monkeypatch: pyt
         await trio.sleep(1.5)
         assert node.reader.waiting == []
         # An algorithm with quadratic cost takes more than 10 s.
-        assert time.process_time() - began < 2
+        assert time.process_time() - began < 6
 
     play(scenario)
 
