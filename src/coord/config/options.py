@@ -385,6 +385,10 @@ _OTHERS: Final = (
         "json: one object a line. console: text for people. auto: console on a terminal, else json.",
         _choice("auto", "json", "console"),
     ),
+    Option(
+        "etcd-metrics", "Logging", "", "false",
+        "Also export the metrics that etcd has under etcd's names, so that its alerts and dashboards work.", _bool,
+    ),
 )  # fmt: skip
 
 OPTIONS: Final[tuple[Option, ...]] = _MEMBER + _CLUSTER + _LIMITS + _BACKUPS + _UPGRADES + _SECURITY + _OTHERS

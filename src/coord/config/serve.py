@@ -87,6 +87,7 @@ class ServeConfig:
     cors: tuple[str, ...] = ()
     log_level: str = "info"
     log_format: str = "auto"
+    etcd_metrics: bool = False
     sources: Mapping[str, str] = field(factory=dict, eq=False)
     """Option -> `flag`, `environment` or `file`, for those that were set."""
     unrecognized: tuple[str, ...] = field(default=(), eq=False)

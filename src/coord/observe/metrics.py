@@ -198,6 +198,8 @@ class Metrics:
         "Lines of the log, those of the audit among them, that nobody read or that did not fit on the disk."
     )
 
+    has_etcd_names: bool = False
+    """True if the metrics that etcd has are exported under its names too."""
     collectors: list[Callable[[], None]] = field(factory=list)
     """Called at each scrape. Each sets the gauges of its owner."""
 
