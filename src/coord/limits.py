@@ -270,6 +270,8 @@ RECENT_CLIENTS_KEPT: Final = 1_000
 """Clients that have disconnected, and are remembered for an hour."""
 PROGRAM_NAME_CHARACTERS_MAX: Final = 64
 TOKEN_TTL_S_DEFAULT: Final = 3_600.0
+TOKENS_PROLONGED_MAX: Final = 65_536
+"""Tokens whose last use a node remembers: some 16 MB. Beyond this, the one that was idle longest is not prolonged."""
 
 # Ranges and compaction, in slices that do not stall the loop.
 RANGE_SLICE_KEYS: Final = 2_000

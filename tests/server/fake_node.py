@@ -25,6 +25,9 @@ class FakeNode:
         self.max_txn_ops = 128
         self.raft_term = 3
         self.leader_id = 7
+        self.has_leader = True
+        self.is_leaderless = False
+        self.log = lambda event, **fields: None
         self.revision = 1
         self.data: dict[bytes, list[Any]] = {}
         self.failing: dict[str, ApiError] = {}

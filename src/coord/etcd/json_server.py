@@ -20,6 +20,7 @@ from coord.etcd.status import NOT_FOUND, RESOURCE_EXHAUSTED, UNIMPLEMENTED
 from coord.limits import HTTP_HEAD_BYTES_MAX, SEND_BUFFER_HIGH_BYTES
 from coord.transport.http import HttpRequest, HttpResponse, RefusedError, request_of
 from coord.transport.http2.events import Called, Ended, Event, HalfClosed, Message
+from coord.transport.http2.response_headers import DEBUG_INFO
 
 _METADATA: Final = "grpc-metadata-"
 _CLIENT_STREAMING: Final = frozenset(path for path, handler in HANDLERS.items() if handler.is_client_streaming)
@@ -207,7 +208,7 @@ class JsonServer:
             else:
                 self.send_part(stream, b"}\n")
 
-    def finish(self, stream: int, status: int = 0, text: str = "") -> None:
+    def finish(self, stream: int, status: int = 0, text: str = "", explanation: str = "") -> None:
         """See `Http2Server`. An error has the fields of both old and new gateways."""
         if not self.is_open(stream):
             return
@@ -216,13 +217,14 @@ class JsonServer:
             self._end()
             return
         http_status = _HTTP_STATUS.get(status, 500)
+        details = {"details": [{"@type": DEBUG_INFO, "detail": explanation}]} if explanation else {}
         if status and not self._has_begun:
-            page = {"error": text, "code": status, "message": text}
+            page = {"error": text, "code": status, "message": text, **details}
             self._respond(http_status, orjson.dumps(page), "application/json")
             return
         self._begin_stream()
         if status:
-            error = {"grpc_code": status, "http_code": http_status, "code": status, "message": text}
+            error = {"grpc_code": status, "http_code": http_status, "code": status, "message": text, **details}
             self._write(h11.Data(data=orjson.dumps({"error": error}) + b"\n"))
         self._write(h11.EndOfMessage())
         self._close_stream()

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Final
+import re
+from collections.abc import Mapping
+from typing import Final, NamedTuple
 
-from coord.errors import ApiError, Code
+from coord.errors import ApiError, Code, OutcomeUnknown
 
 ETCD_RELEASE: Final = "3.6.0"
 """The release of etcd whose API is served. Clients use it to choose their requests."""
@@ -38,17 +40,50 @@ _STATUS: Final = {
 _SENT_AS_UNKNOWN: Final = frozenset(
     (
         "etcdserver: re-configuration failed due to not enough started members",
+        "etcdserver: request timed out, leader transfer took too long",
         "etcdserver: too many requests",
     )
 )
-"""etcd defines a code for these, but does not send it."""
+"""etcd sends no code with these."""
 
-_COMPARED: Final = (Code.PERMISSION_DENIED, Code.UNAUTHENTICATED)
-"""Clients compare the texts of these errors, and log in again. So what coord adds to etcd's text is left out."""
+NO_LEADER: Final = "etcdserver: no leader"
+_TIMED_OUT: Final = "etcdserver: request timed out"
+_UNAVAILABLE_TEXTS: Final = (NO_LEADER, _TIMED_OUT, "etcdserver: server stopped", "etcdserver: unhealthy cluster")
+_BEHIND: Final = f"{_TIMED_OUT}, waiting for the applied index took too long"
+"""For each other reason why a member cannot serve: it lacks current data."""
+_ETCD_TEXT: Final = re.compile(r"etcdserver: (?:mvcc: )?[^:]+")
+"""coord's explanation follows after a colon."""
 
 
-def status_of(error: ApiError) -> tuple[int, str]:
-    """Return the gRPC status and message for an error."""
-    if error.code in _COMPARED:
-        return _STATUS[error.code], ": ".join(error.text.split(": ")[:2])
-    return UNKNOWN if error.text in _SENT_AS_UNKNOWN else _STATUS[error.code], error.text
+class Status(NamedTuple):
+    """The end of a call. Clients know an error by its exact `text`, so coord's own words go into `explanation`."""
+
+    code: int
+    text: str
+    explanation: str = ""
+
+
+def status_of(error: ApiError) -> Status:
+    """Return the status with which etcd reports an error."""
+    text = _text_of(error)
+    code = UNKNOWN if text in _SENT_AS_UNKNOWN else _STATUS[error.code]
+    return Status(code, text, "" if text == error.text else error.text.removeprefix(f"{text}: "))
+
+
+def _text_of(error: ApiError) -> str:
+    found = _ETCD_TEXT.match(error.text)
+    if found is None:
+        return error.text
+    text = found[0]
+    if isinstance(error, OutcomeUnknown) and text != _TIMED_OUT:
+        # S14: from etcd, "no leader" and "leader changed" mean that nothing was written. Callers then write again.
+        cause = "connection lost" if "link" in error.text else "previous leader failure"
+        return f"{_TIMED_OUT}, possibly due to {cause}"
+    if error.code is Code.UNAVAILABLE and not text.startswith(_UNAVAILABLE_TEXTS):
+        return _BEHIND
+    return text
+
+
+def needs_leader(metadata: Mapping[str, str]) -> bool:
+    """Return True if a caller wants an error instead of a member without a leader. Go's `WithRequireLeader` asks so."""
+    return metadata.get("hasleader") == "true"

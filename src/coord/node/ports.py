@@ -103,6 +103,18 @@ class NodePort(Protocol):
         """True if authentication is enabled."""
 
     @property
+    def has_leader(self) -> bool:
+        """True if this member knows a leader, and is not cut off from it (S41)."""
+
+    @property
+    def is_leaderless(self) -> bool:
+        """True if it has had none for an election timeout. Clients that wait here should go elsewhere (S30)."""
+
+    @property
+    def log(self) -> Log:
+        """The node's log."""
+
+    @property
     def logins(self) -> LoginsPort:
         """The users."""
 
@@ -125,7 +137,7 @@ class NodePort(Protocol):
         """Handle any other request. One reply follows, except for CANCEL."""
 
     def verify_token(self, token: str, address: str) -> Login:
-        """Return whom a token belongs to. Raises `ApiError`."""
+        """Return whom a token belongs to, and prolong it. Raises `ApiError`."""
 
     def forget(self, sink: Sink) -> None:
         """Drop the watches and waiting reads of a connection that has gone. Its writes continue."""

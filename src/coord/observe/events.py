@@ -331,6 +331,10 @@ _warn("client.read.denied",
       "A client was refused a read, a watch, or another request that is no write. It has not logged in, its token "
       "has expired, or its user lacks the permission.",
       limited=True, peer=TEXT, user=TEXT, operation=TEXT, reason=TEXT)
+_info("client.call.failed",
+      "A call of etcd's API failed. Its client got etcd's text, `error`. Few clients show the details, which have the "
+      "`reason`.",
+      limited=True, peer=TEXT, error=TEXT, reason=TEXT)
 _info("client.change.made",
       "A client of this member has changed something, or was refused: `outcome` is `done`, or the reason. Logged "
       "with `--audit`. Members log only their own clients.",

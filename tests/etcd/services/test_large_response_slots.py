@@ -37,7 +37,7 @@ class Connection:
     def end_message(self, stream: int) -> None:
         self.statuses[stream] = 0
 
-    def finish(self, stream: int, status: int, text: str) -> None:
+    def finish(self, stream: int, status: int, text: str, explanation: str = "") -> None:
         self.statuses[stream] = status
 
     async def wait_for_capacity(self, stream: int) -> bool:

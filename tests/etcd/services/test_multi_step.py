@@ -71,7 +71,7 @@ class Connection:
         self.received.append(read("LockResponse", message)[1])
         self.call.end()
 
-    def finish(self, stream: int, status: int, text: str) -> None:
+    def finish(self, stream: int, status: int, text: str, explanation: str = "") -> None:
         self.received.append((status, text))
         self.call.end()
 

@@ -13,7 +13,7 @@ from attrs import frozen
 from coord.errors import ApiError
 from coord.etcd.services.multi_step import AwaitChange, CallerGone, MultiStepCall, Request, Steps
 from coord.etcd.services.unary import key_value
-from coord.etcd.status import UNAVAILABLE, UNKNOWN, status_of
+from coord.etcd.status import UNAVAILABLE, UNKNOWN, Status, status_of
 from coord.protocol.ops import Method, Op
 from coord.types import EventType, SortOrder, SortTarget
 
@@ -104,10 +104,10 @@ def _withdraw(contender: Contender) -> Steps[None]:
 
 class _ConcurrencyCall(MultiStepCall):
     @staticmethod
-    def error_status(error: ApiError) -> tuple[int, str]:
+    def error_status(error: ApiError) -> Status:
         """As in etcd, errors have no code of their own here. But clients retry elsewhere only after UNAVAILABLE."""
-        status, text = status_of(error)
-        return UNAVAILABLE if status == UNAVAILABLE else UNKNOWN, text
+        status = status_of(error)
+        return status if status.code == UNAVAILABLE else status._replace(code=UNKNOWN)
 
 
 class _Contending(_ConcurrencyCall):

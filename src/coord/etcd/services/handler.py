@@ -25,7 +25,10 @@ class Connection(Protocol):
     """See `EtcdConnection`."""
 
     def requester_for(self, metadata: Mapping[str, str]) -> Requester:
-        """Return the requester for the user of a call's token. Raises `ApiError` if the token is not valid."""
+        """Return the requester for the user of a call's token. Raises `ApiError` if the token is not valid.
+
+        This counts as a use of the token, which prolongs it.
+        """
 
     def answer(self, stream: int, message: bytes) -> None:
         """Send the only response of a successful call."""
@@ -46,7 +49,7 @@ class Connection(Protocol):
     def end_message(self, stream: int, *, is_answer: bool = True) -> None:
         """End a message, and with `is_answer` its call."""
 
-    def finish(self, stream: int, status: int, text: str) -> None:
+    def finish(self, stream: int, status: int, text: str, explanation: str = "") -> None:
         """End a stream. A message that was begun stays cut, so no client takes it for whole."""
 
     def flush(self) -> None:

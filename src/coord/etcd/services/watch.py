@@ -8,13 +8,21 @@ from functools import partial
 from typing import Any, Final
 
 from coord.codec import array_head, decode_trusted
-from coord.errors import ApiError, Code, InvalidArgument, PermissionDenied, Unauthenticated, too_many_requests
+from coord.errors import (
+    ApiError,
+    Code,
+    InvalidArgument,
+    PermissionDenied,
+    Unauthenticated,
+    Unavailable,
+    too_many_requests,
+)
 from coord.etcd.encoding.protobuf import Message
 from coord.etcd.encoding.schema import MESSAGES
 from coord.etcd.requester import Requester
 from coord.etcd.services.handler import Connection, StreamHandler
 from coord.etcd.services.unary import key_value
-from coord.etcd.status import UNAVAILABLE, status_of
+from coord.etcd.status import NO_LEADER, UNAVAILABLE, needs_leader, status_of
 from coord.limits import KIB, MIB, REQUESTS_OPEN_PER_CONNECTION, WATCHES_PER_CONNECTION
 from coord.mvcc.auth.store import user_empty
 from coord.node.watches.fragments import Fragment
@@ -55,7 +63,6 @@ class WatchStream(StreamHandler):
 
     def __init__(self, connection: Connection, stream: int, metadata: Mapping[str, str]) -> None:
         super().__init__(connection, stream, metadata)
-        self._needs_leader = "hasleader" in metadata
         login = connection.requester_for(metadata).login
         self._requester = _WatchRequester(connection.node, connection.metrics, self, self._on_notification, login)
         self._requester.write_revision = self._write_revision
@@ -116,7 +123,7 @@ class WatchStream(StreamHandler):
             self._respond(revision, [watch_id], True)
         elif error.code is Code.UNAVAILABLE:
             # Clients try another member after this. An ordinary error would end the watch for good.
-            self.connection.finish(self.stream, *status_of(error))
+            self.connection.finish(self.stream, UNAVAILABLE, self._why_ended(error.text))
         else:
             self._respond(revision, [_NO_ID], True, True, 0, _reason(error))
 
@@ -160,9 +167,14 @@ class WatchStream(StreamHandler):
             self._queue_events()
             # If the stream ends, the client resumes elsewhere. If only the watch were cancelled with a reason, the
             # client would end it.
-            self._end_reason = (
-                "etcdserver: no leader" if self._needs_leader else f"{rest[0]}: watch through another member"
-            )
+            self._end_reason = self._why_ended(rest[0])
+
+    def _why_ended(self, reason: str) -> str:
+        """Go's client gives up its watches after `NO_LEADER`, so only a caller that has asked for it gets that text."""
+        text = status_of(Unavailable(reason)).text
+        if text == NO_LEADER and not needs_leader(self.metadata):
+            return f"coord: {reason.removeprefix('etcdserver: ')}: watch through another member"
+        return text
 
     def _queue_events(self) -> None:
         """Send the events of several revisions in one message. etcd does so too, and clients read them faster."""
@@ -283,7 +295,7 @@ class WatchStream(StreamHandler):
 
 def _reason(error: ApiError) -> str:
     """Return why a watch is refused. For errors of authentication, Go's clients compare it with a call's error."""
-    _, text = status_of(error)
+    text = status_of(error).text
     is_auth_error = text in (*_AUTH_REASONS, user_empty().text)
     return f"rpc error: code = {error.code} desc = {text}" if is_auth_error else error.text
 

@@ -10,7 +10,7 @@ import hmac
 from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial
-from math import ceil
+from math import ceil, inf
 from typing import Any, Final
 
 from attrs import Factory, define, field
@@ -18,7 +18,13 @@ from attrs import Factory, define, field
 from coord import errors
 from coord.codec import encode
 from coord.errors import ApiError, FailedPrecondition, InvalidArgument, ResourceExhausted
-from coord.limits import LOGIN_FAILURES_KEPT, LOGIN_PASSWORD_LENGTH_MAX, TOKEN_TTL_S_DEFAULT, USER_NAME_BYTES_MAX
+from coord.limits import (
+    LOGIN_FAILURES_KEPT,
+    LOGIN_PASSWORD_LENGTH_MAX,
+    TOKEN_TTL_S_DEFAULT,
+    TOKENS_PROLONGED_MAX,
+    USER_NAME_BYTES_MAX,
+)
 from coord.mvcc.auth.store import Login, invalid_token
 from coord.mvcc.machine import StateMachine
 from coord.node.clients import tokens
@@ -80,6 +86,8 @@ class Logins:
     """The passwords that have no answer yet."""
     _awaiting_read_index: dict[str, tuple[int, float]] = field(factory=dict)
     """By user: how many unknown passwords wait for a ReadIndex round, and until when at most."""
+    _used_at: OrderedDict[str, float] = field(factory=OrderedDict)
+    """By token: when this node last accepted it. The one that was idle longest comes first."""
     hashes: int = 0
     """The passwords that were hashed, for metrics."""
     throttle: LoginThrottle = field(default=Factory(lambda logins: LoginThrottle(logins.worker), takes_self=True))
@@ -326,24 +334,31 @@ class Logins:
         return tokens.sign(auth.token_key, [self.machine.cluster_id, login.name, login.generation, expires_at])
 
     def verify_token(self, token: str, address: str) -> Login:
-        """Return whom a token belongs to. Raises `ApiError`."""
+        """Return whom a token belongs to, and prolong it on this node. Raises `ApiError`."""
         auth = self.machine.auth
         if not auth.is_enabled:
             return Login(address=address)
         name = ""
         try:
             cluster, name, generation, expires_at = tokens.read(auth.token_key, token)
-            if (
-                cluster != self.machine.cluster_id
-                or expires_at + min(_CLOCK_SKEW_S, self.token_life_s) < self.wall_clock()
-            ):
+            if cluster != self.machine.cluster_id or self._has_expired(token, expires_at):
                 raise invalid_token()
             login = Login(name, generation, address)
             auth.check_login(login)
         except ApiError as error:
             self._refused(name, address, error)
             raise
+        self._used_at[token] = self.clock()
+        self._used_at.move_to_end(token)
+        if len(self._used_at) > TOKENS_PROLONGED_MAX:
+            self._used_at.popitem(last=False)
         return login
+
+    def _has_expired(self, token: str, expires_at: int) -> bool:
+        # Many of etcd's clients log in once, and count on each use to prolong their token.
+        if self.clock() - self._used_at.get(token, -inf) <= self.token_life_s:
+            return False
+        return expires_at + min(_CLOCK_SKEW_S, self.token_life_s) < self.wall_clock()
 
     def _refused(self, name: str, address: str, error: ApiError) -> ApiError:
         """Log a refused login, and return the reason."""

@@ -67,6 +67,11 @@ class Readiness:
         """True if this member knows a leader, but has not been ready for an election timeout (S41)."""
         return self._unconfirmed_s >= 2 * self._round_interval_s + self.election_s
 
+    @property
+    def is_leaderless(self) -> bool:
+        """True from the first call of `on_leaderless` until a tick finds a leader again."""
+        return self._logged_at is not None
+
     def confirmed(self, began_at: float) -> None:
         """Note that a ReadIndex round of this member was confirmed. Its entries need not be applied yet."""
         self._confirmed_at, self._unconfirmed_s = began_at, 0.0

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import functools
 import re
+from base64 import b64encode
 from typing import Final
 
 CONTENT_TYPE: Final = "application/grpc"
@@ -14,6 +15,9 @@ _STATUS_200: Final = b"\x88"
 """`:status: 200`, number 8 of the static table."""
 _TEXT_BYTES_MAX: Final = 4_096
 """The longest `grpc-message`. Java clients accept 8 KiB of headers."""
+_EXPLANATION_BYTES_MAX: Final = 1_024
+DEBUG_INFO: Final = "type.googleapis.com/google.rpc.DebugInfo"
+"""The type of the details that carry an explanation."""
 _UNSAFE: Final = re.compile(rb"[^ -$&-~]")
 
 
@@ -42,11 +46,27 @@ def header_block(content_type: str, http_status: str = "200") -> bytes:
     return status + _field(b"content-type", content_type.encode("latin-1"))
 
 
-def trailer_block(status: int, text: str) -> bytes:
+def _protobuf_field(number: int, data: bytes) -> bytes:
+    """Return a field of protobuf with less than 16 KiB."""
+    size = len(data)
+    return bytes((number << 3 | 2, size) if size < 0x80 else (number << 3 | 2, size & 0x7F | 0x80, size >> 7)) + data
+
+
+def _details(status: int, text: str, explanation: str) -> bytes:
+    """Return a `google.rpc.Status` with one `DebugInfo`. Clients refuse it unless it repeats the code and the text."""
+    cut = explanation.encode("utf-8", "replace")[:_EXPLANATION_BYTES_MAX].decode("utf-8", "ignore").encode()
+    detail = _protobuf_field(1, DEBUG_INFO.encode()) + _protobuf_field(2, _protobuf_field(2, cut))
+    message = bytes((1 << 3, status)) + _protobuf_field(2, text.encode()) + _protobuf_field(3, detail)
+    return b64encode(message).rstrip(b"=")
+
+
+def trailer_block(status: int, text: str, explanation: str = "") -> bytes:
     """Return the header block at the end of an answer. A text over 4 KiB is cut."""
     block = _field(b"grpc-status", b"%d" % status)
     if not text:
         return block
+    if explanation:
+        block += _field(b"grpc-status-details-bin", _details(status, text, explanation))
     # gRPC encodes the percent sign and characters that are not printable, for example as `%0A`.
     encoded = _UNSAFE.sub(lambda match: b"%%%02X" % match[0][0], text.encode("utf-8", "replace"))
     if len(encoded) > _TEXT_BYTES_MAX:
