@@ -60,6 +60,8 @@ CLIENT_BUFFERS_BYTES_MAX: Final = 256 * MIB
 """Incomplete requests and unread output of all clients together. See `transport/budget.py`."""
 CLIENT_BUFFERS_STALL_S: Final = 2.0
 HANDSHAKE_TIMEOUT_S: Final = 5.0
+METRICS_CONNECTIONS_MAX: Final = 64
+"""At --listen-metrics-urls. Each serves one request."""
 HANDSHAKES_PENDING_MAX: Final = 512
 HTTP_HEAD_BYTES_MAX: Final = 8 * KIB
 HTTP_IDLE_S: Final = 300.0

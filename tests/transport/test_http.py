@@ -146,7 +146,7 @@ def test_valid_handshakes_are_accepted(data: bytes) -> None:
         (head(Origin=b"null"), 403, b"--cors"),
         (head(Host=b"evil.example"), 403, b"--host-whitelist"),
         (head(Host=b"evil.example:7379"), 403, b"--host-whitelist"),
-        (head(Host=b"127.0.0.2"), 403, b"--host-whitelist"),
+        (head(Host=b"127.0.0.2.evil.example"), 403, b"--host-whitelist"),
         (head(Host=b"localhost.evil.example"), 403, b"--host-whitelist"),
         (head(Host=b""), 403, b"--host-whitelist"),
         (head(Host=None), 400, b"Host"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from urllib.parse import urlsplit
 
@@ -58,6 +59,15 @@ def _address(host: str) -> IPv4Address | IPv6Address | None:
         return None
 
 
+def is_certified(host: str, names: Iterable[str]) -> bool:
+    """Return whether one of the names in a certificate is for `host`. `*.` stands for one label."""
+    if (address := _address(host)) is not None:
+        return address in map(_address, names)
+    host = host.lower().removesuffix(".")
+    _, dot, parent = host.partition(".")
+    return any(name == host or (dot and name == f"*.{parent}") for name in names)
+
+
 def parse_url(text: str) -> Url:
     """Return the URL that `http://host:port`, `https://host:port` or `host:port` names; `ws` and `wss` are accepted
     too.
@@ -82,6 +92,11 @@ def parse_urls(text: str) -> tuple[Url, ...]:
     if len(set(urls)) != len(urls):
         raise ValueError("each URL once")
     return urls
+
+
+def parse_optional_urls(text: str) -> tuple[Url, ...]:
+    """Return no URL for an empty text; otherwise as `parse_urls`."""
+    return parse_urls(text) if text else ()
 
 
 def parse_peer_urls(text: str) -> tuple[Url, ...]:

@@ -27,6 +27,7 @@ _PROBLEMS_MAX: Final = 50
 _STRINGS_AND_COMMENTS: Final = re.compile(
     r"""(?s)"{3}(?:\\.|.)*?"{3,5}|'{3}.*?'{3,5}|"(?:[^"\\\n]|\\.)*+"?|'[^'\n]*+'?|#[^\n]*+"""
 )
+_YAML_LINE: Final = re.compile(r"""^[ {]*+["']?[a-z][\w-]*+["']? *+:""", re.MULTILINE)
 _CLIENT_VARIABLES: Final = frozenset(
     ENVIRONMENT_PREFIX + name
     for name in (
@@ -94,6 +95,8 @@ def load(flags: Mapping[str, object], environ: Mapping[str, str], read_file: Cal
         **values,
         sources={name: setting.kind for name, setting in settings.items()},
         unrecognized=_unrecognized(environ),
+        etcd_variables=tuple(sorted(name for name, text in environ.items() if name.startswith("ETCD_") and text)),
+        without_effect=("feature-gates",) if values.get("feature_gates") else (),
     )
     problems = [_explain(name, text, settings) for name, text in check(config)]
     if problems:
@@ -122,7 +125,7 @@ def _gather(
         except (OSError, ValueError) as error:
             return settings, [
                 *problems,
-                f"--config-file is {file}; it cannot be read: {error}{typography_hint(text)}",
+                f"--config-file is {file}; it cannot be read: {error}{typography_hint(text) or _yaml_hint(text)}",
             ]
         for name, value in document.items():
             if len(problems) == _PROBLEMS_MAX:
@@ -143,6 +146,12 @@ def _parse_toml(text: str) -> dict[str, Any]:
         with suppress(RecursionError):
             return tomllib.loads(text)
     raise ValueError('it has too many lists, tables or dotted names; each setting is a line such as name = "n1"')
+
+
+def _yaml_hint(text: str) -> str:
+    if _YAML_LINE.search(text) is None:
+        return ""
+    return '; it looks like YAML, and TOML is wanted, such as name = "n1". `coord etcd` reads the YAML of etcd'
 
 
 def _is_plain(value: object) -> bool:

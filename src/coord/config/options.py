@@ -11,7 +11,15 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from coord.config.addresses import Url, parse_cluster, parse_hosts, parse_origins, parse_peer_urls, parse_urls
+from coord.config.addresses import (
+    Url,
+    parse_cluster,
+    parse_hosts,
+    parse_optional_urls,
+    parse_origins,
+    parse_peer_urls,
+    parse_urls,
+)
 from coord.config.quantities import duration_ms, duration_text, size_bytes, size_text
 from coord.limits import (
     BACKUPS_KEPT_DEFAULT,
@@ -27,6 +35,11 @@ CLIENT_URL_DEFAULT: Final = Url("127.0.0.1", 7379)
 PEER_URL_DEFAULT: Final = Url("127.0.0.1", 7380)
 QUOTA_OFF: Final = -1
 """`quota_backend_bytes` of a node without a quota."""
+_FEATURE_GATES: Final = (
+    "AllAlpha", "AllBeta", "CompactHashCheck", "FastLeaseKeepAlive", "InitialCorruptCheck", "LeaseCheckpoint",
+    "LeaseCheckpointPersist", "PriorityRequest", "SetMemberLocalAddr", "StopGRPCServiceOnDefrag",
+    "TxnModeWriteWithSharedBuffer",
+)  # fmt: skip
 
 
 @frozen
@@ -134,6 +147,14 @@ def _quota(text: str) -> int:
     return size_bytes(text) or QUOTA_BACKEND_BYTES_DEFAULT
 
 
+def _feature_gates(text: str) -> tuple[str, ...]:
+    for gate in _names(text):
+        name, _, value = (part.strip() for part in gate.partition("="))
+        if name not in _FEATURE_GATES or value.lower() not in ("true", "false", "t", "f", "1", "0"):
+            raise ValueError(f"a list such as InitialCorruptCheck=true, of the gates {', '.join(_FEATURE_GATES)}")
+    return _names(text)
+
+
 def _retention_text(text: str) -> str:
     return text  # its syntax depends on the mode: `load` reads it
 
@@ -159,6 +180,16 @@ _MEMBER: Final = (
     Option(
         "listen-peer-urls", "Member", "URLS", str(PEER_URL_DEFAULT),
         "Addresses to listen on for other members: IP addresses or localhost, comma separated.", parse_urls,
+    ),
+    Option(
+        "listen-metrics-urls", "Member", "URLS", "none",
+        "More addresses for /livez, /readyz, /health and /metrics. They serve no keys, so they need no TLS. https:// "
+        "uses the certificate for clients.", parse_optional_urls,
+    ),
+    Option(
+        "feature-gates", "Member", "NAME=BOOL,…", "none",
+        "For command lines written for etcd. No gate changes anything: a node always checks its data after a start, "
+        "and keeps the remaining time of leases.", _feature_gates,
     ),
 )  # fmt: skip
 
@@ -369,8 +400,9 @@ _OTHERS: Final = (
     ),
     Option(
         "host-whitelist", "Security", "HOSTS", "none",
-        "More names that a request may have in its Host header. Those of the advertised URLs, localhost and the "
-        "address that was connected to are always allowed. * allows any name, and with it DNS rebinding.", parse_hosts,
+        "More names that a request may have in its Host header. IP addresses, localhost, and the names in the "
+        "advertised URLs and in the node's certificate are always allowed. * allows any name, and with it DNS "
+        "rebinding.", parse_hosts,
     ),
     Option(
         "cors", "Security", "ORIGINS", "none",

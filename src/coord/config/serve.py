@@ -40,6 +40,8 @@ class ServeConfig:
     listen_client_urls: tuple[Url, ...] = (CLIENT_URL_DEFAULT,)
     advertise_client_urls: tuple[Url, ...] = field()
     listen_peer_urls: tuple[Url, ...] = (PEER_URL_DEFAULT,)
+    listen_metrics_urls: tuple[Url, ...] = ()
+    feature_gates: tuple[str, ...] = ()
     initial_advertise_peer_urls: tuple[Url, ...] = field()
     initial_cluster: tuple[tuple[str, tuple[Url, ...]], ...] = field()
     initial_cluster_token: str = "coord-cluster"
@@ -92,6 +94,10 @@ class ServeConfig:
     """Option -> `flag`, `environment` or `file`, for those that were set."""
     unrecognized: tuple[str, ...] = field(default=(), eq=False)
     """Variables `COORD_…` that are no option. The node warns of them, since a typo would be silent."""
+    etcd_variables: tuple[str, ...] = field(default=(), eq=False)
+    """Variables `ETCD_…` that were not read. Whoever set them expects another cluster than this node's."""
+    without_effect: tuple[str, ...] = field(default=(), eq=False)
+    """Settings of etcd that were accepted, and mean nothing here."""
 
     @advertise_client_urls.default
     def _default_client_urls(self) -> tuple[Url, ...]:
@@ -161,6 +167,12 @@ def _check_listening(config: ServeConfig) -> Iterator[tuple[str, str]]:
     for url in config.listen_peer_urls:
         if url.port and url.plain in (other.plain for other in config.listen_client_urls):
             yield "listen-peer-urls", f"allowed are addresses other than those for clients, not {url}"
+    taken = {url.plain for url in (*config.listen_client_urls, *config.listen_peer_urls) if url.port}
+    for url in config.listen_metrics_urls:
+        if not url.is_bindable:
+            yield "listen-metrics-urls", f"allowed are IP addresses and localhost, not the name {url.host}"
+        elif url.plain in taken:
+            yield "listen-metrics-urls", f"allowed are addresses other than those for clients and members, not {url}"
 
 
 def _check_advertised(config: ServeConfig) -> Iterator[tuple[str, str]]:
@@ -192,10 +204,13 @@ def _check_cluster(config: ServeConfig) -> Iterator[tuple[str, str]]:
 
 def _check_tls(config: ServeConfig) -> Iterator[tuple[str, str]]:
     """Yield `(option, what is allowed)` for settings of TLS that do not go together."""
-    has_tls = any(url.is_tls for url in config.listen_client_urls)
-    has_files = bool(config.cert_file and config.key_file)
-    if has_tls and not has_files and not config.has_own_client_certificate:
-        yield "listen-client-urls", "https:// needs --cert-file and --key-file, which `coord cert` makes, or --auto-tls"
+    has_certificate = bool(config.cert_file and config.key_file) or config.has_own_client_certificate
+    for option, urls in (
+        ("listen-client-urls", config.listen_client_urls),
+        ("listen-metrics-urls", config.listen_metrics_urls),
+    ):
+        if any(url.is_tls for url in urls) and not has_certificate:
+            yield option, "https:// needs --cert-file and --key-file, which `coord cert` makes, or --auto-tls"
     if bool(config.cert_file) != bool(config.key_file):
         yield "cert-file", "a certificate needs its key: give both --cert-file and --key-file"
     files = (config.peer_cert_file, config.peer_key_file, config.peer_trusted_ca_file)

@@ -89,6 +89,11 @@ _info("config.options.loaded",
       flags=TEXTS, environment=TEXTS, file=TEXTS)
 _warn("config.variable.unrecognized", "An environment variable COORD_… is not a setting. Check its spelling.",
       name=TEXT)
+_warn("config.variables.ignored",
+      "Variables ETCD_… are set, and this node does not read them. `coord etcd` does, unless it has a --config-file.",
+      names=TEXTS)
+_info("config.settings.ignored", "These settings of etcd were accepted, and have no effect here.", names=TEXTS)
+_info("http.listener.opened", "The node serves health checks and metrics at this URL.", url=TEXT)
 _warn("config.flag.ignored", "A flag was given several times, and only its last value counts.", reason=TEXT)
 _warn("config.bind.exposed",
       "Other machines can reach this address without a certificate. Whoever does can read and write everything, "

@@ -71,6 +71,8 @@ class ClientListener:
     """These do not count as connections, so health checks are answered even if all connections are taken."""
     tls: Callable[[], ssl.SSLContext] | None = None
     """Returns the context for the next connection with TLS. At `http://` URLs, plain ones are accepted too."""
+    certified_hosts: Callable[[], Iterable[str]] = tuple
+    """Returns the names in the node's certificate. Clients may call it by these too."""
     requires_certificate: bool = False
     """True if clients need a certificate at `https://` URLs."""
     has_certificate_users: bool = False
@@ -192,6 +194,7 @@ class ClientListener:
             on_answered=self._on_answered,
             why_full=self._why_full,
             tls=self.tls,
+            certified_hosts=self.certified_hosts,
             allows_plain=not is_tls,
             requires_certificate=self.requires_certificate and is_tls,
             allowed=AllowedNames(self.allowed_hosts, flags="--client-cert-allowed"),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
 import trio
@@ -28,9 +28,9 @@ class ListenSockets:
     def bind(self, urls: Sequence[Url]) -> list[Url]:
         """Bind every URL. Return them with the ports that were chosen. Raises `ConfigError`."""
         bound: list[Url] = []
-        for url in urls:
+        for url, host in _hosts_to_bind(urls):
             try:
-                sockets = listen(url.host, url.port)
+                sockets = listen(host, url.port)
             except OSError as error:
                 self.close()
                 raise ConfigError(f"cannot listen on {url}: {error.strerror or error}") from error
@@ -57,3 +57,14 @@ class ListenSockets:
         for _, sock in self._sockets:
             sock.close()
         self._sockets.clear()
+
+
+def _hosts_to_bind(urls: Sequence[Url]) -> Iterator[tuple[Url, str | None]]:
+    """Yield each URL with the host for `listen`. A wildcard takes both address families, as in etcd."""
+    for position, url in enumerate(urls):
+        same_port = [other for other in urls if url.port and other.port == url.port]
+        if not url.is_unspecified or any(not other.is_unspecified or other.is_tls != url.is_tls for other in same_port):
+            # Another URL may say what the other family serves on this port.
+            yield url, url.host
+        elif not any(other in same_port for other in urls[:position]):
+            yield url, None

@@ -143,6 +143,7 @@ class PeerListener:
             on_refused=self._on_refused,
             on_answered=self._on_answered,
             tls=None if self.tls is None else self.tls.accepting.context,
+            certified_hosts=tuple if self.tls is None else self.tls.accepting.hosts,
             allows_plain=self.tls is None or self.tls.allows_plain,
             allowed=AllowedNames() if self.tls is None else self.tls.allowed,
         )

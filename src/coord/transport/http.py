@@ -22,6 +22,7 @@ import trio
 from attrs import define, field, frozen
 from websockets.utils import accept_key
 
+from coord.config.addresses import is_certified
 from coord.limits import CLOSE_TIMEOUT_S, FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT_S, HTTP_HEAD_BYTES_MAX
 from coord.transport.link import CLIENT_PING_TIMEOUTS, Link, PingTimeouts
 from coord.transport.tcp import HeadTooLargeError, peer_name, read_head, write_all
@@ -92,6 +93,15 @@ def _host_name(value: str) -> str:
     return str(getattr(address, "ipv4_mapped", None) or address)
 
 
+@lru_cache(maxsize=64)
+def _is_address(name: str) -> bool:
+    try:
+        ip_address(name)
+    except ValueError:
+        return False
+    return True
+
+
 def _host_names(values: Iterable[str]) -> frozenset[str]:
     return frozenset(map(_host_name, values))
 
@@ -122,9 +132,9 @@ class AllowedNames:
 class Router:
     """Decides what becomes of a new connection.
 
-    `hosts` are the names and addresses that a `Host` header may have, besides localhost and the address of the
-    connection. `"*"` allows any. `origins` are the allowed `Origin` headers, with `"*"` for any. `hint` is added to the
-    refusal of a client that asks for another subprotocol.
+    `hosts` are the names that a `Host` header may have, besides localhost, IP addresses and `certified_hosts`. `"*"`
+    allows any. `origins` are the allowed `Origin` headers, with `"*"` for any. `hint` is added to the refusal of a
+    client that asks for another subprotocol.
 
     `answer` handles plain requests. `on_refused(peer, status, reason)` and `on_answered(peer, path, status)` are called
     for each connection that does not become a link.
@@ -150,6 +160,8 @@ class Router:
     """Returns True for the path of such a call."""
     tls: Callable[[], ssl.SSLContext] | None = None
     """Returns the settings for the next connection that speaks TLS. Without it, TLS is refused."""
+    certified_hosts: Callable[[], Iterable[str]] = tuple
+    """Returns the names in this server's certificate, which may be replaced at any time."""
     allows_plain: bool = True
     """If False, connections without TLS are refused."""
     requires_certificate: bool = False
@@ -268,6 +280,7 @@ class Router:
         """Refuse requests that a foreign web page sends through the browser of a user.
 
         A page cannot forge `Origin`. If its host name was rebound to this server's address, `Host` still has that name.
+        An IP address cannot be rebound, and that of a balancer in front is not known here.
         """
         origin = request.headers.get("origin")
         if origin is not None and origin not in self.origins and "*" not in self.origins:
@@ -276,7 +289,8 @@ class Router:
         if host is None or "*" in self.hosts:  # h11 allows this only for HTTP/1.0, which browsers do not use
             return
         name = _host_name(host)
-        if name != "localhost" and name not in self.hosts and name != _host_name(sock.getsockname()[0]):
+        is_known = name == "localhost" or name in self.hosts or _is_address(name)
+        if not is_known and not is_certified(name, self.certified_hosts()):
             raise RefusedError(403, f"host {host!r} is not this server's: see --host-whitelist")
 
     def _check_upgrade(self, request: HttpRequest) -> None:

@@ -34,11 +34,11 @@ _EXHAUSTED: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.
 _ADDRESS_MISSING: Final = frozenset((errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT))
 
 
-def listen(host: str, port: int) -> list[socket.socket]:
+def listen(host: str | None, port: int) -> list[socket.socket]:
     """Return listening sockets for all addresses of `host`, with the same port. With port 0, the kernel chooses it.
 
-    Addresses that this machine lacks are skipped if there is another, for example `::1` without IPv6. Raises `OSError`,
-    and then leaves nothing open.
+    None stands for the wildcards of both address families. Addresses that this machine lacks are skipped if there is
+    another, for example `::1` without IPv6. Raises `OSError`, and then leaves nothing open.
     """
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     sockets: list[socket.socket] = []

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from ipaddress import ip_address
 from urllib.parse import urlsplit
 
+from coord.config.addresses import is_certified
 from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Hello, Refusal, RefusalCode
 
@@ -24,7 +24,7 @@ def check_certificate_names(
     # check, each client of the same CA could speak as such a member.
     member = members.get(hello.member) or Member(hello.member, hello.name, hello.peer_urls, ())
     hosts = _hosts(member)
-    if any(_matches(name, host) for name in names for host in hosts):
+    if any(is_certified(host, names) for host in hosts):
         return None
     return Refusal(
         RefusalCode.OTHER_NAME,
@@ -38,21 +38,9 @@ def shared_wildcards(names: Collection[str], members: Collection[Member]) -> lis
     return [
         name
         for name in sorted(names)
-        if name.startswith("*.") and sum(any(_matches(name, host) for host in _hosts(one)) for one in members) > 1
+        if name.startswith("*.") and sum(any(is_certified(host, [name]) for host in _hosts(one)) for one in members) > 1
     ]
 
 
 def _hosts(member: Member) -> list[str]:
     return [urlsplit(url).hostname or "" for url in member.peer_urls]
-
-
-def _matches(name: str, host: str) -> bool:
-    """Return whether a name in a certificate matches a host. `*.` stands for one label."""
-    try:
-        return ip_address(name) == ip_address(host)
-    except ValueError:
-        pass
-    host = host.lower()
-    if name.startswith("*."):
-        return "." in host and host.split(".", 1)[1] == name[2:]
-    return name == host

@@ -27,6 +27,7 @@ class NodeTls:
     members: PeerTls | None
     self_signed: SelfSignedCertificate
     settings: dict[str, ServerTls]
+    metrics: ReloadingContext | None = None
 
     def monitored(self, disconnect_clients: Disconnect) -> list[MonitoredFiles]:
         """Return the files to monitor. `disconnect_clients` ends links of clients."""
@@ -59,9 +60,11 @@ def open_tls(config: ServeConfig, self_signed: SelfSignedCertificate, log: Log) 
     try:
         accepting = None if clients is None else _reloading(clients.context, clients, on_error)
         members = _for_members(settings, config, on_error)
+        has_metrics = any(url.is_tls for url in config.listen_metrics_urls)
+        metrics = _for_metrics(clients) if clients and has_metrics else None
     except ValueError as error:
         raise ConfigError(f"TLS cannot be used: {error}") from None
-    return NodeTls(accepting, members, self_signed, settings)
+    return NodeTls(accepting, members, self_signed, settings, metrics)
 
 
 def _settings(config: ServeConfig, self_signed: SelfSignedCertificate) -> dict[str, ServerTls]:
@@ -97,6 +100,16 @@ def _settings(config: ServeConfig, self_signed: SelfSignedCertificate) -> dict[s
     return found
 
 
+def _for_metrics(clients: ServerTls) -> ReloadingContext:
+    def make() -> ssl.SSLContext:
+        context = clients.context()
+        context.set_alpn_protocols(["http/1.1"])
+        return context
+
+    # The context for clients reports what is wrong with these files.
+    return _reloading(make, clients, lambda _: None)
+
+
 def _for_members(
     settings: dict[str, ServerTls], config: ServeConfig, on_error: Callable[[str], None]
 ) -> PeerTls | None:
@@ -122,10 +135,10 @@ def _reloading(
     make: Callable[[], ssl.SSLContext], settings: ServerTls, on_error: Callable[[str], None], *, as_client: bool = False
 ) -> ReloadingContext:
     """Return a context that follows its files. A valid certificate is never replaced by an invalid one."""
-    expires_at = 0.0
+    expires_at, hosts = 0.0, frozenset[str]()
 
     def make_checked() -> ssl.SSLContext:
-        nonlocal expires_at
+        nonlocal expires_at, hosts
         context = make()
         try:
             found = read_certificate(settings.cert_file, settings.key_file, as_client=as_client)
@@ -135,7 +148,7 @@ def _reloading(
             raise ValueError(
                 f"{settings.cert_file}: it is not valid now, by its dates or its uses: 'coord cert show' says why"
             )
-        expires_at = 0.0 if found is None else found.expires_at
+        expires_at, hosts = (0.0, frozenset()) if found is None else (found.expires_at, found.hosts)
         return context
 
-    return ReloadingContext(make_checked, settings.files, on_error)
+    return ReloadingContext(make_checked, settings.files, on_error, hosts=lambda: hosts)

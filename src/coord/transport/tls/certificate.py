@@ -75,4 +75,4 @@ def normalize_host(host: str) -> str:
     try:
         return str(ip_address(host))
     except ValueError:
-        return host.lower()
+        return host.lower().removesuffix(".")

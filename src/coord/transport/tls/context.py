@@ -5,9 +5,9 @@ from __future__ import annotations
 import errno
 import ssl
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
 from attrs import define, field, frozen
 
@@ -39,7 +39,7 @@ class Tls:
 
     def context(self) -> ssl.SSLContext:
         """Return the context for one connection. Raises `ValueError`, which names the file and what is wrong."""
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context = _new_context(ssl.PROTOCOL_TLS_CLIENT)
         context.hostname_checks_common_name = False
         context.set_alpn_protocols(["http/1.1"])
         if not self.verify:
@@ -77,7 +77,7 @@ class ServerTls:
 
     def context(self) -> ssl.SSLContext:
         """Return a new context from the files. Raises `ValueError`, which names the file and what is wrong."""
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context = _new_context(ssl.PROTOCOL_TLS_SERVER)
         # A resumed session would not check the client's certificate again.
         context.num_tickets = 0
         context.set_ciphers(_CIPHERS)
@@ -89,6 +89,26 @@ class ServerTls:
         load_crl(context, self.crl_file)
         context.minimum_version = ssl.TLSVersion.TLSv1_3 if self.requires_tls_1_3 else ssl.TLSVersion.TLSv1_2
         return context
+
+
+class _Context(ssl.SSLContext):
+    """Drops the final dot of a server's name. It is for the resolver: neither certificates nor SNI have it."""
+
+    def wrap_bio(self, *arguments: Any, server_hostname: Any = None, **options: Any) -> ssl.SSLObject:
+        options["server_hostname"] = server_hostname and server_hostname.removesuffix(".")
+        return super().wrap_bio(*arguments, **options)
+
+    def wrap_socket(self, *arguments: Any, server_hostname: Any = None, **options: Any) -> ssl.SSLSocket:
+        options["server_hostname"] = server_hostname and server_hostname.removesuffix(".")
+        return super().wrap_socket(*arguments, **options)
+
+
+def _new_context(protocol: int) -> ssl.SSLContext:
+    context = _Context(protocol)
+    # Each certificate in a CA file is trusted, as in Go. OpenSSL alone would want the root above an intermediate CA,
+    # and with it everything else that this root has signed.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
 
 
 def load_crl(context: ssl.SSLContext, crl_file: str) -> ssl.SSLContext:
@@ -112,6 +132,8 @@ class ReloadingContext:
     _seen: list[object] = field(init=False)
     error: str = field(default="", init=False)
     """Why the current files cannot be used; empty if they are in use."""
+    hosts: Callable[[], Iterable[str]] = field(default=tuple, kw_only=True)
+    """Returns the names in the certificate that is in use."""
 
     def __attrs_post_init__(self) -> None:
         # In this order: if a file changes in between, it is read again.

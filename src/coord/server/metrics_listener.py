@@ -1,0 +1,104 @@
+"""The port of `--listen-metrics-urls`: health checks and metrics for callers that must not reach any key."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import trio
+from attrs import define, field
+
+from coord.config import Url
+from coord.limits import METRICS_CONNECTIONS_MAX
+from coord.observe.log import Log
+from coord.protocol.ops import SUBPROTOCOL
+from coord.server.listen_sockets import ListenSockets
+from coord.transport.http import AllowedNames, HttpRequest, HttpResponse, Router
+from coord.transport.tcp import peer_name
+
+_PAGES: Final = ("livez", "readyz", "health", "metrics", "version")
+_HINT: Final = f"this port serves only /{' /'.join(_PAGES)}: clients are served at --advertise-client-urls"
+
+
+def _answer_while_starting(request: HttpRequest) -> HttpResponse:
+    """A supervisor must not restart a node because it waits for the other members."""
+    if request.path.startswith("/livez"):
+        return HttpResponse(200, b"ok\n")
+    return HttpResponse(503, b"this node is starting: its log says what it waits for\n")
+
+
+@define(eq=False)
+class MetricsListener:
+    """Serves pages: `listen`, then `serve` until cancelled, any number of times, and `close`."""
+
+    log: Log
+    tls: Callable[[], ssl.SSLContext] | None = None
+    requires_certificate: bool = False
+    """True if `/metrics` needs a certificate at `https://` URLs. Health checks never do."""
+    allowed: AllowedNames = field(factory=AllowedNames)
+    pages: Callable[[HttpRequest], HttpResponse] = _answer_while_starting
+    _listeners: ListenSockets = field(factory=ListenSockets)
+    _connections: int = 0
+
+    def listen(self, urls: Sequence[Url]) -> list[Url]:
+        """Bind every URL. Return them with the ports that were chosen. Raises `ConfigError`."""
+        bound = self._listeners.bind(urls)
+        for url in bound:
+            self.log("http.listener.opened", url=str(url))
+        return bound
+
+    async def serve(self) -> None:
+        """Answer requests until cancelled."""
+        routers = {is_tls: self._router(is_tls) for is_tls in (False, True)}
+        async with trio.open_nursery() as nursery:
+
+            def on_accept(url: Url, sock: socket.socket) -> None:
+                if self._connections >= METRICS_CONNECTIONS_MAX:
+                    self._on_refused(peer_name(sock), 503, "too many connections")
+                    sock.close()
+                else:
+                    self._connections += 1
+                    nursery.start_soon(self._serve_connection, sock, routers[url.is_tls])
+
+            self._listeners.accept(nursery, on_accept, self._on_pause)
+
+    def close(self) -> None:
+        """Stop listening."""
+        self._listeners.close()
+
+    def _router(self, is_tls: bool) -> Router:
+        return Router(
+            subprotocol=SUBPROTOCOL,
+            answer=self._answer,
+            # Monitors call a node by names that it does not know, and these pages hold no key.
+            hosts=("*",),
+            on_refused=self._on_refused,
+            on_answered=lambda peer, path, status: self.log("http.request.served", peer=peer, path=path, status=status),
+            why_full=lambda: _HINT,
+            tls=self.tls,
+            allows_plain=not is_tls,
+            requires_certificate=self.requires_certificate and is_tls,
+            allowed=self.allowed,
+        )
+
+    def _answer(self, request: HttpRequest) -> HttpResponse:
+        if request.path.removeprefix("/").partition("/")[0] in _PAGES:
+            return self.pages(request)
+        return HttpResponse(404, f"{_HINT}\n".encode())
+
+    async def _serve_connection(self, sock: socket.socket, router: Router) -> None:
+        peer = peer_name(sock)
+        try:
+            await router.route(sock)
+        except Exception as error:
+            self.log("client.connection.failed", peer=peer, error=repr(error))
+        finally:
+            self._connections -= 1
+
+    def _on_refused(self, peer: str, status: int, reason: str) -> None:
+        self.log("client.connection.refused", peer=peer, status=status, reason=reason)
+
+    def _on_pause(self, url: Url, why: str, pause_s: float) -> None:
+        self.log("client.listener.paused", url=str(url), error=why, ms=pause_s * 1000)
