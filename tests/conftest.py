@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+import trio
 from hypothesis import HealthCheck, settings
 
 from coord.testing.deterministic import seeded_scheduler
@@ -114,9 +115,11 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
-    # By default, Trio runs the tasks of a pass forwards or backwards, without a seed. Other orders never occur.
     seed = item.config.getoption("--shuffle")
     if seed is None:
+        # Trio tosses a coin to run the tasks of a pass forwards or backwards. Without a seed, a test in virtual time
+        # could pass here and fail in CI.
+        trio._core._run._r.seed(item.nodeid)
         return (yield)
     with seeded_scheduler(random.Random(f"{seed} {item.nodeid}").getrandbits(64)):
         return (yield)

@@ -10,6 +10,7 @@ from attrs import define, field
 
 from coord.codec import decode, encode
 from coord.errors import ApiError, OutcomeUnknown
+from coord.limits import ENTRY_BYTES_SHARED_MAX
 from coord.node.node import Node
 from coord.node.ports import Done, Job
 from coord.node.writes.consensus import Consensus
@@ -463,7 +464,8 @@ def test_leader_whose_disk_stalls_applies_backpressure_in_time(monkeypatch: pyte
         assert len(client.acknowledged) == 100
         await cluster.agree()
 
-    play_on_cluster(scenario)
+    # The waiting writes are merged into entries of the full size, which a segment must hold.
+    play_on_cluster(scenario, segment_bytes=2 * ENTRY_BYTES_SHARED_MAX)
 
 
 @define
