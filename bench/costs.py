@@ -1,0 +1,288 @@
+"""Counts what one operation costs three real nodes and a client, which all run in one thread.
+
+    .venv/bin/python bench/costs.py
+    .venv/bin/python bench/costs.py lock handoff --profile 40    # with the functions that cost most
+
+The nodes have their sockets, logs and stores. But the clock is virtual, and the log is not synced. So other programs
+and the disk do not change the counts, and hardly the CPU time. Sleeps and wake-ups of processes are left out: confirm a
+gain by `make bench`. The rows `grpc-*` send frames as etcd's Go client does, and leave out what that client costs.
+"""
+
+from __future__ import annotations
+
+import argparse
+import cProfile
+import os
+import pstats
+import socket
+import sys
+import tempfile
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
+from functools import partial
+from itertools import count
+from typing import Any, Final
+from unittest.mock import patch
+
+import trio
+from attrs import define, evolve, field
+from hpack import Encoder
+from trio.testing import MockClock
+
+import coord
+from cluster import free_port
+from coord.config import load
+from coord.disk import RealFile
+from coord.etcd.encoding.protobuf import write
+from coord.node.node import Node
+from coord.node.options import Environment
+from coord.node.ports import Done, Job
+from coord.observe.event_spec import Level
+from coord.observe.log import open_log
+from coord.observe.sdnotify import Notifier
+from coord.server import main as server
+from coord.server.tls.self_signed import SelfSignedCertificate, make_none
+from coord.transport.http2 import PREFACE
+from coord.transport.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, PING, SETTINGS, WINDOW_UPDATE, frame
+
+VALUE: Final = bytes(256)
+KEYS: Final = [b"%08d" % number for number in range(1_000)]
+OPERATION_S: Final = 0.0005
+"""The virtual time of a lone operation, so that ticks and flushes have their usual share."""
+WIDE_WINDOWS: Final = frame(SETTINGS, 0, 0, b"\0\4\x7f\xff\xff\xff") + frame(WINDOW_UPDATE, 0, 0, b"\x7f\0\0\0")
+BANDWIDTH_PING: Final = b"bandwdth"
+COUNTED: Final = {
+    "messages": ("'send' of '_socket", "'sendmsg' of '_socket"),
+    "log writes": ("write_without_sync",),
+    "passes": ("run_pass",),
+    "turns": ("turn",),
+}
+
+Load = Callable[[], Awaitable[int]]
+"""Makes some operations, and returns their number."""
+
+
+class InlineWorker:
+    """Writes the log on the loop, as a node does whose disk is quick."""
+
+    is_quick = True
+
+    def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
+        job()
+        done(None)
+
+    def close(self) -> bool:
+        return True
+
+
+def write_without_sync(file: RealFile, *arguments: Any) -> Any:
+    return file.write(*arguments)
+
+
+@define(eq=False)
+class GrpcConnection:
+    """Sends what etcd's Go client sends. It pings to estimate the bandwidth, whenever its last ping is answered."""
+
+    stream: socket.socket
+    encoder: Encoder = field(factory=Encoder)
+    ids: count[int] = field(factory=lambda: count(1, 2))
+    may_ping: bool = True
+
+    def calls(self, method: str, number: int) -> bytes:
+        fields = {
+            ":method": "POST",
+            ":scheme": "http",
+            ":path": f"/etcdserverpb.KV/{method}",
+            ":authority": "127.0.0.1",
+        }
+        fields |= {"content-type": "application/grpc", "te": "trailers"}
+        frames = []
+        for _ in range(number):
+            key = KEYS[(stream := next(self.ids)) % len(KEYS)]
+            message = write(f"{method}Request", [key, VALUE] if method == "Put" else [key])
+            frames.append(frame(HEADERS, END_HEADERS, stream, self.encoder.encode(fields)))
+            frames.append(frame(DATA, END_STREAM, stream, b"\0" + len(message).to_bytes(4) + message))
+        return b"".join(frames)
+
+    async def receive(self, number: int) -> None:
+        received = b""
+        while received.count(b"grpc-status\x010") < number:
+            await trio.lowlevel.wait_readable(self.stream)
+            if not (data := self.stream.recv(2**20)):
+                raise EOFError(f"the node has closed the connection after {received[-200:]!r}")
+            received += data
+        self.may_ping |= BANDWIDTH_PING in received
+        if self.may_ping:
+            self.may_ping = False
+            self.stream.send(frame(WINDOW_UPDATE, 0, 0, b"\0\0\0\1") + frame(PING, 0, 0, BANDWIDTH_PING))
+
+
+@define(eq=False)
+class Loads:
+    """The rows. Each prepares what is not to be measured, and returns its load."""
+
+    clock: MockClock
+    client: coord.Client
+    sessions: list[coord.Session]
+    connections: list[GrpcConnection]
+
+    def rows(self) -> dict[str, Callable[[], Load]]:
+        put, get = partial(self.client.put, value=VALUE), self.client.get
+        return {
+            "idle-second": lambda: self.idle,
+            "put-1-1": lambda: partial(self.callers, put, 1, 200),
+            "get-1-1": lambda: partial(self.callers, get, 1, 200),
+            "put-1-100": lambda: partial(self.callers, put, 100, 20),
+            "get-1-100": lambda: partial(self.callers, get, 100, 20),
+            "lock": lambda: partial(self.lock, 1, 100),
+            "handoff": lambda: partial(self.lock, len(self.sessions), 5),
+            "grpc-put-1-1": partial(self.grpc, "Put", 1, 1, 200),
+            "grpc-get-1-1": partial(self.grpc, "Range", 1, 1, 200),
+            "grpc-put-100-100": partial(self.grpc, "Put", 100, 1, 10),
+            "grpc-get-100-100": partial(self.grpc, "Range", 100, 1, 10),
+            "grpc-put-10-1000": partial(self.grpc, "Put", 10, 100, 2),
+            "grpc-get-10-1000": partial(self.grpc, "Range", 10, 100, 2),
+        }
+
+    async def idle(self) -> int:
+        await trio.sleep(2)
+        return 2
+
+    async def callers(self, call: Callable[[bytes], Awaitable[object]], callers: int, each: int) -> int:
+        async def caller(first: int) -> None:
+            for number in range(each):
+                await call(KEYS[first + number])
+                if not first:
+                    self.clock.jump(OPERATION_S)
+
+        async with trio.open_nursery() as nursery:
+            for first in range(callers):
+                nursery.start_soon(caller, first)
+        return callers * each
+
+    async def lock(self, contenders: int, each: int, **options: Any) -> int:
+        async def contend(session: coord.Session) -> None:
+            for _ in range(each):
+                async with session.lock("lock", **options):
+                    self.clock.jump(2 * OPERATION_S)
+
+        async with trio.open_nursery() as nursery:
+            for session in self.sessions[:contenders]:
+                nursery.start_soon(contend, session)
+        return contenders * each
+
+    def grpc(self, method: str, conns: int, together: int, rounds: int) -> Load:
+        connections = self.connections[:conns]
+        prepared = [[connection.calls(method, together) for connection in connections] for _ in range(rounds)]
+
+        async def load() -> int:
+            for calls in prepared:
+                for connection, data in zip(connections, calls, strict=True):
+                    connection.stream.sendall(data)
+                for connection in connections:
+                    await connection.receive(together)
+                self.clock.jump(OPERATION_S if conns == 1 else 20 * OPERATION_S)
+            return conns * together * rounds
+
+        return load
+
+
+def recover_nodes(stack: ExitStack, clock: MockClock, nodes: dict[int, Node]) -> list[server.Process]:
+    """Return the processes of three nodes. Each adds its node to `nodes`, under its client port, when it runs."""
+    directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="coord-costs-"))
+    ports = {f"n{number}": (free_port(), free_port()) for number in (1, 2, 3)}
+    cluster = ",".join(f"{name}=http://127.0.0.1:{peer}" for name, (_, peer) in ports.items())
+    processes = []
+    for name, (port, peer) in ports.items():
+        flags = {"name": name, "data-dir": f"{directory}/{name}", "initial-cluster": cluster}
+        flags |= dict.fromkeys(("listen-client-urls", "advertise-client-urls"), f"http://127.0.0.1:{port}")
+        flags |= dict.fromkeys(("listen-peer-urls", "initial-advertise-peer-urls"), f"http://127.0.0.1:{peer}")
+        config, log = load(flags, {}, str), open_log(Level.ERROR, "json", {})
+        recovered = server._recovered(config, SelfSignedCertificate(config, make_none), log, Notifier.from_environ({}))
+        process = stack.enter_context(recovered)
+
+        def make_node(env: Environment, make: Any = process.make_node, port: int = port) -> Node:
+            # Like `time.monotonic`, this clock makes no Python call.
+            nodes[port] = make(evolve(env, clock=partial(getattr, clock, "_virtual_base"), log_worker=InlineWorker()))
+            return nodes[port]
+
+        process.make_node = make_node
+        processes.append(process)
+    return processes
+
+
+@asynccontextmanager
+async def connected(clock: MockClock, nodes: dict[int, Node]) -> AsyncIterator[Loads]:
+    """Wait for the cluster, and connect. The client and the first gRPC connection go to the leader."""
+    while True:
+        await trio.sleep(0.1)
+        if sum(node.caught_up.is_set() and node.cluster_version > 1 for node in nodes.values()) == 3:
+            break
+    ports = sorted(nodes, key=lambda port: not nodes[port].leadership.is_leading)
+    async with AsyncExitStack() as stack:
+        client = await stack.enter_async_context(coord.connect(f"127.0.0.1:{ports[0]}"))
+        await client.put_many(dict.fromkeys(KEYS, VALUE))
+        sessions = [await stack.enter_async_context(client.session(ttl=3_600)) for _ in range(20)]
+        streams = [stack.enter_context(socket.create_connection(("127.0.0.1", ports[n % 3]))) for n in range(100)]
+        for stream in streams:
+            stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            stream.sendall(PREFACE + WIDE_WINDOWS + frame(SETTINGS, 1, 0, b""))
+        await trio.sleep(0.5)
+        yield Loads(clock, client, sessions, [GrpcConnection(stream) for stream in streams])
+
+
+async def measure(name: str, prepare: Callable[[], Load], rounds: int, shown: int) -> None:
+    """Print a row. The fastest round counts, because other programs can only add time."""
+    times_us = []
+    for _ in range(rounds):
+        load, began = prepare(), time.thread_time()
+        operations = await load()
+        times_us.append((time.thread_time() - began) / operations * 1e6)
+    load = prepare()
+    with cProfile.Profile() as profile:
+        operations = await load()
+    stats: Any = pstats.Stats(profile)
+    calls = [(function, found[1]) for (_, _, function), found in stats.stats.items()]
+    counts = [
+        sum(number for function, number in calls if function.removeprefix("<method ").startswith(prefixes))
+        for prefixes in COUNTED.values()
+    ]
+    figures = "".join(f"{number / operations:12.2f}" for number in counts)
+    print(f"{name:18}{figures}{stats.total_calls / operations:12.0f}{min(times_us):12.0f}", flush=True)
+    if shown:
+        stats.sort_stats("tottime").print_stats(shown)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("rows", nargs="*", help="default: all")
+    parser.add_argument("--rounds", type=int, default=7)
+    parser.add_argument("--profile", type=int, default=0, metavar="LINES")
+    options = parser.parse_args()
+    # Time jumps when nothing has happened for a moment. The threads of the stores need that moment.
+    clock, nodes = MockClock(autojump_threshold=0.002), dict[int, Node]()
+
+    async def run(processes: list[server.Process]) -> None:
+        async with trio.open_nursery() as nursery:
+            for process in processes:
+                nursery.start_soon(process.run)
+            async with connected(clock, nodes) as loads:
+                rows = loads.rows()
+                if unknown := set(options.rows) - rows.keys():
+                    print(f"no such row: {', '.join(sorted(unknown))}; there are {', '.join(rows)}", file=sys.stderr)
+                    os._exit(2)
+                print(f"{'for one operation':18}" + "".join(f"{name:>12}" for name in (*COUNTED, "calls", "CPU µs")))
+                for name in options.rows or rows:
+                    await measure(name, rows[name], options.rounds, options.profile)
+            nursery.cancel_scope.cancel()
+
+    with ExitStack() as stack:
+        # A poller that waits by itself would make the client wait too.
+        stack.enter_context(patch.object(server, "current_poller", lambda: None))
+        stack.enter_context(patch.object(RealFile, "write_synced", write_without_sync))
+        trio.run(run, recover_nodes(stack, clock, nodes), clock=clock)
+
+
+if __name__ == "__main__":
+    main()
