@@ -41,7 +41,10 @@ Each field of etcd's requests is obeyed or refused. Unknown fields are ignored, 
 | a list of alarms with a `memberID` | It has that member's alarms. | It has those of all members. |
 | `Proclaim` or `Resign` whose name or lease contradicts the key | It is refused. | The key alone names the leader. |
 | more than 32 levels, 65 536 operations or 262 144 fields | It is refused. | Only `--max-txn-ops` and the size count. |
-| `Downgrade`, `RangeStream` | They are refused as unimplemented. | They are served. |
+| `Downgrade` | It is refused as unimplemented. | It is served. |
+| a keys-only range | Its pairs have their leases, as up to etcd 3.6. | They have none, unless sorted by value. |
+| `RangeStream` with a sort target but no order | The whole range is sorted. | Each chunk is sorted by itself. |
+| `RangeStream` while users or roles change | Permissions at its start count. | It sends all chunks, and then fails. |
 """
 
 TESTED = """## What is tested

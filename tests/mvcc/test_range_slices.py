@@ -13,6 +13,7 @@ from coord.codec import decode
 from coord.limits import KIB, RANGE_SLICE_BYTES
 from coord.mvcc.backend import Position
 from coord.mvcc.ranges import RangeReader
+from coord.protocol.ops import Op
 from coord.protocol.ranges import RangeRequest
 from coord.types import SortOrder, SortTarget
 
@@ -92,3 +93,46 @@ def test_a_step_reads_a_bounded_number_of_bytes(options: dict[str, Any]) -> None
     result, most = sliced(rig, request, revision)
     assert [pair[0] for pair in result[0]] == [pair[0] for pair in plainly(pairs, request)[0]]
     assert most < 24 * RANGE_SLICE_BYTES
+
+
+def test_keys_only_and_count_only_read_no_record_of_an_unchanged_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coord.mvcc.ranges.RANGE_SLICE_KEYS", 7)
+    monkeypatch.setattr("coord.mvcc.ranges.RANGE_SLICE_BYTES", 9)
+    rig = Rig()
+    rig.write(Op.LEASE_GRANT, 60, 5)
+    for number in range(50):
+        rig.put(b"%02d" % (number * 7 % 30), b"value", 5 * (number % 2))
+    rig.write(DELETE, b"11")
+    revision, pairs = rig.machine.revision, [[*pair[:5], b""] for pair in rig.range(*ALL)[0]]
+
+    def most_bytes_read() -> int:
+        most = 0
+        for order, target, limit, least in product(SortOrder, set(SortTarget) - {SortTarget.VALUE}, (0, 9), (0, 9)):
+            request = RangeRequest(*ALL, limit, 0, order, target, keys_only=True, min_create_revision=least)
+            result, read_bytes = sliced(rig, request, revision)
+            assert result == plainly(pairs, request), request
+            most = max(most, read_bytes)
+        assert sliced(rig, RangeRequest(*ALL, count_only=True), revision) == ([[], False, len(pairs)], 0)
+        assert sliced(rig, RangeRequest(b"11", keys_only=True), revision) == ([[], False, 0], 0)
+        return most
+
+    assert not most_bytes_read()
+    rig.put(b"11", b"again")
+    rig.put(b"new", b"value")
+    assert not most_bytes_read()
+    rig.put(b"03", b"changed")
+    rig.write(DELETE, b"20", b"25")
+    assert most_bytes_read(), "only their records have the older states"
+
+
+def test_a_count_in_the_past_needs_no_scan_while_keys_are_only_updated() -> None:
+    rig = Rig()
+    rig.put(b"a")
+    rig.put(b"b")
+    index, revision = rig.machine.index, rig.machine.revision
+    rig.put(b"a", b"updated")
+    assert index.count(b"", None, revision) == 2
+    for change in (lambda: rig.write(DELETE, b"a"), lambda: rig.put(b"a"), lambda: rig.put(b"c")):
+        revision = rig.machine.revision
+        change()
+        assert index.count(b"", None, revision) is None

@@ -201,8 +201,8 @@ def test_read_txns_do_not_write(arguments: Any) -> None:
         Rig().machine.read_txn(arguments, 128)
 
 
-def test_finding_the_predecessor_among_many_lock_waiters_reads_one_record(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each waiter for a lock sends this request. It must read only one record, however many waiters there are."""
+def test_finding_the_predecessor_among_many_lock_waiters_reads_no_record(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each waiter for a lock sends this request. It must read no record, however many waiters there are."""
     rig = Rig()
     for number in range(50):
         rig.put(b"crowd/%02d" % (number * 7 % 50), b"")
@@ -220,4 +220,4 @@ def test_finding_the_predecessor_among_many_lock_waiters_reads_one_record(monkey
     descending_by_create = [b"crowd0", 1, 0, 2, 2, False, True, False, 0, 0, 0, own - 1]
     records, more, count = rig.range(b"crowd/", *descending_by_create)
     assert [record[1] for record in records] == [own - 1]
-    assert (more, count, reads) == (True, 50, 1)
+    assert (more, count, reads) == (True, 50, 0)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Any, Final, Protocol
+from typing import Any, ClassVar, Final, Protocol
 
 from coord.codec import decode_trusted
 from coord.errors import ApiError
@@ -41,6 +41,8 @@ class OnLargeReply(ABC):
     """An `OnReply` that can also take a reply that is too large to decode at once."""
 
     __slots__ = ()
+    is_streamed: ClassVar[bool] = False
+    """See `SlicedSink.streams`."""
 
     @abstractmethod
     def __call__(self, revision: int, result: Any, error: ApiError | None) -> None:
@@ -111,6 +113,10 @@ class Requester(ClientSink, SlicedSink):
 
     def takes_view(self, request_id: int) -> bool:
         return isinstance(self._waiting.get(request_id), OnLargeReply)
+
+    def streams(self, request_id: int) -> bool:
+        on_reply = self._waiting.get(request_id)
+        return isinstance(on_reply, OnLargeReply) and on_reply.is_streamed
 
     def reply_from(self, request_id: int, view: View) -> None:
         if not self._offer_large(request_id, view):

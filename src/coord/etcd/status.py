@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from coord.errors import ApiError, Code, OutcomeUnknown
 
-ETCD_RELEASE: Final = "3.6.0"
+ETCD_RELEASE: Final = "3.7.0"
 """The release of etcd whose API is served. Clients use it to choose their requests."""
 OK: Final = 0
 UNKNOWN: Final = 2

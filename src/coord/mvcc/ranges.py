@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Generator, Iterator, Sequence
-from typing import Final, TypeVar
+from itertools import accumulate
+from typing import Any, Final, TypeVar
 
 from coord import errors
 from coord.codec import array_head, uint
 from coord.limits import RANGE_SLICE_BYTES, RANGE_SLICE_KEYS, REPLY_BYTES_MAX
 from coord.mvcc.backend import Position
-from coord.mvcc.key_index import Found, KeyIndex
+from coord.mvcc.key_index import Found, KeyIndex, KeyStates, pack_state
 from coord.mvcc.records import decode_record, encode_record
 from coord.mvcc.sorting import Runs
 from coord.protocol.ranges import RangeRequest
@@ -22,7 +24,8 @@ RangeResult = tuple[list[bytes], bool, int]
 _READ_RECORDS: Final = 32
 """The most records that are read at once. Their size is not known in advance, so they are few."""
 RangeSteps = Generator[None, None, RangeResult]
-RangeSlices = Generator[list[bytes], None, tuple[bool, int]]
+Batch = list[bytes] | KeyStates
+RangeSlices = Generator[Batch, None, tuple[bool, int]]
 """Yields the records of a range in order, some at a time, and returns `(more, count)`. An empty list is a pause."""
 _Result = TypeVar("_Result")
 _Pauses = Generator[list[bytes], None, _Result]
@@ -79,7 +82,7 @@ class RangeReader:
         total = 0
         while True:
             try:
-                batch = next(slices)
+                batch = list(next(slices))
             except StopIteration as stop:
                 more, count = stop.value
                 return records, more, count
@@ -116,6 +119,13 @@ class RangeReader:
         self._check_compacted(revision)
         return self._index.positions_at(keys, revision)
 
+    def _living(self, request: RangeRequest, keys: list[bytes], revision: int) -> list[bytes]:
+        """Return only the keys of what `_found` finds."""
+        self._check_compacted(revision)
+        if request.range_end and self._index.has_same_keys(revision):
+            return keys
+        return [key for key, _, _, _ in self._index.found_at(keys, revision)]
+
     def _known_count(self, request: RangeRequest, revision: int) -> int | None:
         """Return the count if the index has it for this interval at the current revision, or None.
 
@@ -131,28 +141,35 @@ class RangeReader:
         for number, keys in enumerate(self._keys(request, revision)):
             if number:
                 yield []
-            count += len(self._positions(keys, revision))
+            count += len(self._living(request, keys, revision))
         return False, count
 
     def _in_key_order(self, request: RangeRequest, revision: int) -> RangeSlices:
         known_count = self._known_count(request, revision)
         count, taken, more = 0, 0, False
+        # The chosen items are keys if only those are wanted, or else positions.
+        read: Callable[[list[Any], int], Iterator[Batch]] = self._states if request.keys_only else self._records
         for number, keys in enumerate(self._keys(request, revision)):
             if number:
                 yield []
             if request.has_filter and not more:
                 found = self._found(keys, revision)
                 count += len(found)
-                positions = [position for _, position, _, _ in (yield from self._filtered(request, found, revision))]
+                found = yield from self._filtered(request, found, revision)
+                chosen: list[Any] = [key if request.keys_only else position for key, position, _, _ in found]
             else:
-                positions = self._positions(keys, revision)
-                count += len(positions)
+                chosen = (
+                    self._living(request, keys, revision)
+                    if request.keys_only or more
+                    else self._positions(keys, revision)
+                )
+                count += len(chosen)
             if more:
                 continue
-            left = request.limit - taken if request.limit > 0 else len(positions)
-            more = left < len(positions)
-            taken += min(left, len(positions))
-            yield from self._records(positions[:left], revision, request.keys_only)
+            left = request.limit - taken if request.limit > 0 else len(chosen)
+            more = left < len(chosen)
+            taken += min(left, len(chosen))
+            yield from read(chosen[:left], revision)
             if more and known_count is not None:
                 return more, known_count
         return more, count
@@ -163,6 +180,8 @@ class RangeReader:
         # As in etcd, without an order, a target other than the key sorts only the first `limit + 1` keys.
         cut_first = request.sort_order == SortOrder.NONE and limit is not None and not request.has_filter
         runs = Runs(request.sort_order == SortOrder.DESCEND, limit, lambda position: self._value(position, revision))
+        # A run has no room for a key. So if only keys are wanted, it gets their places in this list as its positions.
+        names: list[bytes] | None = [] if request.keys_only and request.sort_target != SortTarget.VALUE else None
         for number, keys in enumerate(self._keys(request, revision)):
             if number:
                 yield []
@@ -171,18 +190,27 @@ class RangeReader:
             if cut_first and limit is not None:
                 found = found[: max(0, limit + 1 - passed)]
             found = yield from self._filtered(request, found, revision)
-            yield from self._add_runs(runs, request.sort_target, found, passed, revision)
+            if names is None:
+                positions = [position for _, position, _, _ in found]
+            else:
+                positions = [(place, 0) for place in range(passed, passed + len(found))]
+                names += [key for key, _, _, _ in found]
+            yield from self._add_runs(runs, request.sort_target, found, positions, passed, revision)
             passed += len(found)
         for positions in runs.merged():
-            if positions:
-                yield from self._records(positions, revision, request.keys_only)
-            else:
+            if not positions:
                 yield []
+            elif names is not None:
+                yield from self._states([names[place] for place, _ in positions], revision)
+            else:
+                for batch in self._records(positions, revision):
+                    yield [encode_record(*decode_record(one)[:5], b"") for one in batch] if request.keys_only else batch
         return limit is not None and passed > limit, count
 
-    def _add_runs(self, runs: Runs, target: int, found: list[Found], first: int, revision: int) -> _Pauses[None]:
+    def _add_runs(
+        self, runs: Runs, target: int, found: list[Found], positions: list[Position], first: int, revision: int
+    ) -> _Pauses[None]:
         """Sort the keys of one step. `first` is the number of keys before them."""
-        positions = [position for _, position, _, _ in found]
         if target == SortTarget.VALUE:
             begin = 0
             for batch in self._records(positions, revision):
@@ -194,12 +222,34 @@ class RangeReader:
         elif target == SortTarget.KEY:
             runs.add_numbers(range(first, first + len(found)), positions)
         elif target == SortTarget.MOD:
-            runs.add_numbers([mod for mod, _ in positions], positions)
+            runs.add_numbers([mod for _, (mod, _), _, _ in found], positions)
         else:
             found = yield from self._with_versions(found, revision)
             runs.add_numbers([one[2] if target == SortTarget.CREATE else one[3] for one in found], positions)
 
-    def _records(self, positions: Sequence[Position], revision: int, keys_only: bool = False) -> Iterator[list[bytes]]:
+    def _states(self, keys: list[bytes], revision: int) -> Iterator[Batch]:
+        """Yield keys that exist at the revision, with their states and a pause after each `RANGE_SLICE_BYTES`.
+
+        The index has the newest state of a key. A record is read only if its key has changed since the revision.
+        """
+        while keys:
+            count = len(keys)
+            if sum(map(len, keys)) > RANGE_SLICE_BYTES:
+                count = bisect_left(list(accumulate(map(len, keys))), RANGE_SLICE_BYTES) + 1
+            some, keys = keys[:count], keys[count:]
+            self._check_compacted(revision)
+            states, changed = self._index.states_at(some, revision)
+            places = iter(changed)
+            for batch in self._records(self._positions([some[place] for place in changed], revision), revision):
+                for _, create, mod, version, lease, _ in map(decode_record, batch):
+                    states[next(places)] = pack_state((mod, 0, create, version, lease))
+                if not batch:
+                    yield []
+            yield KeyStates(some, b"".join(states))
+            if keys:
+                yield []
+
+    def _records(self, positions: Sequence[Position], revision: int) -> Iterator[list[bytes]]:
         """Yield the records at `positions`, with a pause after each `RANGE_SLICE_BYTES`."""
         begin, at_once = 0, _READ_RECORDS // 8
         while begin < len(positions):
@@ -216,7 +266,7 @@ class RangeReader:
                 batch += read
                 begin += len(read)
                 left -= size
-            yield [encode_record(*decode_record(one)[:5], b"") for one in batch] if keys_only else batch
+            yield batch
             if left <= 0:
                 yield []
 

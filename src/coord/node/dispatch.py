@@ -19,7 +19,7 @@ from coord.errors import ApiError, InvalidArgument, Unimplemented
 from coord.limits import PEER_SEND_BUFFER_HIGH_BYTES, READ_SMALL_BYTES, REPLY_BYTES_MAX, REQUEST_TIMEOUT_MS_MAX
 from coord.mvcc.auth.store import AuthStore
 from coord.mvcc.machine import StateMachine
-from coord.mvcc.ranges import encode_range
+from coord.mvcc.ranges import encode_range, is_in_key_order
 from coord.mvcc.slicing import SliceBudget
 from coord.node.clients.logins import Logins
 from coord.node.clients.outbox import Outbox
@@ -44,6 +44,7 @@ from coord.protocol.requests import SHAPES, Privilege, check_request
 
 _Handler = Callable[[Sink, int, float, list[Any]], None]
 _RANGE: Final = Method.RANGE
+_VIEW_KEYS: Final = 100
 _WITHOUT_LOGIN: Final = frozenset(int(method) for method in Method if SHAPES[method].privilege is Privilege.ANYBODY)
 """Methods of requests that need no user."""
 _AUTH_READS: Final = (Method.AUTH_STATUS, Method.USER_LIST, Method.USER_GET, Method.ROLE_LIST, Method.ROLE_GET)
@@ -140,13 +141,28 @@ class Dispatcher:
         record = self.machine.get(key)
         return encode_range(([], False, 0) if record is None else ([record], False, 1))
 
-    def _serve_range(self, sink: Sink, request_id: int, request: RangeRequest) -> bytes | Steps:
+    def _serve_range(self, sink: Sink, request_id: int, request: RangeRequest) -> bytes | Steps | None:
+        if not isinstance(sink, SlicedSink) or not sink.takes_view(request_id):
+            return self._get(request.key) if request.is_plain_get else self.reader.range(request)
+        size_bytes = len(request.key) + len(request.range_end)
+        is_streamed = sink.streams(request_id)
+        if is_streamed or self._has_many_keys(request):
+            self.reader.ranges_served += 1
+            view = self.reader.views.open(self.machine.revision, [request], None, size_bytes)
+            view.holds_compaction = not is_streamed
+            sink.reply_from(request_id, view)
+            return None
         if request.is_plain_get:
             return self._get(request.key)
-        steps = self.reader.range(request)
-        if isinstance(sink, SlicedSink) and sink.takes_view(request_id):
-            return self._from_view(sink, request_id, steps, request, len(request.key) + len(request.range_end))
-        return steps
+        return self._from_view(sink, request_id, self.reader.range(request), request, size_bytes)
+
+    def _has_many_keys(self, request: RangeRequest) -> bool:
+        """Return True if a view is faster than a reply, which the gateway would decode again."""
+        if not request.range_end or request.count_only or request.has_filter or 0 < request.limit < _VIEW_KEYS:
+            return False
+        return (
+            is_in_key_order(request) and len(self.machine.index.keys.slice(*request.interval, _VIEW_KEYS)) == _VIEW_KEYS
+        )
 
     def _from_view(
         self, sink: SlicedSink, request_id: int, steps: Steps, request: RangeRequest | list[Any], size_bytes: int

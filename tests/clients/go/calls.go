@@ -3,9 +3,12 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
+	"strings"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/client/v3"
+	"google.golang.org/protobuf/proto"
 )
 
 func keys(ctx context.Context, client *clientv3.Client) {
@@ -39,6 +42,37 @@ func keys(ctx context.Context, client *clientv3.Client) {
 	gone, err := client.Delete(ctx, "keys/", clientv3.WithPrefix(), clientv3.WithPrevKV())
 	must(err)
 	check(gone.Deleted == 3 && len(gone.PrevKvs) == 3, "a prefix is deleted", gone)
+}
+
+func streams(ctx context.Context, client *clientv3.Client) {
+	const count = 150
+	for number := range count {
+		_, err := client.Put(ctx, fmt.Sprintf("streams/%03d", number), strings.Repeat("v", 30*number))
+		must(err)
+	}
+	streamed := func(options ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+		chunks, err := client.GetStream(ctx, "streams/", options...)
+		must(err)
+		return clientv3.GetStreamToGetResponse(chunks)
+	}
+	prefix := clientv3.WithPrefix()
+	for _, option := range []clientv3.OpOption{
+		prefix, clientv3.WithLimit(25), clientv3.WithKeysOnly(), clientv3.WithCountOnly(),
+	} {
+		whole, err := client.Get(ctx, "streams/", prefix, option)
+		must(err)
+		merged, err := streamed(prefix, option)
+		must(err)
+		check(merged.Count == count && merged.More == whole.More && len(merged.Kvs) == len(whole.Kvs) &&
+			merged.Header.Revision == whole.Header.Revision, "a stream ends as a range does", merged.Header, merged.Count)
+		for place, pair := range merged.Kvs {
+			check(proto.Equal(pair, whole.Kvs[place]) && pair.Version == 1, "a stream has the pairs of a range", pair)
+		}
+	}
+	_, err := streamed(prefix, clientv3.WithRev(1))
+	check(errors.Is(err, rpctypes.ErrCompacted), "a stream of a compacted revision is refused", err)
+	_, err = client.Delete(ctx, "streams/", prefix)
+	must(err)
 }
 
 func transactions(ctx context.Context, client *clientv3.Client) {

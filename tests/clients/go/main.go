@@ -24,7 +24,7 @@ func main() {
 		name string
 		run  func(context.Context, *clientv3.Client)
 	}{
-		{"keys", keys}, {"transactions", transactions}, {"watches", watches}, {"leases", leases},
+		{"keys", keys}, {"range stream", streams}, {"transactions", transactions}, {"watches", watches}, {"leases", leases},
 		{"members", members}, {"session and mutex", mutexes}, {"election", elections}, {"STM", memory},
 		{"namespace", namespaces}, {"ordering", orderings}, {"leasing", leasings}, {"mirror", mirrors},
 		{"naming", namings}, {"failovers", failovers},

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from typing import Any, ClassVar, Protocol
 
 from coord.errors import DecodeError
@@ -48,6 +48,9 @@ class Encoding(Protocol):
 
     def items(self, name: str, place: int, items: Sequence[Any]) -> bytes:
         """Encode some items of a repeated field."""
+
+    def pairs(self, records: Iterable[bytes]) -> bytes:
+        """Encode some items of a `RangeResponse`'s `kvs`, from records as they are stored."""
 
     def around_items(self, field: Field) -> tuple[bytes, bytes]:
         """Return what stands before and after all items of a repeated field."""

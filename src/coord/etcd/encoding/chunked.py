@@ -11,12 +11,12 @@ from typing import Any, Final
 
 from attrs import define, field, frozen
 
-from coord.codec import decode_trusted, head_at
+from coord.codec import head_at
 from coord.etcd.encoding.base import Encoding
 from coord.etcd.encoding.schema import MESSAGES, Field
 from coord.etcd.services.unary import key_value
 from coord.limits import RANGE_SLICE_BYTES
-from coord.mvcc.ranges import RangeSlices
+from coord.mvcc.ranges import Batch, RangeSlices
 from coord.mvcc.txn import Plan
 from coord.node.reads.views import View
 from coord.protocol.ops import Op
@@ -39,7 +39,9 @@ class _Nested:
 class _Repeated:
     """A repeated field, as lists of items and as single messages. An empty list is a pause."""
 
-    batches: Iterable[list[Any] | _Nested]
+    batches: Iterable[list[Any] | Batch | _Nested]
+    are_records: bool = False
+    """True if the items are records as they are stored."""
 
 
 @define
@@ -99,8 +101,10 @@ class ChunkedEncoder:
             before, after = encoding.separator, closing
             if isinstance(batch, _Nested):
                 yield from self._nested(spec, batch)
+            elif value.are_records:
+                yield self._counted(encoding.pairs(batch))
             else:
-                yield self._counted(encoding.items(name, place, batch))
+                yield self._counted(encoding.items(name, place, list(batch)))
         yield self._counted(after)
 
     def _nested(self, spec: Field, value: _Nested) -> Iterator[Chunk]:
@@ -162,10 +166,10 @@ def values_of_view(view: View) -> Values:
 def _range_of(slices: RangeSlices) -> Values:
     ending: list[Any] = []
 
-    def records() -> Iterator[list[bytes]]:
+    def records() -> Iterator[Batch]:
         ending.extend((yield from slices))
 
-    yield _Repeated([key_value(decode_trusted(record)) for record in batch] for batch in records())
+    yield _Repeated(records(), are_records=True)
     yield from ending
 
 

@@ -8,13 +8,14 @@ from __future__ import annotations
 import re
 from base64 import b64encode, urlsafe_b64decode
 from binascii import Error as Base64Error
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from functools import cache
 from typing import Any, ClassVar, Final
 
 import orjson
 from attrs import define, frozen
 
+from coord.codec import decode_trusted
 from coord.errors import DecodeError
 from coord.etcd.encoding.protobuf import Message
 from coord.etcd.encoding.request_limits import DEPTH_MAX, FIELDS_AT_ONCE, Todo, check_counts, in_steps, too_deep
@@ -82,6 +83,9 @@ class JsonEncoding:
 
     def items(self, name: str, place: int, items: Sequence[Any]) -> bytes:
         return orjson.dumps(list(map(_to_json(MESSAGES[name][place].type), items)))[1:-1]
+
+    def pairs(self, records: Iterable[bytes]) -> bytes:
+        return self.items("RangeResponse", 1, [key_value(decode_trusted(record)) for record in records])
 
     def around_items(self, field: Field) -> tuple[bytes, bytes]:
         return b'"%b":[' % field.name.encode(), b"]"

@@ -13,8 +13,10 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from attrs import define, frozen
 
 from coord.errors import DecodeError
+from coord.etcd.encoding.pairs import write_pairs
 from coord.etcd.encoding.request_limits import DEPTH_MAX, FIELDS_AT_ONCE, Todo, in_steps, too_deep
 from coord.etcd.encoding.schema import ENUMS, MESSAGES, Field
+from coord.etcd.encoding.varint import varint
 from coord.etcd.status import INTERNAL
 
 if TYPE_CHECKING:
@@ -34,27 +36,6 @@ _UINT64: Final = 1 << 64
 _INT64: Final = 1 << 63
 _DEFAULTS: Final[dict[str, Any]] = {"bytes": b"", "string": "", "bool": False}
 _SIGNED: Final = frozenset(("int64", "int32", *ENUMS))
-
-
-def varint(value: int) -> bytes:
-    """Return an encoded integer. A negative one takes ten bytes."""
-    if 0 <= value < 0x80:
-        return _SMALL[value]
-    # Most revisions and lengths, without a loop.
-    if 0 <= value < 0x4000:
-        return bytes((value & 0x7F | 0x80, value >> 7))
-    if 0 <= value < 0x200000:
-        return bytes((value & 0x7F | 0x80, value >> 7 & 0x7F | 0x80, value >> 14))
-    value &= _UINT64 - 1
-    parts = bytearray()
-    while value >= 0x80:
-        parts.append(value & 0x7F | 0x80)
-        value >>= 7
-    parts.append(value)
-    return bytes(parts)
-
-
-_SMALL: Final = tuple(bytes((value,)) for value in range(0x80))
 
 
 def _read_varint(data: bytes, place: int) -> tuple[int, int]:
@@ -341,6 +322,7 @@ class ProtobufEncoding:
     read = staticmethod(read)
     read_in_steps = staticmethod(read_in_steps)
     write = staticmethod(write)
+    pairs = staticmethod(write_pairs)
 
     def decode_error_status(self, error: DecodeError) -> tuple[int, str]:
         """See `Encoding`. The text is that of Go's servers."""

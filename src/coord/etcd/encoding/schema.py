@@ -35,6 +35,7 @@ RangeRequest key:bytes range_end:bytes limit:int64 revision:int64 sort_order:Sor
     serializable:bool keys_only:bool count_only:bool min_mod_revision:int64 max_mod_revision:int64
     min_create_revision:int64 max_create_revision:int64
 RangeResponse header:ResponseHeader kvs:KeyValue* more:bool count:int64
+RangeStreamResponse range_response:RangeResponse
 PutRequest key:bytes value:bytes lease:int64 prev_kv:bool ignore_value:bool ignore_lease:bool
 PutResponse header:ResponseHeader prev_kv:KeyValue
 DeleteRangeRequest key:bytes range_end:bytes prev_kv:bool

@@ -8,7 +8,8 @@ from typing import Final
 
 from coord.codec import decode_trusted
 from coord.errors import DecodeError
-from coord.etcd.encoding.protobuf import read, varint
+from coord.etcd.encoding.protobuf import read
+from coord.etcd.encoding.varint import varint
 from coord.mvcc.records import encode_record, encode_tombstone
 
 _ROW: Final = Struct(">QcQ")

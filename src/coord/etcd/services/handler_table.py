@@ -10,7 +10,7 @@ from functools import cache
 from typing import Final
 
 from coord.etcd.encoding.descriptors import File, Method, files_of
-from coord.etcd.services import auth, concurrency, health, lease, maintenance, reflection, watch
+from coord.etcd.services import auth, concurrency, health, lease, maintenance, range_stream, reflection, watch
 from coord.etcd.services.handler import StreamHandler
 from coord.etcd.services.unary import UNARY_CALLS
 
@@ -31,6 +31,7 @@ class _Reflection(reflection.Reflection):
 
 
 HANDLERS: Final[Mapping[str, type[StreamHandler]]] = {
+    "/etcdserverpb.KV/RangeStream": range_stream.RangeStream,
     "/etcdserverpb.Watch/Watch": watch.WatchStream,
     "/etcdserverpb.Lease/LeaseKeepAlive": lease.KeepAlive,
     "/etcdserverpb.Maintenance/Defragment": maintenance.Defragment,

@@ -37,6 +37,8 @@ class View:
     """The lowest revision that is read."""
     error: ApiError | None = None
     """Why nothing can be read any more."""
+    holds_compaction: bool = True
+    """False for a stream. As in etcd, it fails as soon as its revision is compacted."""
 
     @property
     def is_readable(self) -> bool:
@@ -56,6 +58,8 @@ class View:
         """Raise `ApiError` if records of the view may be gone."""
         if self.error is not None:
             raise self.error
+        if not self.holds_compaction and self.oldest < self.views.machine.compact_revision:
+            raise errors.compacted(self.views.machine.compact_revision)
 
     def close(self) -> None:
         """Stop holding up compaction."""
@@ -70,6 +74,10 @@ class SlicedSink(ABC):
     @abstractmethod
     def takes_view(self, request_id: int) -> bool:
         """Return True if this request may be answered by a view."""
+
+    def streams(self, request_id: int) -> bool:
+        """Return True if this range is sent in chunks. It is always answered by a view."""
+        return False
 
     @abstractmethod
     def reply_from(self, request_id: int, view: View) -> None:
@@ -115,7 +123,7 @@ class Views:
         """
         if revision != self._held_revision:
             self._held_revision, self._held_until = revision, self.clock() + COMPACTION_HELD_S_MAX
-        older = [view for view in self.open_views if view.oldest < revision]
+        older = [view for view in self.open_views if view.holds_compaction and view.oldest < revision]
         if older and self.clock() < self._held_until:
             return True
         self._fail(older, errors.compacted(revision))

@@ -1,0 +1,38 @@
+"""The fast encoders of pairs agree with Google's library."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+from google.protobuf.message_factory import GetMessageClass
+
+from coord.codec import encode
+from coord.etcd.encoding.pairs import write_pairs
+from coord.etcd.encoding.protobuf import write
+from coord.mvcc.key_index import KeyStates, pack_state
+
+from .test_protobuf import POOL
+
+RESPONSE = GetMessageClass(POOL.FindMessageTypeByName("etcdserverpb.RangeResponse"))
+
+
+@pytest.mark.parametrize("has_leases", [False, True])
+def test_pairs_with_numbers_and_keys_of_every_width(has_leases: bool) -> None:
+    rng = random.Random(1)
+    for bits in range(1, 64):
+        rows = [
+            (rng.randbytes(length), *(rng.getrandbits(rng.choice((bits, 3))) or 1 for _ in range(4)))
+            for length in (1, 100, 127, 128, 20_000, 100)
+        ]
+        rows = [(*row[:4], row[4] if has_leases and place % 2 else 0) for place, row in enumerate(rows)]
+        values = [bytes(length) for length in (0, 1, 127, 128, 0, 20_000)]
+        records = [encode([*row, value]) for row, value in zip(rows, values, strict=True)]
+        whole = [[*row[:4], value, row[4]] for row, value in zip(rows, values, strict=True)]
+        assert write_pairs(records) == write("RangeResponse", [None, whole, False, 0])
+
+        states = [pack_state((mod, 7, create, version, lease)) for _, create, mod, version, lease in rows]
+        keys = KeyStates([row[0] for row in rows], b"".join(states))
+        plain = write("RangeResponse", [None, [[*row[:4], b"", row[4]] for row in rows], False, 0])
+        assert RESPONSE.FromString(write_pairs(keys)) == RESPONSE.FromString(plain)
+        assert RESPONSE.FromString(write_pairs(keys[:2]) + write_pairs(keys[2:])) == RESPONSE.FromString(plain)
