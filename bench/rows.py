@@ -25,6 +25,8 @@ class Row:
     """etcd's client loads coord too."""
     warm_up_s: float = 0.0
     """How long callers of puts and gets run before they are measured."""
+    has_own_keys: bool = False
+    """The first load creates keys for this row, and so is not measured."""
 
     @property
     def is_gap(self) -> bool:
@@ -59,6 +61,10 @@ ROWS = (
     Row("grpc-get-100-100", "get", 100, 100, 1.0, 1.5, is_grpc=True),
     Row("grpc-get-10-1000", "get", 10, 1000, 1.5, 3.0, is_grpc=True),
     Row("grpc-watch", "watch", 1, 100, 0.7, 1.5, is_grpc=True),
+    Row("k8s-list", "k8s-list", 1, 1, 0.8, 1.2, is_grpc=True, has_own_keys=True),
+    Row("keys-only", "keys-only", 1, 1, 0.7, 1.2, is_grpc=True, has_own_keys=True),
+    # This row is the last, because it leaves a large store behind.
+    Row("k8s-create", "k8s-create", 3, 30, 1.0, 1.5, is_grpc=True),
 )
 
 BEYOND = (

@@ -218,6 +218,8 @@ def percentile(values: Iterable[float], part: float) -> float:
 def measure(row: Row, coord: ClusterSide, etcd: ClusterSide, options: argparse.Namespace) -> Result:
     result = Result(row, [], [])
     run = fail_over if row.is_gap else load
+    for side in (etcd, coord) if row.has_own_keys else ():
+        load(side, row, options)
     for pair in range(options.pairs):
         for side, samples in ((etcd, result.theirs), (coord, result.ours)):
             sample = run(side, row, options)
