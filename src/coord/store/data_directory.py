@@ -36,6 +36,8 @@ _PART: Final = ".part"
 LOCK_NAME: Final = "lock"
 LOST_AND_FOUND: Final = "lost+found"
 """Exists in the root of some file systems. One may be mounted here for this member alone."""
+OF_OTHERS: Final = frozenset((LOST_AND_FOUND, "config", "name", "member_id", "new_member_envs"))
+"""What a directory may hold and still count as empty. k3s and Bitnami write these files before they start a member."""
 LOG_NAME: Final = "wal"
 STORE_NAME: Final = "store"
 RESTORED_PART: Final = "restore.part"
@@ -241,7 +243,7 @@ def read_data_directory(disk: Disk, path: Path) -> tuple[Identity, PeerHistory]:
 
 def _read_identity(disk: Disk, path: Path, knows: int) -> Identity | None:
     if not disk.exists(path / IDENTITY_NAME):
-        others = [name for name in disk.list(path) if name not in (LOCK_NAME, IDENTITY_NAME + _PART, LOST_AND_FOUND)]
+        others = [name for name in disk.list(path) if name not in (LOCK_NAME, IDENTITY_NAME + _PART, *OF_OTHERS)]
         if RESTORED_PART in others:
             raise DataDirError(f"a restore to {path} still runs, or was interrupted: wait for it, or run it again")
         if others:

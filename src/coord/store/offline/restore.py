@@ -28,6 +28,7 @@ from coord.store.data_directory import (
     LOCK_NAME,
     LOG_NAME,
     LOST_AND_FOUND,
+    OF_OTHERS,
     RESTORED_PART,
     STORE_NAME,
     DataDirectory,
@@ -153,7 +154,7 @@ def check_free(disk: Disk, path: Path) -> None:
     """Raise `DataDirError` if a restore cannot make the directory `path`."""
     if not disk.exists(path):
         return
-    names = set(disk.list(path)) - {LOST_AND_FOUND} if path.is_dir() else {path.name}
+    names = set(disk.list(path)) - OF_OTHERS if path.is_dir() else {path.name}
     if names and not (RESTORED_PART in names and names <= _LEFTOVERS):
         raise DataDirError(
             f"{path} is not empty, and a restore makes a new data directory: choose another --data-dir. To replace one "
