@@ -1,17 +1,20 @@
-"""Clients whose DNS server is slow or silent."""
+"""Clients whose DNS server is slow or silent, and names with several addresses."""
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from random import Random
 
 import pytest
 import trio
 
 import coord
+from coord.client.endpoints import Rotation, parse_endpoints
 from coord.errors import ConnectionFailed
 
 from .fake_node import FakeNode
@@ -91,3 +94,82 @@ def test_a_silent_dns_server_does_not_block_the_trio_client(asked: list[object])
     with pytest.raises(ConnectionFailed):
         trio.run(fail)
     assert time.monotonic() - began < SOON_S
+
+
+@pytest.fixture
+def ports(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """Let the name `all.example` stand for these ports on this machine, as if each were an address."""
+    real, found = socket.getaddrinfo, list[int]()
+
+    def look_up(host: str, port: int, **options: int) -> object:
+        if host != "all.example":
+            return real(host, port, **options)
+        return [row for each in found for row in real("127.0.0.1", each, **options)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    return found
+
+
+def put_blocking(seed: int) -> None:
+    with coord.connect_sync("all.example:1", random=Random(seed), timeout=20) as client:
+        client.put("k", b"v")
+        assert client.endpoints == ["all.example:1"]
+
+
+async def put_async(seed: int) -> None:
+    async with coord.connect("all.example:1", random=Random(seed), timeout=20) as client:
+        await client.put("k", b"v")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "put",
+    [put_blocking, lambda seed: trio.run(put_async, seed), lambda seed: asyncio.run(put_async(seed))],
+    ids=["blocking", "trio", "asyncio"],
+)
+def test_a_member_that_hangs_does_not_hide_the_other_addresses_of_its_name(
+    ports: list[int], put: Callable[[int], None]
+) -> None:
+    # The kernel accepts connections for a process that hangs.
+    with socket.create_server(("127.0.0.1", 0)) as hanging, listening(FakeNode()) as (listener,):
+        ports += [hanging.getsockname()[1], listener.port]
+        for seed in range(2):
+            put(seed)
+
+
+@pytest.mark.slow
+def test_a_client_follows_its_name_to_new_addresses(ports: list[int]) -> None:
+    node = FakeNode()
+    with listening(node) as (new,), ExitStack() as old_life:
+        ports.append(old_life.enter_context(listening(node))[0].port)
+        with coord.connect_sync("all.example:1", timeout=20) as client:
+            client.put("k", b"v")
+            ports[:] = [new.port]
+            old_life.close()
+            assert client.get("k") is not None
+
+
+def test_addresses_replace_their_name_and_those_that_are_gone_are_forgotten() -> None:
+    name, other = parse_endpoints("all.example:1,10.0.0.9:1")
+    rotation = Rotation([name, other], Random(0))
+    rotation.resolved(name, {("10.0.0.1", 1), ("10.0.0.2", 1)})
+    first, second = sorted(rotation.targets_of(name), key=lambda target: target.description)
+    assert {rotation.next_endpoint() for _ in range(3)} == {first, second, other}
+
+    rotation.failed(first, "refused")
+    assert "all.example:1 at 10.0.0.1: refused" in rotation.explain()
+    rotation.failed(second, "refused")
+    assert rotation.explain() == "all.example:1: refused; 10.0.0.9:1: not tried yet"
+
+    rotation.resolved(name, {("10.0.0.2", 1)})
+    assert rotation.targets == [second, other]
+    assert list(rotation.failures) == [second]
+
+
+def test_two_addresses_of_one_member_are_no_standby_for_each_other() -> None:
+    (name,) = parse_endpoints("all.example:1")
+    rotation = Rotation([name], Random(0))
+    rotation.resolved(name, {("10.0.0.1", 1), ("fd00::1", 1), ("10.0.0.2", 1)})
+    for target, member_id in zip(rotation.targets, (7, 7, 8), strict=True):
+        rotation.reached(target, member_id)
+    assert rotation.same_member(rotation.targets[0]) == rotation.targets[:2]

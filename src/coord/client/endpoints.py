@@ -8,7 +8,7 @@ from collections.abc import Collection, Sequence
 from random import Random
 from typing import Final
 
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 
 from coord.client.log import LOG
 from coord.transport.resolver import is_resolving
@@ -38,10 +38,22 @@ class Endpoint:
     host: str
     port: int
     is_tls: bool = False
+    address: tuple[str, int] | None = None
+    """One address of the name `host`. The certificate and the `Host` header are still those of the name."""
 
     def __str__(self) -> str:
         host = f"[{self.host}]" if ":" in self.host else self.host
         return f"{host}:{self.port}"
+
+    @property
+    def given(self) -> Endpoint:
+        """The endpoint as the program gave it."""
+        return self if self.address is None else evolve(self, address=None)
+
+    @property
+    def description(self) -> str:
+        """The endpoint with its address, for the log."""
+        return str(self) if self.address is None else f"{self} at {self.address[0]}"
 
 
 def parse_endpoint(text: str) -> Endpoint:
@@ -114,7 +126,10 @@ class Rotation:
     """
 
     endpoints: list[Endpoint]
+    """As the program gave them."""
     random: Random
+    targets: list[Endpoint] = field(init=False)
+    """What is dialed: the endpoints, with each name that was looked up replaced by its addresses."""
     failures: dict[Endpoint, str] = field(factory=dict)
     """Why the last try of each endpoint failed. An endpoint that was reached since is not in it."""
     leader_id: int = 0
@@ -126,7 +141,32 @@ class Rotation:
     _failed_in_row: int = 0
 
     def __attrs_post_init__(self) -> None:
-        self._next = self.random.randrange(len(self.endpoints))
+        self.targets = list(self.endpoints)
+        self._next = self.random.randrange(len(self.targets))
+
+    def targets_of(self, given: Endpoint) -> list[Endpoint]:
+        """Return what is dialed for an endpoint that the program gave."""
+        return [target for target in self.targets if target.given == given]
+
+    def resolved(self, given: Endpoint, addresses: Collection[tuple[str, int]]) -> None:
+        """Note the addresses that a name has now. Each is an endpoint, because each may be another member."""
+        known = [target for target in self.targets_of(given) if target.address in addresses]
+        # Name servers may give all clients the same order.
+        new = [evolve(given, address=address) for address in self.random.sample(sorted(addresses), len(addresses))]
+        own = list(dict.fromkeys((*known, *new)))
+        self.targets = [target for one in self.endpoints for target in (own if one == given else self.targets_of(one))]
+        for table in (self.failures, self._not_ready, self._members):
+            for gone in table.keys() - self.targets:
+                del table[gone]
+
+    def same_member(self, endpoint: Endpoint) -> list[Endpoint]:
+        """Return the addresses of an endpoint's name that reach its member, such as those of both families."""
+        member_id = self._members.get(endpoint)
+        return [one for one in self.targets_of(endpoint.given) if member_id and self._members.get(one) == member_id]
+
+    def has_failed(self, endpoint: Endpoint) -> bool:
+        """Return whether the last try of `endpoint` that has ended was in vain."""
+        return self.failures.get(endpoint, _NO_ANSWER) != _NO_ANSWER
 
     def next_endpoint(self, avoid: Collection[Endpoint] = ()) -> Endpoint:
         """Return the endpoint to try now. One of `avoid` is used only if there is no other."""
@@ -134,8 +174,8 @@ class Rotation:
             for endpoint, member_id in tuple(self._members.items()):
                 if member_id == self.leader_id and endpoint not in avoid:
                     return endpoint
-        for _ in self.endpoints:
-            endpoint = self.endpoints[self._next % len(self.endpoints)]
+        for _ in self.targets:
+            endpoint = self.targets[self._next % len(self.targets)]
             self._next += 1
             if endpoint not in avoid:
                 break
@@ -153,14 +193,14 @@ class Rotation:
         """Return the leader's endpoint, or one whose member is not known yet. None if no leader is known."""
         if not self.leader_id:
             return None
-        leading = (endpoint for endpoint in self.endpoints if self.is_leader(endpoint))
-        unknown = (endpoint for endpoint in self.endpoints if endpoint not in self._members)
+        leading = (endpoint for endpoint in self.targets if self.is_leader(endpoint))
+        unknown = (endpoint for endpoint in self.targets if endpoint not in self._members)
         return next(leading, None) or next(unknown, None)
 
     def reached(self, endpoint: Endpoint, member_id: int) -> None:
         """Note that `endpoint` answered, as `member_id`."""
         level = logging.WARNING if self.rounds else logging.INFO
-        LOG.log(level, "connected to %s", endpoint)
+        LOG.log(level, "connected to %s", endpoint.description)
         self._members[endpoint] = member_id
         self.failures.pop(endpoint, None)
         self._not_ready.clear()
@@ -176,8 +216,8 @@ class Rotation:
         if not is_standby:
             self._failed_in_row += 1
         if not self.is_closed:
-            LOG.info("%s cannot be used: %s", endpoint, reason)
-            if not is_standby and self._failed_in_row == len(self.endpoints):
+            LOG.info("%s cannot be used: %s", endpoint.description, reason)
+            if not is_standby and self._failed_in_row == len(self.targets):
                 LOG.warning("no endpoint can be reached; the client goes on trying: %s", self.explain())
 
     def not_ready(self, endpoint: Endpoint, reason: str) -> None:
@@ -192,7 +232,7 @@ class Rotation:
     @property
     def rounds(self) -> int:
         """How often all endpoints have failed since one was last reached."""
-        return self._failed_in_row // len(self.endpoints)
+        return self._failed_in_row // len(self.targets)
 
     def pause_s(self) -> float:
         """Return the pause before the next try. It is 0 until each endpoint was tried once.
@@ -205,10 +245,16 @@ class Rotation:
 
     def explain(self) -> str:
         """Return a line that names each endpoint, and why it cannot be used."""
-        return "; ".join(f"{endpoint}: {self._why(endpoint)}" for endpoint in self.endpoints)
+        parts = []
+        for given in self.endpoints:
+            reasons = {target.description: self._why(target) for target in self.targets_of(given)}
+            if len(distinct := set(reasons.values())) == 1:
+                reasons = {str(given): distinct.pop()}
+            parts += [f"{where}: {why}" for where, why in reasons.items()]
+        return "; ".join(parts)
 
     def _why(self, endpoint: Endpoint) -> str:
         why = self.failures.get(endpoint, "not tried yet")
-        if why == _NO_ANSWER and is_resolving(endpoint.host, endpoint.port):
+        if why == _NO_ANSWER and endpoint.address is None and is_resolving(endpoint.host, endpoint.port):
             return f"{why} from the name server"
         return why

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from attrs import define, field
@@ -18,6 +19,8 @@ from coord.protocol.cluster_ids import is_successor
 from coord.protocol.ops import SUBPROTOCOL, Method
 from coord.runtime.loop import Event, Nursery
 from coord.transport.link import CLOSE_TRY_LATER, Link, LinkClosed, LinkFailed
+from coord.transport.resolver import address_of, numeric
+from coord.transport.tcp import resolve
 from coord.transport.websocket.dial import open_link
 
 if TYPE_CHECKING:
@@ -46,6 +49,7 @@ async def dial_websocket(endpoint: Endpoint, timeout: float, tls: Tls | None = N
         timeout=timeout,
         max_message_bytes=SERVER_MESSAGE_BYTES_MAX,
         tls=tls,
+        address=endpoint.address,
     )
 
 
@@ -69,6 +73,9 @@ class Reconnector:
     """Set by the first connection, or when it is refused."""
     _tls_failures: set[Endpoint] = field(factory=set)
     """The endpoints at which a certificate was wrong or missing."""
+    _refreshing: set[Endpoint] = field(factory=set)
+    """The names whose addresses are being looked up again."""
+    _has_standby_task: bool = False
 
     def start(self) -> None:
         """Start all tasks of the client."""
@@ -77,7 +84,11 @@ class Reconnector:
         self.nursery.start_soon(self._keep_active)
         if self.driver.core.credentials.user:
             self.nursery.start_soon(self._refresh_token)
-        if len(self.driver.core.rotation.endpoints) > 1:
+        self._start_standby()
+
+    def _start_standby(self) -> None:
+        if not self._has_standby_task and len(self.driver.core.rotation.targets) > 1:
+            self._has_standby_task = True
             self.nursery.start_soon(self._keep_standby)
 
     async def _keep_active(self) -> None:
@@ -103,9 +114,13 @@ class Reconnector:
         async with self.driver.loop.nursery() as nursery:
 
             async def attempt(endpoint: Endpoint) -> None:
-                if await self._open(endpoint, HANDSHAKE_TIMEOUT_S, is_standby=False):
-                    nursery.cancel_scope.cancel()
+                target = await self._target_of(endpoint, HANDSHAKE_TIMEOUT_S, is_standby=False)
                 dialing.discard(endpoint)
+                if target is not None and target not in dialing:
+                    dialing.add(target)
+                    if await self._open(target, HANDSHAKE_TIMEOUT_S, is_standby=False):
+                        nursery.cancel_scope.cancel()
+                    dialing.discard(target)
                 attempt_ended.set()
 
             # The standby's task may be the first to find a connection that can take over.
@@ -134,10 +149,46 @@ class Reconnector:
                 await driver.changed.park()
                 continue
             used = {core.active.endpoint} if standby is None else {core.active.endpoint, standby.endpoint}
+            used.update(core.rotation.same_member(core.active.endpoint))
             endpoint = leading or core.rotation.next_endpoint(used)
-            is_used = endpoint not in used and await self._open(endpoint, STANDBY_DIAL_TIMEOUT_S, is_standby=True)
+            target = None
+            if endpoint not in used:
+                target = await self._target_of(endpoint, STANDBY_DIAL_TIMEOUT_S, is_standby=True)
+            is_used = target is not None and await self._open(target, STANDBY_DIAL_TIMEOUT_S, is_standby=True)
             if not is_used or (standby is not None and driver.seeks_leader):
                 await self.driver.loop.sleep(STANDBY_RETRY_S * core.rotation.random.uniform(0.5, 1.5))
+
+    async def _target_of(self, endpoint: Endpoint, timeout: float, *, is_standby: bool) -> Endpoint | None:
+        """Return what to dial for an endpoint: for a name, one of its addresses. None if the lookup has failed."""
+        rotation, given = self.driver.core.rotation, endpoint.given
+        # A simulated network has names of its own.
+        if getattr(self.dial, "func", self.dial) is not dial_websocket or address_of(given.host, given.port):
+            return endpoint
+        if endpoint.address is not None:
+            # The known addresses are dialed meanwhile, so a name server that fails causes no outage.
+            if given not in self._refreshing:
+                self._refreshing.add(given)
+                self.nursery.start_soon(self._refresh, given)
+            return endpoint
+        rotation.dialing(given)
+        why = f"no answer from the name server within {timeout:g} s"
+        try:
+            with self.driver.loop.within(timeout):
+                await self._look_up(given)
+                return rotation.targets_of(given)[0]
+        except OSError as error:
+            why = error.strerror or str(error)
+        rotation.failed(given, why, is_standby=is_standby)
+        return None
+
+    async def _refresh(self, given: Endpoint) -> None:
+        with suppress(OSError):
+            await self._look_up(given)
+        self._refreshing.discard(given)
+
+    async def _look_up(self, given: Endpoint) -> None:
+        self.driver.core.rotation.resolved(given, set(map(numeric, await resolve(given.host, given.port))))
+        self._start_standby()
 
     async def _open(self, endpoint: Endpoint, timeout: float, *, is_standby: bool) -> bool:
         core, rotation = self.driver.core, self.driver.core.rotation
@@ -149,7 +200,8 @@ class Reconnector:
         except LinkFailed as error:
             rotation.failed(endpoint, str(error).removeprefix(f"{endpoint}: "), is_standby=is_standby)
             if error.is_certificate_error or error.status == _FORBIDDEN:
-                self._note_tls_failure(endpoint)
+                self._tls_failures.add(endpoint.given)
+            self._check_tls_failures()
             return False
         is_kept = False
         try:
@@ -169,11 +221,11 @@ class Reconnector:
                 link.abort()
         return is_kept
 
-    def _note_tls_failure(self, endpoint: Endpoint) -> None:
+    def _check_tls_failures(self) -> None:
         """Fail a new client at once if TLS fails at all endpoints. One that has worked waits for new certificates."""
         rotation = self.driver.core.rotation
-        self._tls_failures.add(endpoint)
-        if len(self._tls_failures) == len(rotation.endpoints) and not self.connected.is_set():
+        is_everywhere = len(self._tls_failures) == len(rotation.endpoints)
+        if is_everywhere and not self.connected.is_set() and all(map(rotation.has_failed, rotation.targets)):
             self._refuse(ConnectionFailed(f"no endpoint reached: {rotation.explain()}"))
 
     def _refuse(self, error: CoordError) -> None:
@@ -209,11 +261,18 @@ class Reconnector:
         core.rotation.reached(connection.endpoint, hello.member_id)
         channel = self.driver.opened(connection, link)
         self.nursery.start_soon(self.driver.read, channel, messages[1:])
-        if self.driver.assign_role(connection):
+        if not self._is_redundant(connection) and self.driver.assign_role(connection):
             self.connected.set()
         else:
             link.close()
         return True
+
+    def _is_redundant(self, connection: Connection) -> bool:
+        """Return whether the active connection reaches the same member by another address. Both would fail together."""
+        active, rotation = self.driver.core.active, self.driver.core.rotation
+        if active is None or active.is_degraded or active.endpoint == connection.endpoint:
+            return False
+        return connection.endpoint in rotation.same_member(active.endpoint)
 
     async def _log_in(self, link: Link, hello: protocol.ServerHello, timeout: float) -> list[bytes]:
         """Authenticate, and return the messages from the answer on.

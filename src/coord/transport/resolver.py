@@ -44,6 +44,12 @@ def address_of(host: str, port: int) -> Addresses:
     return []
 
 
+def numeric(found: Address) -> tuple[str, int]:
+    """Return the IP address and the port in a result of `socket.getaddrinfo`, with the scope of a link-local one."""
+    host, port, *more = found[4]
+    return (f"{host}%{more[1]}" if more and more[1] and "%" not in host else host), port
+
+
 class Lookup:
     """The lookup of a name. Its file becomes readable when it is done, and `result` then has the result."""
 

@@ -28,7 +28,7 @@ async def connect(host: str, port: int, *, may_block: bool = True) -> socket.soc
     Each next address is tried after `STAGGER_S`, or as soon as the one before fails. So one that drops all packets
     delays nobody. `may_block` is for `resolver.look_up`.
     """
-    addresses = address_of(host, port) or await _resolve(host, port, may_block)
+    addresses = address_of(host, port) or await resolve(host, port, may_block)
     if len(addresses) == 1:
         return await _connect_to(addresses[0])
     loop, found, failures = current_loop(), list[socket.socket](), list[OSError]()
@@ -65,7 +65,8 @@ def is_refused(error: OSError) -> bool:
     return all(isinstance(one, ConnectionRefusedError) for one in errors)
 
 
-async def _resolve(host: str, port: int, may_block: bool) -> Addresses:
+async def resolve(host: str, port: int, may_block: bool = True) -> Addresses:
+    """Return the addresses of a name. Raises `OSError`. `may_block` is for `resolver.look_up`."""
     lookup = look_up(host, port, may_block)
     while lookup.result is None:
         # Others may wait for the same lookup, and a file can have only one reader.

@@ -45,8 +45,11 @@ async def open_link(
     ping_timeouts: PingTimeouts = CLIENT_PING_TIMEOUTS,
     handshake: Handshake = _handshake,
     may_block: bool = True,
+    address: tuple[str, int] | None = None,
 ) -> Link:
     """Return a link to a server, within `timeout` seconds. `may_block` is for `resolver.look_up`.
+
+    With `address`, only that address of the host is dialed.
 
     Raises `LinkFailed` if the address cannot be reached, or the server refuses or does not answer in time.
     """
@@ -54,7 +57,7 @@ async def open_link(
     sock: socket.socket | None = None
     try:
         with current_loop().within(timeout):
-            sock = await connect(host, port, may_block=may_block)
+            sock = await connect(*(address or (host, port)), may_block=may_block)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if tls is not None:
                 sock = await _secure(sock, host, tls)
