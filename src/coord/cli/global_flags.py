@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from getpass import getpass
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 from attrs import field, frozen
 
 from coord.cli.flags import Flag, Parsed, duration_value, list_value, text_value
-from coord.cli.stdio import show
+from coord.cli.passwords import ask_password, clean_password
+from coord.cli.stdio import show, show_message
 from coord.errors import ApiError, ClientError
 from coord.tools.errors import EXIT_ARGUMENTS, EXIT_CONNECTION, EXIT_ERROR, EXIT_FEATURE, CommandError, describe_error
 
@@ -97,6 +96,8 @@ class Settings:
     user: str = ""
     password: str | None = field(default=None, repr=False)
     """None if it was not given."""
+    _asked: dict[str, str] = field(factory=dict, repr=False, eq=False, alias="asked")
+    """Copies of the settings share this, so that a command asks for a password once."""
 
     def printer(self, method: str, *, value_only: bool = False) -> Printer:
         """Return the printer of the chosen format. `method` names its method that the command will use.
@@ -128,7 +129,9 @@ class Settings:
     def credentials(self) -> tuple[str, str]:
         """The user and the password. Asks for a password that was not given."""
         if self.user and self.password is None:
-            return self.user, getpass("Password: ")
+            if self.user not in self._asked:
+                self._asked[self.user] = ask_password("Password: ", "give it in COORD_PASSWORD, or as NAME:PASSWORD")
+            return self.user, self._asked[self.user]
         return self.user, self.password or ""
 
     @contextmanager
@@ -189,7 +192,9 @@ def settings_of(line: Parsed, environ: Mapping[str, str] | None = None) -> Setti
     values: dict[str, Any] = {}
     for flag in GLOBAL_FLAGS:
         variable = _variable(flag)
-        text = (os.environ if environ is None else environ).get(variable, "").strip()
+        text = (os.environ if environ is None else environ).get(variable, "")
+        # A space can be part of a password.
+        text = text if flag.name in _SECRETS else text.strip()
         if flag.name in line.given or not text:
             values[flag.name] = line.given.get(flag.name, flag.default)
             continue
@@ -200,9 +205,12 @@ def settings_of(line: Parsed, environ: Mapping[str, str] | None = None) -> Setti
             raise CommandError(f"invalid value in {variable}: {error}", hint=hint) from None
     if values["debug"]:
         for flag in GLOBAL_FLAGS:
-            shown = "…" if flag.name in _SECRETS and values[flag.name] else flag.shown(values[flag.name])
-            print(f"{_variable(flag)}={shown}", file=sys.stderr)
+            shown = flag.shown(values[flag.name])
+            is_secret = values[flag.name] if flag.name in _SECRETS else flag.name == "endpoints" and "@" in shown
+            show_message(f"{_variable(flag)}={'…' if is_secret else shown}")
     user, colon, password = values["user"].partition(":")
+    if "user" not in line.given:
+        user = user.removeprefix("\ufeff").strip()
     return Settings(
         values["endpoints"] or GLOBAL_FLAGS[0].default,
         values["command-timeout"],
@@ -211,7 +219,7 @@ def settings_of(line: Parsed, environ: Mapping[str, str] | None = None) -> Setti
         values["hex"],
         _tls_of(values["cacert"], values["cert"], values["key"], values["insecure-skip-tls-verify"]),
         user,
-        password if colon else values["password"] or None,
+        clean_password(password) if colon else clean_password(values["password"]) or None,
     )
 
 

@@ -11,7 +11,8 @@ from typing import Final
 import click
 
 from coord.cli.command import COMPLETE_VARIABLE, Group
-from coord.cli.stdio import discard, prepare_stdio
+from coord.cli.stdio import discard, prepare_stdio, show_message
+from coord.printable import Lines
 from coord.tools.errors import SHOWN_MAX, CommandError
 
 _OUT_OF_MEMORY: Final = -1
@@ -128,8 +129,7 @@ def _report(failure: CommandError) -> int:
         # What went wrong first is what counts.
         discard(sys.stdout.fileno())
     if failure.text:
-        message = f"Error: {failure.text}\n" + (f"{failure.hint}\n" if failure.hint else "")
-        message = "\n".join(line[:SHOWN_MAX] + "…" * (len(line) > SHOWN_MAX) for line in message.split("\n"))
-        sys.stderr.buffer.write(message.encode("utf-8", "surrogateescape"))
-        sys.stderr.flush()
+        first, *rest = failure.text.split("\n") if isinstance(failure.text, Lines) else [failure.text]
+        for line in (f"Error: {first}", *rest, *filter(None, [failure.hint])):
+            show_message(line[:SHOWN_MAX] + "…" * (len(line) > SHOWN_MAX))
     return failure.status

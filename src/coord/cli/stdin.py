@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import io
 import select
 import sys
@@ -31,11 +32,20 @@ def read_value() -> bytes:
 
 
 def read_line(bytes_max: int = LINE_BYTES_MAX) -> bytes:
-    """Return the next line of standard input with its end, if it has one. Raises `CommandError` if it is too long."""
+    """Return the next line of text with its end, if it has one. Raises `CommandError` if it is too long, or UTF-16."""
     line = sys.stdin.buffer.readline(bytes_max + 1)
     if len(line) > bytes_max:
         raise _too_long("a line of standard input", bytes_max)
-    return line
+    return _as_utf_8(line)
+
+
+def _as_utf_8(line: bytes) -> bytes:
+    """Return a line without a byte order mark. Any line can have one, because files may have been joined."""
+    # Without its mark, UTF-16 has a zero byte beside each letter.
+    if line.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) or b"\0" in line[:2]:
+        hint = "save it as UTF-8; in PowerShell, with Set-Content -Encoding utf8"
+        raise CommandError("standard input is in UTF-16", status=EXIT_INPUT, hint=hint)
+    return line.removeprefix(codecs.BOM_UTF8)
 
 
 @define
@@ -58,7 +68,7 @@ class Lines:
         line = bytes(self._left[: end + 1])
         del self._left[: end + 1]
         self.number += 1
-        return line
+        return _as_utf_8(line)
 
     def has_more(self) -> bool | None:
         """Return whether more than blank lines follow. Return None if the input stays open and silent.

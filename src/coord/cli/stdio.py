@@ -16,6 +16,7 @@ import threading
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
+from coord.printable import hide_passwords, printable
 from coord.tools.errors import EXIT_INPUT, CommandError
 
 if TYPE_CHECKING:
@@ -52,8 +53,8 @@ def show(data: bytes) -> None:
 
 
 def show_message(text: str) -> None:
-    """Write a line to stderr."""
-    print(text, file=sys.stderr, flush=True)
+    """Write one line to stderr, whatever `text` holds."""
+    print(printable(hide_passwords(text)), file=sys.stderr, flush=True)
 
 
 def report_ignored(texts: Iterable[str]) -> None:

@@ -61,6 +61,7 @@ def parse_endpoint(text: str) -> Endpoint:
 
     Raises `ValueError`, which says what is wrong.
     """
+    _refuse_login(text)
     scheme, separator, rest = text.strip().rpartition("://")
     if separator and scheme.lower() not in _SCHEMES:
         raise ValueError(f"endpoint {text!r}: unknown scheme {scheme!r}, use one of {', '.join(_SCHEMES)}")
@@ -83,6 +84,12 @@ def parse_endpoint(text: str) -> Endpoint:
     return Endpoint(host, int(port_text) if port_text else PORT_DEFAULT, _SCHEMES.get(scheme.lower(), False))
 
 
+def _refuse_login(text: str) -> None:
+    """Refuse an endpoint with a user, and do not repeat it: it may have a password."""
+    if "@" in text:
+        raise ValueError("an endpoint has no user and no password: give them by --user, or as user= and password=")
+
+
 def parse_endpoints(endpoints: str | Sequence[str] | None) -> list[Endpoint]:
     """Parse the endpoints in a comma-separated string, or in a sequence of strings. Duplicates are left out.
 
@@ -97,6 +104,8 @@ def parse_endpoints(endpoints: str | Sequence[str] | None) -> list[Endpoint]:
         except ValueError as error:
             raise ValueError(f"{VARIABLE}: {error}") from None
     texts = endpoints.split(",") if isinstance(endpoints, str) else endpoints
+    # A comma in a password would make an endpoint of its first part.
+    _refuse_login("".join(texts))
     found = list(dict.fromkeys(parse_endpoint(text) for text in texts if text.strip()))
     if not found:
         raise ValueError("no endpoint given, expected for example 127.0.0.1:7379")

@@ -15,9 +15,10 @@ from attrs import frozen
 from coord.config.options import ENVIRONMENT_PREFIX, OPTIONS
 from coord.config.quantities import duration_ms
 from coord.config.serve import ServeConfig, check
-from coord.config.text import decode_text, typography_hint
+from coord.config.text import decode_text, repetition_hint, typography_hint
 from coord.errors import ConfigError
 from coord.limits import KIB
+from coord.printable import join_lines
 
 _BY_NAME: Final = {option.name: option for option in OPTIONS}
 _HOUR_MS: Final = 3_600_000
@@ -90,7 +91,7 @@ def load(flags: Mapping[str, object], environ: Mapping[str, str], read_file: Cal
         except ValueError as error:
             problems.append(f"--{name} is {setting}; allowed is {error}")
     if problems:
-        raise ConfigError("\n".join(problems))
+        raise ConfigError(join_lines(problems))
     config = ServeConfig(
         **values,
         sources={name: setting.kind for name, setting in settings.items()},
@@ -100,7 +101,7 @@ def load(flags: Mapping[str, object], environ: Mapping[str, str], read_file: Cal
     )
     problems = [_explain(name, text, settings) for name, text in check(config)]
     if problems:
-        raise ConfigError("\n".join(problems))
+        raise ConfigError(join_lines(problems))
     return config
 
 
@@ -125,7 +126,7 @@ def _gather(
         except (OSError, ValueError) as error:
             return settings, [
                 *problems,
-                f"--config-file is {file}; it cannot be read: {error}{typography_hint(text) or _yaml_hint(text)}",
+                f"--config-file is {file}; it cannot be read: {error}{_hint(text)}",
             ]
         for name, value in document.items():
             if len(problems) == _PROBLEMS_MAX:
@@ -137,6 +138,10 @@ def _gather(
             else:
                 settings.setdefault(name, _Setting(_as_text(value, name), "file", f"from {file.text}"))
     return settings, problems
+
+
+def _hint(text: str) -> str:
+    return typography_hint(text) or repetition_hint(text) or _yaml_hint(text)
 
 
 def _parse_toml(text: str) -> dict[str, Any]:

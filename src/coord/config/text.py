@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import re
 from typing import Final
 
 _BYTE_ORDER_MARKS: Final = (
@@ -19,6 +20,7 @@ _TYPOGRAPHIC: Final = {
     "\u2018": "a plain '",
     "\u2019": "a plain '",
 }
+_ASSIGNMENT: Final = re.compile(r"""\s*["']?([\w-]+)["']?\s*=""")
 
 
 def decode_text(data: bytes) -> str:
@@ -36,6 +38,15 @@ def decode_text(data: bytes) -> str:
         raise ValueError("it has zero bytes, as UTF-16 without a byte order mark has; save the file as UTF-8")
     # Old editors end a line with a carriage return alone, which TOML does not know.
     return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def repetition_hint(text: str) -> str:
+    """Return a hint about the first setting that is set twice, or an empty string. TOML's error has no name."""
+    first_lines: dict[str, int] = {}
+    for number, line in enumerate(text.split("\n"), 1):
+        if (match := _ASSIGNMENT.match(line)) and (first := first_lines.setdefault(match[1], number)) != number:
+            return f"; {match[1]} is set in line {first} and again in line {number}: keep one of them"
+    return ""
 
 
 def typography_hint(text: str) -> str:

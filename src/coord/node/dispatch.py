@@ -302,7 +302,7 @@ class Dispatcher:
             self.leader_proxy.cancel(sink, arguments[0])
 
     def _change(self, method: Method, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        self.audit.log_admin_request(sink.login, method, arguments)
+        self.audit.log_order(sink, request_id, method, arguments)
         if self.leader_proxy.is_leader:
             if self.machine.auth.is_enabled:
                 self.machine.auth.check(sink.login.name, method, arguments)
@@ -353,7 +353,7 @@ class Dispatcher:
         if backup:
             self.backups.fetch(sink, request_id, backup, offset)
             return
-        self.audit.log_admin_request(sink.login, Method.SNAPSHOT, arguments)
+        self.audit.log_order(sink, request_id, Method.SNAPSHOT, arguments)
         begin = partial(self.backups.begin, sink, is_for_etcd=is_for_etcd)
         read = Read(sink, request_id, deadline, begin, method=Method.SNAPSHOT)
         if is_serializable:

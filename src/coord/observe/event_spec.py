@@ -8,6 +8,8 @@ from typing import Any, Final
 
 from attrs import frozen
 
+from coord.printable import printable
+
 LIMITED_PER_S: Final = 10
 """How many lines a second a limited event may write."""
 TEXT_CHARACTERS_MAX: Final = 1_000
@@ -59,11 +61,7 @@ def clip(text: str | BaseException) -> str:
         text = f"{type(text).__name__}: {text}"
     if len(text) > TEXT_CHARACTERS_MAX:
         text = f"{text[:TEXT_CHARACTERS_MAX]}… ({len(text)} characters)"
-    if text.isprintable():
-        return text
-    return "".join(
-        character if character.isprintable() else character.encode("unicode_escape").decode() for character in text
-    )
+    return printable(text)
 
 
 def show_key(key: bytes) -> str:

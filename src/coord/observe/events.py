@@ -95,6 +95,10 @@ _warn("config.variables.ignored",
 _info("config.settings.ignored", "These settings of etcd were accepted, and have no effect here.", names=TEXTS)
 _info("http.listener.opened", "The node serves health checks and metrics at this URL.", url=TEXT)
 _warn("config.flag.ignored", "A flag was given several times, and only its last value counts.", reason=TEXT)
+_warn("config.url.unserved",
+      "The node advertises a URL that it does not serve. Unless a proxy passes it on, whoever finds the node by the "
+      "list of members cannot reach it.",
+      url=TEXT, reason=TEXT)
 _warn("config.bind.exposed",
       "Other machines can reach this address without a certificate. Whoever does can read and write everything, "
       "unless the address is for clients and authentication is enabled.",
@@ -342,12 +346,16 @@ _info("client.call.failed",
       limited=True, peer=TEXT, error=TEXT, reason=TEXT)
 _info("client.change.made",
       "A client of this member has changed something, or was refused: `outcome` is `done`, or the reason. Logged "
-      "with `--audit`. Members log only their own clients.",
-      user=TEXT, peer=TEXT, operation=TEXT, keys=TEXTS, revision=INT, outcome=TEXT)
+      "with `--audit`. Members log only their own clients. For a transaction, `branch` is `success` or `failure`, "
+      "and `keys` are those that this branch writes. `detail` names a lease, an alarm, or the like.",
+      user=TEXT, peer=TEXT, operation=TEXT, keys=TEXTS, revision=INT, outcome=TEXT, branch=TEXT, detail=TEXT)
 _info("client.order.given",
       "A client of this member has asked to change the members, the leader or the cluster version, or to save a "
-      "backup. Logged with `--audit`. If its user lacks the permission, `client.read.denied` follows.",
+      "backup. Logged with `--audit`. `client.order.ended` follows.",
       user=TEXT, peer=TEXT, operation=TEXT, asked=TEXTS)
+_info("client.order.ended",
+      "Such an order has ended: `outcome` is `done`, or the reason. A backup is done when its client has all of it.",
+      user=TEXT, peer=TEXT, operation=TEXT, asked=TEXTS, outcome=TEXT)
 _info("client.listener.opened", "The node listens for clients.", url=TEXT)
 _warn("client.listener.paused", "The node cannot accept connections of clients for a moment.",
       limited=True, url=TEXT, error=TEXT, ms=FLOAT)

@@ -122,7 +122,7 @@ class Log:
                 line[name] = _show(spec, name, value)
         if suppressed:
             line["suppressed"] = suppressed
-        line["node"] = context.node
+        line["node"] = clip(context.node)
         line["cluster"] = show_id(context.cluster)
         line.setdefault("term", context.term)
         line.setdefault("role", context.role)

@@ -10,17 +10,9 @@ import os
 import re
 from typing import Final
 
-_ESCAPES: Final = {
-    "\a": "\\a",
-    "\b": "\\b",
-    "\f": "\\f",
-    "\n": "\\n",
-    "\r": "\\r",
-    "\t": "\\t",
-    "\v": "\\v",
-    "\\": "\\\\",
-}
-_UNESCAPES: Final = {escape[1]: char.encode() for char, escape in _ESCAPES.items()} | {'"': b'"'}
+from coord.printable import printable
+
+_UNESCAPES: Final = {letter: char.encode() for letter, char in zip('abfnrtv\\"', '\a\b\f\n\r\t\v\\"', strict=True)}
 _PLAIN: Final = re.compile(r'[^"\\]+')
 _ESCAPE: Final = re.compile(
     r"\\(?:(?P<simple>[abfnrtv\\\"])|x(?P<byte>[0-9a-fA-F]{2})|(?P<octal>[0-7]{3})"
@@ -40,18 +32,7 @@ def quote_char(char: str) -> str:
 
 
 def _quoted(char: str, around: str) -> str:
-    if char == around:
-        return "\\" + char
-    if char in _ESCAPES:
-        return _ESCAPES[char]
-    number = ord(char)
-    if 0xDC80 <= number <= 0xDCFF:
-        return f"\\x{number - 0xDC00:02x}"
-    if char.isprintable():
-        return char
-    if number < 0x20 or number == 0x7F:
-        return f"\\x{number:02x}"
-    return f"\\u{number:04x}" if number < 0x10000 else f"\\U{number:08x}"
+    return "\\" + char if char in (around, "\\") else printable(char)
 
 
 def unquote(text: str) -> bytes:

@@ -12,7 +12,9 @@ from typing import TYPE_CHECKING, Final
 from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed, int_value, text_value
 from coord.cli.global_flags import Settings
+from coord.cli.output.printer import text_lines
 from coord.cli.stdio import show
+from coord.printable import join_lines
 from coord.tools.cert_subjects import CA_DAYS, CERTIFICATE_DAYS, read_client, read_cluster, read_days, read_hosts
 from coord.tools.errors import CommandError, bad_arguments
 
@@ -79,7 +81,8 @@ def _write(line: Parsed, pairs: dict[str, KeyPair]) -> None:
         lines.append(f"Keep {ca_key_path} secret, and off the nodes: it makes certificates.")
     if pairs.keys() - {CA}:
         lines.append(f"Copy each pair to its machine, with {ca_path}.")
-    show("".join(f"{text}\n" for text in lines).encode())
+        lines.append("A key is readable by its owner alone: give it to the user who needs it, as by 'chown coord'.")
+    show(text_lines(lines))
 
 
 def _show(line: Parsed, settings: Settings) -> None:
@@ -97,7 +100,7 @@ def _show(line: Parsed, settings: Settings) -> None:
             text, is_good = describe(load_with_key_and_ca(path, ca), datetime.now(UTC))
         except CommandError as failure:
             # The other files are still checked.
-            text, is_good = f"{path}\n  wrong     {failure.text}\n", False
+            text, is_good = join_lines([str(path), f"  wrong     {failure.text}", ""]), False
         show(text.encode())
         are_good = are_good and is_good
     if not are_good:
@@ -195,7 +198,8 @@ cert = Group(
             Show what certificates say, and what is wrong with them.
 
             Without FILE it shows all in --dir. It compares NAME.crt with the key in NAME.key, and with the CA in
-            ca.crt, if they are in the same directory. The exit status is 1 if anything is wrong.
+            ca.crt, if they are in the same directory. It also tries them as a node does. The exit status is 1 if
+            anything is wrong.
             """,
             examples="""
             coord cert show

@@ -11,6 +11,7 @@ from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed, duration_value, refuse_extra_arguments, text_value
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.stdio import show
+from coord.printable import join_lines
 from coord.tools.errors import EXIT_ERROR, EXIT_FEATURE, EXIT_INPUT, CommandError
 from coord.tools.quoting import quote
 
@@ -111,7 +112,7 @@ def verdict(report: Report, rate: int) -> tuple[str, bool]:
     lines.append(f"PASS: Stddev is {deviation}" if is_steady else f"Stddev too high: {deviation}")
     is_good = is_fast and is_in_time and is_steady and not report.errors
     lines.append("PASS" if is_good else "FAIL")
-    return "\n".join(lines) + "\n", is_good
+    return join_lines(lines) + "\n", is_good
 
 
 check = Group(

@@ -4,42 +4,67 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Sequence
-from typing import TypeVar
+from typing import Final, TypeVar
+
+from attrs import evolve
 
 from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed, int_value, refuse_extra_arguments
 from coord.cli.global_flags import Settings, cluster_errors
-from coord.cli.output.printer import EndpointHash, EndpointStatus
-from coord.cli.stdio import show
+from coord.cli.output.printer import EndpointHash, EndpointStatus, Report
+from coord.cli.output.rows import STATUS_HEADER, status_rows
+from coord.cli.public_pages import public_status
+from coord.cli.stdio import show, show_message
+from coord.client.responses import Health
 from coord.client.sync.client import BlockingClient
 from coord.errors import ApiError, ClientError
-from coord.tools.errors import EXIT_ERROR, CommandError, describe_error
+from coord.protocol.entries import Member
+from coord.tools.errors import CommandError, describe_error
 
 T = TypeVar("T")
+_NO_LOGIN: Final = "user name is empty"
+_NO_MEMBERS: Final = "failed to fetch endpoints from cluster member list: {}"
+_QUORUM_WAIT_S: Final = 1.0
 
 
-def _endpoints(line: Parsed, settings: Settings) -> Sequence[str]:
+def _endpoints(line: Parsed, settings: Settings) -> tuple[Sequence[str], CommandError | None]:
+    """Return the endpoints to ask. If they may not be all that are meant, also return the error to end with."""
     refuse_extra_arguments(line, 0, "name the nodes with --endpoints")
     if not line.on("cluster"):
-        return settings.endpoints
-    with settings.client() as client, cluster_errors(template="failed to fetch endpoints from cluster member list: {}"):
-        members = client.member_list().members
-    return [url for member in members for url in member.client_urls]
+        return settings.endpoints, None
+    try:
+        with settings.client() as client, cluster_errors(template=_NO_MEMBERS):
+            return [url for member in _members(client) for url in member.client_urls], None
+    except CommandError as failure:
+        if _NO_LOGIN not in failure.text:
+            raise
+        return settings.endpoints, failure
+
+
+def _members(client: BlockingClient) -> Sequence[Member]:
+    """Return the members as a quorum knows them, or else as the node that answers does."""
+    known = client.member_list(linearizable=False).members
+    try:
+        return client.member_list(timeout=_QUORUM_WAIT_S).members
+    except (ApiError, ClientError):
+        show_message("Warning: no quorum confirms the list of members: it is that of one node")
+        return known
 
 
 def _query_each(
     endpoints: Sequence[str], settings: Settings, what: str, query: Callable[[BlockingClient, str], T]
-) -> tuple[list[T], str]:
-    """Query every endpoint. Return the answers and the last failure. Each failure is printed to stderr."""
-    answers, last_failure = [], ""
+) -> tuple[list[T], dict[str, CommandError]]:
+    """Query every endpoint. Return the answers, and the failures by endpoint. Each failure is printed to stderr."""
+    answers, failures = [], {}
     with settings.client() as client:
         for endpoint in endpoints:
             try:
                 answers.append(query(client, endpoint))
             except (ApiError, ClientError) as error:
-                last_failure = describe_error(error)[0]
-                print(f"Failed to get the {what} of endpoint {endpoint} ({last_failure})", file=sys.stderr)
-    return answers, last_failure
+                text, hint = describe_error(error)
+                failures[endpoint] = CommandError(text, hint=hint)
+                show_message(f"Failed to get the {what} of endpoint {endpoint} ({text})")
+    return answers, failures
 
 
 def _status(line: Parsed, settings: Settings) -> None:
@@ -48,10 +73,15 @@ def _status(line: Parsed, settings: Settings) -> None:
     def query(client: BlockingClient, endpoint: str) -> EndpointStatus:
         return EndpointStatus(endpoint, client.status(endpoint))
 
-    answers, failure = _query_each(_endpoints(line, settings), settings, "status", query)
-    show(printer.status(answers))
-    if failure:
-        raise CommandError("", status=EXIT_ERROR)
+    endpoints, incomplete = _endpoints(line, settings)
+    answers, failures = _query_each(endpoints, settings, "status", query)
+    refused = {endpoint: failure for endpoint, failure in failures.items() if _NO_LOGIN in failure.text}
+    if rows := [public.row for endpoint in refused if (public := public_status(settings, endpoint))]:
+        show(printer.report(Report("endpoints", STATUS_HEADER, [*status_rows(answers), *rows], {}, ())))
+    else:
+        show(printer.status(answers))
+    if incomplete or failures:
+        raise incomplete or next(iter(refused.values()), CommandError(""))
 
 
 def _hash_kv(line: Parsed, settings: Settings) -> None:
@@ -61,17 +91,26 @@ def _hash_kv(line: Parsed, settings: Settings) -> None:
     def query(client: BlockingClient, endpoint: str) -> EndpointHash:
         return EndpointHash(endpoint, client.hash_kv(endpoint, revision=revision))
 
-    answers, failure = _query_each(_endpoints(line, settings), settings, "hash", query)
+    endpoints, incomplete = _endpoints(line, settings)
+    answers, failures = _query_each(endpoints, settings, "hash", query)
     show(printer.hash_kv(answers))
-    if failure:
-        raise CommandError(failure)
+    if incomplete or failures:
+        raise incomplete or failures.popitem()[1]
+
+
+def _health_of(client: BlockingClient, settings: Settings, endpoint: str) -> Health:
+    health = client.health(endpoint)
+    if _NO_LOGIN not in health.error:
+        return health
+    public = public_status(settings, endpoint)
+    return public.health if public else evolve(health, error=f"{health.error}: log in with --user, or COORD_USER")
 
 
 def _health(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("health")
-    endpoints = _endpoints(line, settings)
+    endpoints, incomplete = _endpoints(line, settings)
     with settings.client() as client:
-        healths = [client.health(endpoint) for endpoint in endpoints]
+        healths = [_health_of(client, settings, endpoint) for endpoint in endpoints]
     if settings.format == "simple":
         # etcdctl 3.4 prints this format, and only this, to stderr.
         sys.stderr.buffer.write(printer.health(healths))
@@ -79,6 +118,8 @@ def _health(line: Parsed, settings: Settings) -> None:
         show(printer.health(healths))
     if not all(health.is_healthy for health in healths):
         raise CommandError("unhealthy cluster", hint="see what a node that is up says: coord endpoint status")
+    if incomplete:
+        raise incomplete
 
 
 endpoint = Group(
@@ -93,7 +134,8 @@ endpoint = Group(
             text="""
             Check that every endpoint answers a linearizable read.
 
-            The exit status is 1 if one does not, or if an alarm is on.
+            The exit status is 1 if one does not, or if an alarm is on. Without a login, the node's page /health
+            answers.
             """,
             examples="""
             coord endpoint health
@@ -108,7 +150,8 @@ endpoint = Group(
             Show the status of every endpoint.
 
             The fields of a line are: endpoint, ID, version, db size, is leader, is learner, raft term, raft index,
-            raft applied index, errors.
+            raft applied index, errors. No quorum is needed. Without a login, they come from the node's pages /metrics
+            and /health, and the exit status is 1.
             """,
             examples="""
             coord endpoint status -w table

@@ -20,6 +20,7 @@ from coord.cli.stdio import show, show_message
 from coord.config import load, read_file
 from coord.disk import ReadOnlyDisk, RealDisk
 from coord.mvcc.restore import JUMP
+from coord.printable import join_lines
 from coord.store.offline.reader import Survivor, open_survivor
 from coord.store.offline.recover import check_recoverable, force_new_cluster
 from coord.store.offline.replay import time_text
@@ -129,7 +130,7 @@ def _show(line: Parsed, settings: Settings) -> None:
         words = [text for each in found if not rows for text in each.words]
         show(printer.report(Report("directories", _COLUMNS, rows, {}, [*words, *_recommend(found)])))
     if failures:
-        raise CommandError("\n".join(failures))
+        raise CommandError(join_lines(failures))
 
 
 def _inspect(path: Path, survivor: Survivor) -> _Directory:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from getpass import getpass
-
 from coord.cli.command import Command, Group
 from coord.cli.connected_clients import connected_clients
 from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings
-from coord.cli.stdin import read_line
+from coord.cli.output.printer import text_lines
+from coord.cli.passwords import ask_password, clean_password, read_password
 from coord.cli.stdio import show
 from coord.client.sync.client import BlockingClient
 from coord.errors import Unimplemented
@@ -25,32 +24,27 @@ def _words(line: Parsed, name: str, count: int) -> tuple[str, ...]:
 def new_password(line: Parsed, name: str) -> str:
     """Ask for a new password, or read a line of the standard input."""
     if not line.on("interactive"):
-        password = _line_of_text()
+        password = read_password()
     else:
-        password = getpass(f"Password of {name}: ")
-        if password != getpass(f"Type password of {name} again for confirmation: "):
+        hint = "with --interactive=false, it is one line of standard input"
+        password = ask_password(f"Password of {name}: ", hint)
+        if password != ask_password(f"Type password of {name} again for confirmation: ", hint):
             raise bad_arguments("given passwords are different")
     if not password:
         raise bad_arguments("empty password")
     return password
 
 
-def _line_of_text() -> str:
-    try:
-        return read_line().decode().rstrip("\r\n")
-    except UnicodeDecodeError:
-        raise bad_arguments("the password is not in UTF-8") from None
-
-
 def _add(line: Parsed, settings: Settings) -> None:
     (word,) = _words(line, "add", 1)
     name, colon, password = word.partition(":")
+    password = clean_password(password)
     if bool(password) + bool(line.text("new-user-password")) + line.on("no-password") > 1:
         raise bad_arguments("<name>:<password>, --new-user-password and --no-password exclude each other")
     if line.on("no-password"):
         password = ""
     elif not colon:
-        password = line.text("new-user-password") or new_password(line, name)
+        password = clean_password(line.text("new-user-password")) or new_password(line, name)
     elif not password:
         raise bad_arguments("empty password")
     if not name:
@@ -83,13 +77,13 @@ def _get(line: Parsed, settings: Settings) -> None:
         if not line.on("detail"):
             show(printer.user(name, response))
         else:
-            show(f"User: {name}\n".encode())
+            show(text_lines([f"User: {name}"]))
             for role in response.names:
                 show(b"\n" + settings.printer("role").role(role, client.role_get(role)))
         has_old = settings.format == "simple" and _has_old_password(client, name)
     if has_old:
         used = [one.description for one in connected_clients(settings, name)[1] if one.client.is_password_old]
-        show(f"Old password: {'; '.join(used) or 'not used lately'}\n".encode())
+        show(text_lines([f"Old password: {'; '.join(used) or 'not used lately'}"]))
 
 
 def _has_old_password(client: BlockingClient, name: str) -> bool:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
 import threading
 from collections.abc import Mapping, Sequence
 from queue import Empty, SimpleQueue
@@ -19,7 +18,7 @@ from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.jsonl import JsonLinesPrinter
 from coord.cli.output.printer import Printer, WatchEvents
 from coord.cli.stdin import TEXT_BYTES_MAX, read_line
-from coord.cli.stdio import exit_when_reader_closes, report_ignored, show
+from coord.cli.stdio import exit_when_reader_closes, report_ignored, show, show_message
 from coord.client.responses import Batch, Header
 from coord.client.sync.client import BlockingClient
 from coord.client.sync.watch import BlockingWatch
@@ -36,6 +35,7 @@ FLAGS: Final = (
 )
 _KEY_VARIABLE: Final = "COORD_WATCH_KEY"
 _END_VARIABLE: Final = "COORD_WATCH_RANGE_END"
+_TYPE_VARIABLE: Final = "COORD_WATCH_EVENT_TYPE"
 _BAD_NUMBER: Final = "bad number of arguments"
 _NO_COMMAND: Final = "bad number of arguments (found separator --, but no commands)"
 _CONFLICT: Final = "bad number of arguments (found conflicting environment key)"
@@ -65,7 +65,7 @@ def parse_watch(line: Parsed, environ: Mapping[str, str]) -> WatchArguments:
             raise bad_arguments(_NO_COMMAND, "coord watch <key> -- <command> [arguments]")
         command = words[-line.after_dashes :]
         words = words[: -line.after_dashes]
-    key, range_end = environ.get(_KEY_VARIABLE, ""), environ.get(_END_VARIABLE, "")
+    key, range_end = _keys_in(environ)
     if range_end and not key:
         raise bad_arguments(f"{_KEY_VARIABLE} is empty but got {_END_VARIABLE}={quote(range_end)}")
     if key and words:
@@ -88,6 +88,15 @@ def parse_watch(line: Parsed, environ: Mapping[str, str]) -> WatchArguments:
         line.on("progress-notify"),
         command,
     )
+
+
+def _keys_in(environ: Mapping[str, str]) -> tuple[str, str]:
+    """Return the key and the range end that the environment asks to watch."""
+    key = environ.get(_KEY_VARIABLE, "")
+    if _TYPE_VARIABLE in environ and key.startswith('"'):
+        # An outer watch runs this command, and tells it the key that has changed.
+        return "", ""
+    return key, environ.get(_END_VARIABLE, "")
 
 
 class _WatchPrinter:
@@ -147,8 +156,8 @@ class _WatchPrinter:
         environ = {
             **os.environ,
             "COORD_WATCH_REVISION": str(revision),
-            "COORD_WATCH_EVENT_TYPE": quote(event.type.name),
-            "COORD_WATCH_KEY": quote(event.kv.key),
+            _TYPE_VARIABLE: quote(event.type.name),
+            _KEY_VARIABLE: quote(event.kv.key),
             "COORD_WATCH_VALUE": quote(event.kv.value),
         }
         shown = "[" + " ".join(quote(word) for word in command) + "]"
@@ -162,14 +171,14 @@ class _WatchPrinter:
             if status == 0:
                 return
             why = f"exit status {status}" if status > 0 else f"signal {-status}"
-        print(f"command {shown} error ({why})", file=sys.stderr)
+        show_message(f"command {shown} error ({why})")
         raise CommandError("")
 
     def _report_canceled(self, error: ApiError, header: Header) -> NoReturn:
         compact_revision = error.compact_revision if isinstance(error, Compacted) else 0
         events = WatchEvents(header, Batch(Revision(0), ()), True, compact_revision)
         with self._lock:
-            print(f"watch was canceled ({error.text})", file=sys.stderr)
+            show_message(f"watch was canceled ({error.text})")
             show(self._printer.watch(events))
         hint = f"begin at revision {compact_revision} or later: --rev={compact_revision}" if compact_revision else ""
         raise CommandError("watch is canceled by the server", status=EXIT_INTERRUPTED, hint=hint) from error
@@ -203,7 +212,7 @@ class _InteractiveWatches:
     def run(self) -> None:
         """Read lines until there are no more, which is an error as in etcdctl; Ctrl-C is the normal end."""
         while (raw := read_line(TEXT_BYTES_MAX)).endswith(b"\n"):
-            self._handle_line(os.fsdecode(raw).removesuffix("\n"))
+            self._handle_line(os.fsdecode(raw).rstrip("\r\n"))
         raise CommandError("Error reading watch request line: EOF", status=EXIT_INPUT)
 
     def _handle_line(self, text: str) -> None:
@@ -217,7 +226,7 @@ class _InteractiveWatches:
                 watcher.progress_requests.put(None)
         elif words[0] != "watch":
             self._refuse(f"Invalid command {text} (only support watch)")
-        elif len(words) < 2 and _KEY_VARIABLE not in os.environ:
+        elif len(words) < 2 and not _keys_in(os.environ)[0]:
             self._refuse(f"Invalid command {text} (command type or key is not provided)")
         else:
             self._begin(words[1:])
@@ -245,7 +254,7 @@ class _InteractiveWatches:
 
     def _refuse(self, text: str) -> None:
         with self._lock:
-            print(text, file=sys.stderr)
+            show_message(text)
 
 
 watch = Command(
@@ -259,7 +268,7 @@ watch = Command(
     without a gap.
 
     A command after '--' runs for every change. It finds the change in COORD_WATCH_REVISION, COORD_WATCH_EVENT_TYPE,
-    COORD_WATCH_KEY and COORD_WATCH_VALUE; all but the revision are quoted.
+    COORD_WATCH_KEY and COORD_WATCH_VALUE; all but the revision are quoted. It may run 'coord watch' itself.
 
     Without <key> the watch takes it from COORD_WATCH_KEY and COORD_WATCH_RANGE_END. With -i it reads lines such as
     'watch <key> [flags]' and 'progress' from standard input.

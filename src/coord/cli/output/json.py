@@ -215,7 +215,15 @@ def document(value: Any) -> bytes:
     text = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
     for char, escape in _ESCAPED.items():
         text = text.replace(char, escape)
-    return text.encode("utf-8", "replace") + b"\n"
+    data = text.encode("utf-8", "replace")
+    if not text.isprintable():
+        # JSON allows the control characters from 0x7f on as they are, but terminals obey them.
+        data = "".join(char if char.isprintable() else _escape(char) for char in data.decode()).encode()
+    return data + b"\n"
+
+
+def _escape(char: str) -> str:
+    return json.dumps(char)[1:-1]
 
 
 def _filled(**fields: Any) -> dict[str, Any]:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from attrs import frozen
 
 from coord.client import responses as r
+from coord.printable import printable
 from coord.types import LeaseId
 
 if TYPE_CHECKING:
@@ -173,6 +174,6 @@ class Printer(Protocol):
         """Show what a role allows."""
 
 
-def text_lines(lines: Sequence[str]) -> bytes:
-    """Return the lines as bytes, each ended; stray bytes of the command line come out as they went in."""
-    return "".join(f"{line}\n" for line in lines).encode("utf-8", "surrogateescape")
+def text_lines(lines: Iterable[str]) -> bytes:
+    """Return the lines as bytes, each ended. Nothing in a line can end it, or control a terminal. Tabs stay."""
+    return "".join("\t".join(map(printable, line.split("\t"))) + "\n" for line in lines).encode()

@@ -78,12 +78,10 @@ class SimplePrinter:
     def time_to_live(self, response: r.LeaseTimeToLiveResponse, keys: bool) -> bytes:
         if response.granted_ttl_s == 0 and response.ttl_s == -1:
             return text_lines([f"lease {response.id:016x} already expired"])
-        line = (
-            f"lease {response.id:016x} granted with TTL({response.granted_ttl_s}s), remaining({response.ttl_s}s)"
-        ).encode()
+        line = f"lease {response.id:016x} granted with TTL({response.granted_ttl_s}s), remaining({response.ttl_s}s)"
         if keys:
-            line += b", attached keys([" + b" ".join(response.keys) + b"])"
-        return line + b"\n"
+            line += f", attached keys([{b' '.join(response.keys).decode('utf-8', 'surrogateescape')}])"
+        return text_lines([line])
 
     def leases(self, response: r.LeaseLeasesResponse) -> bytes:
         return text_lines([f"found {len(response.leases)} leases", *(f"{lease:016x}" for lease in response.leases)])

@@ -10,6 +10,7 @@ from unicodedata import east_asian_width
 from coord.cli.output import rows
 from coord.cli.output.printer import EndpointHash, EndpointStatus, Report, ServiceUpdate, text_lines
 from coord.client import responses as r
+from coord.printable import printable
 
 _WRAP_CHARS: Final = 30
 
@@ -43,7 +44,7 @@ class TablePrinter:
 def render(header: Sequence[str], body: Sequence[rows.Row]) -> bytes:
     """Return the table; cells longer than thirty characters are wrapped between words."""
     titles = [title.upper() for title in header]
-    wrapped = [[_wrap(cell) for cell in row] for row in body]
+    wrapped = [[_wrap(printable(cell)) for cell in row] for row in body]
     widths = [
         max(_width(line) for line in (title, *(line for row in wrapped for line in row[column])))
         for column, title in enumerate(titles)

@@ -237,6 +237,7 @@ class Portal:
         """Close what a forked process has inherited. The parent goes on."""
         # The parent's thread may have been in the middle of anything. Nothing of it must be cleaned up here.
         _PARENTS.append(self)
+        self._scheduler.files.is_inherited = True
         with suppress(Exception):
             self.driver.abort_links()
         self._scheduler.close()

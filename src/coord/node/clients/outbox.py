@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from attrs import define, field
 
@@ -15,6 +15,8 @@ from coord.node.ports import Sink
 class Outbox:
     """Remembers which connections have something to send."""
 
+    on_reply: Callable[[Sink, bytes], None] | None = None
+    """Sees each reply, while the audit waits for one."""
     _touched: dict[Sink, None] = field(factory=dict)
 
     @property
@@ -28,6 +30,8 @@ class Outbox:
 
     def reply(self, sink: Sink, reply: bytes) -> None:
         """Buffer one reply."""
+        if self.on_reply is not None:
+            self.on_reply(sink, reply)
         sink.reply(reply)
         self._touched[sink] = None
 

@@ -79,6 +79,8 @@ class Backups:
     flush: Callable[[Callable[[], None]], None]
     """Calls back when everything that is applied by now is in the store."""
     write_for_etcd: Translate | None = None
+    on_end: Callable[[int, str], None] = lambda backup, failure: None
+    """Gets the id of a backup, and why it has failed, which is empty if its client has all of it."""
     _backups: dict[int, _Backup] = field(factory=dict)
 
     def begin(self, sink: Sink | None = None, *, is_for_etcd: bool = False) -> bytes:
@@ -114,7 +116,8 @@ class Backups:
             raise FailedPrecondition(f"coord: no backup: {backup.failure}")
         requester = sink, request_id
         if offset and offset >= backup.size_bytes:
-            self._drop(backup)
+            is_made = backup.file is not None or (backup.stream is not None and backup.stream.head is not None)
+            self._drop(backup, is_whole=is_made and offset == backup.size_bytes)
             self._answer(requester, backup)
         elif backup.stream is not None:
             self._fetch_from_stream(requester, backup, backup.stream, offset)
@@ -162,8 +165,9 @@ class Backups:
         if requester is not None:
             self._answer(requester, backup, fragment)
 
-    def _drop(self, backup: _Backup) -> None:
+    def _drop(self, backup: _Backup, *, is_whole: bool = False) -> None:
         del self._backups[backup.id]
+        self.on_end(backup.id, "" if is_whole else backup.failure or "its client has not fetched it to the end")
         self._answer_waiting(backup)
         if backup.stream is not None:
             self.copier.submit(backup.stream.close, ignore)

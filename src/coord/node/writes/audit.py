@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from enum import IntEnum
 from itertools import islice
 from typing import Any, Final
 
-from attrs import define
+from attrs import Factory, define, field
 
-from coord.codec import decode_trusted
+from coord.codec import decode_trusted, encode
 from coord.errors import ApiError, Code, Unavailable
 from coord.mvcc.apply_result import Answer, ApplyResult, Changes, RawEvent
 from coord.mvcc.auth.store import Login, is_auth_error
@@ -16,18 +17,25 @@ from coord.mvcc.exactly_once import GONE_TEXT
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.node.clients.outbox import Outbox
 from coord.node.ports import Log, Sink
+from coord.node.writes.orders import DONE, Orders
 from coord.node.writes.waiters import Waiter
 from coord.protocol.entries import Frame, decode_entry, read_writes
 from coord.protocol.id_run import Ids
-from coord.protocol.ops import AUTH_CHANGES, EntryKind, Method, Op
+from coord.protocol.intervals import interval
+from coord.protocol.ops import AUTH_CHANGES, AlarmAction, EntryKind, Method, OldPassword, Op
 from coord.protocol.requests import SHAPES, accessed
 from coord.protocol.write_batches import writes_of
+from coord.types import AlarmType, PermissionType
 
 _KEYS_SHOWN: Final = 16
 _LINE_WORK: Final = 10
-_DONE: Final = "done"
 _LEADER_OPERATIONS: Final[dict[int, str]] = {EntryKind.EXPIRY: "lease_expire", EntryKind.IMPORT_STEP: "import"}
 """Entries that change keys while no client asks."""
+_PASSWORD_CHANGES: Final[dict[int, str]] = {
+    OldPassword.ENDS: "a new password, and the old one ends",
+    OldPassword.STAYS: "a new password, and the old one stays",
+    OldPassword.ENDS_ALONE: "the old password ends",
+}
 
 
 @define
@@ -48,6 +56,7 @@ class Audit:
     wake: Callable[[], None]
     is_stuck: Callable[[], bool] | None = None
     """Returns whether the log loses lines. With None, writes are accepted even then."""
+    orders: Orders = field(init=False, default=Factory(lambda self: Orders(self.log, self.outbox), takes_self=True))
 
     def allows_writes(self, sink: Sink, ids: Ids) -> bool:
         """Return whether writes may be made. Refuse them if a strict audit could not log them."""
@@ -78,7 +87,7 @@ class Audit:
             if self.is_full and applied.kind in _LEADER_OPERATIONS and self.is_leader():
                 for revision, events in applied.events:
                     yield from self._log_change(
-                        applied.importer, "", _LEADER_OPERATIONS[applied.kind], _keys_of(events), revision, _DONE
+                        applied.importer, "", _LEADER_OPERATIONS[applied.kind], _keys_of(events), revision, DONE
                     )
             return
         changes = {change.revision: change for change in applied.changes if isinstance(change, Changes)}
@@ -89,13 +98,10 @@ class Audit:
                 self.log("client.write.denied", peer=address, user=frame.principal, reason=error[1])
                 yield
 
-    def log_admin_request(self, login: Login, method: int, arguments: Sequence[Any]) -> None:
-        """Log a request to change the members, or to copy everything."""
-        if self.is_full and login.address:
-            texts = [str(one) for one in arguments]
-            self.log(
-                "client.order.given", user=login.name, peer=login.address, operation=SHAPES[method].name, asked=texts
-            )
+    def log_order(self, sink: Sink, request_id: int, method: int, arguments: Sequence[Any]) -> None:
+        """Log a request to change the members, or to copy everything, and later how it has ended."""
+        if self.is_full and sink.login.address:
+            self.orders.given(sink, request_id, method, arguments)
 
     def log_denied(self, login: Login, method: int, error: ApiError) -> None:
         """Log that a request which is no write was refused, if that is because of its user."""
@@ -118,15 +124,30 @@ class Audit:
         if op == Op.REGISTER:
             return
         name = SHAPES[op].name if op in SHAPES else str(op)
-        if not is_done and _error(answer)[1] != GONE_TEXT:
+        # A write that changes no key has the revision of the one before it, whose changes are not its own.
+        changed = changes.pop(revision, ()) if is_done or _is_gone(answer) else None
+        if changed is None:
             yield from self._log_change(user, address, name, [], revision, _error(answer)[1])
-        elif op == Op.LEASE_REVOKE:
-            yield from self._log_change(user, address, name, _keys_of(changes.get(revision, ())), revision, _DONE)
+        elif op == Op.TXN:
+            branch, keys = _branch(arguments, answer, changed)
+            yield from self._log_change(user, address, name, keys, revision, DONE, branch=branch)
         else:
-            yield from self._log_change(user, address, name, _subjects(op, arguments), revision, _DONE)
+            keys = _keys_of(changed) if op == Op.LEASE_REVOKE else _subjects(op, arguments)
+            yield from self._log_change(
+                user, address, name, keys, revision, DONE, detail=_detail(op, arguments, answer)
+            )
 
     def _log_change(
-        self, user: str, address: str, name: str, keys: Iterable[str], revision: int, outcome: str
+        self,
+        user: str,
+        address: str,
+        name: str,
+        keys: Iterable[str],
+        revision: int,
+        outcome: str,
+        *,
+        branch: str | None = None,
+        detail: str | None = None,
     ) -> Iterator[None]:
         """Log a change, with more lines if it has many keys."""
         rest = iter(keys)
@@ -140,6 +161,8 @@ class Audit:
                 keys=shown,
                 revision=revision,
                 outcome=outcome,
+                branch=branch,
+                detail=detail,
             )
             yield
             if not (shown := list(islice(rest, _KEYS_SHOWN))):
@@ -160,6 +183,41 @@ def _error(answer: Answer) -> list[Any]:
     return error
 
 
+def _is_gone(answer: Answer) -> bool:
+    return bool(_error(answer)[1] == GONE_TEXT)
+
+
+def _branch(arguments: list[Any], answer: Answer, changed: Iterable[RawEvent]) -> tuple[str, Iterable[str]]:
+    """Return the branch of a transaction that has run, and the keys that it writes."""
+    # The result can be large. It begins with the head of a list, and whether the compares held.
+    has_succeeded = answer[2][1:2] == encode(True) if answer[1] else _error(answer)[2][-1]
+    name, operations = ("success", arguments[1]) if has_succeeded else ("failure", arguments[2])
+    if any(op == Op.TXN for op, _ in operations):
+        # Which of the inner branches have run shows in what has changed.
+        return name, _keys_of(changed)
+    return name, dict.fromkeys(key for op, inner in operations if op != Op.RANGE for key in _subjects(op, inner))
+
+
+def _detail(op: int, arguments: list[Any], answer: Answer) -> str | None:
+    """Return what a write has done, where its keys do not say it."""
+    if op == Op.LEASE_GRANT:
+        lease, ttl_s = decode_trusted(answer[2])
+        return f"lease {lease:016x} for {ttl_s} s"
+    if op == Op.LEASE_REVOKE:
+        return f"lease {arguments[0]:016x}"
+    if op == Op.COMPACT:
+        return f"up to revision {arguments[0]}"
+    if op == Op.ALARM:
+        return f"{_name(AlarmAction, arguments[0])} {_name(AlarmType, arguments[2])} of member {arguments[1]:x}"
+    if op == Op.USER_PASSWORD:
+        return _PASSWORD_CHANGES.get(arguments[2] if len(arguments) > 2 else OldPassword.ENDS)
+    return None
+
+
+def _name(kind: type[IntEnum], number: int) -> str:
+    return next((one.name.lower() for one in kind if one == number), str(number))
+
+
 def _keys_of(events: Iterable[RawEvent]) -> Iterator[str]:
     return (_format_interval(key, key + b"\0") for key, *_ in events)
 
@@ -169,6 +227,10 @@ def _subjects(op: int, arguments: list[Any]) -> list[str]:
     if op == Op.IMPORT_PART:
         # Its keys are logged when they are written.
         return [name for other in arguments[3] if other[0] != Op.DELETE_RANGE for name in _subjects(*other)]
+    if op in (Op.ROLE_GRANT, Op.ROLE_REVOKE):
+        role, *keys = arguments
+        access = [_name(PermissionType, keys.pop(0))] if op == Op.ROLE_GRANT else []
+        return [role, *access, _format_interval(*interval(keys[0], keys[1] if len(keys) > 1 else b""))]
     if op in AUTH_CHANGES:
         # The second argument can be the hash of a password.
         return list(arguments[:1]) if op in (Op.USER_ADD, Op.USER_PASSWORD) else [str(one) for one in arguments[:2]]

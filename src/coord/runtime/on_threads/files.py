@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import select
+import time
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
@@ -13,6 +14,7 @@ _READ: Final = select.POLLIN
 _WRITE: Final = select.POLLOUT
 _FAILED: Final = ~(select.POLLIN | select.POLLOUT)
 """Errors and hang-ups, which wake readers and writers."""
+_DAY_S: Final = 86_400
 
 
 class _Scheduler(Protocol):
@@ -23,13 +25,33 @@ class _Scheduler(Protocol):
     def fail(self, task: Any, error: BaseException) -> None: ...
 
 
+class _Select:
+    """Stands for `select.poll`, which eventlet removes. Its `select` lets other green threads run meanwhile."""
+
+    def __init__(self) -> None:
+        self._events: dict[int, int] = {}
+
+    def register(self, fd: int, events: int) -> None:
+        self._events[fd] = events
+
+    def unregister(self, fd: int) -> None:
+        del self._events[fd]
+
+    def poll(self, timeout_ms: int) -> list[tuple[int, int]]:
+        readers, writers = ([fd for fd, events in self._events.items() if events & one] for one in (_READ, _WRITE))
+        readable, writable, _ = select.select(readers, writers, [], timeout_ms / 1000)
+        return [(fd, _READ) for fd in readable] + [(fd, _WRITE) for fd in writable]
+
+
 class Files:
     """The files that tasks wait for, and those whose events are handled by plain functions."""
 
     def __init__(self, scheduler: _Scheduler) -> None:
         self.busy_poll = NoBusyPoll()
+        self.is_inherited = False
+        """True in a forked process."""
         self._scheduler = scheduler
-        self._poll = select.poll()
+        self._poll = select.poll() if hasattr(select, "poll") else _Select()
         self._waiting: dict[tuple[int, int], Any] = {}
         """For each file and event, the task that waits for it."""
         self._handlers: dict[int, Callable[[], None]] = {}
@@ -37,7 +59,13 @@ class Files:
 
     def poll(self, timeout_s: float) -> None:
         """Handle the events of all files. Wait for at most `timeout_s` if there are none."""
-        for fd, events in self._poll.poll(math.ceil(max(timeout_s, 0.0) * 1000)):
+        try:
+            found = self._poll.poll(math.ceil(max(timeout_s, 0.0) * 1000))
+        finally:
+            # S21: a green thread outlives a fork. It must not go on as the parent's client, nor clean up.
+            while self.is_inherited:
+                time.sleep(_DAY_S)
+        for fd, events in found:
             if (handle := self._handlers.get(fd)) is not None and events & ~_WRITE:
                 handle()
             for event in (_READ, _WRITE):

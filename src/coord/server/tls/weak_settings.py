@@ -1,4 +1,4 @@
-"""Warns of settings that weaken TLS. Most are meant for a migration, and are easily forgotten after it."""
+"""Warns of settings that weaken TLS, or do not fit it. Most are left over from a migration."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Final
 import trio
 
 from coord.config import ServeConfig
+from coord.config.advertised import unserved_urls
 from coord.node.peers.certificates import shared_wildcards
 from coord.observe.log import Log
 from coord.protocol.entries import Member
@@ -18,11 +19,14 @@ WARN_INTERVAL_S: Final = 3_600.0
 
 
 async def warn_of_weak_settings(config: ServeConfig, members: Callable[[], Collection[Member]], log: Log) -> None:
-    """Log what is weak, now and every hour. A slow key for clients is logged once."""
+    """Log what is weak, now and every hour. A slow key for clients is logged once, and so are URLs not served."""
+    found = None
     with suppress(OSError):  # invalid files have an event of their own
         found = read_certificate(config.cert_file, config.key_file) if config.cert_file else None
         if found is not None and found.slow_key:
             log("tls.key.slow", file=config.key_file, kind=found.slow_key)
+    for url, reason in unserved_urls(config, found.hosts if found else None):
+        log("config.url.unserved", url=str(url), reason=reason)
     while True:
         for reason in _weaknesses(config, members()):
             log("tls.setting.weak", reason=reason)

@@ -9,6 +9,7 @@ from typing import Final
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from coord.printable import join_lines
 from coord.tools.certs.files import CertificateFile, is_ca
 from coord.tools.certs.issue import is_signed
 from coord.tools.quoting import quote
@@ -27,6 +28,8 @@ def describe(file: CertificateFile, now: datetime) -> tuple[str, bool]:
     is_good = True
     for number, certificate in enumerate(file.certificates):
         problems = list(_problems(file, number, now))
+        if file.refusal and not number and not problems:
+            problems.append(file.refusal)
         is_good = is_good and not problems
         facts = [
             ("subject", common_name(certificate.subject)),
@@ -37,7 +40,7 @@ def describe(file: CertificateFile, now: datetime) -> tuple[str, bool]:
             *(("wrong", problem) for problem in problems),
         ]
         lines += [str(file.path), *(f"  {label:<10}{text}" for label, text in facts)]
-    return "\n".join(lines) + "\n", is_good
+    return join_lines([*lines, ""]), is_good
 
 
 def common_name(name: x509.Name) -> str:

@@ -18,8 +18,10 @@ from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPri
 
 from coord.tools.cert_subjects import CA_DAYS, CERTIFICATE_DAYS, LOOPBACK_HOSTS, read_host
 from coord.tools.certs.issue import KeyPair, is_signed, key_matches, make_ca, make_node
-from coord.tools.errors import CommandError
+from coord.tools.certs.trial import why_refused
+from coord.tools.errors import CommandError, file_errors
 from coord.transport.tls.context import read_pem
+from coord.transport.tls.pem import pem_flaw
 
 CA: Final = "ca"
 _LOCAL: Final = "localhost"
@@ -42,6 +44,8 @@ class CertificateFile:
     key_problem: str
     ca_path: Path
     cas: Sequence[x509.Certificate]
+    refusal: str = ""
+    """Why a node cannot use the files."""
 
 
 @frozen
@@ -143,6 +147,8 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
             return [x509.load_der_x509_certificate(data)]
         return x509.load_pem_x509_certificates(data)
     except ValueError:
+        if flaw := pem_flaw(data):
+            raise CommandError(f"{path}: {flaw}") from None
         what = "a key, and no certificate" if b"PRIVATE KEY-----" in data else "no certificate that can be read"
         raise CommandError(f"{path} holds {what}") from None
 
@@ -156,7 +162,8 @@ def read_key(path: Path) -> CertificateIssuerPrivateKeyTypes:
         hint = f"'openssl pkey -in {path} -out FILE' writes it without"
         raise CommandError(f"the key in {path} has a password", hint=hint) from None
     except ValueError:
-        raise CommandError(f"{path} holds no private key that can be read") from None
+        flaw = pem_flaw(data)
+        raise CommandError(f"{path}: {flaw}" if flaw else f"{path} holds no private key that can be read") from None
 
 
 def load_with_key_and_ca(path: Path, ca_path: Path | None) -> CertificateFile:
@@ -164,8 +171,14 @@ def load_with_key_and_ca(path: Path, ca_path: Path | None) -> CertificateFile:
     certificates = read_certificates(path)
     beside = path.with_name(f"{CA}.crt")
     cas = read_certificates(ca_path or beside) if ca_path or _exists(beside) else ()
-    key_problem = _key_problem(path.with_suffix(".key"), certificates[0])
-    return CertificateFile(path, certificates, key_problem, ca_path or beside, cas)
+    ca_path = ca_path or beside
+    key_path = path if b"PRIVATE KEY-----" in _read(path) else path.with_suffix(".key")
+    # A node does not read the key of a CA, which may well have a password. Nor does one CA vouch for another.
+    is_presented = path != ca_path and _exists(key_path)
+    is_signed_by_ca = cas and not is_signed(certificates[0], certificates[0])
+    with file_errors():
+        refusal = why_refused(path, key_path if is_presented else None, ca_path if is_signed_by_ca else None)
+    return CertificateFile(path, certificates, _key_problem(key_path, certificates[0]), ca_path, cas, refusal)
 
 
 def _key_problem(path: Path, certificate: x509.Certificate) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 import ssl
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -12,6 +13,7 @@ from typing import Any, Final, NoReturn
 from attrs import define, field, frozen
 
 from coord.limits import MIB
+from coord.transport.tls.pem import pem_flaw
 
 _FILE_BYTES_MAX: Final = 16 * MIB
 _ALPN_OF_SERVERS: Final = ["http/1.1", "h2"]
@@ -179,6 +181,7 @@ def _stamp(file: str) -> tuple[int, int, int] | None:
 def _load_ca(context: ssl.SSLContext, file: str, otherwise: str = "it holds no CA certificate") -> None:
     try:
         data = read_pem(file)
+        otherwise = pem_flaw(data) or otherwise
         if Path(file).is_file():
             # Only this way loads CRLs too.
             context.load_verify_locations(file)
@@ -195,22 +198,27 @@ def _load_certificate(context: ssl.SSLContext, cert_file: str, key_file: str) ->
     def refuse() -> NoReturn:
         raise ValueError(f"{key_file}: the key is encrypted: store it without a password, readable by its user alone")
 
+    flaws = []
     for file in (cert_file, key_file):
         try:
-            read_pem(file)
+            flaws += [f"{file}: {flaw}" for flaw in [pem_flaw(read_pem(file))] if flaw]
         except OSError as error:
-            raise ValueError(f"{file}: {error.strerror}") from None
+            raise ValueError(f"{file}: {_why(error, '')}") from None
     try:
         context.load_cert_chain(cert_file, key_file, refuse)
     except (OSError, ValueError) as error:
-        if isinstance(error, ssl.SSLError) and error.reason == "KEY_VALUES_MISMATCH":
+        reason = error.reason or "" if isinstance(error, ssl.SSLError) else ""
+        if reason == "KEY_VALUES_MISMATCH":
             raise ValueError(f"{key_file}: this key does not belong to the certificate in {cert_file}") from None
-        raise ValueError(
-            _why(error, f"{cert_file} and {key_file}: no certificate with its key in PEM format")
-        ) from None
+        if reason.endswith(("KEY_TOO_SMALL", "MD_TOO_WEAK")):
+            raise ValueError(f"{cert_file}: its key or its signature is too weak for TLS: make a new one") from None
+        unknown = f"{cert_file} and {key_file}: no certificate with its key in PEM format"
+        raise ValueError(_why(error, "; ".join(flaws) or unknown)) from None
 
 
 def _why(error: Exception, otherwise: str) -> str:
     if isinstance(error, ssl.SSLError):
         return otherwise
+    if isinstance(error, PermissionError):
+        return f"{error.strerror}: make it readable by the user of this process, whose id is {os.geteuid()}"
     return error.strerror or str(error) if isinstance(error, OSError) else str(error)

@@ -6,7 +6,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Self
+from typing import Final, Self
 
 from coord.client import forks, requests
 from coord.client.clock import ends_at
@@ -21,6 +21,9 @@ from coord.client.sync.portal import Failed
 from coord.client.sync.watch import BlockingWatch
 from coord.errors import ClientClosed
 from coord.types import KeyValue, prefix_end
+
+CATCH_UP_S: Final = 2.0
+"""In an outage, a forked process gets the parent's last view after this time."""
 
 
 class BlockingRangeCache:
@@ -125,14 +128,18 @@ class BlockingInformer:
         self._refresh = refresh
         self._on_stop = on_stop
         self.reset_after_fork()
+        self._is_behind = False
         forks.register(self)
 
     def reset_after_fork(self) -> None:
         """S21: a forked process has lost the thread. It starts one when the view is next used."""
+        self._is_behind = True
+        """The view is as old as the fork, and its next reader waits."""
         # Reentrant, because a signal handler may read the view while its thread does.
         self.condition = threading.Condition(threading.RLock())
         """Held while the program's view is changed or read."""
         self._is_running = False
+        self._thread = 0
 
     def start(self) -> None:
         """Start the thread if this process has none."""
@@ -140,6 +147,15 @@ class BlockingInformer:
             # Without a thread the view stays as it is. The next use tries again.
             with suppress(RuntimeError):
                 threads.start(self._run, name=self._name)
+
+    def resume(self) -> None:
+        """Start the thread. After a fork, also wait until the view is current: once, for at most `CATCH_UP_S`."""
+        self.start()
+        # `refresh` may read the view, and its thread must not wait for itself.
+        if self._is_behind and self._thread != threading.get_ident():
+            with suppress(TimeoutError, ClientClosed, RuntimeError):
+                self.wait(lambda: not self._is_behind, CATCH_UP_S, "", "")
+            self._is_behind = False
 
     def wait(self, is_changed: Callable[[], bool], timeout: float | None, timeout_text: str, closed_text: str) -> None:
         """Return once `is_changed` returns True. Raises `TimeoutError`, or `ClientClosed` if it is stopped first."""
@@ -169,12 +185,14 @@ class BlockingInformer:
         with self.condition:
             if self._is_running:
                 return
-            self._is_running = True
+            self._is_running, self._thread = True, threading.get_ident()
         try:
             while self._should_run():
                 self.cache.next(POLL_S)
                 with self.condition:
-                    if self._should_run() and self._refresh():
+                    has_caught_up = self._is_behind and self.cache.is_live
+                    if (self._should_run() and self._refresh()) or has_caught_up:
+                        self._is_behind = self._is_behind and not has_caught_up
                         self.condition.notify_all()
         except ClientClosed:
             self.stop()

@@ -121,6 +121,7 @@ class ServiceView:
     @property
     def stale_since(self) -> float | None:
         """The time since which it is stale, on the client's clock; None if it is not."""
+        self._resume()
         return self._stale_since
 
     def pick(self, policy: Policy = "round_robin", *, where: Callable[[Instance], bool] | None = None) -> Instance:

@@ -104,8 +104,8 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
 
         Raises `TimeoutError` after `timeout` seconds; None waits forever.
         """
-        self._resume()
         known = self._version if since is None else since
+        self._resume()
 
         has_waited = False
 
@@ -123,7 +123,7 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
 
     def _resume(self) -> None:
         if not self._how_to_enter:
-            self._informer.start()
+            self._informer.resume()
 
     def _refresh(self) -> bool:
         self._set_live(self._informer.cache.is_live)

@@ -133,7 +133,7 @@ class SettingsView(Generic[Model]):
 
     @property
     def current(self) -> Model:
-        """The newest valid settings. This never waits."""
+        """The newest valid settings. This does not wait, except at its first use in a forked process."""
         if self._how_to_enter:
             raise RuntimeError(f"the settings are not known until they are entered: write `{self._how_to_enter}`")
         self._resume()

@@ -64,14 +64,16 @@ class BlockingSettings(SettingsView[Model], AbstractContextManager["BlockingSett
 
         Raises `TimeoutError` after `timeout` seconds; None waits forever.
         """
-        current = self.current
-        known = current if known is None else known
+        if known is None:
+            # After a fork, `current` catches up, and that change counts.
+            known = self.current if self._how_to_enter else self._current
+        _ = self.current
         timeout_text = f"the settings below {self._prefix_text} have not changed"
         self._informer.wait(lambda: self._current != known, timeout, timeout_text, "the settings were closed")
         return self._current
 
     def _resume(self) -> None:
-        self._informer.start()
+        self._informer.resume()
 
     def _refresh(self) -> bool:
         return self._update(self._informer.cache.kvs)

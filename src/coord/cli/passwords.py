@@ -1,0 +1,47 @@
+"""Reads passwords: from a terminal, from standard input, and as flags and variables have them."""
+
+from __future__ import annotations
+
+import os
+from getpass import getpass
+
+from coord.cli.stdin import read_line
+from coord.printable import printable
+from coord.tools.errors import bad_arguments
+
+
+def clean_password(text: str) -> str:
+    """Return a password without the byte order mark and the line end of the file that it came from. Spaces stay."""
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        raise bad_arguments("the password is not in UTF-8", "save it in that encoding, and not as UTF-16") from None
+    return text.removeprefix("\ufeff").rstrip("\r\n")
+
+
+def read_password() -> str | None:
+    """Return the next line of standard input as a password, or None at its end."""
+    line = read_line()
+    return clean_password(line.decode("utf-8", "surrogateescape")) if line else None
+
+
+def ask_password(prompt: str, hint: str) -> str:
+    """Ask on the terminal. Without one, read a line of standard input. `hint` says how else to give the password."""
+    if not _has_terminal():
+        if (password := read_password()) is None:
+            raise bad_arguments("there is no terminal to ask for the password, and standard input has none", hint)
+        return password
+    try:
+        return clean_password(getpass(printable(prompt)))
+    except EOFError:
+        raise bad_arguments("no password was typed", hint) from None
+    except UnicodeDecodeError:
+        raise bad_arguments("the password is not in the encoding of this terminal", hint) from None
+
+
+def _has_terminal() -> bool:
+    try:
+        os.close(os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY))
+    except OSError:
+        return os.isatty(0)
+    return True

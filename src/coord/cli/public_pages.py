@@ -1,0 +1,71 @@
+"""What a node tells everybody on its HTTP pages. `coord endpoint` falls back on them if it has no login."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from collections.abc import Callable, Mapping
+from contextlib import closing
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from typing import Final
+
+from attrs import frozen
+
+from coord.cli.global_flags import Settings
+from coord.cli.output.rows import Row, go_bool, human_bytes
+from coord.client.endpoints import parse_endpoint
+from coord.client.responses import Health
+from coord.limits import MIB
+from coord.transport.tls.context import Tls
+
+_PAGE_BYTES_MAX: Final = 16 * MIB
+_SAMPLE: Final = re.compile(r'^(?:coord|etcd)_(\w+)(?:\{\w+="([^"]*)"\})? (\S+)$', re.MULTILINE)
+_CELLS: Final[Mapping[str, Callable[[float], str]]] = {
+    "mvcc_db_total_size_in_bytes": lambda value: human_bytes(int(value)),
+    "server_is_leader": lambda value: go_bool(bool(value)),
+    "server_is_learner": lambda value: go_bool(bool(value)),
+    "server_raft_term": "{:.0f}".format,
+    "server_proposals_committed_total": "{:.0f}".format,
+    "server_proposals_applied_total": "{:.0f}".format,
+}
+"""The metrics behind the columns from `db size` to `raft applied index`."""
+
+
+@frozen
+class PublicStatus:
+    """The health of a node, and its row in `coord endpoint status`."""
+
+    health: Health
+    row: Row
+
+
+def public_status(settings: Settings, endpoint: str) -> PublicStatus | None:
+    """Read the pages of a node. Return None if they cannot be had, as behind a proxy that passes only WebSockets."""
+    started = time.monotonic()
+    try:
+        page = json.loads(_get(settings, endpoint, "/health"))
+        took_s = time.monotonic() - started
+        samples = _SAMPLE.findall(_get(settings, endpoint, "/metrics"))
+        values = {name: float(value) for name, _, value in samples}
+        labels = {name: label for name, label, _ in samples}
+        errors = [] if page["health"] == "true" else [str(page["reason"])]
+        alarms = {label for name, label, value in samples if name == "server_alarms" and float(value)}
+        error = ", ".join([*errors, *(f"alarm:{alarm}" for alarm in sorted(alarms))])
+        cells = [shown(values[name]) for name, shown in _CELLS.items()]
+        row = (endpoint, labels["server_id"], labels["server_version"], *cells, error)
+    except (OSError, HTTPException, ValueError, KeyError, TypeError):
+        return None
+    return PublicStatus(Health(endpoint, not error, took_s, error), row)
+
+
+def _get(settings: Settings, endpoint: str, path: str) -> str:
+    where, timeout_s = parse_endpoint(endpoint), settings.command_timeout_s
+    if where.is_tls or settings.tls is not None:
+        context = (settings.tls or Tls()).context()
+        connection: HTTPConnection = HTTPSConnection(where.host, where.port, timeout=timeout_s, context=context)
+    else:
+        connection = HTTPConnection(where.host, where.port, timeout=timeout_s)
+    with closing(connection):
+        connection.request("GET", path)
+        return connection.getresponse().read(_PAGE_BYTES_MAX).decode()

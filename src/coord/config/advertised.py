@@ -1,0 +1,39 @@
+"""Finds advertised URLs that a node does not serve. They are no error, because a proxy or NAT may pass them on."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+
+from coord.config.addresses import Url, is_certified
+from coord.config.serve import ServeConfig
+
+
+def unserved_urls(config: ServeConfig, certified: Collection[str] | None) -> Iterator[tuple[Url, str]]:
+    """Yield each such URL with the reason. `certified` are the hosts in the certificate for clients, if known."""
+    for url in config.advertise_client_urls:
+        listeners = _listeners(url, config.listen_client_urls)
+        if not listeners:
+            yield url, "listen-client-urls has no such address"
+        elif not url.is_tls and all(one.is_tls for one in listeners):
+            yield url, "the node takes only TLS there: write https:// in advertise-client-urls"
+        elif url.is_tls and not (config.cert_file or config.auto_tls):
+            yield url, "the node has no certificate: set cert-file and key-file, or advertise http://"
+        elif url.is_tls and certified is not None and not is_certified(url.host, certified):
+            yield url, f"the certificate in {config.cert_file} does not name {url.host}"
+    for url in config.initial_advertise_peer_urls:
+        # On one machine, another port is a proxy that breaks links on purpose, as in `coord dev`.
+        if not url.is_loopback and not _listeners(url, config.listen_peer_urls):
+            yield url, "listen-peer-urls has no such address"
+
+
+def _listeners(url: Url, listening: Sequence[Url]) -> list[Url]:
+    return [one for one in listening if one.port in (url.port, 0) and _may_be_same_host(url, one)]
+
+
+def _may_be_same_host(url: Url, listener: Url) -> bool:
+    if listener.is_unspecified or url.host == listener.host:
+        return True
+    if "localhost" in (url.host, listener.host):
+        return url.is_loopback and listener.is_loopback
+    # No name is looked up. But the name by which others call a host does not lead to its loopback address.
+    return not url.is_bindable and not listener.is_loopback
