@@ -80,6 +80,7 @@ HOMES = {
     "click": {"cli"},
     "cryptography": {"tools"},
     "h11": {"transport", "etcd"},
+    "h2": {"tools"},
     "lmdb": {"store"},
     "orjson": {"observe", "etcd"},
     "pytest": {"testing"},

@@ -14,6 +14,7 @@ import pytest
 
 import coord
 from coord.client.endpoints import parse_endpoints
+from coord.errors import ResourceExhausted
 from coord.tools.errors import CommandError
 from coord.tools.mirror import engine
 from coord.tools.mirror.changes import Change, TxnLimits
@@ -23,7 +24,7 @@ from coord.tools.mirror.key_filter import KeyMapping
 from coord.tools.mirror.preflight import starting_checkpoint
 
 from .cluster import free_port
-from .mirrors import TIMEOUT_S, Two, emptied, mirror, sides, text, wait_equal
+from .mirrors import TIMEOUT_S, Two, emptied, interval, mirror, sides, text, wait_equal
 from .processes import until
 
 pytestmark = pytest.mark.slow
@@ -197,3 +198,23 @@ def test_a_mirror_that_was_taken_over_writes_nothing(two: Two, make: Make) -> No
     with pytest.raises(CheckpointConflict):
         old._write([Change(b"late", b"")], old.checkpoint)
     assert two[1].values() == {}
+
+
+def test_grpc_does_all_that_the_gateway_does(two: Two, make: Make) -> None:
+    mirror, large = make("grpc"), "x" * 1_000_000
+    mirror.source._lacks_gateway = mirror.target._lacks_gateway = True
+    for number in range(6):
+        revision = two[0].put(f"{number}", large)
+    begin(mirror)
+    assert mirror.compare() == 6
+    assert two[1].values() == two[0].values()
+    two[0].delete("5")
+    with mirror.source.watch(b"5", revision + 1) as stream:
+        while not (message := stream.next(TIMEOUT_S) or {}).get("events"):
+            assert message
+    assert [event["type"] for event in message["events"]] == ["DELETE"]
+    with pytest.raises(MirrorError, match="requested lease not found"):
+        mirror.source.call("lease/revoke", {"ID": "7"})
+    with pytest.raises(ResourceExhausted, match="more than 1 MiB"):
+        mirror.source.call("kv/range", interval(""), 1 << 20)
+    assert "users" not in mirror.source.call("auth/user/list", {})

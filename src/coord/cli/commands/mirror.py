@@ -75,14 +75,20 @@ def started_mirror(
     progress = _Progress(printer, line.seconds("interval"))
     mirror = make(owner, progress.update)
     progress.mirror = mirror
-    try:
-        if (found := mirror.target.get(mirror.mapping.checkpoint_key)) and (
-            lease := Checkpoint.from_value(found[0]).batch
-        ):
+
+    def begin() -> None:
+        found = mirror.target.get(mirror.mapping.checkpoint_key)
+        if found and (lease := Checkpoint.from_value(found[0]).batch):
             mirror.resolve_batch(lease)
         mirror.begin(
             *starting_checkpoint(mirror.source, mirror.target, mirror.mapping, owner, is_replacing=line.on("replace"))
         )
+
+    try:
+        # The first calls are not repeated, because their failure is most often a wrong address.
+        mirror.target.get(mirror.mapping.checkpoint_key)
+        mirror.source.revision(mirror.mapping.source)
+        mirror.retries.run(begin)
         yield mirror
     except ValueError as error:
         raise CommandError(str(error)) from None

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from base64 import b64encode, urlsafe_b64decode
 from binascii import Error as Base64Error
+from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from functools import cache
 from typing import Any, ClassVar, Final
@@ -97,6 +98,20 @@ class JsonEncoding:
         for watch_id in watches:
             values = [self.header(revision), watch_id, False, False, 0, "", False, events]
             yield self.write("WatchResponse", values)
+
+
+def from_object(name: str, value: Mapping[str, Any]) -> Message:
+    """Return the values of a message that is given as an object of JSON. Raises `DecodeError`."""
+    values = _plan(name).new()
+    todo: Todo = deque([(name, values, value, 0)])
+    while todo:
+        _fill(todo, *todo.popleft())
+    return values
+
+
+def to_object(name: str, values: Sequence[Any]) -> dict[str, Any]:
+    """Return a message as an object of JSON."""
+    return _write(name, values)
 
 
 class ObjectSplitter:

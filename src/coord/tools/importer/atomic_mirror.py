@@ -34,6 +34,10 @@ from coord.tools.mirror.json_client import TRANSIENT_ERRORS, MirrorError
 _BY_PARTS: Final = "'coord mirror' copies part by part, and this import then goes on from there"
 
 
+class BatchFailed(MirrorError):
+    """The target has not confirmed a batch. It may still write it."""
+
+
 @define(eq=False)
 class AtomicMirror(Mirror):
     """A mirror to coord. `client` is connected to the target."""
@@ -93,10 +97,10 @@ def batch_errors() -> Iterator[None]:
     try:
         yield
     except ImportUnfinished as error:
-        raise MirrorError(error.text, error.hint, is_transient=True) from error
+        raise BatchFailed(error.text, error.hint, is_transient=True) from error
     except (Unavailable, DeadlineExceeded, ConnectionFailed, SessionLost, ClientExpired, NotFound) as error:
         # The last three come if the target was unreachable for longer than the lease of a batch.
-        raise MirrorError(f"the target has not taken the changes: {error}", is_transient=True) from error
+        raise BatchFailed(f"the target has not taken the changes: {error}", is_transient=True) from error
     except FailedPrecondition as error:
         is_transient = error.text.endswith(errors.IMPORT_AGAIN)
         raise MirrorError(f"the target refuses: {error.text}", is_transient=is_transient) from error

@@ -10,12 +10,13 @@ from coord.etcd.files.bolt_reader import open_bolt
 from coord.etcd.files.from_etcd import EtcdView
 from coord.mvcc.auth.rows import StoredAuth
 from coord.tools.errors import CommandError, file_errors
-from coord.tools.importer.atomic_mirror import AtomicMirror
+from coord.tools.importer.atomic_mirror import AtomicMirror, BatchFailed
 from coord.tools.importer.etcd_snapshot import compare_counts, warn_if_auth_disabled
 from coord.tools.importer.keys import ImportResult, LeaseGranter
 from coord.tools.importer.users import import_users
 from coord.tools.mirror.cutover import finish, leased, ttl_s_of
 from coord.tools.mirror.json_client import Cluster, Json, MirrorError
+from coord.tools.mirror.retries import Retries
 
 
 def call_as_root(cluster: Cluster, path: str) -> Json:
@@ -29,10 +30,16 @@ def call_as_root(cluster: Cluster, path: str) -> Json:
         raise
 
 
-def read_auth(source: Cluster) -> StoredAuth:
+def read_auth(source: Cluster, retries: Retries) -> StoredAuth:
     """Return the users and roles of a cluster. Only its snapshot has the hashes of the passwords."""
-    if not call_as_root(source, "auth/user/list").get("users") and not source.call("auth/role/list", {}).get("roles"):
+    # The first call is not repeated, because its failure is most often a wrong address.
+    users = call_as_root(source, "auth/user/list").get("users")
+    if not users and not retries.run(lambda: source.call("auth/role/list", {})).get("roles"):
         return StoredAuth()
+    return retries.run(lambda: _auth_of_snapshot(source))
+
+
+def _auth_of_snapshot(source: Cluster) -> StoredAuth:
     # The file has no name, so that no kill leaves the secrets on the disk.
     with file_errors(), tempfile.TemporaryFile() as file:
         file.writelines(source.snapshot())
@@ -47,7 +54,16 @@ def read_auth(source: Cluster) -> StoredAuth:
 def cut_over(mirror: AtomicMirror, auth: StoredAuth) -> tuple[int, ImportResult]:
     """Copy all that is missing, and compare both sides. Return the revision of the source, and the result."""
     result = ImportResult(is_dry_run=False)
-    ended = finish(mirror, lambda: _end(mirror, auth, result))
+
+    def end() -> int:
+        result.notes.clear()
+        try:
+            return _end(mirror, auth, result)
+        except BatchFailed as error:
+            # The batch deletes the checkpoint, so another attempt could not tell who has ended the import.
+            raise CommandError(error.text, hint=error.hint) from error
+
+    ended = finish(mirror, end)
     result.notes.append(f"Both sides have the same keys and values, at the source's revision {ended.revision}.")
     if not compare_counts(mirror.client, result, "source", ended.keys, ended.leases, auth):
         result.notes.append("Leases have ended since, or somebody has deleted here.")

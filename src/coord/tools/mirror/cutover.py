@@ -8,7 +8,7 @@ from attrs import frozen
 
 from coord.tools.errors import CommandError
 from coord.tools.mirror.changes import Change
-from coord.tools.mirror.engine import CheckpointConflict, Mirror
+from coord.tools.mirror.engine import Mirror
 from coord.tools.mirror.json_client import Cluster, MirrorError, Pair, text
 from coord.tools.mirror.key_filter import is_skipped
 
@@ -30,13 +30,13 @@ def finish(mirror: Mirror, end: Callable[[], int]) -> Finished:
 
     Raises `CommandError` if the source is written.
     """
-    while True:
-        try:
-            _make_equal(mirror)
-            revision = mirror.checkpoint.revision
-            return Finished(mirror.keys, end(), revision)
-        except CheckpointConflict:
-            mirror.resume()
+
+    def attempt() -> Finished:
+        _make_equal(mirror)
+        revision = mirror.checkpoint.revision
+        return Finished(mirror.keys, end(), revision)
+
+    return mirror.persist(attempt)
 
 
 def _make_equal(mirror: Mirror) -> None:

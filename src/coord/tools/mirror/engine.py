@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import math
 import time
 from base64 import b64decode
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, Final
+from contextlib import suppress
+from typing import Any, Final, NoReturn
 
 from attrs import define, evolve, field
 
@@ -13,8 +15,9 @@ from coord.errors import Compacted, ResourceExhausted
 from coord.tools.errors import CommandError
 from coord.tools.mirror.changes import Backlog, Change, Reassembler, RevisionChanges, TxnLimits, differences
 from coord.tools.mirror.checkpoint import Checkpoint, Lag
-from coord.tools.mirror.json_client import Cluster, Json, MirrorError, Stream, text
+from coord.tools.mirror.json_client import Cluster, Json, MirrorError, Stream, WatchIdle, text
 from coord.tools.mirror.key_filter import KeyMapping, is_skipped
+from coord.tools.mirror.retries import FAILURES_MAX, Result, Retries
 
 TICK_S: Final = 1.0
 """How often the source's revision is polled. If its watch is silent for so long, nothing has changed."""
@@ -38,7 +41,7 @@ class Mirror:
     """Resolves the batch that an import has left in the target: see `importer.batch.resolve_batch`."""
     owner: str
     on_progress: Callable[[str], None]
-    lag: Lag = field(init=False)
+    lag: Lag = field(init=False, factory=lambda: Lag(time.monotonic(), 0))
     written: int = 0
     """How many changes this process has written."""
     keys: int = 0
@@ -46,6 +49,10 @@ class Mirror:
     checkpoint: Checkpoint = field(init=False)
     _checkpoint_revision: int = 0
     """The revision of the target that has written the checkpoint."""
+    retries: Retries = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.retries = Retries(self.on_progress, RETRY_PAUSE_S)
 
     def begin(self, checkpoint: Checkpoint, revision: int) -> None:
         """Take over from whoever has written the current checkpoint at `revision`, which is 0 if there is none."""
@@ -61,21 +68,22 @@ class Mirror:
 
     def run(self) -> None:
         """Mirror until another one takes over. Raises `CommandError` then, and if a cluster refuses something."""
+        self.persist(self._sync, math.inf)
+
+    def persist(self, work: Callable[[], Result], failures_max: float = FAILURES_MAX) -> Result:
+        """Return the result of `work`. After a failure, it starts again from the checkpoint in the target."""
         is_checkpoint_known = True
-        while True:
-            try:
+
+        def attempt() -> Result:
+            nonlocal is_checkpoint_known
+            while True:
                 if not is_checkpoint_known:
                     self.resume()
-                is_checkpoint_known = True
-                self._sync()
-            except CheckpointConflict:
                 is_checkpoint_known = False
-            except MirrorError as error:
-                if not error.is_transient:
-                    raise
-                is_checkpoint_known = False
-                self.on_progress(error.text)
-                time.sleep(RETRY_PAUSE_S)
+                with suppress(CheckpointConflict):
+                    return work()
+
+        return self.retries.run(attempt, failures_max)
 
     def resume(self) -> None:
         """Read the checkpoint from the target. Raises `CommandError` if another mirror has taken over."""
@@ -91,22 +99,36 @@ class Mirror:
             raise CommandError("another mirror writes these keys now, so this one has ended")
         self.checkpoint, self._checkpoint_revision = checkpoint, found[1]
 
-    def _sync(self) -> None:
-        if not self.checkpoint.revision:
-            self.compare()
-        try:
-            with self.source.watch(self.mapping.source, self.checkpoint.since) as stream:
-                self._follow(stream)
-        except Compacted:
-            # The deletes are compacted away, so only a comparison of all keys finds them.
-            self.checkpoint = self.checkpoint.at(0)
+    def _sync(self) -> NoReturn:
+        while True:
+            if not self.checkpoint.revision:
+                self.compare()
+            self._source_revision()
+            try:
+                with suppress(WatchIdle), self.source.watch(self.mapping.source, self.checkpoint.since) as stream:
+                    self._follow(stream)
+            except Compacted:
+                # The deletes are compacted away, so only a comparison of all keys finds them.
+                self.checkpoint = self.checkpoint.at(0)
+
+    def _source_revision(self) -> int:
+        """Return the current revision of the source. Raises `CommandError` if it has come back with other data."""
+        revision = self.source.revision(self.mapping.source)
+        if self.source.id != self.checkpoint.cluster:
+            why = f"is another cluster now, {self.source.id:x}"
+        elif revision < self.checkpoint.revision:
+            why = f"went back from revision {self.checkpoint.revision} to {revision}"
+        else:
+            return revision
+        hint = "--replace makes the keys of the target as in the source, and deletes all others"
+        raise CommandError(f"the source {why}", hint=hint)
 
     # ---- whole ranges
 
     def compare(self) -> int:
         """Make the target as the source is now. Return the number of changes."""
         while True:
-            revision = self.source.revision(self.mapping.source)
+            revision = self._source_revision()
             self.lag.observe(revision, time.monotonic())
             before, self.keys = self.written, 0
             try:
@@ -156,10 +178,12 @@ class Mirror:
                 self.lag.reached(max(self.lag.newest, self.checkpoint.revision))
             else:
                 self._handle_message(message, reassembler, backlog)
+            if message is None or message.get("events"):
+                self.retries.served()
             whole = max(whole, self.lag.newest if message is None else 0, self.checkpoint.since - 1)
             if (now_s := time.monotonic()) - polled_at_s >= TICK_S:
                 polled_at_s = now_s
-                self.lag.observe(self.source.revision(self.mapping.source), now_s)
+                self.lag.observe(self._source_revision(), now_s)
                 if (found := self.target.get(self.mapping.checkpoint_key)) is None or found[
                     1
                 ] != self._checkpoint_revision:
@@ -210,11 +234,13 @@ class Mirror:
 
     def forget(self) -> None:
         """Delete the checkpoint: from now on, this is no mirror."""
+        # Retried here: after a lost answer, there is no checkpoint to start again from.
+        delete = {"request_delete_range": {"key": text(self.mapping.checkpoint_key)}}
         try:
-            self._guarded([{"request_delete_range": {"key": text(self.mapping.checkpoint_key)}}])
+            self.retries.run(lambda: self._guarded([delete]))
         except CheckpointConflict:
             # If it is gone, only the answer was lost.
-            if self.target.get(self.mapping.checkpoint_key) is not None:
+            if self.retries.run(lambda: self.target.get(self.mapping.checkpoint_key)) is not None:
                 raise
 
     def _guarded(self, operations: Sequence[Json]) -> int:

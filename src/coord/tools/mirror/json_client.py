@@ -1,4 +1,8 @@
-"""A client for one side of a mirror, etcd or coord. It uses the JSON gateway that both have on the client port."""
+"""A client for one side of a mirror, etcd or coord. Its calls are those of the JSON gateway that both have.
+
+They go by gRPC if the gateway is off. They also do so with a client certificate: etcd's gateway refuses one that has a
+common name, and fails if the server's own certificate is not for clients too.
+"""
 
 from __future__ import annotations
 
@@ -11,22 +15,14 @@ import threading
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
-from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection, IncompleteRead, RemoteDisconnected
-from typing import Any, Final, TypeVar
+from http.client import HTTPConnection, HTTPException, HTTPResponse, IncompleteRead, RemoteDisconnected
+from itertools import islice
+from typing import Any, Final, Protocol, TypeVar
 
-from attrs import define, field
+from attrs import define, field, frozen
 
 from coord.client.endpoints import Endpoint
-from coord.errors import (
-    ApiError,
-    Code,
-    Compacted,
-    DeadlineExceeded,
-    FailedPrecondition,
-    ResourceExhausted,
-    Unauthenticated,
-    Unavailable,
-)
+from coord.errors import ApiError, Code, Compacted, ResourceExhausted
 from coord.limits import MIB
 from coord.tools.errors import CommandError, describe_error
 from coord.transport.tls.context import Tls
@@ -42,6 +38,12 @@ _CODES: Final[Mapping[int, Code]] = dict(zip([1, 2, 3, 4, 5, *range(7, 17)], Cod
 """gRPC's numbers."""
 _AUTH_DISABLED: Final = "etcdserver: authentication is not enabled"
 TRANSIENT_ERRORS: Final = ("etcdserver: too many requests", "etcdserver: mvcc: database space exceeded")
+_NODE_FAILED: Final = {Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED, Code.UNKNOWN, Code.INTERNAL}
+"""A node that starts or stops answers with any of these. Another node may serve, or this one later."""
+_NODE_NOT_READY: Final = ("not capable", "rpc not supported for learner")
+_LOGIN_ENDED: Final = ("invalid auth token", "revision of auth store is old", "revision in header is old")
+"""A token ends with its node or its time. A JWT also ends with each change of any user or role."""
+_DENIED: Final = ("permission denied", "authentication failed", "user name not found")
 _CLOSED: Final = "the connection was closed"
 _QUOTED_BYTES: Final = 100
 _PAGE_BYTES_MAX: Final = 8 * MIB
@@ -49,8 +51,8 @@ _PAGE_BYTES_MAX: Final = 8 * MIB
 _ANSWER_BYTES_MAX: Final = 128 * MIB
 _KEEPS_DELETES: Final = (3, 6)
 """From this release of etcd on, a watch gets the deletes of the revision to which history was compacted."""
-_IDLE_TIMEOUT_S: Final = 900.0
-"""Nodes send an idle watch a progress notification every ten minutes. A node that does not is dead."""
+_IDLE_TIMEOUT_S: Final = 1500.0
+"""etcd sends a progress notification every 10 to 11 minutes, and skips the first after an event."""
 _MESSAGES_WAITING: Final = 4
 """Each has up to 2 MB."""
 
@@ -86,6 +88,56 @@ class MirrorError(CommandError):
         super().__init__(text, hint=hint)
         self.is_transient = is_transient
 
+    @property
+    def is_denied(self) -> bool:
+        """True if the user is unknown, or lacks a permission."""
+        return not self.is_transient and _mentions(self.text, _DENIED)
+
+
+class WatchIdle(Exception):
+    """A watch is silent for so long that something on the way may have dropped it."""
+
+
+class _NoGateway(HTTPException):
+    """An answer is not JSON."""
+
+
+class Connection(Protocol):
+    """Makes one call at a time."""
+
+    def call(self, path: str, body: Json, token: str, bytes_max: int) -> Iterator[Json]:
+        """Yield each answer as `{"result": …}`, and `{"error": …}` after a failure.
+
+        Raises `OSError`, `HTTPException`, `ValueError`, and `ResourceExhausted` if an answer is too long.
+        """
+
+
+@frozen
+class _Gateway:
+    http: HTTPConnection
+
+    def call(self, path: str, body: Json, token: str, bytes_max: int) -> Iterator[Json]:
+        headers = {"Content-Type": "application/json", "Grpc-Metadata-hasleader": "true"}
+        if token:
+            headers["Authorization"] = token
+        self.http.request("POST", f"/v3/{path}", json.dumps(body), headers)
+        with self.http.getresponse() as response:
+            if response.status == 200 and path in ("watch", "maintenance/snapshot"):
+                while line := response.readline(bytes_max):
+                    yield json.loads(line)
+                return
+            data = _body(response, bytes_max)
+        try:
+            answer: Json = {**json.loads(data)}
+        except (ValueError, TypeError, RecursionError):
+            reason = data[:_QUOTED_BYTES].decode("utf-8", "replace").strip()
+            raise _NoGateway(f"HTTP status {response.status}, {reason}") from None
+        if response.status == 200:
+            yield {"result": answer}
+        else:
+            # The error of a stream is nested, also if it comes before any message.
+            yield answer if isinstance(answer.get("error"), dict) else {"error": answer}
+
 
 @define(eq=False)
 class Cluster:
@@ -103,7 +155,8 @@ class Cluster:
     id: int = 0
     """The cluster's id, known after the first answer."""
     _next: int = 0
-    _connection: HTTPConnection | None = None
+    _connection: tuple[socket.socket, Connection] | None = None
+    _lacks_gateway: bool = False
     _token: str = ""
 
     @property
@@ -190,7 +243,7 @@ class Cluster:
     def close(self) -> None:
         """Close the connection. The next call opens another one."""
         if self._connection is not None:
-            self._connection.close()
+            self._connection[0].close()
         self._connection = None
 
     # ---- how calls are made
@@ -201,7 +254,13 @@ class Cluster:
         for _ in self.endpoints:
             try:
                 return self._with_login(call)
-            except (Unavailable, DeadlineExceeded) as error:
+            except Compacted:
+                raise
+            except ApiError as error:
+                if isinstance(error, ResourceExhausted) and error.text not in TRANSIENT_ERRORS:
+                    raise
+                if error.code not in _NODE_FAILED and not _mentions(error.text, _NODE_NOT_READY + _LOGIN_ENDED):
+                    raise self._refusal(error) from error
                 why = error.text
             except (OSError, HTTPException, ValueError) as error:
                 why = _why(error)
@@ -211,30 +270,23 @@ class Cluster:
         raise MirrorError(f"the {self.role} cannot be reached: {'; '.join(failures)}", is_transient=True)
 
     def _with_login(self, call: Callable[[], Answer]) -> Answer:
+        if self.user and not self._token:
+            self._login()
         try:
-            if self.user and not self._token:
-                self._login()
-            try:
-                return call()
-            except Unauthenticated:
-                if not self._token:
-                    raise
-                # Tokens end, also with a restart of the node.
-                self._login()
-                return call()
-        except (Compacted, Unavailable, DeadlineExceeded):
-            raise
+            return call()
         except ApiError as error:
-            if isinstance(error, ResourceExhausted) and error.text not in TRANSIENT_ERRORS:
+            # Without a token, authentication was enabled after the login.
+            if not self.user or not _mentions(error.text, (*_LOGIN_ENDED, "user name is empty")):
                 raise
-            raise self._refusal(error) from error
+        self._login()
+        return call()
 
     def _login(self) -> None:
         self._token = ""
         try:
             self._token = self._request("auth/authenticate", {"name": self.user, "password": self.password})["token"]
-        except FailedPrecondition as error:
-            if error.text != _AUTH_DISABLED:
+        except ApiError as error:
+            if not error.text.startswith(_AUTH_DISABLED):
                 raise
 
     def _refusal(self, error: ApiError) -> MirrorError:
@@ -244,96 +296,95 @@ class Cluster:
         return MirrorError(f"the {self.role} refuses: {reason}", hint, is_transient=error.text in TRANSIENT_ERRORS)
 
     def _request(self, path: str, body: Json, bytes_max: int = _ANSWER_BYTES_MAX) -> Json:
-        is_reused, self._connection = self._connection is not None, self._connection or self._connect()
         try:
-            with self._post(self._connection, path, body) as response:
-                data = _body(response, bytes_max)
-        except ResourceExhausted:
-            self.close()
-            raise
-        except (OSError, HTTPException):
-            self.close()
-            if not is_reused:
-                raise
-            # The node may have closed it long ago. What the mirror writes is guarded, so it may be sent twice.
-            return self._request(path, body, bytes_max)
-        return self._read(response, data)
-
-    def _connect(self) -> HTTPConnection:
-        endpoint = self.endpoint
-        where = endpoint.host, endpoint.port
-        if endpoint.is_tls or self.tls is not None:
-            context = (self.tls or Tls()).context()
-            connection: HTTPConnection = HTTPSConnection(*where, timeout=self.connect_timeout_s, context=context)
-        else:
-            connection = HTTPConnection(*where, timeout=self.connect_timeout_s)
-        connection.connect()
-        connection.sock.settimeout(self.timeout_s)
-        return connection
-
-    def _post(self, connection: HTTPConnection, path: str, body: Json) -> HTTPResponse:
-        headers = {"Content-Type": "application/json", "Grpc-Metadata-hasleader": "true"}
-        if self._token:
-            headers["Authorization"] = self._token
-        connection.request("POST", f"/v3/{path}", json.dumps(body), headers)
-        return connection.getresponse()
-
-    def _read(self, response: HTTPResponse, data: bytes) -> Json:
-        try:
-            answer: Json = json.loads(data)
-        except (ValueError, RecursionError):
-            reason = data[:_QUOTED_BYTES].decode("utf-8", "replace").strip()
-            raise MirrorError(
-                f"the {self.role} has no JSON gateway at {self.endpoint}: HTTP status {response.status}, {reason}",
-                "etcd has one from release 3.4 on, unless it runs with --enable-grpc-gateway=false",
-            ) from None
-        if response.status != 200:
-            raise _error(answer)
+            answers = self._exchange(path, body, bytes_max)
+        except _NoGateway as error:
+            self._lacks_gateway = True
+            try:
+                answers = self._exchange(path, body, bytes_max)
+            except (OSError, HTTPException, ValueError):
+                self._lacks_gateway = False
+                # A proxy answers so while the cluster behind it restarts.
+                if self.id:
+                    raise error from None
+                raise MirrorError(
+                    f"the {self.role} has no JSON gateway at {self.endpoint}, and no gRPC: {error}",
+                    "name the client port of etcd 3.4 or later, or of coord; if it takes only TLS, write https://",
+                ) from None
+        if "error" in answers[-1]:
+            raise _error(answers[-1]["error"])
+        answer: Json = answers[0]["result"]
         if header := answer.get("header"):
             self.id = int(header["cluster_id"])
         return answer
 
-    def _open(self, path: str, body: Json) -> Stream:
-        connection = self._connect()
-        # `getresponse` takes the socket away where the server wants to close afterwards.
-        sock = connection.sock
+    def _exchange(self, path: str, body: Json, bytes_max: int) -> list[Json]:
+        is_reused, self._connection = self._connection is not None, self._connection or self._connect()
         try:
-            if path != "watch":
-                # A node of coord first makes the whole file.
-                sock.settimeout(_IDLE_TIMEOUT_S)
-            response = self._post(connection, path, body)
-            if response.status != 200:
-                self._read(response, _body(response, _PAGE_BYTES_MAX))
-            for option, value in _TCP_KEEP_ALIVE:
+            if answers := list(islice(self._connection[1].call(path, body, self._token, bytes_max), 2)):
+                return answers
+            raise HTTPException("its answer is empty")
+        except BaseException as error:
+            self.close()
+            if not is_reused or not isinstance(error, OSError | HTTPException):
+                raise
+        # The node may have closed it long ago. What the mirror writes is guarded, so it may be sent twice.
+        return self._exchange(path, body, bytes_max)
+
+    def _connect(self) -> tuple[socket.socket, Connection]:
+        endpoint, is_grpc = self.endpoint, self._lacks_gateway
+        context = (self.tls or Tls()).context() if endpoint.is_tls or self.tls is not None else None
+        sock = socket.create_connection((endpoint.host, endpoint.port), self.connect_timeout_s)
+        try:
+            for option, value in _TCP_OPTIONS:
                 sock.setsockopt(*option, value)
-            sock.settimeout(_IDLE_TIMEOUT_S)
+            if context is not None:
+                if is_grpc or (self.tls is not None and self.tls.cert_file):
+                    context.set_alpn_protocols(["h2", "http/1.1"])
+                sock = context.wrap_socket(sock, server_hostname=endpoint.host.removesuffix("."))
+                is_grpc = sock.selected_alpn_protocol() == "h2"
+            sock.settimeout(self.timeout_s)
         except BaseException:
-            connection.close()
+            sock.close()
             raise
-        return Stream(self.role, self.endpoint, sock, response)
+        if is_grpc:
+            from coord.tools.mirror.grpc_client import GrpcConnection  # it loads parts of a node
+
+            host = f"[{endpoint.host}]" if ":" in endpoint.host else endpoint.host
+            return sock, GrpcConnection(sock, f"{'https' if context else 'http'}://{host}:{endpoint.port}")
+        http = HTTPConnection(endpoint.host, endpoint.port)
+        # It would open the next connection by itself, and without TLS.
+        http.sock, http.auto_open = sock, 0
+        return sock, _Gateway(http)
+
+    def _open(self, path: str, body: Json) -> Stream:
+        sock, connection = self._connect()
+        # A snapshot needs that long too, because a node of coord first makes the whole file.
+        sock.settimeout(_IDLE_TIMEOUT_S)
+        return Stream(self.role, self.endpoint, sock, connection.call(path, body, self._token, _ANSWER_BYTES_MAX))
 
 
-def _tcp_keep_alive() -> list[tuple[tuple[int, int], int]]:
-    """Return the settings by which the system finds out within half a minute that the other host is gone."""
-    options = [((socket.SOL_SOCKET, socket.SO_KEEPALIVE), 1)]
+def _tcp_options() -> list[tuple[tuple[int, int], int]]:
+    """Return the options of a socket. By them, the system notices within half a minute that the other host is gone."""
+    options = [((socket.IPPROTO_TCP, socket.TCP_NODELAY), 1), ((socket.SOL_SOCKET, socket.SO_KEEPALIVE), 1)]
     for name, value in (("TCP_KEEPIDLE", 10), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 4)):
         if hasattr(socket, name):
             options.append(((socket.IPPROTO_TCP, getattr(socket, name)), value))
     return options
 
 
-_TCP_KEEP_ALIVE: Final = _tcp_keep_alive()
+_TCP_OPTIONS: Final = _tcp_options()
 
 
 class Stream:
     """The messages of a watch or a snapshot. A thread reads them, because a read cannot be interrupted and go on."""
 
-    def __init__(self, role: str, endpoint: Endpoint, sock: socket.socket, response: HTTPResponse) -> None:
+    def __init__(self, role: str, endpoint: Endpoint, sock: socket.socket, answers: Iterator[Json]) -> None:
         self.endpoint = endpoint
         self._role = role
         self._sock = sock
-        self._response = response
-        self._messages: queue.Queue[Json | str] = queue.Queue(_MESSAGES_WAITING)
+        self._answers = answers
+        self._messages: queue.Queue[Json | Exception] = queue.Queue(_MESSAGES_WAITING)
         self._is_closed = False
         self._thread = threading.Thread(target=self._read, daemon=True)
         self._thread.start()
@@ -341,54 +392,60 @@ class Stream:
     def next(self, timeout_s: float) -> Json | None:
         """Return the next message, or None if there is none in time.
 
-        Raises `Compacted` if the next revisions are gone, and `MirrorError` if the watch has ended.
+        Raises `Compacted` if the next revisions are gone, `WatchIdle`, and `MirrorError` if the watch has ended.
         """
         try:
             message = self._messages.get(timeout=timeout_s)
         except queue.Empty:
             return None
-        if isinstance(message, str):
-            raise MirrorError(f"the {self._role} has ended the watch: {message}", is_transient=True)
-        if "error" in message:
-            reason = _error(message["error"]).text
-            raise MirrorError(f"the {self._role} has ended the watch: {reason}", is_transient=True)
+        if isinstance(message, TimeoutError):
+            raise WatchIdle
+        if isinstance(message, Exception):
+            raise self._failure("has ended the watch", _why(message))
         result: Json = message["result"]
         if compacted := int(result.get("compact_revision", 0)):
             raise Compacted("the next revisions are compacted", compacted)
         if result.get("canceled"):
-            reason = result.get("cancel_reason", "no reason given")
-            raise MirrorError(f"the {self._role} refuses the watch: {reason}", is_transient="permission" not in reason)
+            raise self._failure("refuses the watch", result.get("cancel_reason", "no reason given"))
         return result
 
     def blobs(self) -> Iterator[bytes]:
         """Yield the chunks of a snapshot. Raises `MirrorError` if it breaks off."""
-        while (message := self._messages.get()) != _CLOSED:
-            if isinstance(message, str) or "error" in message:
-                why = message if isinstance(message, str) else _error(message["error"]).text
-                raise MirrorError(f"the {self._role} has not sent its snapshot, which has the users: {why}")
+        while not isinstance(message := self._messages.get(), EOFError):
+            if isinstance(message, Exception):
+                raise self._failure("has not sent its snapshot, which has the users", _why(message))
             yield b64decode(message["result"].get("blob", ""))
 
     def close(self) -> None:
         """End the call."""
         self._is_closed = True
         with suppress(OSError):
-            self._sock.shutdown(socket.SHUT_RDWR)
+            # The method of a TLS socket would also drop the encryption, while the thread may still send.
+            socket.socket.shutdown(self._sock, socket.SHUT_RDWR)
         with suppress(queue.Empty):
             while True:
                 self._messages.get_nowait()
         self._thread.join()
-        self._response.close()
         self._sock.close()
 
+    def _failure(self, what: str, why: str) -> MirrorError:
+        return MirrorError(f"the {self._role} {what}: {why}", is_transient=not _mentions(why, _DENIED))
+
     def _read(self) -> None:
-        why = _CLOSED
+        end: Exception = EOFError(_CLOSED)
         try:
-            while not self._is_closed and (line := self._response.readline(_ANSWER_BYTES_MAX)):
-                self._messages.put(json.loads(line))
-        except (OSError, HTTPException, ValueError, RecursionError) as error:
-            why = _why(error)
+            for answer in self._answers:
+                if "error" in answer:
+                    raise _error(answer["error"])
+                self._messages.put(answer)
+                if self._is_closed:
+                    break
+        except (ApiError, OSError, HTTPException, ValueError, RecursionError) as error:
+            end = error
+        # This ends the call's generator, which closes what it holds.
+        self._answers = iter(())
         if not self._is_closed:
-            self._messages.put(why)
+            self._messages.put(end)
 
 
 def text(data: bytes) -> str:
@@ -423,6 +480,11 @@ def _error(wire: Json) -> ApiError:
     if reason.endswith("required revision has been compacted"):
         return Compacted(reason)
     return ApiError.from_wire([code, reason, []])
+
+
+def _mentions(reason: str, phrases: Sequence[str]) -> bool:
+    """Return True if an error has one of the phrases. Their codes and prefixes differ between releases of etcd."""
+    return any(phrase in reason for phrase in phrases)
 
 
 def _why(error: Exception) -> str:

@@ -18,7 +18,9 @@ from coord.tools.errors import bad_arguments
 from coord.tools.importer.atomic_mirror import AtomicMirror
 from coord.tools.importer.running_etcd import call_as_root, cut_over, read_auth
 from coord.tools.mirror.changes import TxnLimits
+from coord.tools.mirror.engine import RETRY_PAUSE_S
 from coord.tools.mirror.key_filter import KeyMapping
+from coord.tools.mirror.retries import Retries
 
 
 def import_running(line: Parsed, settings: Settings) -> None:
@@ -32,7 +34,7 @@ def import_running(line: Parsed, settings: Settings) -> None:
     target = cluster_of("target", ",".join(settings.endpoints), settings)
     with closing(source), closing(target):
         # Also long before the switch, so that what would fail then fails while the programs still run.
-        auth = read_auth(source)
+        auth = read_auth(source, Retries(lambda error: show_message(f"{error}; trying again"), RETRY_PAUSE_S))
         call_as_root(target, "auth/user/list")  # the switch needs that role
         with settings.client(exactly_once=True) as client:
             limits, resolve = TxnLimits(MAX_TXN_OPS_DEFAULT - 1, MIB), partial(resolve_batch_in, settings)

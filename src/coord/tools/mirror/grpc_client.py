@@ -1,0 +1,114 @@
+"""Makes the calls of etcd's JSON gateway by gRPC, where the gateway is off or refuses a client's certificate."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from http.client import HTTPException
+from typing import Any, Final
+from urllib.parse import unquote
+
+from h2 import events
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from h2.exceptions import ProtocolError
+from h2.settings import SettingCodes
+
+from coord.errors import DecodeError, ResourceExhausted
+from coord.etcd.encoding import protobuf
+from coord.etcd.encoding.json import from_object, to_object
+from coord.etcd.json_paths import PATHS
+from coord.limits import MIB
+
+_WINDOW_BYTES: Final = 4 * MIB
+_PREFIX_BYTES: Final = 5
+"""Before each message: whether it is compressed, and its length."""
+
+
+class GrpcConnection:
+    """A connection for one call at a time. `url` is the scheme and the authority."""
+
+    def __init__(self, sock: socket.socket, url: str) -> None:
+        self._sock = sock
+        self._scheme, _, self._authority = url.partition("://")
+        self._http = H2Connection(H2Configuration(header_encoding="utf-8"))
+        self._http.initiate_connection()
+        self._http.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: _WINDOW_BYTES})
+        self._http.increment_flow_control_window(_WINDOW_BYTES)
+
+    def call(self, path: str, body: dict[str, Any], token: str, bytes_max: int) -> Iterator[dict[str, Any]]:
+        """Yield each answer as the gateway does in a stream: `{"result": …}`, and `{"error": …}` after a failure.
+
+        Raises `OSError`, `HTTPException`, and `ResourceExhausted` if an answer is too long.
+        """
+        method = PATHS[path]
+        name = _message_name(method)
+        request = protobuf.write(f"{name}Request", from_object(f"{name}Request", body))
+        status: dict[str, str] = {}
+        data = bytearray()
+        try:
+            for event in self._exchange(method, token, len(request).to_bytes(_PREFIX_BYTES, "big") + request):
+                if isinstance(event, events.DataReceived):
+                    data += event.data
+                    for message in _messages(data, bytes_max):
+                        yield {"result": to_object(f"{name}Response", protobuf.read(f"{name}Response", message))}
+                else:
+                    status.update((str(header), str(value)) for header, value in event.headers)
+        except (ProtocolError, DecodeError) as error:
+            raise HTTPException(f"its answer is not gRPC: {error}") from None
+        if not status.get("grpc-status", "").isdecimal():
+            raise HTTPException(f"its answer is not gRPC: HTTP status {status.get(':status')}")
+        if code := int(status["grpc-status"]):
+            yield {"error": {"code": code, "message": unquote(status.get("grpc-message", ""))}}
+
+    def _exchange(
+        self, method: str, token: str, unsent: bytes
+    ) -> Iterator[events.DataReceived | events.ResponseReceived | events.TrailersReceived]:
+        http, stream = self._http, self._http.get_next_available_stream_id()
+        headers = {
+            ":method": "POST",
+            ":scheme": self._scheme,
+            ":authority": self._authority,
+            ":path": method,
+            "content-type": "application/grpc",
+            "te": "trailers",
+            "hasleader": "true",
+        }
+        http.send_headers(stream, [*headers.items(), *([("token", token)] if token else [])])
+        rest, is_ended = memoryview(unsent), False
+        while not is_ended:
+            while rest and (size := min(http.local_flow_control_window(stream), http.max_outbound_frame_size)) > 0:
+                http.send_data(stream, bytes(rest[:size]), end_stream=size >= len(rest))
+                rest = rest[size:]
+            self._sock.sendall(http.data_to_send())
+            if not (received := self._sock.recv(MIB)):
+                raise ConnectionResetError("it closed the connection")
+            for event in http.receive_data(received):
+                if isinstance(event, events.DataReceived):
+                    http.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
+                if is_ended or getattr(event, "stream_id", stream) != stream:
+                    continue
+                if isinstance(event, events.StreamReset | events.ConnectionTerminated):
+                    raise ConnectionResetError("it broke off the call")
+                if isinstance(event, events.DataReceived | events.ResponseReceived | events.TrailersReceived):
+                    yield event
+                is_ended = isinstance(event, events.StreamEnded)
+
+
+def _message_name(method: str) -> str:
+    """Return what the names of a method's request and response begin with."""
+    service, _, name = method.rpartition("/")
+    return f"Auth{name}" if service.endswith(".Auth") and not name.startswith("Auth") else name
+
+
+def _messages(data: bytearray, bytes_max: int) -> Iterator[bytes]:
+    """Take the whole messages from the front of `data`."""
+    while len(data) >= _PREFIX_BYTES:
+        size = int.from_bytes(data[1:_PREFIX_BYTES], "big")
+        if size > bytes_max:
+            raise ResourceExhausted(f"an answer has more than {bytes_max // MIB} MiB")
+        if len(data) < (end := _PREFIX_BYTES + size):
+            return
+        message = bytes(data[_PREFIX_BYTES:end])
+        del data[:end]
+        yield message

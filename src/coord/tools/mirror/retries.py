@@ -1,0 +1,46 @@
+"""Decides which failures a mirror outlasts, and how many."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from attrs import define
+
+from coord.tools.mirror.json_client import MirrorError
+
+Result = TypeVar("Result")
+
+FAILURES_MAX: Final = 120
+"""For work that ends by itself. That is enough for a restart of a cluster."""
+DENIALS_MAX: Final = 30
+"""For a user who was served before. Tools change a user by deleting it and adding it again."""
+
+
+@define(eq=False)
+class Retries:
+    """Repeats work after failures. `on_failure` gets the text of each."""
+
+    on_failure: Callable[[str], None]
+    pause_s: float
+    _denials_left: int = 0
+
+    def served(self) -> None:
+        """Note that the users of both clusters have all permissions that the work needs."""
+        self._denials_left = DENIALS_MAX
+
+    def run(self, work: Callable[[], Result], failures_max: float = FAILURES_MAX) -> Result:
+        """Return the result of `work`. Raises its `MirrorError` if that will not pass, or has come too often."""
+        failures = 0
+        while True:
+            try:
+                return work()
+            except MirrorError as error:
+                failures += 1
+                if error.is_denied and self._denials_left:
+                    self._denials_left -= 1
+                elif not error.is_transient or failures > failures_max:
+                    raise
+                self.on_failure(error.text)
+            time.sleep(self.pause_s)
