@@ -45,6 +45,7 @@ OF_CLIENTS = {
     "types",
     "errors",
     "limits",
+    "printable",
     "durations",
     "codec",
     "moved",
