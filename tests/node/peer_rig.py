@@ -189,6 +189,9 @@ class Rig:
     def on_knowledge(self, member: int, knowledge: Knowledge | None) -> None:
         self.informed_by[member] = knowledge
 
+    def on_empty(self, known: Member, empty: Member) -> None:
+        self._note("empty", known.id)
+
     def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
         self._note("turned away", hello.member, str(refusal.code))
 

@@ -214,6 +214,11 @@ _CLUSTER: Final = (
         _choice("new", "existing"),
     ),
     Option(
+        "auto-rejoin", "Cluster", "", "false",
+        "A member that has lost its data directory rejoins by itself, as a learner. A new cluster begins only when "
+        "every member of --initial-cluster answers as empty. Set it on all members.", _bool,
+    ),
+    Option(
         "heartbeat-interval", "Consensus", "DURATION", "100ms",
         "Time between two heartbeats of the leader. Use the round-trip time between the members if that is longer. A "
         "plain number is milliseconds.", _milliseconds(10, 10_000), "_ms",

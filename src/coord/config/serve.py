@@ -46,6 +46,7 @@ class ServeConfig:
     initial_cluster: tuple[tuple[str, tuple[Url, ...]], ...] = field()
     initial_cluster_token: str = "coord-cluster"
     initial_cluster_state: str = "new"
+    auto_rejoin: bool = False
     heartbeat_interval_ms: int = 100
     election_timeout_ms: int = 1_000
     snapshot_count: int = 10_000

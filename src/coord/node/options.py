@@ -52,6 +52,8 @@ class Options:
     """Equal for members with the same flags. 0 for a member that joined an existing cluster."""
     is_joining: bool = False
     """It joined an existing cluster, and is blank until its incarnation is published (S1)."""
+    auto_rejoin: bool = False
+    """As the leader, it replaces a member that answers with an empty data directory."""
     heartbeat_s: float = 0.1
     election_s: float = 1.0
     request_timeout_s: float = 5.0

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from coord.errors import ApiError
     from coord.mvcc.auth.store import Login
     from coord.node.identity.hello_check import BootId, Introduction, LocalView, Responder
+    from coord.protocol.entries import Member
     from coord.protocol.id_run import Ids
     from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome
     from coord.protocol.peer.messages import PeerMessage, SnapshotReceived
@@ -235,6 +236,9 @@ class PeerHandler(Protocol):
     def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
         """Note that this node refused a member, though that is the process at the member's registered address."""
 
+    def on_empty(self, known: Member, empty: Member) -> None:
+        """Note that an empty node answered at the peer URL of a member, which was `known` before the hello (S32)."""
+
     def report_unreachable(self, member: int) -> None:
         """Note that a member was dialed, and did not answer."""
 
@@ -291,6 +295,9 @@ class Directory(Protocol):
 
     def set_new_incarnation(self, incarnation: int) -> None:
         """Make durable that this directory continues under a new incarnation."""
+
+    def forget_others(self) -> None:
+        """Make durable that nothing is known of other members."""
 
     def need(self, cluster_version: int) -> None:
         """Make durable which releases may start here."""

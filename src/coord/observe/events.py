@@ -47,8 +47,10 @@ _info("node.service.ready",
       client_urls=TEXTS, peer_urls=TEXTS, revision=INT, auth=BOOL, ms=FLOAT)
 _error("node.process.failed", "The node ends because of an error. systemd starts it again.", actor=TEXT, error=TEXT)
 _warn("node.directory.busy", "A command works on the data directory. The node starts when it has ended.", reason=TEXT)
-_info("node.arrival.waiting", "The member wants to join a cluster, and asks its peers until one accepts it.",
+_info("node.arrival.waiting",
+      "The member has an empty data directory, and asks its peers until it can join or found a cluster.",
       urls=TEXTS, reasons=TEXTS)
+_info("node.arrival.founding", "Every initial member has answered as empty. They found a new cluster.", members=TEXTS)
 _info("node.arrival.joined",
       "The member joins the cluster of its peers. It counts in no quorum until the cluster has registered it.",
       member=ID, cluster_id=ID, answered=ID)
@@ -122,6 +124,10 @@ _info("cluster.member.published",
 _info("cluster.member.promoted", "A learner has caught up, and has a vote from now on.", member=ID, name=TEXT)
 _info("cluster.member.updated", "The peer URLs of a member changed.", member=ID, peer_urls=TEXTS)
 _info("cluster.member.removed", "A member was removed. Its id is never used again.", member=ID, name=TEXT)
+_warn("cluster.member.emptied",
+      "A member answers with an empty data directory. The leader removes it, and adds the node as a learner with a new "
+      "id (`--auto-rejoin`).",
+      member=ID, name=TEXT)
 _warn("cluster.member.refused", "The cluster refused to change its members.", change=TEXT, reason=TEXT)
 _warn("cluster.leader.missing",
       "This member has had no leader, or none that confirms its reads, for an election timeout or longer. It cannot "

@@ -22,11 +22,11 @@ _PAGES: Final = ("livez", "readyz", "health", "metrics", "version")
 _HINT: Final = f"this port serves only /{' /'.join(_PAGES)}: clients are served at --advertise-client-urls"
 
 
-def _answer_while_starting(request: HttpRequest) -> HttpResponse:
+def answer_while_starting(request: HttpRequest, why: str = "its log says what it waits for") -> HttpResponse:
     """A supervisor must not restart a node because it waits for the other members."""
     if request.path.startswith("/livez"):
         return HttpResponse(200, b"ok\n")
-    return HttpResponse(503, b"this node is starting: its log says what it waits for\n")
+    return HttpResponse(503, f"this node is starting: {why}\n".encode())
 
 
 @define(eq=False)
@@ -38,7 +38,9 @@ class MetricsListener:
     requires_certificate: bool = False
     """True if `/metrics` needs a certificate at `https://` URLs. Health checks never do."""
     allowed: AllowedNames = field(factory=AllowedNames)
-    pages: Callable[[HttpRequest], HttpResponse] = _answer_while_starting
+    pages: Callable[[HttpRequest], HttpResponse] = answer_while_starting
+    hint: str = _HINT
+    """For callers that ask for more than the pages."""
     _listeners: ListenSockets = field(factory=ListenSockets)
     _connections: int = 0
 
@@ -76,7 +78,7 @@ class MetricsListener:
             hosts=("*",),
             on_refused=self._on_refused,
             on_answered=lambda peer, path, status: self.log("http.request.served", peer=peer, path=path, status=status),
-            why_full=lambda: _HINT,
+            why_full=lambda: self.hint,
             tls=self.tls,
             allows_plain=not is_tls,
             requires_certificate=self.requires_certificate and is_tls,
@@ -86,7 +88,7 @@ class MetricsListener:
     def _answer(self, request: HttpRequest) -> HttpResponse:
         if request.path.removeprefix("/").partition("/")[0] in _PAGES:
             return self.pages(request)
-        return HttpResponse(404, f"{_HINT}\n".encode())
+        return HttpResponse(404, f"{self.hint}\n".encode())
 
     async def _serve_connection(self, sock: socket.socket, router: Router) -> None:
         peer = peer_name(sock)

@@ -112,10 +112,10 @@ class DataDirectory:
         self._change(evolve(self.identity, join_mode=join_mode))
 
     def adopt(self, member: int) -> None:
-        """Save the id that the cluster assigned to this member. Raises `ValueError` if it has another one."""
+        """Save the id that the cluster assigned to this member. Raises `ValueError` if it has used another one."""
         if self.identity.member == member:
             return
-        if self.identity.member:
+        if self.identity.is_id_assigned or self.identity.join_mode is not JoinMode.UNDECIDED:
             raise ValueError(f"this is member {self.identity.member:x}, not {member:x}")
         self._change(evolve(self.identity, member=member, is_id_assigned=True))
 

@@ -93,7 +93,14 @@ REFUSED = [
     pytest.param({"to": N3}, {}, RefusalCode.OTHER_NAME, "3 was called, but this is member 1", id="by another name"),
     pytest.param({}, {"member_id": 0}, RefusalCode.NOT_READY, "not been told its id", id="by a name not known yet"),
     pytest.param({"member": N1}, {}, RefusalCode.SAME_NAME, "its own --name, peer URLs and --data-dir", id="itself"),
-    pytest.param({"member": 9}, {}, RefusalCode.REMOVED, "empty its --data-dir and add it with", id="removed"),
+    pytest.param(
+        {"member": 9, "peer_urls": ("http://n9:7380",)},
+        {},
+        RefusalCode.REMOVED,
+        "empty its --data-dir and add it with",
+        id="removed",
+    ),
+    pytest.param({"member": 9}, {}, RefusalCode.REMOVED, "with --initial-cluster-state existing", id="added again"),
     pytest.param(
         {"member": 77, "cluster_id": 0}, {}, RefusalCode.UNKNOWN_MEMBER, "'coord member add' and start it", id="unknown"
     ),

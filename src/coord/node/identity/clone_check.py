@@ -17,7 +17,7 @@ from coord.limits import PEER_DIAL_TIMEOUT_S
 from coord.node.identity.hello_check import LocalView, Responder, clone_error
 from coord.node.ports import Prober
 from coord.protocol.entries import Member
-from coord.protocol.peer.hello import Hello, Welcome, decode_answer, encode_hello
+from coord.protocol.peer.hello import Hello, Refusal, Welcome, decode_answer, encode_hello
 from coord.transport.link import Link, LinkClosed, LinkFailed
 
 PROBE_TIMEOUT_S: Final = PEER_DIAL_TIMEOUT_S / 2
@@ -25,6 +25,8 @@ PROBE_TIMEOUT_S: Final = PEER_DIAL_TIMEOUT_S / 2
 
 
 Dial = Callable[[str], Awaitable[Link]]
+Answer = Welcome | Refusal | str
+"""The answer to a hello, or why none came."""
 
 
 def unheard_warning(member: Member) -> str:
@@ -55,17 +57,35 @@ async def probe_member(dial: Dial, urls: Sequence[str], hello: Hello) -> Respond
 
 async def probe_url(dial: Dial, url: str, hello: Hello) -> Welcome | None:
     """Say `hello` at a URL. Return the welcome, or None if there was none."""
+    answer = await _ask(dial, url, hello)
+    return answer if isinstance(answer, Welcome) else None
+
+
+async def ask_all(dial: Dial, urls: Sequence[str], hello: Hello) -> dict[str, Answer]:
+    """Say `hello` at all `urls` at once, and return the answer of each. Nothing is checked or remembered."""
+    answers: dict[str, Answer] = dict.fromkeys(urls, f"none came within {PEER_DIAL_TIMEOUT_S:g} s")
+
+    async def ask(url: str) -> None:
+        answers[url] = await _ask(dial, url, hello)
+
+    with trio.move_on_after(PEER_DIAL_TIMEOUT_S):
+        async with trio.open_nursery() as nursery:
+            for url in urls:
+                nursery.start_soon(ask, url)
+    return answers
+
+
+async def _ask(dial: Dial, url: str, hello: Hello) -> Answer:
     try:
         link = await dial(url)
         try:
             link.send(encode_hello(hello))
-            answer = decode_answer(await link.recv())
+            return decode_answer(await link.recv())
         finally:
             link.close()
             link.abort()
-    except (LinkFailed, LinkClosed, DecodeError):
-        return None
-    return answer if isinstance(answer, Welcome) else None
+    except (LinkFailed, LinkClosed, DecodeError) as error:
+        return str(error)
 
 
 async def check_not_a_clone(peers: Prober, local: LocalView, *, is_single_voter: bool) -> None:

@@ -1,7 +1,7 @@
 """Checks a hello and its answer: which members may talk to each other (S1, S2). Pure; `Peers` acts on the result.
 
 A member with a wiped disk has forgotten its votes and acknowledgements, and could give them again. It is refused until
-an operator has removed it and added it again. A rolled-back member is refused until it has rejoined, a clone for good.
+it was removed and added again. A rolled-back member is refused until it has rejoined, a clone for good.
 """
 
 from __future__ import annotations
@@ -243,18 +243,24 @@ def check_welcome(welcome: Welcome, to: int, local: LocalView) -> Refusal | None
 
 
 def _check_cluster(cluster_id: int, bootstrap: int, local: LocalView) -> Refusal | None:
-    if cluster_id and local.cluster_id:
-        if cluster_id != local.cluster_id:
-            return Refusal(
-                RefusalCode.OTHER_CLUSTER,
-                f"cluster {cluster_id:x} and cluster {local.cluster_id:x} are two clusters: correct the peer URL that "
-                "leads to the other one, or empty the --data-dir of the member that should move there",
-            )
-    elif bootstrap and local.bootstrap_id and bootstrap != local.bootstrap_id:
+    if not cluster_id or not local.cluster_id:
+        return check_flags(bootstrap, local.bootstrap_id, is_member=bool(local.cluster_id))
+    if cluster_id != local.cluster_id:
+        return Refusal(
+            RefusalCode.OTHER_CLUSTER,
+            f"cluster {cluster_id:x} and cluster {local.cluster_id:x} are two clusters: correct the peer URL that "
+            "leads to the other one, or empty the --data-dir of the member that should move there",
+        )
+    return None
+
+
+def check_flags(theirs: int, own: int, *, is_member: bool) -> Refusal | None:
+    """Return the refusal for another bootstrap id than this node's `own`. `is_member` is true if it has a cluster."""
+    if theirs and own and theirs != own:
         # Without a cluster, nobody knows which of the two has the right flags. One member with wrong flags must not
         # keep out the others.
         return Refusal(
-            RefusalCode.OTHER_FLAGS if local.cluster_id else RefusalCode.FLAGS_DIFFER,
+            RefusalCode.OTHER_FLAGS if is_member else RefusalCode.FLAGS_DIFFER,
             "--initial-cluster or --initial-cluster-token differ between the two members: give all members the same",
         )
     return None
@@ -290,10 +296,12 @@ def _check_sender(hello: Hello, local: LocalView, responder: Responder | None) -
     if member == local.member_id:
         return _same_name(member)
     if member in local.removed and member not in local.outgoing:
+        is_added = bool(_members_at(hello, local))
+        start = "start it with --initial-cluster-state existing" if is_added else "add it with 'coord member add'"
         return Refusal(
             RefusalCode.REMOVED,
             f"member {member:x} was removed from the cluster, and its id never returns: stop it; to use the host "
-            "again, empty its --data-dir and add it with 'coord member add'",
+            f"again, empty its --data-dir and {start}",
         )
     # A member that lags does not know the members that were added since, and one of them may be its leader. The
     # cluster's id rules out a mistake. Only TLS keeps impostors out: see `check_certificate_names`.
@@ -411,10 +419,7 @@ def _check_joiner(hello: Hello, local: LocalView) -> int | Refusal:
     """Return the id of a member that does not know it yet (S2)."""
     if not local.cluster_id:
         return Refusal(RefusalCode.NOT_READY, "this member has no cluster yet: try again")
-    urls = set(hello.peer_urls)
-    waiting = [
-        row for row in local.members.values() if urls.intersection(row.peer_urls) and row.id not in local.removed
-    ]
+    waiting = _members_at(hello, local)
     if not waiting:
         return Refusal(
             RefusalCode.NOT_ADDED,
@@ -429,6 +434,12 @@ def _check_joiner(hello: Hello, local: LocalView) -> int | Refusal:
             f"--data-dir back; if it is lost, {_REMEDY.format(row.id)}",
         )
     return row.id
+
+
+def _members_at(hello: Hello, local: LocalView) -> list[Member]:
+    """Return the members that have a peer URL of the dialer."""
+    urls = set(hello.peer_urls)
+    return [row for row in local.members.values() if urls.intersection(row.peer_urls) and row.id not in local.removed]
 
 
 def _same_name(member: int) -> Refusal:

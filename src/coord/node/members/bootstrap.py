@@ -2,22 +2,23 @@
 
 This concerns only empty data directories. The node asks all peers that it can reach. If one of them has a cluster, it
 joins that as a blank member, whatever its flags say. Otherwise a wiped member would found the cluster again, and vote
-against what it had helped to decide.
+against what it had helped to decide. With `--auto-rejoin`, `auto_rejoin.py` takes the place of `found_or_join`.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import trio
-from attrs import frozen
+from attrs import evolve, frozen
 
 from coord.codec import decode_trusted
 from coord.errors import DataDirError
 from coord.mvcc.machine import StateMachine
+from coord.node.identity.clone_check import ask_all
 from coord.node.identity.hello_check import Introduction, LocalView, bootstrap_id
 from coord.node.members.membership import initial_members
 from coord.node.options import Options
@@ -46,6 +47,7 @@ class Flags:
     token: str
     initial_cluster: tuple[tuple[str, tuple[str, ...]], ...]
     is_existing: bool = False
+    auto_rejoin: bool = False
 
     @property
     def bootstrap_id(self) -> int:
@@ -79,7 +81,8 @@ def founders(path: Path, flags: Flags, identity: Identity, machine: StateMachine
     directory says who it is, and its name must be the same. Raises `DataDirError` if the data are another member's.
     """
     if flags.is_of(identity):
-        return flags.members
+        # A replaced member would dial its own former id.
+        return flags.members if flags.member_id == identity.member else ()
     known = tuple(machine.members.values()) or _first_members(log)
     if any(member.id == identity.member and member.name == flags.name for member in known):
         return known
@@ -124,8 +127,28 @@ def options_of(flags: Flags, identity: Identity, members: tuple[Member, ...], **
         nonce=identity.nonce,
         bootstrap_id=flags.bootstrap_id if flags.is_of(identity) and not is_joining else 0,
         is_joining=is_joining,
+        auto_rejoin=flags.auto_rejoin,
         needs=identity.needs,
         **settings,
+    )
+
+
+def hello_of(flags: Flags, identity: Identity, release: Release) -> Hello:
+    """Return the probe of a node without a cluster."""
+    return Hello(
+        bootstrap_id=0 if flags.is_existing else flags.bootstrap_id,
+        cluster_id=0,
+        member=flags.member_id,
+        peer_urls=flags.peer_urls,
+        incarnation=identity.incarnation,
+        boot=identity.boot,
+        nonce=identity.nonce,
+        to=0,
+        name=flags.name,
+        client_urls=flags.client_urls,
+        last_index=0,
+        purpose=Purpose.PROBE,
+        release=release,
     )
 
 
@@ -155,22 +178,7 @@ class _ProbeHandler:
         )
 
     def hello(self, to: int, purpose: Purpose) -> Hello:
-        view, flags = self.local_view(), self.flags
-        return Hello(
-            bootstrap_id=view.bootstrap_id,
-            cluster_id=0,
-            member=view.member_id,
-            peer_urls=flags.peer_urls,
-            incarnation=view.incarnation,
-            boot=view.boot,
-            nonce=view.nonce,
-            to=to,
-            name=flags.name,
-            client_urls=flags.client_urls,
-            last_index=0,
-            purpose=purpose,
-            release=self.release,
-        )
+        return evolve(hello_of(self.flags, self.directory.identity, self.release), to=to, purpose=purpose)
 
     def remember_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
         self.directory.remember_peer(member, incarnation, boot, nonce)
@@ -199,13 +207,17 @@ class _ProbeHandler:
     def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
         """Not called."""
 
+    def on_empty(self, known: Member, empty: Member) -> None:
+        """Not called."""
+
     def report_unreachable(self, member: int) -> None:
         """Not called."""
 
 
 def try_decide_alone(directory: Directory, flags: Flags) -> bool:
     """Found the cluster at once if the flags name no other member. Return False if the peers must be asked."""
-    if directory.identity.join_mode is JoinMode.UNDECIDED and not flags.is_existing and not flags.other_urls:
+    is_alone = not (flags.is_existing or flags.auto_rejoin or flags.other_urls)
+    if directory.identity.join_mode is JoinMode.UNDECIDED and is_alone:
         directory.decide(JoinMode.BOOTSTRAPPED)
     return directory.identity.join_mode is not JoinMode.UNDECIDED
 
@@ -234,10 +246,12 @@ async def found_or_join(
         answers = await peers.probe(flags.other_urls, timeout_s)
         welcomes = [answer for answer in answers if isinstance(answer, Welcome) and answer.cluster_id]
         refusals = [answer for answer in answers if isinstance(answer, Refusal)]
+        if refusals and not flags.is_existing:
+            await _check_not_added(directory, flags, network, release)
         if final := [refusal for refusal in refusals if refusal.code.is_final]:
             raise DataDirError(final[0].text)
         if welcomes:
-            _join(directory, welcomes, log)
+            join(directory, welcomes[0], log)
             return
         if not flags.is_existing:
             directory.decide(JoinMode.BOOTSTRAPPED)
@@ -250,8 +264,22 @@ async def found_or_join(
         await trio.sleep(RETRY_S)
 
 
-def _join(directory: Directory, welcomes: Sequence[Welcome], log: Log) -> None:
-    welcome = welcomes[0]
+async def _check_not_added(directory: Directory, flags: Flags, network: Network, release: Release) -> None:
+    """Raise `DataDirError` if the cluster waits for this node under another id than the flags give it.
+
+    The refusal of that id would tell the operator to add the member, which is done already.
+    """
+    hello = hello_of(evolve(flags, is_existing=True), directory.identity, release)
+    for answer in (await ask_all(network.dial, flags.other_urls, hello)).values():
+        if isinstance(answer, Welcome) and answer.cluster_id and answer.your_member != flags.member_id:
+            raise DataDirError(
+                f"{flags.name} was added to cluster {answer.cluster_id:x} as member {answer.your_member:x}: start it "
+                "with --initial-cluster-state existing"
+            )
+
+
+def join(directory: Directory, welcome: Welcome, log: Log) -> None:
+    """Make durable that this member joins the cluster of a welcome, with the id that it was given there."""
     # The order matters: a directory with an id but without a decision asks again.
     directory.adopt(welcome.your_member)
     directory.decide(JoinMode.JOINED)

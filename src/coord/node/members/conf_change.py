@@ -103,11 +103,7 @@ def add(view: View, peer_urls: Sequence[Any], is_learner: bool, new_id: Callable
     _check_unused(membership, urls, 0)
     if sum(member.is_learner for member in membership.members) >= LEARNERS_MAX:
         raise FailedPrecondition("etcdserver: too many learner members in cluster")
-    # S1: an id is never used again, because messages under it may still be on their way.
-    taken = {member.id for member in membership.members} | membership.removed
-    while (member_id := new_id()) in taken:
-        pass
-    member = Member(member_id, "", urls, (), is_learner=True, becomes_voter=not is_learner)
+    member = Member(_unused_id(membership, new_id), "", urls, (), is_learner=True, becomes_voter=not is_learner)
     return evolve(membership, members=(*membership.members, member)), member
 
 
@@ -196,6 +192,41 @@ def readmit(membership: Membership, rejoining: Mapping[int, tuple[int, int]]) ->
         if former and member.incarnation == former:
             return _replaced(membership, evolve(member, incarnation=incarnation))
     return None
+
+
+def replace(view: View, known: Member, empty: Member, new_id: Callable[[], int]) -> Membership | None:
+    """Return the membership with an empty node that has answered at a member's peer URL, or None (S1).
+
+    `known` is the member as it was applied before the call, and `empty` is what the node says of itself.
+
+    A member that had a data directory is removed, and the node is added as a learner, in one entry. That changes one
+    voter. What the old id has promised then binds nobody, and its directory counts nowhere if it returns.
+    """
+    membership = view.membership
+    # S32: the answer may be older than a change of the member. And a name may still lead to another member's host.
+    if known not in membership.members or set(known.peer_urls).isdisjoint(empty.peer_urls):
+        return None
+    if known.incarnation == empty.incarnation:
+        return None
+    published = evolve(known, name=empty.name, client_urls=empty.client_urls, incarnation=empty.incarnation)
+    if not known.incarnation:
+        return _replaced(membership, published)
+    # An entry that cannot be committed now would remove the member if its own directory returned to commit it.
+    heard = sum(voter.id in view.active for voter in view.voters)
+    if known.id in view.active or 2 * heard <= len(view.voters):
+        return None
+    becomes_voter = known.becomes_voter or not known.is_learner
+    learner = evolve(published, id=_unused_id(membership, new_id), is_learner=True, becomes_voter=becomes_voter)
+    others = tuple(member for member in membership.members if member.id != known.id)
+    return Membership((*others, learner), frozenset(), membership.removed | {known.id})
+
+
+def _unused_id(membership: Membership, new_id: Callable[[], int]) -> int:
+    # S1: an id is never used again, because messages under it may still be on their way.
+    taken = {member.id for member in membership.members} | membership.removed
+    while (member_id := new_id()) in taken:
+        pass
+    return member_id
 
 
 def _check_started(voters: Sequence[Member], more: int = 0) -> None:

@@ -111,10 +111,13 @@ class MembershipManager:
     wake: Callable[[], None]
     new_id: Callable[[], int]
     election_s: float
+    auto_rejoin: bool = False
     _introduced: dict[int, Introduced] = field(init=False)
     _known: dict[int, Member] = field(init=False)
     _rejoining: dict[int, tuple[int, int]] = field(factory=dict)
     """By rolled-back member: its published incarnation, and the new one."""
+    _empty: dict[int, tuple[Member, Member]] = field(factory=dict)
+    """By member: the arguments of `on_empty` that this leader has not judged yet."""
     _queue: deque[tuple[int, list[Any], Done]] = field(factory=deque)
     _pending: _Pending | None = None
     _transfer: _Transfer | None = None
@@ -144,6 +147,16 @@ class MembershipManager:
         """Note that a rolled-back member has a new incarnation. A leader publishes it (S1)."""
         if self._rejoining.get(member) != (former, incarnation):
             self._rejoining[member] = former, incarnation
+            self._is_dirty = True
+            self.wake()
+
+    def on_empty(self, known: Member, empty: Member) -> None:
+        """Note that an empty node with `--auto-rejoin` answers at a member's peer URL. Called at every dial.
+
+        A member that has joined before is replaced only if the operator has allowed that here too.
+        """
+        if self.raft.role is Role.LEADER and (self.auto_rejoin or not known.incarnation):
+            self._empty[known.id] = known, empty
             self._is_dirty = True
             self.wake()
 
@@ -190,6 +203,8 @@ class MembershipManager:
         self._expire()
         raft = self.raft
         if raft.role is not Role.LEADER:
+            if self._empty:
+                self._empty.clear()
             while self._queue:
                 self._queue.popleft()[2](conf_change.NotLeader())
             return False
@@ -216,12 +231,20 @@ class MembershipManager:
             self._propose(readmitted)
         elif self._queue:
             self._serve(membership)
+        elif self._empty:
+            self._replace(membership, *self._empty.popitem()[1])
         elif (promoted := conf_change.next_voter(self._view(membership))) is not None:
             self._propose(promoted)
         else:
             self._is_dirty = False
             is_waiting = any(member.becomes_voter for member in membership.members)
             self._next_poll_at = self.clock() + self.election_s / _POLLS_PER_ELECTION_TIMEOUT if is_waiting else None
+
+    def _replace(self, membership: Membership, known: Member, empty: Member) -> None:
+        changed = conf_change.replace(self._view(membership), known, empty, self.new_id)
+        if changed is not None and self._propose(changed) and known.incarnation:
+            self.log("cluster.member.emptied", member=known.id, name=known.name)
+        self.wake()
 
     def _serve(self, membership: Membership) -> None:
         method, arguments, done = self._queue[0]

@@ -124,6 +124,9 @@ class NodePeerHandler:
         if refusal.code in ROLLBACK_CODES:
             self.on_knowledge(hello.member, hello.knowledge)
 
+    def on_empty(self, known: Member, empty: Member) -> None:
+        self.node.membership.on_empty(known, empty)
+
     def report_unreachable(self, member: int) -> None:
         node = self.node
         node.consensus.enqueue(node.rejoin.report_unreachable, member)

@@ -275,6 +275,7 @@ class Peers:
 
     async def _send_hello(self, link: Link, member: int, url: str, purpose: Purpose) -> Welcome:
         hello = self.handler.hello(member, purpose)
+        known = self.handler.local_view().members.get(member)
         link.send(encode_hello(hello))
         answer = decode_answer(await link.recv())
         if hello.incarnation != self.handler.local_view().incarnation:
@@ -286,6 +287,10 @@ class Peers:
             if member and answer.knowledge is not None:
                 self.handler.on_knowledge(member, answer.knowledge)
             raise HelloRefused(url, answer, is_theirs=True)
+        if answer.empty is not None:
+            if known is not None:
+                self.handler.on_empty(known, answer.empty)
+            raise LinkFailed(f"{url}: {answer.empty.name} has an empty data directory, and has not joined yet")
         refusal = check_welcome(answer, member, self.handler.local_view())
         if refusal is not None:
             if refusal.code in ROLLBACK_CODES:

@@ -125,6 +125,11 @@ class Welcome:
     knowledge: Knowledge | None = None
     release: Release = FIRST
 
+    @property
+    def empty(self) -> Member | None:
+        """What an empty node with `--auto-rejoin` says of itself. It has no id, and lists only itself."""
+        return self.members[0] if self.members and not self.member and not self.cluster_id else None
+
 
 @frozen
 class Refusal:

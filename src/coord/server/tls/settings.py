@@ -60,7 +60,7 @@ def open_tls(config: ServeConfig, self_signed: SelfSignedCertificate, log: Log) 
     try:
         accepting = None if clients is None else _reloading(clients.context, clients, on_error)
         members = _for_members(settings, config, on_error)
-        has_metrics = any(url.is_tls for url in config.listen_metrics_urls)
+        has_metrics = config.auto_rejoin or any(url.is_tls for url in config.listen_metrics_urls)
         metrics = _for_metrics(clients) if clients and has_metrics else None
     except ValueError as error:
         raise ConfigError(f"TLS cannot be used: {error}") from None

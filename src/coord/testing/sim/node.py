@@ -20,6 +20,7 @@ from coord.mvcc.auth.store import ANONYMOUS, Login
 from coord.mvcc.machine import StateMachine
 from coord.node.compose import build_node
 from coord.node.identity.clone_check import check_not_a_clone
+from coord.node.members.auto_rejoin import EmptyMember
 from coord.node.members.bootstrap import (
     Flags,
     forget_old_cluster,
@@ -96,13 +97,14 @@ class SimSettings:
     worker_delay_s_max: float = 0.002
     on_node: Callable[[str, Node], None] = lambda name, node: None
     location: str = field(default=Factory(lambda settings: settings.name, takes_self=True))
+    auto_rejoin: bool = False
 
     @property
     def flags(self) -> Flags:
         """The flags that `coord serve` would get."""
         initial_cluster = tuple((name, (peer_url(name),)) for name in self.names)
         own, clients = (peer_url(self.name),), (client_url(self.name),)
-        return Flags(self.name, own, clients, self.token, initial_cluster, self.is_existing)
+        return Flags(self.name, own, clients, self.token, initial_cluster, self.is_existing, self.auto_rejoin)
 
 
 @define(eq=False, repr=False)
@@ -215,17 +217,7 @@ class SimHost:
         settings = self.settings
         workers = self.workers()
         self.open_directory()
-        network = self._network()
-        await found_or_join(
-            self.directory,
-            settings.flags,
-            network,
-            self.log,
-            fork(self.randomness),
-            trio.current_time,
-            _JOIN_TIMEOUT_S,
-            release=self.release,
-        )
+        await self._arrive()
         node = self.recover_node(workers)
         async with trio.open_nursery() as nursery:
             for worker in workers:
@@ -244,6 +236,22 @@ class SimHost:
             if at is not None:
                 nursery.start_soon(self._accept, self.listener.serve_link, clients)
             task_status.started(node)
+
+    async def _arrive(self) -> None:
+        settings, directory, network = self.settings, self.directory, self._network()
+        flags, at, url = settings.flags, settings.network, peer_url(settings.location)
+        if at is None or not flags.auto_rejoin or try_decide_alone(directory, flags):
+            randomness, clock = fork(self.randomness), trio.current_time
+            await found_or_join(
+                directory, flags, network, self.log, randomness, clock, _JOIN_TIMEOUT_S, release=self.release
+            )
+            return
+        empty = EmptyMember(directory, flags, network.dial, self.log, self.release)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._accept, empty.accept, at.listen(settings.location, url))
+            await empty.run()
+            at.close(url)
+            nursery.cancel_scope.cancel()
 
     async def shut_down(self, node: Node) -> None:
         """Shut a process down gracefully, like SIGTERM. The caller then cancels its scope."""

@@ -1,0 +1,80 @@
+"""The process of a node whose data directory is empty, until it is decided how the node enters its cluster (S1)."""
+
+from __future__ import annotations
+
+import random
+import signal
+from collections.abc import Callable
+from contextlib import closing
+
+import trio
+from attrs import define
+
+from coord.config import ServeConfig
+from coord.node.members.auto_rejoin import EmptyMember
+from coord.node.members.bootstrap import Flags, found_or_join
+from coord.observe.log import Log
+from coord.server.metrics_listener import MetricsListener, answer_while_starting
+from coord.server.peer_listener import PeerListener, SocketNetwork
+from coord.server.tls.settings import NodeTls
+from coord.store.data_directory import DataDirectory
+from coord.transport.http import HttpRequest, HttpResponse
+
+
+@define(eq=False)
+class Arrival:
+    """Asks the other members, and answers health checks meanwhile. `on_wait` is called before each new try."""
+
+    directory: DataDirectory
+    flags: Flags
+    config: ServeConfig
+    tls: NodeTls
+    log: Log
+    metrics_listener: MetricsListener
+    on_wait: Callable[[], None]
+
+    async def run(self) -> bool:
+        """Decide how this member enters its cluster. Return False if it was asked to stop meanwhile."""
+        has_arrived = False
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._stop_on_signal, nursery.cancel_scope)
+            nursery.start_soon(self.metrics_listener.serve)
+            await (self._rejoin() if self.flags.auto_rejoin else self._found_or_join())
+            has_arrived = True
+            nursery.cancel_scope.cancel()
+        return has_arrived
+
+    async def _stop_on_signal(self, scope: trio.CancelScope) -> None:
+        with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+            self.log("node.shutdown.started", reason=signal.Signals(await anext(signals)).name)
+        scope.cancel()
+
+    async def _found_or_join(self) -> None:
+        network, timeout_s = SocketNetwork(self.tls.members), self.config.election_timeout_ms / 1000
+        await found_or_join(
+            self.directory, self.flags, network, self.log, random.Random(), trio.current_time, timeout_s, self.on_wait
+        )
+
+    async def _rejoin(self) -> None:
+        config, tls, monitors = self.config, self.tls, self.metrics_listener
+        empty = EmptyMember(self.directory, self.flags, SocketNetwork(tls.members).dial, self.log)
+
+        def pages(request: HttpRequest) -> HttpResponse:
+            return answer_while_starting(request, f"{config.name} has an empty data directory: {empty.why}")
+
+        hosts = (*(url.host for url in config.initial_advertise_peer_urls), *config.host_whitelist)
+        peers = PeerListener(empty, self.log, hosts, tls=tls.members)
+        # The wait can be long, and a probe that finds the client port closed would have the process restarted.
+        context = None if tls.metrics is None else tls.metrics.context
+        clients = MetricsListener(self.log, context, monitors.requires_certificate, monitors.allowed, pages)
+        clients.hint = f"{config.name} has an empty data directory, and serves no clients yet: /readyz says why"
+        with closing(clients):
+            clients.listen(config.listen_client_urls)
+            peers.listen(config.listen_peer_urls)
+            monitors.pages = pages
+            async with trio.open_nursery() as nursery:
+                await nursery.start(peers.serve)
+                nursery.start_soon(clients.serve)
+                await empty.run(self.on_wait)
+                nursery.cancel_scope.cancel()
+        monitors.pages = answer_while_starting
