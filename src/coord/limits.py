@@ -286,8 +286,8 @@ LARGE_ANSWERS_SORTED_MAX: Final = 4
 """The same for sorted ranges, which keep 20 bytes for each key."""
 LARGE_ANSWER_STALL_S: Final = 10.0
 """An answer whose client reads nothing for this long is aborted if others wait."""
-LARGE_ANSWERS_KEPT_BYTES: Final = 32 * MIB
-"""The size of an answer is sent first. If all answers together have more than this, they are read twice."""
+LARGE_ANSWERS_KEPT_BYTES: Final = REPLY_BYTES_MAX
+"""The size of an answer is sent first. What all answers together have more than this is read twice."""
 COMPACTION_HELD_S_MAX: Final = 60.0
 """How long the removal of compacted records waits for answers that are still sent from them."""
 COMPACTION_SLICE_KEYS: Final = 500

@@ -15,16 +15,22 @@ from coord.codec import encode
 from coord.etcd.encoding.base import Encoding
 from coord.etcd.encoding.chunked import ChunkedEncoder, values_of_reply, values_of_view
 from coord.etcd.encoding.json import JsonEncoding
+from coord.etcd.encoding.pairs import write_pairs
 from coord.etcd.encoding.protobuf import ProtobufEncoding, read, write
 from coord.etcd.services.unary import UNARY_CALLS
 from coord.limits import MIB, REPLY_BYTES_MAX
 from coord.mvcc.slicing import run
+from coord.node.node import Node
 from coord.node.reads.views import Views
 from coord.protocol.ops import Op
+from coord.testing.sim.node import SimClient, SimHost
 from tests.etcd.conftest import Ask
+from tests.etcd.in_memory import GrpcClient
 from tests.etcd.test_json import Http, b64
 from tests.integration.cluster import NodeProcess
 from tests.mvcc.rig import Rig
+from tests.node.conftest import play
+from tests.node.watches.test_large_revisions import fill
 from tests.server.fake_node import FakeNode
 
 PAIRS = [[b"k%d" % number, 2, 3, 1, 0, b"v" * (number % 200)] for number in range(1200)]
@@ -81,6 +87,34 @@ def test_nested_reads_from_a_view_are_the_same_as_through_the_log(encoding: Enco
     rig.put(b"b", b"later")
     encoder = ChunkedEncoder(encoding, "TxnResponse", header, lambda: values_of_view(view))
     assert b"".join(filter(None, list(encoder.chunks()))) == whole
+
+
+@pytest.mark.parametrize("kept_bytes", [0, 20_000, MIB])
+def test_only_what_the_cache_has_dropped_is_read_again(kept_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coord.etcd.services.large_response.LARGE_ANSWERS_KEPT_BYTES", kept_bytes)
+    monkeypatch.setattr("coord.mvcc.ranges.RANGE_SLICE_BYTES", 3000)
+    encoded: list[int] = []
+
+    def counted(records: Any) -> bytes:
+        encoded.append(len(records))
+        return write_pairs(records)
+
+    monkeypatch.setattr(ProtobufEncoding, "pairs", staticmethod(counted))
+    keys = [b"k%03d" % number for number in range(25)]
+
+    async def scenario(host: SimHost, node: Node) -> None:
+        await fill(SimClient(node), keys)
+        client, ranged = GrpcClient(node), [[b"k", b"l"]]
+        stream = client.open("/etcdserverpb.KV/Txn", "TxnRequest", [], [ranged, ranged], end=True)
+        await client.run(0.1)
+        ((_, _, responses),) = client.messages(stream, "TxnResponse")
+        assert [[(pair[0], pair[4]) for pair in one[0][1]] for one in responses] == [
+            [(key, key * 250) for key in keys]
+        ] * 2
+        assert sum(encoded) - 50 in {0: [50], 20_000: range(30, 36), MIB: [0]}[kept_bytes]
+        assert not node.reader.views.open_views
+
+    play(scenario)
 
 
 @pytest.fixture(scope="module")

@@ -13,9 +13,9 @@ def varint(value: int) -> bytes:
         return _SMALL[value]
     # Most revisions and lengths, without a loop.
     if 0 <= value < 0x4000:
-        return bytes((value & 0x7F | 0x80, value >> 7))
+        return (value << 8 & 0x7F00 | 0x8000 | value >> 7).to_bytes(2)
     if 0 <= value < 0x200000:
-        return bytes((value & 0x7F | 0x80, value >> 7 & 0x7F | 0x80, value >> 14))
+        return (value << 16 & 0x7F0000 | value << 1 & 0x7F00 | 0x808000 | value >> 14).to_bytes(3)
     value &= _UINT64 - 1
     parts = bytearray()
     while value >= 0x80:
