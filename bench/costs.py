@@ -125,7 +125,9 @@ class Loads:
     clock: MockClock
     client: coord.Client
     sessions: list[coord.Session]
-    connections: list[GrpcConnection]
+    ports: list[int]
+    stack: AsyncExitStack
+    connections: list[GrpcConnection] = field(factory=list)
 
     def rows(self) -> dict[str, Callable[[], Load]]:
         put, get = partial(self.client.put, value=VALUE), self.client.get
@@ -173,6 +175,11 @@ class Loads:
         return contenders * each
 
     def grpc(self, method: str, conns: int, together: int, rounds: int) -> Load:
+        for number in range(len(self.connections), conns):
+            stream = self.stack.enter_context(socket.create_connection(("127.0.0.1", self.ports[number % 3])))
+            stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            stream.sendall(PREFACE + WIDE_WINDOWS + frame(SETTINGS, 1, 0, b""))
+            self.connections.append(GrpcConnection(stream))
         connections = self.connections[:conns]
         prepared = [[connection.calls(method, together) for connection in connections] for _ in range(rounds)]
 
@@ -224,12 +231,8 @@ async def connected(clock: MockClock, nodes: dict[int, Node]) -> AsyncIterator[L
         client = await stack.enter_async_context(coord.connect(f"127.0.0.1:{ports[0]}"))
         await client.put_many(dict.fromkeys(KEYS, VALUE))
         sessions = [await stack.enter_async_context(client.session(ttl=3_600)) for _ in range(20)]
-        streams = [stack.enter_context(socket.create_connection(("127.0.0.1", ports[n % 3]))) for n in range(100)]
-        for stream in streams:
-            stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            stream.sendall(PREFACE + WIDE_WINDOWS + frame(SETTINGS, 1, 0, b""))
         await trio.sleep(0.5)
-        yield Loads(clock, client, sessions, [GrpcConnection(stream) for stream in streams])
+        yield Loads(clock, client, sessions, ports, stack)
 
 
 async def measure(name: str, prepare: Callable[[], Load], rounds: int, shown: int) -> None:
@@ -273,7 +276,8 @@ def main() -> None:
                     print(f"no such row: {', '.join(sorted(unknown))}; there are {', '.join(rows)}", file=sys.stderr)
                     os._exit(2)
                 print(f"{'for one operation':18}" + "".join(f"{name:>12}" for name in (*COUNTED, "calls", "CPU µs")))
-                for name in options.rows or rows:
+                # In the table's order: the gRPC connections answer no keep-alive, so they must not be idle for long.
+                for name in [name for name in rows if name in (options.rows or rows)]:
                     await measure(name, rows[name], options.rounds, options.profile)
             nursery.cancel_scope.cancel()
 

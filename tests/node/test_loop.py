@@ -71,7 +71,7 @@ def run(test: Callable[[Actor], Awaitable[None]]) -> None:
         async with trio.open_nursery() as nursery:
             actor = Actor(nursery)
             with actor.sockets:
-                nursery.start_soon(actor.loop.run, (actor.turn,))
+                nursery.start_soon(actor.loop.run, [(False, actor.turn)], bool)
                 await wait_all_tasks_blocked()
                 await test(actor)
                 nursery.cancel_scope.cancel()

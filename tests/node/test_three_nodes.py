@@ -558,20 +558,3 @@ def test_a_leader_whose_disk_hangs_transfers_leadership() -> None:
         await cluster.client(new).put(b"c", b"3")
 
     play_on_cluster(scenario)
-
-
-@pytest.mark.slow
-def test_idle_members_cost_little() -> None:
-    """The loop runs once for each heartbeat sent or received, not for every tick."""
-
-    async def scenario(cluster: ClusterRig) -> None:
-        leader = await cluster.leader()
-        await trio.sleep(5)
-        before = {name: node.loop.passes for name, node in cluster.nodes.items()}
-        await trio.sleep(10)
-        for name, node in cluster.nodes.items():
-            passes_a_second = (node.loop.passes - before[name]) / 10
-            assert passes_a_second < (45 if name == leader else 25), name
-        assert await cluster.leader() == leader
-
-    play_on_cluster(scenario)

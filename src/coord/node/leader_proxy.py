@@ -112,6 +112,11 @@ class LeaderProxy:
         return len(self._waiting) + len(self._open)
 
     @property
+    def is_empty(self) -> bool:
+        """True if no call waits for a leader or for its answer."""
+        return not self._open and not self._waiting
+
+    @property
     def is_idle(self) -> bool:
         """True if no change has been sent whose outcome only the leader knows."""
         return all(pending.method in IDEMPOTENT for pending in self._open.values())

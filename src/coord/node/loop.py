@@ -1,8 +1,11 @@
 """Runs all actors of a node in one task.
 
 An actor is not a task. It has state, an inbox and a synchronous turn. Filling an inbox calls `wake`. The loop then runs
-all turns in a fixed order, once per pass of Trio's scheduler. So connections that became readable in one pass share one
+the turns in a fixed order, once per pass of Trio's scheduler. So connections that became readable in one pass share one
 batch, one write to the log, and one frame of replies each.
+
+Most passes only serve clients' puts and gets. These wake the loop by `wake_for_requests`, and run only the turns whose
+inbox is filled. Everything else is rare, and runs all turns.
 
 If one task reads all connections, the turns run in its step, after the last connection. A separate step would take a
 tenth of a single request's time.
@@ -20,6 +23,8 @@ STALL_S = 0.05
 
 Turn = Callable[[], bool]
 """Handles what is in an actor's inbox. Returns True if it stopped early to let others run."""
+Step = tuple[object, Turn]
+"""A turn, and before it the inbox that must be true for it to run in a pass for requests."""
 
 
 class Loop:
@@ -28,7 +33,11 @@ class Loop:
     def __init__(self, clock: Callable[[], float], on_stall: Callable[[str, float], None]) -> None:
         self._clock = clock
         self._on_stall = on_stall
-        self._turns: Sequence[Turn] = ()
+        self._steps: Sequence[Step] = ()
+        self._is_steady: Callable[[], bool] = bool
+        self._runs_all = True
+        """True if all remaining turns of this pass run."""
+        self._next_runs_all = True
         self._poller: Poller | None = None
         self._task: trio.lowlevel.Task | None = None
         self._is_dirty = False
@@ -45,7 +54,16 @@ class Loop:
         return self._task is None
 
     def wake(self) -> None:
-        """Run the turns soon, because an inbox was filled."""
+        """Run all turns soon, because an inbox was filled."""
+        self._runs_all = self._next_runs_all = True
+        self.wake_for_requests()
+
+    def run_all(self) -> None:
+        """Run all remaining turns of this pass."""
+        self._runs_all = True
+
+    def wake_for_requests(self) -> None:
+        """Run the turns that serve puts and gets soon."""
         self._is_dirty = True
         if self._task is None or self._is_scheduled:
             return
@@ -56,9 +74,12 @@ class Loop:
             task, self._task = self._task, None
             trio.lowlevel.reschedule(task)
 
-    async def run(self, turns: Sequence[Turn]) -> None:
-        """Run until cancelled. An exception from a turn ends the node (law 7)."""
-        self._turns = turns
+    async def run(self, steps: Sequence[Step], is_steady: Callable[[], bool]) -> None:
+        """Run until cancelled. An exception from a turn ends the node (law 7).
+
+        `is_steady` returns False while an actor waits for the progress of others. Then every pass runs all turns.
+        """
+        self._steps, self._is_steady = steps, is_steady
         while True:
             if not self._is_dirty:
                 await self._sleep()
@@ -70,17 +91,22 @@ class Loop:
                 await trio.lowlevel.checkpoint()
 
     def run_pass(self) -> None:
-        """Run every turn once."""
+        """Run each turn once that may have work."""
         self.passes += 1
-        began = self._clock()
-        for turn in self._turns:
-            if turn():
-                self._is_dirty = True
-            ended = self._clock()
-            if ended - began >= STALL_S:
-                self.stalls += 1
-                self._on_stall(turn.__qualname__, ended - began)
-            began = ended
+        self._runs_all, self._next_runs_all = self._next_runs_all, False
+        clock = self._clock
+        began = clock()
+        for inbox, turn in self._steps:
+            if inbox or self._runs_all:
+                if turn():
+                    self._is_dirty = self._runs_all = self._next_runs_all = True
+                ended = clock()
+                if ended - began >= STALL_S:
+                    self.stalls += 1
+                    self._on_stall(turn.__qualname__, ended - began)
+                began = ended
+        if self._runs_all and not self._next_runs_all:
+            self._next_runs_all = not self._is_steady()
 
     def _run_after_reading(self) -> None:
         """Run the turns in the task that reads the sockets. Their errors end the node, not that task."""
@@ -94,7 +120,7 @@ class Loop:
                 self._is_dirty = True
         self._is_scheduled = False
         if self._is_dirty:
-            self.wake()
+            self.wake_for_requests()
 
     async def _sleep(self) -> None:
         self._task = trio.lowlevel.current_task()

@@ -175,7 +175,7 @@ def test_a_lease_revoked_during_its_checkpoint_leaves_no_state() -> None:
         assert await client.request(Method.LEASE_KEEP_ALIVE, [[7]]) == [[7, 4]]
         assert node.machine.lease_remaining_ms(7) == 0
         lessor = node.leases
-        assert not any((lessor._with_checkpoint, lessor._clearing, lessor._to_clear, lessor._overdue, lessor._expiring))
+        assert not any((lessor._with_checkpoint, lessor._clearing, lessor.to_clear, lessor._overdue, lessor._expiring))
 
     play(scenario)
 

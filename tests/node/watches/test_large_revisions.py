@@ -246,7 +246,7 @@ def test_the_applier_waits_for_watches_that_do_not_keep_up() -> None:
         writer, most = SimClient(node), 0
         for _ in range(40):
             await writer.put(b"k", b"v")
-            most = max(most, len(node.watches._inbox))
+            most = max(most, len(node.watches.inbox))
         await trio.sleep(1)
         assert 1 < most <= 6
         assert {len(received(client, one)) for client, one in zip(clients, ids, strict=True)} == {40}

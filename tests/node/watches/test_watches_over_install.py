@@ -32,7 +32,7 @@ async def jump(node: Node, writer: SimClient, puts: int, compact: int = 0) -> No
     if compact:
         await writer.write(Op.COMPACT, [compact])
     await trio.testing.wait_all_tasks_blocked()
-    node.watches._inbox.clear()
+    node.watches.inbox.clear()
     node.watches.after_install(before)
     await trio.sleep(0.1)
 

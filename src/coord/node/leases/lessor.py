@@ -71,7 +71,7 @@ class Lessor:
     """Leases for which a new leader may find a checkpoint: one is applied or proposed, and not cleared yet."""
     _clearing: dict[int, int] = field(factory=dict)
     """Leases whose clearing is wanted and not applied, with the applied index then. They get no new checkpoint."""
-    _to_clear: dict[int, None] = field(factory=dict)
+    to_clear: dict[int, None] = field(factory=dict)
     """Those for which the clearing is not proposed yet."""
     _confirming_until: float = 0.0
     _last_tick: float | None = None
@@ -116,7 +116,7 @@ class Lessor:
         self._deadlines.clear()
         self._stalls_before.clear()
         self._timers.reset(0.0)
-        for leases in (self._overdue, self._expiring, self._with_checkpoint, self._clearing, self._to_clear):
+        for leases in (self._overdue, self._expiring, self._with_checkpoint, self._clearing, self.to_clear):
             leases.clear()
         self._confirming_until = 0.0
 
@@ -170,12 +170,12 @@ class Lessor:
 
     def turn(self) -> bool:
         """Clear the checkpoints that renewals of this pass wait for, in as few entries as possible."""
-        while self._to_clear:
-            leases = list(islice(self._to_clear, LEASES_CHECKPOINTED_PER_ENTRY))
+        while self.to_clear:
+            leases = list(islice(self.to_clear, LEASES_CHECKPOINTED_PER_ENTRY))
             if not self._propose(EntryKind.CHECKPOINT, [[lease, 0] for lease in leases]):
                 break  # the queue is full: the next pass tries again, and the renewals have their deadlines
             for lease in leases:
-                del self._to_clear[lease]
+                del self.to_clear[lease]
             self.log("lease.checkpoint.cleared", leases=len(leases))
         return False
 
@@ -206,7 +206,7 @@ class Lessor:
             self._extend(lease, now + self.machine.lease_ttl(lease))
             if lease not in self._clearing:
                 self._clearing[lease] = self.machine.applied_index
-                self._to_clear[lease] = None
+                self.to_clear[lease] = None
         return found[0]
 
     def is_clearing(self, lease: int) -> bool:
@@ -256,7 +256,7 @@ class Lessor:
 
     def _forget(self, lease: int) -> None:
         self._timers.discard(lease)
-        for table in (self._deadlines, self._stalls_before, self._overdue, self._clearing, self._to_clear):
+        for table in (self._deadlines, self._stalls_before, self._overdue, self._clearing, self.to_clear):
             table.pop(lease, None)
         self._expiring.discard(lease)
         self._with_checkpoint.discard(lease)

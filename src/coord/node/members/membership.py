@@ -130,6 +130,11 @@ class MembershipManager:
         self._introduced = {self.member_id: self.own}
         self._known = self.machine.members
 
+    @property
+    def is_idle(self) -> bool:
+        """True if no change and no transfer is under way."""
+        return not self._queue and self._pending is None and self._transfer is None and self._next_poll_at is None
+
     def introduced(self, member: int, incarnation: int, name: str, client_urls: tuple[str, ...]) -> None:
         """Record what a member said in an accepted hello. A leader publishes it (S1)."""
         introduced = (incarnation, name, client_urls)

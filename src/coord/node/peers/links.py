@@ -84,7 +84,7 @@ class Peers:
     snapshots: SnapshotLinkHandler | None = None
     _dialers: dict[int, Dialer] = field(factory=dict)
     _inbound: dict[int, _Inbound] = field(factory=dict)
-    _touched: dict[Dialer, None] = field(factory=dict)
+    touched: dict[Dialer, None] = field(factory=dict)
     _nursery: trio.Nursery | None = None
     _received_bytes: Counter[int] = field(factory=Counter)
     _unknown: set[int] = field(factory=set)
@@ -155,12 +155,13 @@ class Peers:
             dialer = self._dialers.get(message.to)
             if dialer is not None:
                 dialer.post(message)
-                self._touched[dialer] = None
+                self.touched[dialer] = None
 
     def turn(self) -> bool:
         """Send what was given since the last turn, as one frame for each member."""
-        if self._touched:
-            touched, self._touched = self._touched, {}
+        if self.touched:
+            touched = [*self.touched]
+            self.touched.clear()
             for dialer in touched:
                 dialer.flush()
         return False

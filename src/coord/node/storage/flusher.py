@@ -72,6 +72,11 @@ class Flusher:
         """True if the store's worker has nothing to do, and no job waits to be tried again."""
         return not self._is_working and self._pending is None
 
+    @property
+    def is_awaited(self) -> bool:
+        """True if somebody waits for a flush or a sync."""
+        return bool(self._waiting or self._sealed or self._waiting_sync)
+
     def flush(self, done: Callable[[], None]) -> None:
         """Flush soon. Call `done` when everything that is applied and removed by now is committed."""
         self._waiting.append(done)
@@ -126,8 +131,7 @@ class Flusher:
         if self.clock() >= self._next_flush_at:
             return True
         # A job that met a full disk waits its time. Tried again at once, it would keep a CPU and the disk busy.
-        is_wanted = bool(self._waiting or self._sealed or self._waiting_sync) or self.store.overlay_bytes >= FLUSH_BYTES
-        return self._pending is None and is_wanted
+        return self._pending is None and (self.is_awaited or self.store.overlay_bytes >= FLUSH_BYTES)
 
     def _sync_distance(self) -> int:
         # S16: a log that waits for space gets no more entries. So it must not wait for entries until the next sync,

@@ -100,6 +100,11 @@ class StateHasher:
         if self._steps is not None:
             self._end([])
 
+    @property
+    def is_idle(self) -> bool:
+        """True if nothing is being hashed."""
+        return self._steps is None
+
     def turn(self) -> bool:
         """Hash a slice, unless it is time to pause."""
         if self._steps is None or self.machine.is_applying or (began := self.clock()) < self._resumes_at:

@@ -61,6 +61,7 @@ class LogWriter:
     observe_sync: Callable[[float], None]
     is_answer_due: Callable[[], bool] = lambda: False
     """Returns whether committed entries wait to be applied, and somebody waits for them."""
+    wake_for_requests: Callable[[], None] = field(default=Factory(lambda writer: writer.wake, takes_self=True))
     syncs: int = 0
     written_bytes: int = 0
     written_entries: int = 0
@@ -71,7 +72,7 @@ class LogWriter:
     _is_prepare_full: bool = False
     _last: tuple[int, int] = (0, 0)
     """(term, index) of the last entry handed to the disk."""
-    _queue: deque[_Write] = field(factory=deque)
+    queue: deque[_Write] = field(factory=deque)
     _writing: _Write | None = None
     _started: float = 0.0
     _may_prepare: bool = True
@@ -85,9 +86,9 @@ class LogWriter:
 
     def append(self, entries: Sequence[Entry], state: HardState, messages: Sequence[RaftMessage] = ()) -> None:
         """Queue entries with their hard state, and messages that leave when both are durable."""
-        if not self._queue:
-            self._queue.append(_Write(state))
-        write = self._queue[-1]
+        if not self.queue:
+            self.queue.append(_Write(state))
+        write = self.queue[-1]
         write.state = state
         write.add(entries)
         write.messages.extend(messages)
@@ -96,7 +97,7 @@ class LogWriter:
         """Send messages when everything queued so far is durable, or at once if it is."""
         # I7: a message may depend on a write of an earlier `Ready`. If it left before that is durable, a crash could
         # undo what others count on: a vote given twice, an entry committed on one disk.
-        last = self._queue[-1] if self._queue else self._writing
+        last = self.queue[-1] if self.queue else self._writing
         if last is None:
             self.send(messages)
         else:
@@ -104,7 +105,7 @@ class LogWriter:
 
     def mark(self, mark: SnapshotMark, state: HardState, marked: Callable[[], None]) -> None:
         """Write into the log, after all that is queued, that a snapshot replaces everything before it (S6)."""
-        self._queue.append(_Write(state, mark=mark, marked=marked))
+        self.queue.append(_Write(state, mark=mark, marked=marked))
         self.wake()
 
     def release(self, index: int) -> None:
@@ -114,7 +115,7 @@ class LogWriter:
 
     def roll(self, index: int) -> None:
         """Begin a new segment, so that the entries up to `index` can be released. They must be durable."""
-        if self.wal.end_segment(index) and not self._queue:
+        if self.wal.end_segment(index) and not self.queue:
             self.append((), self.wal.hard_state)
             self.wake()
 
@@ -130,7 +131,7 @@ class LogWriter:
     @property
     def is_idle(self) -> bool:
         """True if everything that was queued is durable."""
-        return self._writing is None and not self._queue
+        return self._writing is None and not self.queue
 
     def turn(self) -> bool:
         """Start the next write, if the disk is free.
@@ -138,8 +139,8 @@ class LogWriter:
         On a leader, a short write that would run inline waits for `turn_late` if an answer is due. The followers have
         the entries already, and take longer than this disk.
         """
-        if self._queue and self._writing is None and self.worker.is_quick and self.is_answer_due():
-            entries = self._queue[0].entries
+        if self.queue and self._writing is None and self.worker.is_quick and self.is_answer_due():
+            entries = self.queue[0].entries
             if sum([len(entry[-1]) for entry in entries]) <= _SHORT_BYTES:
                 return False
         return self.turn_late()
@@ -151,8 +152,8 @@ class LogWriter:
         if self._retry is not None and self.clock() >= self._retry_at:
             retry, self._retry = self._retry, None
             retry()
-        while self._queue and self._writing is None:
-            self._plan(self._queue.popleft())
+        while self.queue and self._writing is None:
+            self._plan(self.queue.popleft())
         if self._may_prepare and not self._is_preparing and self.clock() >= self._prepare_at:
             self._prepare()
         return False
@@ -192,7 +193,7 @@ class LogWriter:
             if write.marked is not None:
                 write.marked()
             if not is_inline:
-                self.wake()
+                self.wake_for_requests()
 
         self.worker.submit(job.run, done, is_short=job.bytes <= _SHORT_BYTES and not job.segments)
         is_inline = False

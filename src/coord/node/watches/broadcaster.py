@@ -68,7 +68,7 @@ class Broadcaster:
     _next_ids: dict[Sink, int] = field(factory=dict)
     _leaving: list[dict[int, Watch]] = field(factory=list)
     """Watches of connections that have gone. They are still in the index."""
-    _inbox: deque[tuple[int, Sequence[RawEvent]]] = field(factory=deque)
+    inbox: deque[tuple[int, Sequence[RawEvent]]] = field(factory=deque)
     _unsent: list[tuple[Sink, dict[Watch | WatcherGroup, list[RawEvent]]]] = field(factory=list)
     """The connections that have not been sent `_unsent_revision` yet. It has left the inbox."""
     _unsent_revision: int = 0
@@ -94,6 +94,11 @@ class Broadcaster:
         return self.unsynced.count
 
     @property
+    def is_idle(self) -> bool:
+        """True if only new events bring work."""
+        return self.unsynced.is_empty and not self.progress.requests
+
+    @property
     def events_sent(self) -> int:
         """How many events were sent, counted for each watch."""
         return self.delivery.events_sent
@@ -101,7 +106,7 @@ class Broadcaster:
     @property
     def is_full(self) -> bool:
         """True if the applier should wait, because the watches do not keep up. No client can bring that about."""
-        is_long = self._is_behind and len(self._inbox) > WATCH_INBOX_REVISIONS_MAX
+        is_long = self._is_behind and len(self.inbox) > WATCH_INBOX_REVISIONS_MAX
         return (is_long or self._permission_check is not None) and not self.is_paused
 
     @property
@@ -109,7 +114,7 @@ class Broadcaster:
         """All synced watchers have been sent everything up to this revision."""
         if self._unsent:
             return self._unsent_revision - 1
-        return self._inbox[0][0] - 1 if self._inbox else self.machine.revision
+        return self.inbox[0][0] - 1 if self.inbox else self.machine.revision
 
     @property
     def _is_between_revisions(self) -> bool:
@@ -123,7 +128,7 @@ class Broadcaster:
 
     def on_events(self, events: Sequence[tuple[int, Sequence[RawEvent]]]) -> None:
         """Queue the changes of an entry. This may be left out while nobody watches: a later watch starts after them."""
-        self._inbox.extend(events)
+        self.inbox.extend(events)
 
     def create(self, watch: Watch) -> int:
         """Add a watch and return its start revision. Raises `ApiError`.
@@ -161,6 +166,7 @@ class Broadcaster:
                 self._compacted_at_start.append(watch)
         else:
             self._make_synced(watch)
+        self.wake()
         return watch.next_revision
 
     def cancel(self, sink: Sink, watch_id: int) -> bool:
@@ -204,7 +210,7 @@ class Broadcaster:
         if self._permission_check is not None and next(self._permission_check, self) is not self:
             return True
         self._permission_check = None
-        if self._inbox or self._unsent:
+        if self.inbox or self._unsent:
             self._send_inbox()
         for watch in self._compacted_at_start:
             if watch.is_open:
@@ -215,7 +221,7 @@ class Broadcaster:
         if self._is_between_revisions:
             self.synced.admit(self._sent_revision + 1)
             self.progress.turn(self._sent_revision)
-        self._is_behind = bool(self._inbox or self._unsent)
+        self._is_behind = bool(self.inbox or self._unsent)
         return goes_on or was_full or self._is_behind or bool(self._leaving or self.progress.due)
 
     def notify_idle(self) -> None:
@@ -272,7 +278,7 @@ class Broadcaster:
 
         Otherwise end the watches that are in the middle of one. S7: they would miss events silently.
         """
-        if (self._inbox and self._inbox[0][0] <= revision) or self.unsynced.is_reading_below(revision):
+        if (self.inbox and self.inbox[0][0] <= revision) or self.unsynced.is_reading_below(revision):
             return False
         self.unsynced.transfers.end_below(revision)
         return True
@@ -289,7 +295,7 @@ class Broadcaster:
         self.is_paused = False
         # What is queued has not been sent. These events are in history, like those that the snapshot skipped.
         self._unsync_unsent()
-        sent_revision = self._inbox[0][0] - 1 if self._inbox else revision_before
+        sent_revision = self.inbox[0][0] - 1 if self.inbox else revision_before
         self._clear_inbox()
         self.unsynced.scan_again()
         self.unsynced.transfers.end_below(self.machine.compact_revision)
@@ -312,13 +318,13 @@ class Broadcaster:
                 return
             # Under a steady load, every turn may end within a revision.
             self.progress.turn(self._sent_revision)
-        while self._inbox:
+        while self.inbox:
             if self._search is None:
-                self._broadcast(*self._inbox[0])
+                self._broadcast(*self.inbox[0])
             if self._search is not None and next(self._search, self) is not self:
                 return
             self._search = None
-            self._inbox.popleft()
+            self.inbox.popleft()
             if not self._send_unsent(deadline, work_max, is_stale=False):
                 return
 
@@ -368,7 +374,7 @@ class Broadcaster:
         self._make_unsynced([watch for receiver in receivers for watch in receiver.watches], self._unsent_revision)
 
     def _clear_inbox(self) -> None:
-        self._inbox.clear()
+        self.inbox.clear()
         self._unsent, self._search = [], None
 
     def _start_transfers(self, revision: int) -> Generator[None, None, None]:

@@ -58,52 +58,52 @@ class Applier:
     applied_entries: int = 0
     is_held: bool = False
     """True while a snapshot replaces the state. Nothing is applied then."""
-    _queue: deque[Entry] = field(factory=deque)
+    queue: deque[Entry] = field(factory=deque)
     _steps: Steps[None] | None = None
     """The rest of the first entry, if that is half applied."""
     _was_awaited: bool = False
 
     def commit(self, entries: Sequence[Entry]) -> None:
         """Queue committed entries."""
-        self._queue.extend(entries)
+        self.queue.extend(entries)
 
     def drop(self) -> None:
         """Forget the queued entries, because a snapshot holds all of them."""
-        self._queue.clear()
+        self.queue.clear()
         self._steps = None
         self.waiters.lose_applying()
 
     @property
     def pending(self) -> Sequence[Entry]:
         """The committed entries that are not wholly applied, in order."""
-        return self._queue
+        return self.queue
 
     @property
     def lag(self) -> int:
         """How many committed entries wait."""
-        return len(self._queue)
+        return len(self.queue)
 
     def turn(self) -> bool:
         """Apply entries until the turn's time is up. Return True if more wait and can be applied."""
-        if not self._queue or self.is_held or (self.must_wait() if self._steps is None else self.store.must_spill):
+        if not self.queue or self.is_held or (self.must_wait() if self._steps is None else self.store.must_spill):
             return False
         ends = self.clock() + TURN_BUDGET_S
         index = 0
-        while self._steps is not None or (self._queue and self.store.overlay_bytes < OVERLAY_BYTES_MAX):
+        while self._steps is not None or (self.queue and self.store.overlay_bytes < OVERLAY_BYTES_MAX):
             is_sliced = self._steps is not None
-            self._steps = self._steps or self._apply(*self._queue[0])
+            self._steps = self._steps or self._apply(*self.queue[0])
             if next(self._steps, self) is None:
                 break
             index, self._steps = self.machine.applied_index, None
             # Reads and flushes have waited for a sliced entry. They get their turn before the next can begin.
             if is_sliced or self.clock() >= ends:
                 break
-            if not self._was_awaited and self._queue:
+            if not self._was_awaited and self.queue:
                 # Nobody waits here for this entry, but a client that was just answered elsewhere may need this CPU.
                 os.sched_yield()
         if index:
             self.raft.applied(index)
-        return self._steps is not None or (bool(self._queue) and self.store.overlay_bytes < OVERLAY_BYTES_MAX)
+        return self._steps is not None or (bool(self.queue) and self.store.overlay_bytes < OVERLAY_BYTES_MAX)
 
     def _apply(self, index: int, term: int, data: bytes) -> Steps[None]:
         """Apply the first entry, and take it from the queue."""
@@ -122,7 +122,7 @@ class Applier:
         if self.audit.is_full or applied.is_denied:
             yield from self.audit.applied(applied, data, None if proposal is None else proposal.waiters)
         machine.finish(index, term)
-        self._queue.popleft()
+        self.queue.popleft()
         waiters.applying = None
         self.applied_entries += 1
         if self.archive is not None:

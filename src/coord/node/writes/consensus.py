@@ -90,6 +90,7 @@ class Consensus:
     new_lease_id: Callable[[], int]
     log: Log
     wake: Callable[[], None]
+    wake_for_requests: Callable[[], None]
     handlers: ReadyHandlers
     start_read_index: Callable[[], int]
     """Returns the id of a new ReadIndex round if reads wait for one, else 0."""
@@ -113,7 +114,7 @@ class Consensus:
     _is_tick_due: bool = False
     _inbox: deque[tuple[Sink, int, int, Ids, bytes, list[Any]]] = field(factory=deque)
     _internal: deque[bytes] = field(factory=deque)
-    _completions: deque[tuple[int, int, HardState]] = field(factory=deque)
+    completions: deque[tuple[int, int, HardState]] = field(factory=deque)
     _from_peers: deque[tuple[Callable[..., object], tuple[Any, ...]]] = field(factory=deque)
     """Steps to run, each with its arguments, in order."""
 
@@ -136,7 +137,7 @@ class Consensus:
     def writes(self, sink: Sink, client: int, low: int, ids: Ids, body: bytes, decoded: list[Any]) -> None:
         """Queue a frame of a client's writes."""
         self._inbox.append((sink, client, low, ids, body, decoded))
-        self.wake()
+        self.wake_for_requests()
 
     def propose_internal(self, entry: bytes) -> bool:
         """Queue an entry that the node itself proposes. Return False if the reserved places are full (S11)."""
@@ -148,17 +149,18 @@ class Consensus:
 
     def persisted(self, term: int, index: int, state: HardState) -> None:
         """Queue the log writer's report that `state`, and the log up to `index`, are durable."""
-        self._completions.append((term, index, state))
+        self.completions.append((term, index, state))
 
     def received(self, message: RaftMessage | Propose | Proposed) -> None:
         """Queue what another member sent."""
         kind = type(message)
         if kind is Propose:
-            self.enqueue(self.forwarder.propose_for, message)
+            self._from_peers.append((self.forwarder.propose_for, (message,)))
         elif kind is Proposed:
-            self.enqueue(self.forwarder.proposed, message)
+            self._from_peers.append((self.forwarder.proposed, (message,)))
         else:
-            self.enqueue(self.raft.step, message)
+            self._from_peers.append((self.raft.step, (message,)))
+        self.wake_for_requests()
 
     def enqueue(self, step: Callable[..., object], *arguments: Any) -> None:
         """Queue `step(*arguments)` after everything that other members have sent."""
@@ -167,20 +169,20 @@ class Consensus:
 
     def tick(self) -> None:
         """Count a tick: at once if nothing waits, else in the next turn that has handled all of the peers' messages."""
-        if self._from_peers or self._completions or self._is_tick_due:
+        if self._from_peers or self.completions or self._is_tick_due:
             self._is_tick_due = True
-            self.wake()
+            self.wake_for_requests()
             return
         # Most ticks change nothing. A pass over all actors for each tick would be half the cost of an idle node.
         self.raft.tick()
         if self.dispatch_ready():
-            self.wake()
+            self.wake_for_requests()
 
     def turn(self) -> bool:
         """Handle what waits, then dispatch one `Ready`. Return True if messages are left."""
         raft = self.raft
         is_drained = self._drain_peers()
-        if self._completions:
+        if self.completions:
             self._handle_completions()
         if self._is_tick_due and is_drained:
             # S11: first the whole inbox, which may show that the leader lives. A stall counts as one tick.
@@ -198,7 +200,7 @@ class Consensus:
 
     def finish_log_writes(self) -> bool:
         """Dispatch the results of a log write that finished within this pass."""
-        if self._completions:
+        if self.completions:
             self._handle_completions()
             self.dispatch_ready()
         return False
@@ -232,6 +234,7 @@ class Consensus:
         handlers = self.handlers
         for name, fields in ready.notes:
             self.log(name, **fields)
+            self.wake()  # other actors follow the role and the leader, and each change of them is an event
         if ready.messages:
             # Thesis §10.2.1: the leader's appends need not wait for its own disk.
             handlers.send(ready.messages)
@@ -263,8 +266,8 @@ class Consensus:
         return not self._from_peers
 
     def _handle_completions(self) -> None:
-        while self._completions:
-            self.raft.persisted(*self._completions.popleft())
+        while self.completions:
+            self.raft.persisted(*self.completions.popleft())
 
     def _propose_internal(self) -> None:
         if self.raft.role is not Role.LEADER:

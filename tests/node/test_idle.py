@@ -1,0 +1,85 @@
+"""Actors without work do not run, and an idle node sleeps. Neither delays anything that is due."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+import trio
+
+from coord.node.node import Node
+from coord.types import Role
+from tests.node.cluster_rig import ClusterRig, play_on_cluster, until
+
+
+def count_turns(node: Node, counts: Counter[str]) -> None:
+    def counted(turn):
+        def run() -> bool:
+            counts[turn.__qualname__] += 1
+            return turn()
+
+        return run
+
+    node.loop._steps = [(inbox, counted(turn)) for inbox, turn in node.loop._steps]
+
+
+def test_a_put_runs_only_the_actors_that_it_gives_work() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        client, counts = cluster.client(await cluster.leader()), Counter()
+        await trio.sleep(1)
+        for node in cluster.nodes.values():
+            count_turns(node, counts)
+        for number in range(50):
+            await client.put(b"%d" % number, b"")
+        assert counts["Applier.turn"] >= 50
+        # Each heartbeat runs all turns.
+        for idle in ("Broadcaster", "MembershipManager", "Compactor", "Leadership", "LeaderProxy", "Flusher"):
+            assert 0 < counts[f"{idle}.turn"] < 20, idle
+
+    play_on_cluster(scenario, worker_delay_s_max=0.0005)
+
+
+def test_idle_members_wake_for_heartbeats_and_raft_loses_no_tick(monkeypatch: pytest.MonkeyPatch) -> None:
+    woken, tick = Counter(), Node._tick
+    monkeypatch.setattr(Node, "_tick", lambda node, *flags: (woken.update([node.name]), tick(node, *flags)))
+
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = await cluster.leader()
+        await trio.sleep(1)
+        woken.clear()
+        before = {name: (node.loop.passes, node.raft._state.ticks) for name, node in cluster.nodes.items()}
+        await trio.sleep(4)
+        for name, node in cluster.nodes.items():
+            passes, ticks = before[name]
+            assert woken[name] <= 4 * (12 if name == leader else 7), name
+            assert node.loop.passes - passes <= 4 * (40 if name == leader else 20), name
+            assert node.raft._state.ticks - ticks == pytest.approx(4 / node.options.tick_s, abs=5), name
+        assert await cluster.leader() == leader
+
+    play_on_cluster(scenario)
+
+
+@pytest.mark.parametrize("phase_s", [0.0, 0.03, 0.07])
+def test_a_write_ends_the_sleep_so_the_lazy_follower_gets_it_within_ticks(phase_s: float) -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = await cluster.leader()
+        await trio.sleep(1.5 + phase_s)
+        await cluster.client(leader).put(b"a", b"1")
+        nodes = cluster.nodes.values()
+        await until(lambda: all(node.revision == 2 for node in nodes), 2.5 * cluster.nodes[leader].options.tick_s)
+
+    play_on_cluster(scenario)
+
+
+def test_sleeping_followers_campaign_in_time_when_the_leader_stalls() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = await cluster.leader()
+        await trio.sleep(1.5)
+        election_s = cluster.nodes[leader].options.election_s
+        followers = [cluster.nodes[name] for name in cluster.followers()]
+        cluster.network.stop(leader)
+        await trio.sleep(0.85 * election_s)
+        assert all(node.raft.role is Role.FOLLOWER for node in followers)
+        await until(lambda: any(node.raft.role is Role.LEADER for node in followers), 1.3 * election_s)
+
+    play_on_cluster(scenario)
