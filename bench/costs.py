@@ -101,7 +101,7 @@ class GrpcConnection:
         for _ in range(number):
             key = KEYS[(stream := next(self.ids)) % len(KEYS)]
             message = write(f"{method}Request", [key, VALUE] if method == "Put" else [key])
-            frames.append(frame(HEADERS, END_HEADERS, stream, self.encoder.encode(fields)))
+            frames.append(frame(HEADERS, END_HEADERS, stream, self.encoder.encode(fields.items())))
             frames.append(frame(DATA, END_STREAM, stream, b"\0" + len(message).to_bytes(4) + message))
         return b"".join(frames)
 
