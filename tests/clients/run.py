@@ -22,15 +22,18 @@ from tests.integration.processes import ProcessCluster
 from tests.integration.secured import SecuredCluster
 
 from . import (
+    control_plane,
     run_bbolt,
     run_curl,
     run_etcd_files,
     run_etcdctl,
     run_go,
     run_java,
+    run_kubernetes,
     run_mirror,
     run_node,
     run_patroni,
+    run_pods,
     run_rust,
 )
 from .etcd import EtcdCluster
@@ -49,6 +52,7 @@ class Client:
     """Returns what else is missing, or an empty text."""
     is_secured: bool = False
     """The cluster takes only TLS, and lets in only users."""
+    nodes: int = 3
 
 
 CLIENTS = {
@@ -69,6 +73,9 @@ CLIENTS = {
     "rust": Client(run_rust.check, ("cargo", "protoc"), run_rust.lacks),
     "patroni": Client(run_patroni.check, ("patroni", "postgres", "psql")),
     "patroni-secured": Client(run_patroni.check, ("patroni", "postgres", "psql"), is_secured=True),
+    "kubernetes": Client(run_kubernetes.check, (), control_plane.lacks),
+    "manifests": Client(run_kubernetes.check_manifests, (), control_plane.lacks, nodes=1),
+    "pods": Client(run_pods.check, run_pods.NEEDS, run_pods.lacks, nodes=0),
 }
 
 
@@ -83,7 +90,7 @@ def check(name: str, *, is_etcd: bool) -> bool:
     started = time.monotonic()
     with tempfile.TemporaryDirectory() as directory:
         make = EtcdCluster if is_etcd else SecuredCluster if client.is_secured else ProcessCluster
-        cluster = make(Path(directory))
+        cluster = make(Path(directory), client.nodes)
         try:
             cluster.start()
             if not is_etcd:
