@@ -111,8 +111,9 @@ model: $(VENV)/.dev ## visit every state of the model of disk rollback (two minu
 mutants: $(VENV)/.dev ## plant known bugs, one by one, and check that the simulators find each (a quarter of an hour)
 	$(BIN)/python -m simulators.mutants.hunt
 
-conformance: $(VENV)/.dev ## compare with the installed etcd and etcdctl, and check the systemd unit
+conformance: $(VENV)/.dev ## compare with etcd 3.7 and with the installed etcd and etcdctl, and check the systemd unit
 	@command -v etcd >/dev/null || { echo 'needs etcd and etcdctl: apt-get install etcd-server etcd-client'; exit 1; }
+	cd bench && $(abspath $(BIN))/python -c 'import sys, sides; sys.exit(sides.missing() or sides.build_etcd())'
 	$(BIN)/python -m pytest -q -m conformance
 
 clients: $(VENV)/.dev ## run other clients of etcd, unchanged, through failovers; ARGS="node java"

@@ -54,10 +54,11 @@ class Operator:
 
     async def find(self, name: str) -> Member | None:
         """Return the member with the peer URL of a name, or None if the cluster has none. It waits for an answer."""
+        urls = {peer_url(name), _with_tls(name)}
         while True:
             rows = await self.request(Method.MEMBER_LIST, True)
             if rows is not None:
-                found = [member for member in map(Member.from_wire, rows) if peer_url(name) in member.peer_urls]
+                found = [member for member in map(Member.from_wire, rows) if urls.intersection(member.peer_urls)]
                 return found[0] if found else None
             await trio.sleep(PAUSE_S)
 
@@ -78,7 +79,7 @@ class Operator:
     async def add(self, name: str, *, is_learner: bool = False, must: bool = False, release: Release = OWN) -> bool:
         """Add a member, start it on an empty disk, and wait until it is a voter or learner. Return True if it is."""
         while (member := await self.find(name)) is None:
-            if await self.request(Method.MEMBER_ADD, [peer_url(name)], is_learner) is None:
+            if await self.request(Method.MEMBER_ADD, [_with_tls(name)], is_learner) is None:
                 if self.gives_up() and not must:
                     # The request may still succeed, and the member must then be started.
                     await trio.sleep(REQUEST_TIMEOUT_S)
@@ -119,3 +120,8 @@ class Operator:
         """Transfer the leadership once, to a member or to the leader's choice."""
         member = await self.find(name) if name is not None else None
         await self.request(Method.MOVE_LEADER, 0 if member is None else member.id)
+
+
+def _with_tls(name: str) -> str:
+    """Return a peer URL that is listed as it is given, while the members must dial its plain form."""
+    return peer_url(name).replace("http:", "https:")

@@ -15,6 +15,8 @@ GIB: Final = 1024 * MIB
 
 # Requests, with the defaults of etcd's flags.
 MAX_REQUEST_BYTES_DEFAULT: Final = 1536 * KIB
+MAX_REQUEST_BYTES_MAX: Final = 10 * MIB
+"""The most that etcd recommends. An entry must fit into a batch of the log, also on members of earlier releases."""
 MAX_TXN_OPS_DEFAULT: Final = 128
 LEASE_TTL_S_MAX: Final = 9_000_000_000
 REQUEST_TIMEOUT_MS_DEFAULT: Final = 5_000
@@ -318,6 +320,8 @@ assert FRAME_BYTES_MAX > MAX_REQUEST_BYTES_DEFAULT
 assert CBOR_SCAN_FROM_BYTES <= CBOR_ITEMS_MAX
 assert WAL_BATCH_BYTES_MAX < WAL_SEGMENT_BYTES
 assert WAL_BATCH_BYTES_MAX > 2 * FRAME_BYTES_MAX
+# The entry of a frame also has the error of each write that was refused.
+assert WAL_BATCH_BYTES_MAX > MAX_REQUEST_BYTES_MAX + 512 * KIB + 256 * REQUESTS_OPEN_PER_CONNECTION
 assert APPEND_BYTES_MAX < INFLIGHT_BYTES_MAX
 assert ENTRY_BYTES_SHARED_MAX < APPEND_BYTES_MAX
 assert FLUSH_BYTES < OVERLAY_BYTES_MAX

@@ -145,7 +145,7 @@ def test_unknown_environment_variables_are_reported() -> None:
         ({"listen-client-urls": "http://127.0.0.1:1/x"}, "URLs such as"),
         ({"host-whitelist": "http://a"}, "host names without scheme"),
         ({"initial-cluster": "http://a:1"}, "n1=http://10.0.0.1:7380"),
-        ({"max-request-bytes": "8MiB"}, "from 1KiB to 7MiB"),
+        ({"max-request-bytes": "11MiB"}, "from 1KiB to 10MiB"),
     ],
 )
 def test_invalid_values_are_refused(flags: dict[str, object], expected: str) -> None:

@@ -12,11 +12,8 @@ PAGE = Path(__file__).parents[2] / "docs" / "conformance.md"
 
 OPENING = """# Differences from etcd
 
-coord answers requests as etcd v3 does. {count} rules are tested on coord and on a real etcd 3.4, with the exact
+coord answers requests as etcd v3 does. {count} rules are tested on coord and on a real etcd 3.7, with the exact
 replies: fields, revisions, error codes and texts. These rules differ:
-"""
-
-NEWER = """In these cases coord does what newer releases of etcd do:
 """
 
 BEYOND = """There are larger differences too:
@@ -40,7 +37,7 @@ Each field of etcd's requests is obeyed or refused. Unknown fields are ignored, 
 | an unknown compare target or watch filter | It is refused. | The values count as equal, and the filter is skipped. |
 | a list of alarms with a `memberID` | It has that member's alarms. | It has those of all members. |
 | `Proclaim` or `Resign` whose name or lease contradicts the key | It is refused. | The key alone names the leader. |
-| more than 32 levels, 65 536 operations or 262 144 fields | It is refused. | Only `--max-txn-ops` and the size count. |
+| more than 129 levels, 65 536 operations or 262 144 fields | It is refused. | `--max-txn-ops` and the size count. |
 | `Downgrade` | It is refused as unimplemented. | It is served. |
 | a keys-only range | Its pairs have their leases, as up to etcd 3.6. | They have none, unless sorted by value. |
 | `RangeStream` with a sort target but no order | The whole range is sorted. | Each chunk is sorted by itself. |
@@ -81,8 +78,6 @@ def page() -> str:
     parts = [
         OPENING.format(count=len(ROWS)),
         table("etcd", [row for row in ROWS if row.differs], "differs"),
-        NEWER,
-        table("etcd 3.4", [row for row in ROWS if row.newer], "newer"),
         BEYOND,
         FIELDS,
         TESTED.format(sections="\n".join(f"| {title} | {number} |" for title, number in sections.items())),

@@ -32,6 +32,8 @@ from .vocabulary import (
     WatchRefused,
 )
 
+PROGRAM = Path(__file__).parents[2] / "build" / "etcd"
+"""The etcd of `bench/etcdload/go.mod`. `make conformance` and `make bench` build it."""
 ANSWER_WAIT_S = 10.0
 START_WAIT_S = 20.0
 MESSAGE_BYTES_MAX = 64 * 1024 * 1024
@@ -47,15 +49,15 @@ def free_port() -> int:
 class EtcdServer:
     """An etcd on loopback that keeps its data in `directory`; a context manager."""
 
-    def __init__(self, directory: Path, *options: str) -> None:
-        self.port = free_port()
+    def __init__(self, directory: Path, *options: str, port: int = 0) -> None:
+        self.port = port or free_port()
         client, peer = f"http://127.0.0.1:{self.port}", f"http://127.0.0.1:{free_port()}"
         urls = ["--listen-client-urls", client, "--advertise-client-urls", client, "--listen-peer-urls", peer]
         cluster = ["--initial-advertise-peer-urls", peer, "--initial-cluster", f"default={peer}"]
         directory.mkdir(parents=True, exist_ok=True)
         self._log = (directory / "log").open("wb")
         command = [
-            "etcd",
+            str(PROGRAM),
             "--data-dir",
             str(directory / "data"),
             *urls,
@@ -151,6 +153,10 @@ class EtcdDriver:
         return self._streams[name]
 
 
+def _is_progress(message: dict[str, Any]) -> bool:
+    return int(message.get("watch_id", 0)) == -1 and not message.get("created")
+
+
 class _WatchStream:
     """A watch stream of etcd. Messages that the current step does not expect are kept for later steps."""
 
@@ -180,7 +186,11 @@ class _WatchStream:
                 return self._nothing_before_an_answer(watch)
             case Progress():
                 self._send({"progress_request": {}})
-                message = self._next(lambda one: int(one.get("watch_id", 0)) == -1 and not one.get("created"))
+                if not self._living:
+                    self._send({"create_request": {"key": gateway.text(b"nothing")}})
+                message = self._next(lambda one: _is_progress(one) or (not self._living and one.get("created", False)))
+                if message.get("created"):
+                    return Nothing()
                 return Progressed(int(message["header"]["revision"]))
         raise TypeError(f"no watch request: {request!r}")
 

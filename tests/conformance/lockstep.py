@@ -36,10 +36,9 @@ class Lockstep:
             assert ours == theirs, f"{bound}\n  machine {ours}\n  other   {theirs}"
         return scope
 
-    def check_history(self, scope: Scope, *, is_etcd: bool) -> None:
+    def check_history(self, scope: Scope) -> None:
         """Check that the machine kept the events that it delivered, and that the other server delivers them too."""
-        # etcd 3.4 does not keep the deletes at the compacted revision itself.
-        first = max(scope.start + 1, self.machine.compact_revision + is_etcd)
+        first = max(scope.start + 1, self.machine.compact_revision)
         remembered = self.machine.history(first)
         received = [event for event in self.machine.received if event.pair.modified >= first]
         # The previous value in an event may have been compacted since the event was first delivered.

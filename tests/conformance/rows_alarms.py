@@ -11,7 +11,6 @@ from .short_forms import (
     delete,
     deleted,
     done,
-    either,
     found,
     get,
     kv,
@@ -70,8 +69,7 @@ ROWS = section(
         "alarm.no-space-nested",
         "While the store is full (NOSPACE), a put in a nested transaction is refused.",
         Alarm("ACTIVATE", "NOSPACE", GONE) >> RAISED,
-        txn(then=(txn(then=(put("a"),)),)) >> either(coord=NO_SPACE, etcd=succeeded(succeeded(wrote(1)), rev=1)),
-        differs="It is accepted, and the store grows further.",
+        txn(then=(txn(then=(put("a"),)),)) >> NO_SPACE,
         fresh=True,
     ),
     row(

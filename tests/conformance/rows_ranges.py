@@ -21,7 +21,7 @@ from .short_forms import (
     section,
     wrote,
 )
-from .vocabulary import At, Compact, Grant, KeyValue, Lease, Name, Nothing, Put, Range
+from .vocabulary import At, Compact, Grant, KeyValue, Lease, Name, Put, Range
 
 DATA = (put("b", "2"), put("a", "3"), put("d", "1"), put("c", "4"), put("a", "0"))
 """Keys that sort differently by key, version, create revision, mod revision and value."""
@@ -206,7 +206,8 @@ _LIMITS = section(
         "`keys_only` keeps the lease.",
         Grant(60, Lease(1)),
         put("a", "1", lease=Lease(1)),
-        get("a", keys_only=True) >> found(kv("a", "", 1, 1, 1, Lease(1))),
+        get("a", keys_only=True) >> either(coord=found(kv("a", "", 1, 1, 1, Lease(1))), etcd=found(kv("a", "", 1, 1))),
+        differs="It drops the lease, unless the range is sorted by value. Up to 3.6 it kept it.",
     ),
     row(
         "range.keys-only-sort-value",
@@ -247,16 +248,13 @@ _SORTS = section(
     row(
         "range.sort.invalid-order",
         "An unknown sort order is refused.",
-        get("a", order=3) >> either(coord=INVALID_SORT, etcd=found()),
-        newer="It sorts in ascending order.",
+        get("a", order=3) >> INVALID_SORT,
     ),
     row(
         "range.sort.invalid-target",
         "An unknown sort target is refused.",
         put("a"),
-        get("a", target=5) >> either(coord=INVALID_SORT, etcd=Nothing()),
-        newer="It crashes.",
-        fresh=True,
+        get("a", target=5) >> INVALID_SORT,
     ),
 )
 

@@ -15,6 +15,7 @@ from .short_forms import (
     delete,
     delete_prefix,
     deleted,
+    either,
     failed,
     found,
     get,
@@ -264,10 +265,15 @@ _NESTED = section(
     ),
     row(
         "txn.order-of-state-refusals",
-        "In a transaction an absent key is reported before a missing lease, all puts are checked before all reads.",
-        txn(then=(put("a", ignore_value=True, lease=Lease(9)),)) >> KEY_NOT_FOUND,
+        "In a transaction all puts are checked before all reads.",
         txn(then=(get("a", revision=At(9)), put("a", lease=Lease(9)))) >> LEASE_NOT_FOUND,
         txn(then=(put("a", lease=Lease(9)), put("b", ignore_value=True))) >> LEASE_NOT_FOUND,
+    ),
+    row(
+        "txn.absent-key-and-lease",
+        "In a transaction, a put with `ignore_value` that lacks both its key and its lease reports the key.",
+        txn(then=(put("a", ignore_value=True, lease=Lease(9)),)) >> either(coord=KEY_NOT_FOUND, etcd=LEASE_NOT_FOUND),
+        differs="It reports the lease.",
     ),
     row(
         "txn.nested-deep",

@@ -249,21 +249,14 @@ _STARTS = section(
         put("a", "1"),
         delete("a"),
         put("a", "3"),
-        put("a", "4"),
         Compact(At(2), physical=True),
         Watch("w", Name("a"), start=At(2), id=1) >> Created(1),
-        NextEvents("w", 1, 2)
-        >> either(
-            coord=Events((delete_event("a", 2), put_event(kv("a", "3", 3, 3)))),
-            etcd=Events((put_event(kv("a", "3", 3, 3)), put_event(kv("a", "4", 3, 4, 2)))),
-        ),
-        newer="The delete is missing.",
+        NextEvents("w", 1, 2) >> Events((delete_event("a", 2), put_event(kv("a", "3", 3, 3)))),
     ),
     row(
         "watch.negative",
         "A watch with a negative start revision is refused as compacted.",
-        Watch("w", Name("a"), start=-1, id=1) >> either(coord=COMPACTED_WATCH, etcd=Created(1)),
-        newer="The watch is created.",
+        Watch("w", Name("a"), start=-1, id=1) >> COMPACTED_WATCH,
     ),
     row(
         "watch.living-survives-compaction",
@@ -292,14 +285,14 @@ _CONTROL = section(
     ),
     row(
         "watch.cancel-unknown",
-        "Cancelling a watch that does not exist is answered.",
+        "By coord's own protocol, cancelling a watch that does not exist is answered.",
         Watch("w", Name("a"), id=1) >> Created(1),
         CancelWatch("w", 99) >> either(coord=NoSuchWatch(), etcd=Nothing()),
         differs="There is no answer, so a client may wait for ever.",
     ),
     row(
         "watch.cancel-twice",
-        "Cancelling a watch twice is answered twice.",
+        "By coord's own protocol, cancelling a watch twice is answered twice.",
         Watch("w", Name("a"), id=1) >> Created(1),
         CancelWatch("w", 1) >> Canceled(),
         CancelWatch("w", 1) >> either(coord=NoSuchWatch(), etcd=Nothing()),
@@ -325,7 +318,8 @@ _CONTROL = section(
         "watch.progress-without-watches",
         "A progress request on a stream without watches is answered.",
         put("a", "1"),
-        Progress("w") >> Progressed(At(1)),
+        Progress("w") >> either(coord=Progressed(At(1)), etcd=Nothing()),
+        differs="There is no answer.",
     ),
     row(
         "watch.progress-behind-events",

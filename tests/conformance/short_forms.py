@@ -69,13 +69,12 @@ def row(
     rule: str,
     *steps: Step | Request,
     differs: str = "",
-    newer: str = "",
     fresh: bool = False,
     edge: bool = False,
 ) -> Row:
     """Return a row. A request without an expected reply is a step that must not fail."""
     all_steps = tuple(step if isinstance(step, Step) else Step(step) for step in steps)
-    return Row(name, "", rule, all_steps, differs=differs, newer=newer, fresh=fresh, edge=edge)
+    return Row(name, "", rule, all_steps, differs=differs, fresh=fresh, edge=edge)
 
 
 def section(title: str, *rows: Row) -> tuple[Row, ...]:

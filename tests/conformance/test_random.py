@@ -38,7 +38,7 @@ def beside_etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lockstep]:
 @given(requests=SEQUENCES)
 def test_random_sequences_match_a_real_node(beside_node: Lockstep, requests: list[Request]) -> None:
     scope = beside_node.run(requests)
-    beside_node.check_history(scope, is_etcd=False)
+    beside_node.check_history(scope)
 
 
 @pytest.mark.conformance
@@ -46,6 +46,6 @@ def test_random_sequences_match_a_real_node(beside_node: Lockstep, requests: lis
 @given(requests=SEQUENCES)
 def test_random_sequences_match_etcd(beside_etcd: Lockstep, requests: list[Request]) -> None:
     scope = beside_etcd.run(requests)
-    beside_etcd.check_history(scope, is_etcd=True)
+    beside_etcd.check_history(scope)
     # Restart the machine, so that later sequences compare its stored state with an etcd that keeps running.
     beside_etcd.machine.restart()

@@ -28,8 +28,7 @@ def test_rows_of_a_section_are_adjacent() -> None:
 def test_rows_that_expect_two_things_say_why() -> None:
     for one in ROWS:
         is_split = any(isinstance(step.expected, Either) for step in one.steps)
-        assert is_split == bool(one.differs or one.newer), one.name
-        assert not (one.differs and one.newer), one.name
+        assert is_split == bool(one.differs), one.name
 
 
 def test_the_generated_docs_page_is_up_to_date() -> None:

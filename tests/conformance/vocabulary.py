@@ -111,7 +111,7 @@ class Step:
 
 @frozen
 class Either:
-    """A reply that differs between coord and etcd 3.4. The scenario gives the reason."""
+    """A reply that differs between coord and etcd. The scenario gives the reason."""
 
     coord: Any
     etcd: Any
@@ -450,9 +450,8 @@ class Row:
     """A scenario: a rule, and the steps that show it.
 
     `section` is the number and title of the rule's section in the notes on etcd's semantics. `differs` describes etcd's
-    behaviour where coord differs on purpose. `newer` describes etcd 3.4 where only newer releases follow the rule. A
-    row with either has a step that expects `Either`. A `fresh` row needs a new server. An `edge` row is decided before
-    the request reaches the state machine.
+    behaviour where coord differs on purpose. Such a row has a step that expects `Either`. A `fresh` row needs a new
+    server. An `edge` row is decided before the request reaches the state machine.
     """
 
     name: str
@@ -460,7 +459,6 @@ class Row:
     rule: str
     steps: tuple[Step, ...]
     differs: str = ""
-    newer: str = ""
     fresh: bool = False
     edge: bool = False
 

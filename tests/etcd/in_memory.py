@@ -132,13 +132,15 @@ class JsonClient:
         connection = JsonConnection(self.socket, node, JsonServer(MIB, lambda _: None), JsonEncoding(node), Metrics())
         trio.lowlevel.spawn_system_task(connection.serve)
 
-    async def post(self, path: str, *messages: Any) -> None:
+    async def post(self, path: str, *messages: Any, end: bool = False) -> None:
         """Begin the call, or send more messages on it."""
         await trio.sleep(0.01)
         events: list[h11.Event] = [h11.Data(data=json.dumps(message).encode()) for message in messages]
         if self._http.our_state is h11.IDLE:
             headers = [("Host", "node"), ("Transfer-Encoding", "chunked")]
             events.insert(0, h11.Request(method="POST", target=path, headers=headers))
+        if end:
+            events.append(h11.EndOfMessage())
         self.socket.take([self._http.send(event) for event in events])
 
     async def run(self, seconds: float = 0.5) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from urllib.parse import urlsplit
 
-from attrs import evolve, frozen
+from attrs import evolve, field, frozen
 
 
 @frozen
@@ -20,6 +20,8 @@ class Url:
     host: str
     port: int
     is_tls: bool = False
+    given: str = field(default="", eq=False, repr=False)
+    """As its author wrote it, with the scheme of etcd's URLs. Tools look for this text in the list of members."""
 
     def __str__(self) -> str:
         return f"{'https' if self.is_tls else 'http'}://{self.authority}"
@@ -83,7 +85,8 @@ def parse_url(text: str) -> Url:
     beyond = parts.path.strip("/") or parts.query or parts.fragment or "@" in parts.netloc
     if parts.scheme not in ("http", "ws", "https", "wss") or not host or port is None or beyond:
         raise ValueError(allowed)
-    return Url(host, port, parts.scheme in ("https", "wss"))
+    url = Url(host, port, parts.scheme in ("https", "wss"))
+    return evolve(url, given=text if text.startswith(("http://", "https://")) else str(url))
 
 
 def parse_urls(text: str) -> tuple[Url, ...]:

@@ -24,8 +24,8 @@ from coord.config.quantities import duration_ms, duration_text, size_bytes, size
 from coord.limits import (
     BACKUPS_KEPT_DEFAULT,
     KIB,
+    MAX_REQUEST_BYTES_MAX,
     MAX_TXN_OPS_DEFAULT,
-    MIB,
     QUOTA_BACKEND_BYTES_DEFAULT,
     STORE_SYNC_ENTRIES_MAX,
 )
@@ -273,7 +273,7 @@ _UPGRADES: Final = (
 _LIMITS: Final = (
     Option(
         "max-request-bytes", "Limits", "SIZE", "1536KiB", "Largest request that a client may send.",
-        _size(1 * KIB, 7 * MIB),
+        _size(1 * KIB, MAX_REQUEST_BYTES_MAX),
     ),
     Option(
         "max-txn-ops", "Limits", "COUNT", str(MAX_TXN_OPS_DEFAULT),

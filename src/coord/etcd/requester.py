@@ -8,7 +8,7 @@ from typing import Any, ClassVar, Final, Protocol
 
 from coord.codec import decode_trusted
 from coord.errors import ApiError
-from coord.limits import KIB
+from coord.limits import FRAME_BYTES_MAX, KIB
 from coord.mvcc.auth.store import ANONYMOUS, Login
 from coord.node.clients.sink import ClientSink
 from coord.node.ports import NodePort
@@ -91,15 +91,24 @@ class Requester(ClientSink, SlicedSink):
         self.submit_requests([(0, int(Method.CANCEL), 0, [request_id])])
 
     def send_writes(self) -> None:
-        """Pass the collected writes to the node. They share one entry of the log."""
+        """Pass the collected writes to the node. Unless they are large, they share one entry of the log."""
         if self._writes:
             writes, self._writes = self._writes, []
-            first, last = writes[0][0], writes[-1][0]
-            ids: Ids = [(request_id, 0) for request_id, _ in writes]
-            if last - first + 1 == len(ids):
-                ids = IdRun(range(first, last + 1), 0)
-            body = encode_body([write for _, write in writes])
-            self.submit_writes(0, 0, ids, body, decode_trusted(body))
+            self._send_frame(writes)
+
+    def _send_frame(self, writes: list[tuple[int, Write]]) -> None:
+        body = encode_body([write for _, write in writes])
+        if len(body) > FRAME_BYTES_MAX and len(writes) > 1:
+            # The last bytes of many large calls can arrive together. No member could write them as one entry.
+            del body
+            self._send_frame(writes[: len(writes) // 2])
+            self._send_frame(writes[len(writes) // 2 :])
+            return
+        first, last = writes[0][0], writes[-1][0]
+        ids: Ids = [(request_id, 0) for request_id, _ in writes]
+        if last - first + 1 == len(ids):
+            ids = IdRun(range(first, last + 1), 0)
+        self.submit_writes(0, 0, ids, body, decode_trusted(body))
 
     def reply(self, reply: bytes) -> None:
         if len(reply) > LARGE_REPLY_BYTES and reply[0] == _REPLY_OK and self._offer_large(reply_id(reply), reply):

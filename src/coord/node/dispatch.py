@@ -28,6 +28,7 @@ from coord.node.leader_proxy import LeaderProxy, PeerCaller
 from coord.node.leases.lessor import Lessor
 from coord.node.leases.lookahead import Lookahead
 from coord.node.members.change_requests import ChangeRequests
+from coord.node.members.listing import Listing
 from coord.node.ports import Sink
 from coord.node.reads.long_reads import SMALL_RESULT_BYTES
 from coord.node.reads.read import Read, Steps, size_of
@@ -75,6 +76,7 @@ class Dispatcher:
     logins: Logins
     audit: Audit
     lookahead: Lookahead
+    listing: Listing
     _handlers: dict[int, _Handler] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -322,7 +324,7 @@ class Dispatcher:
 
     def _members(self) -> bytes:
         members = sorted(self.machine.members.values(), key=lambda member: member.id)
-        return encode([member.to_wire() for member in members])
+        return encode([self.listing.to_wire(member) for member in members])
 
     def _hash_kv(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
         revision = arguments[0] if arguments else 0

@@ -21,6 +21,7 @@ from coord.limits import (
     TOKEN_TTL_S_DEFAULT,
     WATCH_PROGRESS_INTERVAL_S_DEFAULT,
 )
+from coord.node.members.listing import Listing
 from coord.node.ports import Directory, Log, Network, Worker
 from coord.protocol.entries import Member
 from coord.protocol.release import OWN, Release
@@ -46,6 +47,7 @@ class Options:
     boot: int = 1
     nonce: int = 1
     """These three name one start of one data directory (S1)."""
+    listing: Listing = field(factory=Listing)
     listen_urls: tuple[str, ...] = ()
     """Where this node listens for members. Another member's log names these URLs if this one looks like a clone."""
     bootstrap_id: int = 0

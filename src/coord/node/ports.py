@@ -65,6 +65,9 @@ class LoginsPort(Protocol):
     def admit(self, login: Login) -> None:
         """Raise `ApiError` if authentication is enabled and this login is invalid. Called before decoding."""
 
+    def admit_root(self, login: Login, what: str) -> None:
+        """Do the same for something that needs the role `root`."""
+
     def has_password(self, name: str) -> bool:
         """Return True if there is such a user, and it is not one for certificates alone."""
 
@@ -139,6 +142,9 @@ class NodePort(Protocol):
 
     def verify_token(self, token: str, address: str) -> Login:
         """Return whom a token belongs to, and prolong it. Raises `ApiError`."""
+
+    def after_compaction(self, resume: Callable[[], None]) -> None:
+        """Call `resume` when the space of all compactions so far is free, and the quota knows that."""
 
     def forget(self, sink: Sink) -> None:
         """Drop the watches and waiting reads of a connection that has gone. Its writes continue."""

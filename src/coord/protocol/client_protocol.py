@@ -15,7 +15,7 @@ from attrs import frozen
 
 from coord.codec import array_head, bytes_head, decode, encode, uint
 from coord.errors import ProtocolViolation, request_too_large
-from coord.limits import FRAME_BYTES_MAX, REQUEST_TIMEOUT_MS_MAX
+from coord.limits import FRAME_BYTES_MAX, MAX_REQUEST_BYTES_DEFAULT, REQUEST_TIMEOUT_MS_MAX
 from coord.protocol.id_run import each_reply
 from coord.protocol.ops import PROTOCOL_VERSION, ClientMessage, ServerMessage
 from coord.protocol.write_batches import Write, encode_body
@@ -103,7 +103,12 @@ def hello(name: str, cluster_id: int) -> bytes:
     return encode([*message, cluster_id] if cluster_id else message)
 
 
-def requests_frame(requests: Sequence[Request]) -> bytes:
+def frame_bytes_max(max_request_bytes: int) -> int:
+    """Return the size of the largest frame that a node with this `--max-request-bytes` takes."""
+    return FRAME_BYTES_MAX + max(0, max_request_bytes - MAX_REQUEST_BYTES_DEFAULT)
+
+
+def requests_frame(requests: Sequence[Request], bytes_max: int = FRAME_BYTES_MAX) -> bytes:
     """Return the frame with `requests`. Raises `InvalidArgument` if it is too large for a node."""
     parts = [_REQUESTS_HEAD, array_head(len(requests))]
     for request_id, method, timeout_ms, arguments in requests:
@@ -114,12 +119,14 @@ def requests_frame(requests: Sequence[Request]) -> bytes:
         else:
             parts.append(encode(arguments))
     frame = b"".join(parts)
-    if len(frame) > FRAME_BYTES_MAX:
+    if len(frame) > bytes_max:
         raise request_too_large()
     return frame
 
 
-def writes_frame(ids: Sequence[WriteId], writes: Sequence[Write], client: int = 0, low: int = 0) -> bytes:
+def writes_frame(
+    ids: Sequence[WriteId], writes: Sequence[Write], client: int = 0, low: int = 0, bytes_max: int = FRAME_BYTES_MAX
+) -> bytes:
     """Return the frame with `writes`, in order. Their body is one byte string, which the node keeps unchanged.
 
     Raises `InvalidArgument` if the frame is too large for a node.
@@ -135,7 +142,7 @@ def writes_frame(ids: Sequence[WriteId], writes: Sequence[Write], client: int = 
             parts += (b"\x82", uint(request_id), uint(timeout_ms))
     parts += (bytes_head(len(body)), body)
     frame = b"".join(parts)
-    if len(frame) > FRAME_BYTES_MAX:
+    if len(frame) > bytes_max:
         raise request_too_large()
     return frame
 

@@ -10,10 +10,11 @@ import hashlib
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from coord.codec import array_head, bytes_head, decode, encode, uint
 from coord.errors import DecodeError
+from coord.protocol.features import GIVEN_PEER_URLS
 from coord.protocol.ops import ENTRY_FORMAT, NOOP_CHECK, NOOP_VERSION, EntryKind
 
 _PREFIX: Final = {kind: b"\x84" + encode(ENTRY_FORMAT) + encode(int(kind)) for kind in EntryKind}
@@ -44,6 +45,8 @@ class Member:
     is_learner: bool = False
     incarnation: int = 0
     becomes_voter: bool = False
+    given_urls: tuple[str, ...] = ()
+    """`peer_urls` as `member add` or `member update` gave them, if that is known. Only lists of members use them."""
 
     def to_wire(self) -> list[Any]:
         """Return coord.cddl's `member`."""
@@ -55,12 +58,14 @@ class Member:
             self.is_learner,
             self.incarnation,
             self.becomes_voter,
+            *([list(self.given_urls)] if self.given_urls else ()),
         ]
 
     @staticmethod
     def from_wire(wire: Sequence[Any]) -> Member:
-        """Read coord.cddl's `member`. The last two items may be missing."""
-        return Member(wire[0], wire[1], tuple(wire[2]), tuple(wire[3]), *wire[4:7])
+        """Read coord.cddl's `member`. The last three items may be missing."""
+        rest = [*wire[4:7], *map(tuple, wire[7:8])]
+        return Member(wire[0], wire[1], tuple(wire[2]), tuple(wire[3]), *rest)
 
 
 @frozen
@@ -74,6 +79,12 @@ class Membership:
     members: tuple[Member, ...] = ()
     outgoing: frozenset[int] = frozenset()
     removed: frozenset[int] = frozenset()
+
+    def at_version(self, cluster_version: int) -> Membership:
+        """Return the membership without what this cluster version does not keep."""
+        if GIVEN_PEER_URLS.is_on(cluster_version):
+            return self
+        return evolve(self, members=tuple(evolve(member, given_urls=()) for member in self.members))
 
     def to_wire(self) -> list[Any]:
         """Return coord.cddl's `members-body`."""

@@ -121,6 +121,7 @@ IMPORTS: Final = Feature(
     ),
 )
 AUTH_RESET: Final = Feature("auth-reset", 3, ("coord.cddl version-header",))
+GIVEN_PEER_URLS: Final = Feature("given-peer-urls", 3, ("coord.cddl member",))
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -144,6 +145,7 @@ FEATURES: Final = (
     PLAIN_LINKS,
     IMPORTS,
     AUTH_RESET,
+    GIVEN_PEER_URLS,
 )
 
 

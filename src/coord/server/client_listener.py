@@ -22,15 +22,14 @@ from coord.etcd.link import ByteLink, JsonLink
 from coord.limits import (
     CLOSE_TIMEOUT_S,
     CONNECTIONS_MAX,
-    FRAME_BYTES_MAX,
     HANDSHAKES_PENDING_MAX,
-    MAX_REQUEST_BYTES_DEFAULT,
 )
 from coord.mvcc.auth.store import Login
 from coord.node.clients.connected import ConnectedClients
 from coord.node.ports import NodePort
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics
+from coord.protocol.client_protocol import frame_bytes_max
 from coord.protocol.ops import SUBPROTOCOL
 from coord.protocol.server_protocol import FrameHeads, hello
 from coord.server.connection import Connection
@@ -189,7 +188,7 @@ class ClientListener:
             answer=pages.answer,
             hosts=(*urls, *self.hosts),
             origins=frozenset(self.origins),
-            max_message_bytes=FRAME_BYTES_MAX + max(0, self.node.max_request_bytes - MAX_REQUEST_BYTES_DEFAULT),
+            max_message_bytes=frame_bytes_max(self.node.max_request_bytes),
             on_refused=self._on_refused,
             on_answered=self._on_answered,
             why_full=self._why_full,

@@ -6,17 +6,15 @@ import socket
 from collections.abc import Iterator
 from typing import Any
 
-import grpc
 import pytest
 
 from coord.errors import ApiError, DecodeError
 from coord.etcd.encoding import request_limits
 from coord.etcd.encoding.json import JsonEncoding
 from coord.etcd.encoding.protobuf import ProtobufEncoding, write
-from coord.etcd.encoding.request_limits import FIELDS_AT_ONCE, TXN_LEVELS_MAX
+from coord.etcd.encoding.request_limits import FIELDS_AT_ONCE
 from coord.limits import SHORT_MESSAGE_BYTES
 from coord.mvcc.auth.store import user_empty
-from tests.etcd.conftest import Ask
 from tests.etcd.rig import Rig, posted
 from tests.integration.cluster import NodeProcess
 from tests.server.test_intake import refuse
@@ -61,18 +59,6 @@ def test_a_long_request_is_decoded_in_steps(encoding: Any) -> None:
         assert request == [[], puts, []]
 
     assert len(list(steps())) >= 4 * len(puts) // FIELDS_AT_ONCE - 1
-
-
-def nested(levels: int) -> list[Any]:
-    operation = [None, [b"deep"], None, None] if levels == 1 else [None, None, None, nested(levels - 1)]
-    return [[], [operation], []]
-
-
-@pytest.mark.slow
-def test_the_deepest_transaction_is_served_and_the_next_refused(ask: Ask) -> None:
-    assert ask("KV/Txn", *nested(TXN_LEVELS_MAX))[1]
-    with pytest.raises(grpc.RpcError, match=f"at most {TXN_LEVELS_MAX} levels"):
-        ask("KV/Txn", *nested(TXN_LEVELS_MAX + 1))
 
 
 def test_a_wrong_value_of_any_depth_or_length_gets_a_short_error() -> None:

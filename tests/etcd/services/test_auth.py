@@ -92,19 +92,9 @@ def test_only_the_password_that_was_set_authenticates(accepted: dict[str, list[s
 
 @pytest.mark.conformance
 def test_etcd_has_the_expected_outcome_in_each_password_case(tmp_path: Any) -> None:
-    with (
-        EtcdServer(tmp_path, "--bcrypt-cost=4") as server,
-        closing(http.client.HTTPConnection("127.0.0.1", server.port)) as link,
-    ):
-        link.request("GET", "/version")
-        is_old = json.load(link.getresponse())["etcdserver"].startswith("3.4")
+    with EtcdServer(tmp_path, "--bcrypt-cost=4") as server:
         accepted = outcomes(server.port, lambda: post(server.port, "enable"))
-    expected = {name: ours if theirs is None else theirs for name, (_, _, ours, theirs) in CASES.items()}
-    if is_old:
-        # 3.4 knows no hashedPassword, and takes an empty new password as it is.
-        expected = {name: one for name, one in expected.items() if "hash" not in name and "base64" not in name}
-        expected["locked"] = [""]
-    assert {name: accepted[name] for name in expected} == expected
+    assert accepted == {name: ours if theirs is None else theirs for name, (_, _, ours, theirs) in CASES.items()}
 
 
 @pytest.mark.slow

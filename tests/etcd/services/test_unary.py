@@ -138,7 +138,7 @@ def test_there_are_no_users_and_roles(channel: grpc.Channel, method: str, text: 
 
 def test_responses_have_no_header_where_etcds_have_none(channel: grpc.Channel, ask: Ask) -> None:
     member = ask("Maintenance/Status")[3]
-    assert ask("Maintenance/MoveLeader", member) == [None]
+    assert channel.unary_unary("/etcdserverpb.Maintenance/MoveLeader")(write("MoveLeaderRequest", [member]), 30) == b""
     assert channel.unary_unary("/etcdserverpb.Maintenance/Defragment")(b"", timeout=30) == b""
 
 

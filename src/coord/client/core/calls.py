@@ -123,6 +123,7 @@ class Connection:
     endpoint: Endpoint
     member_id: int = 0
     hello: protocol.ServerHello | None = None
+    frame_bytes_max: int = protocol.frame_bytes_max(0)
     pending: dict[int, Call] = field(factory=dict)
     control_requests: list[protocol.Request] = field(factory=list)
     """Requests to send without waiting for their replies."""

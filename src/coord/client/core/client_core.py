@@ -161,7 +161,7 @@ class ClientCore:
         if call.is_write and self.exactly_once and not self.sequencer.try_number(call):
             return None
         try:
-            frame = _single_call_frame(call)
+            frame = _single_call_frame(call, connection.frame_bytes_max)
         except Exception:
             call.close()
             raise
@@ -204,16 +204,17 @@ class ClientCore:
             frames += self._frames(of_one_client, _writes_frame)
         return frames
 
-    def _frames(self, calls: list[Call], build: Callable[[list[Call]], bytes]) -> list[bytes]:
+    def _frames(self, calls: list[Call], build: Callable[[list[Call], int], bytes]) -> list[bytes]:
+        connection = calls[0].connection
+        assert connection is not None
         try:
-            frame = build(calls)
+            frame = build(calls, connection.frame_bytes_max)
             if len(frame) <= protocol.FRAME_BYTES_AIM or len(calls) == 1:
                 return [frame]
         except Exception as error:
             # A call that is too large, or cannot be encoded, must not fail the others in its frame.
             if len(calls) == 1:
-                assert calls[0].connection is not None
-                calls[0].connection.pending.pop(calls[0].id, None)
+                connection.pending.pop(calls[0].id, None)
                 self._finish(calls[0], error)
                 return []
         middle = len(calls) // 2
@@ -310,6 +311,8 @@ class ClientCore:
 
     def opened(self, connection: Connection) -> None:
         """Add a connection whose hello has arrived."""
+        if connection.hello is not None:
+            connection.frame_bytes_max = protocol.frame_bytes_max(connection.hello.max_request_bytes)
         self.counters.connections += 1
         self.connections.append(connection)
 
@@ -472,23 +475,23 @@ def _shorten(call: Call, now: float) -> None:
     call.timeout_ms = min(call.timeout_ms, protocol.milliseconds(call.deadline - now))
 
 
-def _single_call_frame(call: Call) -> bytes:
+def _single_call_frame(call: Call, bytes_max: int) -> bytes:
     """Do the same as the two functions below, without lists of one item."""
     if not call.is_write:
-        return protocol.requests_frame(((call.id, call.code, call.timeout_ms, call.arguments),))
+        return protocol.requests_frame(((call.id, call.code, call.timeout_ms, call.arguments),), bytes_max)
     sequence = call.sequence
     client, low = (sequence.client_id, sequence.low) if sequence is not None else (0, 0)
     write = (call.number, call.code, call.guard, call.arguments)
-    return protocol.writes_frame(((call.id, call.timeout_ms),), (write,), client, low)
+    return protocol.writes_frame(((call.id, call.timeout_ms),), (write,), client, low, bytes_max)
 
 
-def _requests_frame(calls: list[Call]) -> bytes:
-    return protocol.requests_frame([(call.id, call.code, call.timeout_ms, call.arguments) for call in calls])
+def _requests_frame(calls: list[Call], bytes_max: int) -> bytes:
+    return protocol.requests_frame([(call.id, call.code, call.timeout_ms, call.arguments) for call in calls], bytes_max)
 
 
-def _writes_frame(calls: list[Call]) -> bytes:
+def _writes_frame(calls: list[Call], bytes_max: int) -> bytes:
     sequence = calls[0].sequence
     client, low = (sequence.client_id, sequence.low) if sequence is not None else (0, 0)
     ids = [(call.id, call.timeout_ms) for call in calls]
     writes = [(call.number, call.code, call.guard, call.arguments) for call in calls]
-    return protocol.writes_frame(ids, writes, client, low)
+    return protocol.writes_frame(ids, writes, client, low, bytes_max)

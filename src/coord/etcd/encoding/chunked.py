@@ -44,6 +44,13 @@ class _Repeated:
     """True if the items are records as they are stored."""
 
 
+@frozen
+class _Enter:
+    """Stands for the chunks of a nested message."""
+
+    fields: Iterator[Chunk | _Enter]
+
+
 @define
 class ChunkedEncoder:
     """Encodes one response, as often as it is asked to.
@@ -67,14 +74,23 @@ class ChunkedEncoder:
         self.size_bytes = self._begun = 0
         opening, closing = self.encoding.around_message(None, 0)
         yield self._counted(opening)
-        yield from self._fields(self.name, _with_header(self.header, self.values()))
+        # With `yield from` for each message, the deepest transaction would take most of Python's stack.
+        stack = [self._fields(self.name, _with_header(self.header, self.values()))]
+        while stack:
+            for chunk in stack[-1]:
+                if isinstance(chunk, _Enter):
+                    stack.append(chunk.fields)
+                    break
+                yield chunk
+            else:
+                stack.pop()
         yield self._counted(closing)
 
     def _counted(self, data: bytes) -> bytes:
         self.size_bytes += len(data)
         return data
 
-    def _fields(self, name: str, values: Iterable[Any]) -> Iterator[Chunk]:
+    def _fields(self, name: str, values: Iterable[Any]) -> Iterator[Chunk | _Enter]:
         encoding, before = self.encoding, b""
         for place, value in enumerate(values):
             spec = MESSAGES[name][place]
@@ -89,7 +105,7 @@ class ChunkedEncoder:
             if self.size_bytes > size_bytes:
                 before = encoding.separator
 
-    def _repeated(self, name: str, place: int, value: _Repeated, before: bytes) -> Iterator[Chunk]:
+    def _repeated(self, name: str, place: int, value: _Repeated, before: bytes) -> Iterator[Chunk | _Enter]:
         encoding, spec = self.encoding, MESSAGES[name][place]
         opening, closing = encoding.around_items(spec)
         before, after = before + opening, b""
@@ -107,7 +123,7 @@ class ChunkedEncoder:
                 yield self._counted(encoding.items(name, place, list(batch)))
         yield self._counted(after)
 
-    def _nested(self, spec: Field, value: _Nested) -> Iterator[Chunk]:
+    def _nested(self, spec: Field, value: _Nested) -> Iterator[Chunk | _Enter]:
         number, self._begun = self._begun, self._begun + 1
         is_measured = number < len(self._sizes)
         if not is_measured:
@@ -116,7 +132,7 @@ class ChunkedEncoder:
         chunk = bytearray(opening)
         yield chunk
         began = self.size_bytes
-        yield from self._fields(spec.type, value.values)
+        yield _Enter(self._fields(spec.type, value.values))
         if not is_measured:
             self._sizes[number] = self.size_bytes - began
             chunk[:], _ = self.encoding.around_message(spec, self._sizes[number])

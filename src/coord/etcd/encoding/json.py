@@ -311,6 +311,9 @@ def _write(name: str, values: Sequence[Any]) -> dict[str, Any]:
 
 @cache
 def _to_json(kind: str) -> Callable[[Any], Any]:
+    if kind == "TxnResponse":
+        # Each level is encoded by itself, because orjson writes no more than 255 objects and arrays in each other.
+        return lambda value: orjson.Fragment(orjson.dumps(_write(kind, value)))
     if kind in MESSAGES:
         return lambda value: _write(kind, value)
     if kind in ("int64", "uint64"):

@@ -295,6 +295,17 @@ def _to_wire(field: Field) -> Callable[[Any], bytes]:
 
         return write_numbers
 
+    def write_messages(values: Any) -> bytes:
+        # A plain loop: with `map` and `write_one`, the deepest transaction would take most of Python's stack.
+        write_message, parts = _writer(kind), []
+        for value in values:
+            data = value if type(value) is bytes else write_message(value)
+            parts += [tag, varint(len(data)), data]
+        return b"".join(parts)
+
+    if field.is_repeated and kind in MESSAGES:
+        return write_messages
+
     def write_one(value: Any) -> bytes:
         if kind in MESSAGES and type(value) is not bytes:
             # Looked up when needed, because messages can contain each other.

@@ -10,8 +10,8 @@ from collections.abc import Callable, Generator
 from typing import Any, Final
 
 from coord import errors
-from coord.errors import ApiError, DecodeError, InvalidArgument
-from coord.limits import ETCD_FIELDS_MAX, ETCD_MESSAGES_MAX
+from coord.errors import ApiError, InvalidArgument
+from coord.limits import ETCD_FIELDS_MAX, ETCD_MESSAGES_MAX, TXN_DEPTH_MAX
 
 Todo = deque[tuple[Any, ...]]
 """The arguments of the next calls of a `Fill`, after the queue itself."""
@@ -19,9 +19,7 @@ Fill = Callable[..., tuple[int, int]]
 """Fills in a message or a part of it. Returns how many fields it has read, and how many messages it has queued."""
 
 FIELDS_AT_ONCE: Final = 1_024
-TXN_LEVELS_MAX: Final = 32
-"""Real clients send three at most. Translating a transaction and its response is recursive."""
-DEPTH_MAX: Final = 2 * TXN_LEVELS_MAX + 1
+DEPTH_MAX: Final = 2 * TXN_DEPTH_MAX + 1
 """A level has two messages: the transaction and the operation. A response has a header below the last."""
 
 
@@ -47,11 +45,9 @@ def check_counts(name: str, fields: int, messages: int) -> None:
         raise _too_many(name, ETCD_FIELDS_MAX, "fields")
 
 
-def too_deep(name: str) -> DecodeError:
-    """Return the error for a message below `DEPTH_MAX`."""
-    return DecodeError(
-        f"a {name} is nested over {DEPTH_MAX} messages deep: transactions have at most {TXN_LEVELS_MAX} levels"
-    )
+def too_deep(name: str) -> ApiError:
+    """Return the error for a message below `DEPTH_MAX`. Only transactions contain themselves."""
+    return InvalidArgument(f"{errors.too_many_ops().text}: a {name} is below the last of {TXN_DEPTH_MAX} levels")
 
 
 def _too_many(name: str, most: int, what: str) -> ApiError:

@@ -35,6 +35,7 @@ HANDLERS: Final[Mapping[str, type[StreamHandler]]] = {
     "/etcdserverpb.Watch/Watch": watch.WatchStream,
     "/etcdserverpb.Lease/LeaseKeepAlive": lease.KeepAlive,
     "/etcdserverpb.Maintenance/Defragment": maintenance.Defragment,
+    "/etcdserverpb.Maintenance/MoveLeader": maintenance.MoveLeader,
     "/etcdserverpb.Maintenance/Snapshot": maintenance.Snapshot,
     "/v3lockpb.Lock/Lock": concurrency.Lock,
     "/v3lockpb.Lock/Unlock": concurrency.Unlock,

@@ -19,13 +19,18 @@ class KeepAlive(StreamHandler):
 
     def __init__(self, connection: Connection, stream: int, metadata: Mapping[str, str]) -> None:
         super().__init__(connection, stream, metadata)
-        self._requester = connection.requester_for(metadata)
         self._waiting = 0
         self._is_half_closed = False
 
     def on_request(self, request: list[Any]) -> None:
+        try:
+            # Each renewal is a use of the token.
+            requester = self.connection.requester_for(self.metadata)
+        except ApiError as error:
+            self.connection.finish(self.stream, *status_of(error))
+            return
         self._waiting += 1
-        self._requester.request(int(Method.LEASE_KEEP_ALIVE), [request], self._on_reply)
+        requester.request(int(Method.LEASE_KEEP_ALIVE), [request], self._on_reply)
 
     def _on_reply(self, revision: int, result: Any, error: ApiError | None) -> None:
         self._waiting -= 1

@@ -1,15 +1,18 @@
-"""`Maintenance.Snapshot` and `Maintenance.Defragment`. `unary` has the other calls of this service."""
+"""`Snapshot`, `Defragment` and `MoveLeader` of the Maintenance service. `unary` has its other calls."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final
+from contextlib import suppress
+from typing import Final
+
+import trio
 
 from coord.errors import Unavailable
-from coord.etcd.services.handler import StreamHandler
 from coord.etcd.services.multi_step import CallerGone, MultiStepCall, Pause, Request, Steps
 from coord.etcd.status import ETCD_RELEASE, OK
 from coord.limits import KIB
+from coord.node.members.conf_change import NotLeader
 from coord.protocol.ops import Method
 
 _BLOB_BYTES: Final = 32 * KIB
@@ -21,16 +24,50 @@ _BACKOFF_S_MAX: Final = 1.0
 """Nothing wakes this call when the client has read more. So it polls, with exponential backoff."""
 
 
-class Defragment(StreamHandler):
-    """Succeeds at once. There is nothing to defragment, because free pages are reused."""
+class _MaintenanceCall(MultiStepCall):
+    def _raise_if_gone(self) -> None:
+        if self.is_gone:
+            raise CallerGone
+
+
+class Defragment(_MaintenanceCall):
+    """Waits until the space of all compactions is free. Nothing else is left to do, because free pages are reused.
+
+    Operators compact, defragment, and disarm NOSPACE. Their next write must then find the space.
+    """
 
     request_type, response_type = "DefragmentRequest", "DefragmentResponse"
 
-    def on_request(self, request: list[Any]) -> None:
+    def steps(self) -> Steps[None]:
+        node = self.connection.node
+        node.logins.admit_root(self._login, "defragment")
+        if node.has_leader:
+            # After this read, the node knows of each compaction that was acknowledged before the call.
+            with suppress(Unavailable):
+                yield Request(Method.ALARM_LIST, [])
+        is_free = trio.Event()
+        node.after_compaction(is_free.set)
+        while not is_free.is_set():
+            yield Pause(_POLL_S)
+            self._raise_if_gone()
         self.connection.answer(self.stream, self.connection.encoding.write(self.response_type, []))
 
 
-class Snapshot(MultiStepCall):
+class MoveLeader(_MaintenanceCall):
+    """Transfers the leadership. As in etcd, only the leader takes this call."""
+
+    request_type, response_type = "MoveLeaderRequest", "MoveLeaderResponse"
+
+    def steps(self, target: int) -> Steps[None]:
+        node = self.connection.node
+        if node.context[2] != node.member_id:
+            node.logins.admit_root(self._login, "move leader")
+            raise NotLeader
+        yield Request(Method.MOVE_LEADER, [target])
+        self.connection.answer(self.stream, self.connection.encoding.write(self.response_type, []))
+
+
+class Snapshot(_MaintenanceCall):
     """Sends the whole state in etcd's format. The node makes the file first, so a slow client holds up nobody."""
 
     request_type, response_type = "SnapshotRequest", "SnapshotResponse"
@@ -74,10 +111,6 @@ class Snapshot(MultiStepCall):
             if pause_s == _BACKOFF_S_MAX:
                 # The node drops a backup that nobody asks for.
                 yield Request(Method.SNAPSHOT, [backup])
-
-    def _raise_if_gone(self) -> None:
-        if self.is_gone:
-            raise CallerGone
 
 
 def _begin() -> Steps[int]:

@@ -5,6 +5,7 @@ The requests and results are those of coord.cddl.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
@@ -14,12 +15,12 @@ from attrs import evolve, frozen
 from coord.errors import InvalidArgument
 from coord.etcd.encoding.protobuf import Message
 from coord.etcd.encoding.schema import ENUMS
-from coord.etcd.status import ETCD_RELEASE
+from coord.etcd.status import ETCD_RELEASE, NO_LEADER
+from coord.mvcc.auth.store import ROOT, check_permission_range
 from coord.mvcc.txn import only_ranges
-from coord.protocol.intervals import interval
 from coord.protocol.ops import Method, Op
 from coord.protocol.requests import SHAPES
-from coord.types import AlarmType
+from coord.types import AlarmType, PermissionType
 
 _PUT, _DELETE, _TXN, _RANGE = int(Op.PUT), int(Op.DELETE_RANGE), int(Op.TXN), int(Op.RANGE)
 _READ_TXN: Final = int(Method.TXN)
@@ -174,6 +175,13 @@ def _members(members: Any) -> Message:
 _NO_DOWNGRADE: Final = [False, ""]
 
 
+def _status_error(text: str) -> str:
+    """Return etcd's form of an error in a status. Tools compare these texts, and parse the member of an alarm."""
+    if text.startswith(NO_LEADER):
+        return NO_LEADER
+    return re.sub(r"^memberID:([0-9a-f]+)", lambda found: f"memberID:{int(found[1], 16)}", text)
+
+
 def _status(result: Any) -> Message:
     _, size, in_use, quota, leader, index, term, applied, errors, is_learner, *_ = result
     return [
@@ -183,7 +191,7 @@ def _status(result: Any) -> Message:
         index,
         term,
         applied,
-        errors,
+        list(map(_status_error, errors)),
         in_use,
         is_learner,
         ETCD_RELEASE,
@@ -214,14 +222,15 @@ def _grant_permission(request: Message) -> tuple[int, Message]:
     name, permission = request
     if permission is None:
         raise InvalidArgument("etcdserver: permission not given")
-    start, end = interval(*permission[1:])
-    if not any(permission[1:]) or (end is not None and end <= start):
-        # S42: it would allow nothing. The text is that of etcd 3.5 and later.
-        raise InvalidArgument("etcdserver: invalid auth management")
+    if not permission[1]:
+        raise InvalidArgument("etcdserver: invalid auth management: the key is empty; the first key is the byte 0")
+    check_permission_range(*permission[1:])
     return int(Op.ROLE_GRANT), [name, *permission]
 
 
-def _permissions(result: Any) -> Message:
+def _permissions(request: Message, result: Any) -> Message:
+    if request[0] == ROOT:
+        return [[[int(PermissionType.READWRITE), b"", b"\0"]]]
     return [[[kind, key, range_end] for key, range_end, kind in result]]
 
 
@@ -254,7 +263,7 @@ _AUTH_CALLS: Final[Mapping[str, UnaryCall]] = {
             for name, method in _AUTH_LISTS.items()
         },
         "AuthStatus": _auth_call("AuthStatus", _plain_request(Method.AUTH_STATUS), list),
-        "RoleGet": _auth_call("RoleGet", _plain_request(Method.ROLE_GET), _permissions),
+        "RoleGet": evolve(_auth_call("RoleGet", _plain_request(Method.ROLE_GET), _nothing), answer_to=_permissions),
         "RoleGrantPermission": _auth_call("RoleGrantPermission", _grant_permission, _nothing),
     }.items()
 }
@@ -327,9 +336,6 @@ UNARY_CALLS: Final[Mapping[str, UnaryCall]] = {
     ),
     "/etcdserverpb.Maintenance/HashKV": UnaryCall(
         "HashKVRequest", "HashKVResponse", _trimmed_request(Method.HASH_KV), list
-    ),
-    "/etcdserverpb.Maintenance/MoveLeader": UnaryCall(
-        "MoveLeaderRequest", "MoveLeaderResponse", _trimmed_request(Method.MOVE_LEADER), None
     ),
     **_AUTH_CALLS,
 }

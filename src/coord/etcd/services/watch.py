@@ -7,6 +7,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final
 
+from attrs import define
+
 from coord.codec import array_head, decode_trusted
 from coord.errors import (
     ApiError,
@@ -23,7 +25,7 @@ from coord.etcd.requester import Requester
 from coord.etcd.services.handler import Connection, StreamHandler
 from coord.etcd.services.unary import key_value
 from coord.etcd.status import NO_LEADER, UNAVAILABLE, needs_leader, status_of
-from coord.limits import KIB, MIB, REQUESTS_OPEN_PER_CONNECTION, WATCHES_PER_CONNECTION
+from coord.limits import FRAME_BYTES_MAX, KIB, MIB, REQUESTS_OPEN_PER_CONNECTION, WATCHES_PER_CONNECTION
 from coord.mvcc.auth.store import user_empty
 from coord.node.watches.fragments import Fragment
 from coord.node.watches.large_revisions import Steps, WriteRevision, with_last
@@ -35,6 +37,8 @@ EVENTS_JOINED_BYTES: Final = MIB
 _SENT_AT_ONCE_BYTES: Final = 256 * KIB
 _BACKLOG_MAX: Final = 2 * WATCHES_PER_CONNECTION
 """Each watch can be created and cancelled before the client reads."""
+_WAITING_BYTES_MAX: Final = 4 * FRAME_BYTES_MAX
+"""The keys in the requests that wait for earlier ones."""
 _NO_ID: Final = -1
 _EVENTS: Final = 7
 """The index of the events in a `WatchResponse`."""
@@ -51,11 +55,24 @@ class _WatchRequester(Requester):
     write_revision: WriteRevision
 
 
+@define
+class _Create:
+    """A request to create a watch, until its response is queued. `reply` is the node's."""
+
+    start: int
+    is_local: bool
+    """True if the node needs no ReadIndex round for it."""
+    reply: tuple[int, Any, ApiError | None] | None = None
+
+
 class WatchStream(StreamHandler):
     """The watches of one stream. Each stream has its own watch ids, so it needs its own `Requester`.
 
     Each watch has messages of its own. They are made only while the stream is not slow, because one event for 100 000
     watches could take all memory.
+
+    Requests take effect in order, because clients match the responses by that. The node keeps the order only among
+    creates of one kind. So these are passed on together, and any other request waits until they are answered.
     """
 
     request_type, response_type = "WatchRequest", "WatchResponse"
@@ -63,8 +80,9 @@ class WatchStream(StreamHandler):
 
     def __init__(self, connection: Connection, stream: int, metadata: Mapping[str, str]) -> None:
         super().__init__(connection, stream, metadata)
-        login = connection.requester_for(metadata).login
-        self._requester = _WatchRequester(connection.node, connection.metrics, self, self._on_notification, login)
+        self._requester = _WatchRequester(
+            connection.node, connection.metrics, self, self._on_notification, connection.login
+        )
         self._requester.write_revision = self._write_revision
         self._ids: list[int] = []
         self._revision = 0
@@ -82,27 +100,58 @@ class WatchStream(StreamHandler):
         self._end_reason = ""
         """Why the stream ends at the next flush. Not at once: the node may be going through its watches."""
         self._requests: deque[list[Any]] = deque()
-        """They wait for the end of a large revision. A cancel could not end its message."""
+        """They wait for `_creates`, or for the end of a large revision. A cancel could not end its message."""
+        self._request_bytes = 0
+        self._creates: deque[_Create] = deque()
 
     def on_request(self, request: list[Any]) -> None:
-        if len(self._requests) >= REQUESTS_OPEN_PER_CONNECTION or len(self._backlog) >= _BACKLOG_MAX:
+        is_full = len(self._requests) >= REQUESTS_OPEN_PER_CONNECTION or self._request_bytes > _WAITING_BYTES_MAX
+        if is_full or len(self._backlog) + len(self._creates) >= _BACKLOG_MAX:
             self.connection.finish(self.stream, *status_of(too_many_requests()))
-        elif self._is_writing or self._requests:
-            self._requests.append(request)
-        else:
+            return
+        self._requests.append(request)
+        self._request_bytes += _key_bytes(request)
+        self._handle_requests()
+
+    def _handle_requests(self) -> None:
+        while self._requests and not self._is_writing and self._is_next(self._requests[0]):
+            request = self._requests.popleft()
+            self._request_bytes -= _key_bytes(request)
             self._handle(request)
+
+    def _is_next(self, request: list[Any]) -> bool:
+        """Return True if a request cannot overtake those that the node has."""
+        create = request[0]
+        return not self._creates or (create is not None and self._is_local(create[2]) == self._creates[-1].is_local)
+
+    def _is_local(self, start: int) -> bool:
+        return start > 0 and bool(self.connection.node.context[2])
+
+    def _create(self, request: list[Any]) -> None:
+        key, range_end, start, progress_notify, filters, prev_kv, watch_id, fragment = request
+        self._creates.append(create := _Create(start, self._is_local(start)))
+        try:
+            # As in etcd, a token that is not valid refuses one watch, not the stream. Clients then log in again.
+            self._requester.login = self.connection.requester_for(self.metadata).login
+            if unknown := set(filters) - {0, 1}:
+                # S42: etcd skips it, and sends the events that the client did not want.
+                raise InvalidArgument(f"coord: unknown watch filter {min(unknown)}")
+        except ApiError as error:
+            self._on_create_reply(create, self.connection.node.revision, None, error)
+            return
+        arguments = [key, range_end, start, watch_id, 0 in filters, 1 in filters, prev_kv, progress_notify, fragment]
+        self._requester.request(Method.WATCH_CREATE, arguments, partial(self._on_create_reply, create))
+
+    def _on_create_reply(self, create: _Create, revision: int, result: Any, error: ApiError | None) -> None:
+        # A refusal can come at once, before the replies to earlier creates.
+        create.reply = revision, result, error
+        while self._creates and (reply := self._creates[0].reply) is not None:
+            self._on_created(self._creates.popleft().start, *reply)
 
     def _handle(self, request: list[Any]) -> None:
         create, cancel, progress = request
         if create is not None:
-            key, range_end, start, progress_notify, filters, prev_kv, watch_id, fragment = create
-            if unknown := set(filters) - {0, 1}:
-                # S42: etcd skips it, and sends the events that the client did not want.
-                self._on_created(start, 0, None, InvalidArgument(f"coord: unknown watch filter {min(unknown)}"))
-                return
-            no_put, no_delete = 0 in filters, 1 in filters
-            arguments = [key, range_end, start, watch_id, no_put, no_delete, prev_kv, progress_notify, fragment]
-            self._requester.request(Method.WATCH_CREATE, arguments, partial(self._on_created, start))
+            self._create(create)
         elif cancel is not None:
             self._requester.request(Method.WATCH_CANCEL, cancel, partial(self._on_cancel_reply, cancel[0]))
         elif progress is not None:
@@ -147,6 +196,7 @@ class WatchStream(StreamHandler):
         self._requester.end()
         self._backlog.clear()
         self._requests.clear()
+        self._creates.clear()
 
     def _on_notification(self, notification: bytes) -> None:
         kind, ids, revision, *rest = decode_trusted(notification)
@@ -283,14 +333,20 @@ class WatchStream(StreamHandler):
             self.connection.finish(self.stream, UNAVAILABLE, self._end_reason or _CUT)
         elif not self._is_writing:
             self._send_backlog()
-            while self._requests:
-                self._handle(self._requests.popleft())
+            self._handle_requests()
         self.connection.flush()
 
     def is_slow(self) -> bool:
-        if self._is_writing or self._is_in_message or self._end_reason or self._backlog or self._requests:
+        if self._is_writing or self._is_in_message or self._end_reason or self._backlog:
             return True
+        if self._requests and not self._creates:
+            return True  # or the next large revision would begin before these requests
         return self._event_bytes > EVENTS_JOINED_BYTES or self.connection.is_slow(self.stream)
+
+
+def _key_bytes(request: list[Any]) -> int:
+    create = request[0]
+    return 0 if create is None else len(create[0]) + len(create[1]) + 8 * len(create[4])
 
 
 def _reason(error: ApiError) -> str:

@@ -51,6 +51,8 @@ BACKUP: Final = "backup"
 """The role that may read and save everything, and change nothing. A role that users have made under this name wins."""
 _HIGH_KEY: Final = b"\xff" * 8
 _KEY_BYTES_SHOWN: Final = 64
+_FOR_ANY_NAME: Final = (Method.MEMBER_LIST, Method.ALARM_LIST)
+"""As in etcd, the name in a certificate need not be that of a user for these. Health checks have such certificates."""
 _WIDENED_MAX: Final = 1_000
 """A new permission is added to the merged permissions of this many users. Those of more users are dropped instead."""
 
@@ -89,6 +91,13 @@ def is_auth_error(error: ApiError) -> bool:
 def invalid_token() -> ApiError:
     """Return the error for a login that has ended."""
     return Unauthenticated("etcdserver: invalid auth token: log in again, with the present password")
+
+
+def check_permission_range(key: bytes, range_end: bytes = b"") -> None:
+    """Refuse a permission that allows nothing (S42). Apply does not, because old logs can have such grants."""
+    start, end = interval(key, range_end)
+    if not (key or range_end) or (end is not None and end <= start):
+        raise InvalidArgument("etcdserver: invalid auth management: the range has no keys; its end must follow its key")
 
 
 @define
@@ -168,7 +177,7 @@ class AuthStore:
         privilege = Privilege.ROOT if shape is None else shape.privilege
         if privilege is Privilege.KEYS:
             self._check_access(name, code, arguments, guard)
-        elif privilege is Privilege.ANYBODY or self._is_root(name):
+        elif privilege is Privilege.ANYBODY or (name and code in _FOR_ANY_NAME) or self._is_root(name):
             return
         elif privilege is Privilege.COPY and not self._has_builtin_backup(name):
             raise _denied(name, f"a {SHAPES[code].name} needs the role {BACKUP}")
@@ -473,7 +482,7 @@ class AuthStore:
     def permissions(self, name: str) -> list[list[Any]]:
         """Return the permissions of a role, as `[key, range_end, type]`, by key. Raises `ApiError`.
 
-        As in etcd, `root` has none, because it needs none.
+        `root` has none, because it needs none.
         """
         if name == BACKUP and name not in self.roles:
             return permission_list({(b"\0", b"\0"): PermissionType.READ})

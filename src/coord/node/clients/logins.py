@@ -25,7 +25,7 @@ from coord.limits import (
     TOKENS_PROLONGED_MAX,
     USER_NAME_BYTES_MAX,
 )
-from coord.mvcc.auth.store import Login, invalid_token
+from coord.mvcc.auth.store import Login, check_permission_range, invalid_token
 from coord.mvcc.machine import StateMachine
 from coord.node.clients import tokens
 from coord.node.clients.connected import ConnectedClients
@@ -111,6 +111,12 @@ class Logins:
             except ApiError as error:
                 self._refused(login.name, login.address, error)
                 raise
+
+    def admit_root(self, login: Login, what: str) -> None:
+        """Do as `admit`, for something that needs the role `root`."""
+        self.admit(login)
+        if self.machine.auth.is_enabled:
+            self.machine.auth.check_root(login.name, what)
 
     # ---- passwords
 
@@ -381,6 +387,11 @@ class Logins:
 
     def resolve(self, op: int, arguments: list[Any]) -> tuple[Any, ...] | None:
         """Return what the proposer resolves for a change of users (S15): a refusal, a new key for tokens, or None."""
+        if op == Op.ROLE_GRANT:
+            try:
+                check_permission_range(*arguments[2:])
+            except ApiError as error:
+                return Resolved.REFUSED, error.to_wire()
         if op != Op.AUTH_ENABLE:
             return None
         if self.are_members_open() and not (arguments and arguments[0]):

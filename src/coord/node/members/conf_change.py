@@ -95,7 +95,7 @@ def add(view: View, peer_urls: Sequence[Any], is_learner: bool, new_id: Callable
     A voter without data could hold up every commit. So a member that is to vote is promoted once it has caught up.
     """
     membership = view.membership
-    urls = _checked_urls(peer_urls)
+    urls, given = _checked_urls(peer_urls)
     if not is_learner:
         _check_started(view.voters, more=1)
     if missing := [voter for voter in view.voters if voter.id not in view.active]:
@@ -103,7 +103,8 @@ def add(view: View, peer_urls: Sequence[Any], is_learner: bool, new_id: Callable
     _check_unused(membership, urls, 0)
     if sum(member.is_learner for member in membership.members) >= LEARNERS_MAX:
         raise FailedPrecondition("etcdserver: too many learner members in cluster")
-    member = Member(_unused_id(membership, new_id), "", urls, (), is_learner=True, becomes_voter=not is_learner)
+    member_id = _unused_id(membership, new_id)
+    member = Member(member_id, "", urls, (), is_learner=True, becomes_voter=not is_learner, given_urls=given)
     return evolve(membership, members=(*membership.members, member)), member
 
 
@@ -136,9 +137,9 @@ def leave_joint(membership: Membership) -> Membership:
 def update(view: View, member_id: int, peer_urls: Sequence[Any]) -> Membership:
     """Return the membership with other peer URLs for a member."""
     member = view.get(member_id)
-    urls = _checked_urls(peer_urls)
+    urls, given = _checked_urls(peer_urls)
     _check_unused(view.membership, urls, member_id)
-    return _replaced(view.membership, evolve(member, peer_urls=urls))
+    return _replaced(view.membership, evolve(member, peer_urls=urls, given_urls=given))
 
 
 def promote(view: View, member_id: int) -> Membership:
@@ -246,14 +247,16 @@ def _check_unused(membership: Membership, urls: tuple[str, ...], member_id: int)
             raise FailedPrecondition("etcdserver: Peer URLs already exists")
 
 
-def _checked_urls(peer_urls: Sequence[Any]) -> tuple[str, ...]:
+def _checked_urls(peer_urls: Sequence[Any]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Return the URLs in their plain form, and as they were given."""
     try:
-        urls = tuple(str(parse_url(url).plain) for url in peer_urls[: PEER_URLS_MAX + 1])
+        parsed = [parse_url(url) for url in peer_urls[: PEER_URLS_MAX + 1]]
     except (ValueError, TypeError, AttributeError):
-        urls = ()
+        parsed = []
+    urls = tuple(str(url.plain) for url in parsed)
     if not urls or len(set(urls)) != len(urls) or len(urls) > PEER_URLS_MAX:
         raise InvalidArgument("etcdserver: given member URLs are invalid")
-    return urls
+    return urls, tuple(url.given for url in parsed)
 
 
 def _replaced(membership: Membership, changed: Member) -> Membership:

@@ -18,6 +18,7 @@ from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.machine import StateMachine
 from coord.node.members import conf_change
 from coord.node.members.conf_change import Introduced, View
+from coord.node.members.listing import Listing
 from coord.node.ports import Log
 from coord.protocol.entries import Member, Membership, encode_members, initial_member_id
 from coord.protocol.ops import Method
@@ -112,6 +113,7 @@ class MembershipManager:
     new_id: Callable[[], int]
     election_s: float
     auto_rejoin: bool = False
+    listing: Listing = field(factory=Listing)
     _introduced: dict[int, Introduced] = field(init=False)
     _known: dict[int, Member] = field(init=False)
     _rejoining: dict[int, tuple[int, int]] = field(factory=dict)
@@ -273,7 +275,7 @@ class MembershipManager:
         if method == Method.MEMBER_ADD:
             is_learner = len(arguments) > 1 and arguments[1]
             changed, member = conf_change.add(view, arguments[0], is_learner, self.new_id)
-            return changed, lambda: [member.to_wire(), self._members()]
+            return changed, lambda: [self.listing.to_wire(member), self._members()]
         if method == Method.MEMBER_REMOVE:
             if not arguments[0] or not all(type(item) is int for item in arguments[0]):
                 raise InvalidArgument("coord: member-remove needs the ids of members")
@@ -335,7 +337,7 @@ class MembershipManager:
                 transfer.ended(leader_id)
 
     def _propose(self, membership: Membership, done: Done | None = None, answer: Callable[[], Any] = list) -> bool:
-        proposal = self.raft.propose_configuration(encode_members(membership))
+        proposal = self.raft.propose_configuration(encode_members(membership.at_version(self.machine.version)))
         if proposal is None:
             self._is_dirty = True
             return False
@@ -359,7 +361,7 @@ class MembershipManager:
 
     def _members(self) -> list[Any]:
         members = sorted(self.machine.members.items())
-        return [member.to_wire() for member_id, member in members if member_id not in self.machine.removed]
+        return [self.listing.to_wire(member) for member_id, member in members if member_id not in self.machine.removed]
 
     def _log_changes(self) -> None:
         """Log how the members changed."""
