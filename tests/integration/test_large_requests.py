@@ -27,7 +27,7 @@ def test_the_largest_request_is_written_and_watched_by_both_protocols(tmp_path: 
             with pytest.raises(InvalidArgument, match="request is too large"):
                 client.put("k", bytes(MAX_REQUEST_BYTES_MAX), timeout=60)
             with client.watch("k", since=first + 1, prev_kv=True) as watch:
-                event = next(iter(watch))
+                (event,) = next(iter(watch)).events
             assert event.prev_kv is not None
             assert len(event.kv.value) == len(event.prev_kv.value) == len(value)
     finally:

@@ -206,6 +206,7 @@ def test_a_token_survives_a_restart_but_not_a_key_change_or_its_expiry() -> None
             with pytest.raises(Unauthenticated):
                 node.verify_token(wrong, "")
         node.logins.wall_clock = lambda: trio.current_time() + 2 * 3600
+        node.logins.clock = lambda: trio.current_time() + 3601  # its use above has prolonged it
         with pytest.raises(Unauthenticated):
             node.verify_token(token, "")
 
@@ -611,3 +612,15 @@ def test_a_client_cannot_escape_the_audit_by_disconnecting() -> None:
         assert (line["user"], line["keys"], line["outcome"]) == ("ann", ["app/ann"], "done")
 
     play_on_cluster(scenario, options={**NEW, "is_audited": True})
+
+
+@pytest.mark.parametrize("keys", [(b"",), (b"b", b"a"), (b"b", b"b")])
+def test_a_permission_without_keys_is_refused(keys: tuple[bytes, ...]) -> None:
+    async def scenario(machine: SimHost, node: Node) -> None:
+        client = SimClient(node)
+        await client.write(Op.ROLE_ADD, ["app"])
+        with pytest.raises(ApiError, match="the range has no keys"):
+            await client.write(Op.ROLE_GRANT, ["app", 0, *keys])
+        await client.write(Op.ROLE_GRANT, ["app", 0, b"", b"\0"])
+
+    play(scenario, host())
