@@ -280,6 +280,8 @@ TOKENS_PROLONGED_MAX: Final = 65_536
 # Ranges and compaction, in slices that do not stall the loop.
 RANGE_SLICE_KEYS: Final = 2_000
 RANGE_SLICE_BYTES: Final = 256 * KIB
+RANGE_PAGE_BYTES: Final = 4 * MIB
+"""A page for coord's clients ends with the slice that reaches this size."""
 RANGES_COLLECTED_MAX: Final = 4
 """Long reads that collect a reply of up to `REPLY_BYTES_MAX` at a time. Others wait."""
 LARGE_ANSWERS_MAX: Final = 64

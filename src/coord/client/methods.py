@@ -7,7 +7,7 @@ is written by hand, in `client.py` and `sync/client.py`.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import Final, Unpack
 
 from coord.client import requests
@@ -18,7 +18,7 @@ from coord.client.fence import Fence
 from coord.client.pages import is_too_large, read_all, read_async
 from coord.client.requests import Answer, Pairs, RangeOptions, Request
 from coord.client.txn import Compare, Key, Operation, key_bytes, value_bytes
-from coord.errors import ResourceExhausted
+from coord.errors import ResourceExhausted, Unimplemented
 from coord.protocol.ops import AlarmAction, Method, Op
 from coord.types import AlarmType, KeyValue, LeaseId, Revision
 
@@ -415,7 +415,12 @@ class Methods:
     # -- helpers
 
     async def _page(self, first: bytes, options: RangeOptions, timeout: float | None) -> r.RangeResponse:
-        return await self._driver.send(requests.range_(first, options, self._driver.core.revision), timeout)
+        seen = self._driver.core.revision
+        if self._driver.core.has_pages and not options.get("count_only"):
+            # The call can still reach an older node. There, only the limit bounds the answer.
+            with suppress(Unimplemented):
+                return await self._driver.send(requests.range_page(first, options, seen), timeout)
+        return await self._driver.send(requests.range_(first, options, seen), timeout)
 
     async def _send_to(self, endpoint: str | None, request: Request[Answer], timeout: float | None) -> Answer:
         if endpoint is None:

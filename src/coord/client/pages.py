@@ -1,5 +1,8 @@
 """Reads an interval of any size in pages, all at one revision. For both clients.
 
+A page is to coord's protocol what a chunk of `RangeStream` is to etcd's. The client asks for each. So it sets the pace,
+the node keeps nothing in between, and another node can send the next page.
+
 Generators decide what to ask. They yield requests, receive the responses or errors, and return the result. `read` and
 `read_async` run them.
 """
@@ -10,13 +13,13 @@ from collections.abc import Awaitable, Callable, Generator, Iterator
 from functools import partial
 from typing import Any, Final, Self, TypeVar
 
-from attrs import define, field
+from attrs import define, evolve, field
 
 from coord.client.requests import RangeOptions
 from coord.client.responses import RangeResponse
 from coord.client.txn import Key, interval
 from coord.errors import Compacted, CoordError, DeadlineExceeded, ResourceExhausted, answer_too_large
-from coord.limits import MIB
+from coord.limits import RANGE_PAGE_BYTES
 from coord.types import KeyValue, SortOrder, SortTarget
 
 Outcome = TypeVar("Outcome")
@@ -25,8 +28,8 @@ Reader = Generator[PageRequest, RangeResponse, Outcome]
 Fetch = Callable[[bytes, RangeOptions], RangeResponse]
 FetchAsync = Callable[[bytes, RangeOptions], Awaitable[RangeResponse]]
 
-PAGE_BYTES: Final = 4 * MIB
-"""The approximate size of a page, whatever its number of keys."""
+PAGE_BYTES: Final = RANGE_PAGE_BYTES
+"""The approximate size of a page. A node ends the page there. For older nodes, the limit of keys aims at it too."""
 PAGE_KEYS_FIRST: Final = 250
 """The most keys in the first page, when their sizes are still unknown."""
 PAGE_KEYS_MAX: Final = 20_000
@@ -57,6 +60,8 @@ class Cursor:
     shrinks_on_timeout: bool = False
     """For commands: a page that times out is asked for again, smaller. A program's timeout is not prolonged."""
     _keys: int = field(init=False)
+    _count: int | None = field(init=False, default=None)
+    """How many keys the interval has from `start` on, if earlier pages show that."""
 
     def __attrs_post_init__(self) -> None:
         self.page = self.page if self.page > 0 else PAGE_KEYS_MAX
@@ -91,7 +96,16 @@ class Cursor:
                     raise
                 # One key next, so that a cluster that is down costs only one more timeout.
                 self._keys, self.page = 1, max(limit // _SHRINK_FACTOR, 1)
-        self.is_last = not response.more or limit == self.left
+        # The first page sets the revision. Otherwise a later page could miss or repeat a key.
+        pinned: RangeOptions = {
+            **self.options,
+            "revision": max(self.options.get("revision", 0), 0) or response.header.revision,
+        }
+        if response.count < 0:
+            count = self._count or (yield self.start, {**pinned, "count_only": True}).count
+            response = evolve(response, count=count)
+        self.options = pinned
+        self.is_last = not response.more or len(response.kvs) == self.left
         if not self.is_last:
             self._advance(response)
         return response
@@ -100,8 +114,7 @@ class Cursor:
         kvs = response.kvs
         self.left -= len(kvs) if self.left else 0
         self.start = kvs[-1].key + b"\0"
-        # The first page sets the revision. Otherwise a later page could miss or repeat a key.
-        self.options["revision"] = max(self.options.get("revision", 0), 0) or response.header.revision
+        self._count = None if _has_filter(self.options) else response.count - len(kvs)
         size = sum([_PAIR_BYTES + len(kv.key) + len(kv.value) for kv in kvs])
         self._keys = min(max(PAGE_BYTES * len(kvs) // size, 1), self.page)
 

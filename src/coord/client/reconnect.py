@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from attrs import define, field
 
 from coord.client.core.calls import Connection
-from coord.client.core.retry import error_of, is_clear_refusal, other_cluster
+from coord.client.core.retry import error_of, is_clear_refusal, knows, other_cluster
 from coord.client.driver import Driver
 from coord.client.endpoints import STAGGER_S, Endpoint
 from coord.errors import ApiError, ConnectionFailed, CoordError, ProtocolViolation, Unauthenticated, Unimplemented
@@ -256,6 +256,7 @@ class Reconnector:
             raise ProtocolViolation(other_cluster(core.cluster_id, hello.cluster_id))
         core.cluster_id = hello.cluster_id  # 0 while the node has no cluster yet
         connection.member_id, connection.hello = hello.member_id, hello
+        core.has_pages = knows(hello, Method.RANGE_PAGE)
         if core.credentials.user:
             messages = await self._log_in(link, hello, timeout)
         core.rotation.reached(connection.endpoint, hello.member_id)

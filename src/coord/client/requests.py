@@ -210,6 +210,11 @@ def range_(key: Key, options: RangeOptions, seen: int) -> Request[r.RangeRespons
     return Request(False, Method.RANGE, range_arguments(key, options, seen), _range)
 
 
+def range_page(key: Key, options: RangeOptions, seen: int) -> Request[r.RangeResponse]:
+    """Read the first page of an interval. Its `count` is -1 if the node does not know it."""
+    return Request(False, Method.RANGE_PAGE, range_arguments(key, options, seen), _range)
+
+
 def txn(
     when: Sequence[Compare],
     then: Sequence[Operation],

@@ -7,9 +7,11 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from itertools import accumulate
 from typing import Any, Final, TypeVar
 
+from attrs import evolve
+
 from coord import errors
-from coord.codec import array_head, uint
-from coord.limits import RANGE_SLICE_BYTES, RANGE_SLICE_KEYS, REPLY_BYTES_MAX
+from coord.codec import array_head, encode, uint
+from coord.limits import RANGE_PAGE_BYTES, RANGE_SLICE_BYTES, RANGE_SLICE_KEYS, REPLY_BYTES_MAX
 from coord.mvcc.backend import Position
 from coord.mvcc.key_index import Found, KeyIndex, KeyStates, pack_state
 from coord.mvcc.records import decode_record, encode_record
@@ -40,7 +42,7 @@ def is_in_key_order(request: RangeRequest) -> bool:
 def encode_range(result: RangeResult) -> bytes:
     """Return the encoded result of a range."""
     records, more, count = result
-    tail = (b"\xf5" if more else b"\xf4", uint(count))
+    tail = (b"\xf5" if more else b"\xf4", uint(count) if count >= 0 else encode(count))
     return b"".join((b"\x83", array_head(len(records)), *records, *tail))
 
 
@@ -93,6 +95,27 @@ class RangeReader:
             records += batch
             if not batch:
                 yield
+
+    def page(self, request: RangeRequest, revision: int) -> RangeSteps:
+        """Collect the first slices of a range in key order. `more` is True if the page or the limit left keys out.
+
+        The count is -1 unless the index has it. A scan for each page would make a long read quadratic.
+        """
+        count, limit = self._known_count(request, revision), max(request.limit, 0)
+        records: list[bytes] = []
+        size_bytes, more = 0, False
+        # One more key shows whether there are more. The slices are left there, before they count the rest.
+        for batch in map(list, self.slices(evolve(request, limit=limit and limit + 1), revision)):
+            if not batch:
+                yield
+                continue
+            if more := size_bytes >= RANGE_PAGE_BYTES:
+                break
+            records += batch
+            size_bytes += sum(map(len, batch))
+            if more := 0 < limit < len(records):
+                break
+        return records[: limit or None], more, -1 if count is None else count
 
     def _check_compacted(self, revision: int) -> None:
         if revision < self._compacted():

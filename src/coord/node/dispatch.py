@@ -49,7 +49,7 @@ _VIEW_KEYS: Final = 100
 _WITHOUT_LOGIN: Final = frozenset(int(method) for method in Method if SHAPES[method].privilege is Privilege.ANYBODY)
 """Methods of requests that need no user."""
 _AUTH_READS: Final = (Method.AUTH_STATUS, Method.USER_LIST, Method.USER_GET, Method.ROLE_LIST, Method.ROLE_GET)
-_CHECKED_BY_THEMSELVES: Final = frozenset((Method.RANGE, Method.TXN, Method.CANCEL))
+_CHECKED_BY_THEMSELVES: Final = frozenset((Method.RANGE, Method.RANGE_PAGE, Method.TXN, Method.CANCEL))
 """A cancel has no reply that could say what is wrong with it."""
 
 
@@ -82,6 +82,7 @@ class Dispatcher:
     def __attrs_post_init__(self) -> None:
         self._handlers = {
             Method.RANGE: self._range,
+            Method.RANGE_PAGE: self._range_page,
             Method.TXN: self._txn,
             Method.LEASE_TIME_TO_LIVE: self._time_to_live,
             Method.LEASE_LEASES: self._lease_list,
@@ -129,9 +130,18 @@ class Dispatcher:
             self.reader.linearizable(read)
             return
         request = parse_range(arguments)
-        read = Read(
-            sink, request_id, deadline, partial(self._serve_range, sink, request_id, request), request.min_revision
-        )
+        serve = partial(self._serve_range, sink, request_id, request)
+        self._queue_range(Read(sink, request_id, deadline, serve), request, arguments)
+
+    def _range_page(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        request = parse_range(arguments)
+        if request.count_only or not is_in_key_order(request):
+            raise InvalidArgument("coord: a page has keys in their order: send a range to count or to sort")
+        serve = partial(self.reader.range, request, is_page=True)
+        self._queue_range(Read(sink, request_id, deadline, serve), request, arguments)
+
+    def _queue_range(self, read: Read, request: RangeRequest, arguments: list[Any]) -> None:
+        read.min_revision = request.min_revision
         read.method, read.arguments, read.size_bytes = _RANGE, arguments, len(request.key) + len(request.range_end)
         if request.serializable:
             self.reader.serializable(read)

@@ -122,6 +122,9 @@ IMPORTS: Final = Feature(
 )
 AUTH_RESET: Final = Feature("auth-reset", 3, ("coord.cddl version-header",))
 GIVEN_PEER_URLS: Final = Feature("given-peer-urls", 3, ("coord.cddl member",))
+RANGE_PAGES: Final = Feature(
+    "range-pages", 1, ("coord.cddl range-page", "coord.cddl range-page-result", "coord.cddl result")
+)
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -146,6 +149,7 @@ FEATURES: Final = (
     IMPORTS,
     AUTH_RESET,
     GIVEN_PEER_URLS,
+    RANGE_PAGES,
 )
 
 

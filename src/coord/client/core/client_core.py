@@ -78,6 +78,8 @@ class ClientCore:
     watches: Subscriptions = field(init=False)
     sequencer: Sequencer = field(init=False)
     next_id: Callable[[], int] = field(factory=lambda: count(1).__next__)
+    has_pages: bool = field(init=False, default=True)
+    """False if the last node that said hello is too old for `range-page`."""
     _backing_off: list[tuple[float, int, Call]] = field(factory=list)
 
     def __attrs_post_init__(self) -> None:

@@ -22,6 +22,7 @@ from coord.errors import (
     no_leader,
 )
 from coord.protocol.client_protocol import ServerHello
+from coord.protocol.ops import Method
 from coord.protocol.release import numbers_of
 from coord.protocol.requests import SHAPES
 
@@ -29,7 +30,10 @@ TIMEOUT_DEFAULT_S: Final = 5.0
 ATTEMPT_TIMEOUT_S_MIN: Final = 0.25
 ATTEMPT_TIMEOUT_S_MAX: Final = 1.0
 _ATTEMPT_SHARE: Final = 0.25
-_RELEASE_WITH_ALL_CALLS: Final = max((shape.release for shape in SHAPES.values()), key=numbers_of)
+_RELEASE_WITH_ALL_CALLS: Final = max(
+    (shape.release for code, shape in SHAPES.items() if code != Method.RANGE_PAGE), key=numbers_of
+)
+"""Clients do without `range-page` where it is unknown."""
 _LEADER_IS_OLDER: Final = "no member calls method"
 """The start of the answer if the leader does not know a method that another member has passed on."""
 
@@ -61,6 +65,11 @@ def error_of(reply: Any, node: ServerHello | None) -> ApiError:
     else:
         return error
     return Unimplemented(f"coord: {who}, and this call needs coord {_RELEASE_WITH_ALL_CALLS} ({error.text})")
+
+
+def knows(node: ServerHello, method: Method) -> bool:
+    """Return whether the release of a node has a method."""
+    return numbers_of(node.server_version) >= numbers_of(SHAPES[method].release)
 
 
 def attempt_timeout_s(timeout: float) -> float:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from typing import Final, Unpack
 
 from coord.client import requests
@@ -14,7 +14,7 @@ from coord.client.pages import is_too_large, read, read_all
 from coord.client.requests import Answer, Pairs, RangeOptions, Request
 from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Compare, Key, Operation, key_bytes, value_bytes
-from coord.errors import ResourceExhausted
+from coord.errors import ResourceExhausted, Unimplemented
 from coord.protocol.ops import AlarmAction, Method, Op
 from coord.types import AlarmType, KeyValue, LeaseId, Revision
 
@@ -388,7 +388,11 @@ class BlockingMethods:
         return self._driver.send(requests.names(Method.ROLE_LIST), timeout)
 
     def _page(self, first: bytes, options: RangeOptions, timeout: float | None) -> r.RangeResponse:
-        return self._driver.send(requests.range_(first, options, self._driver.core.revision), timeout)
+        seen = self._driver.core.revision
+        if self._driver.core.has_pages and (not options.get("count_only")):
+            with suppress(Unimplemented):
+                return self._driver.send(requests.range_page(first, options, seen), timeout)
+        return self._driver.send(requests.range_(first, options, seen), timeout)
 
     def _send_to(self, endpoint: str | None, request: Request[Answer], timeout: float | None) -> Answer:
         if endpoint is None:
