@@ -252,7 +252,7 @@ def machine(directory: Path) -> dict[str, object]:
 
 
 def file_system(directory: Path) -> str:
-    return output("stat", "--file-system", "--format=%T", str(directory))
+    return output("stat", "--file-system", "--format=%T", str(directory.absolute()))
 
 
 def no_disk(directory: Path) -> str:
