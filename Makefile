@@ -65,7 +65,7 @@ generate: $(VENV)/.dev ## rewrite the blocking client's methods from the async o
 	$(BIN)/python -m scripts.unasync
 
 bench: $(VENV)/.dev ## compare with etcd, side by side on this machine; ARGS="--rows lock --pairs 9" (a quarter of an hour)
-	$(BIN)/python bench/side_by_side.py $(ARGS)
+	$(BIN)/python bench/side_by_side.py --python "$$($(BIN)/python bench/interpreter.py)" $(ARGS)
 
 bench-clients: $(VENV)/.dev ## compare Python clients of coord, etcd, ZooKeeper and Redis; ARGS="--rows lock" (a quarter of an hour)
 	$(BIN)/python bench/clients.py $(ARGS)

@@ -11,13 +11,11 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 import random
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Any
 
 import trio
@@ -25,7 +23,6 @@ import trio
 import coord
 from cluster import Node, running
 
-TICK = os.sysconf("SC_CLK_TCK")
 ROWS = ((1, 1, 3_000), (100, 100, 30_000), (100, 1_000, 60_000), (10, 1_000, 60_000))
 """Connections, clients, operations."""
 
@@ -62,8 +59,8 @@ def node(*flags: str, ready_at: str = "") -> Iterator[tuple[str, int]]:
 
 def cpu_s(pid: int) -> float:
     """Return the user and system CPU time of a process, in seconds."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / TICK
+    # This is Linux's id of a process's CPU clock. /proc counts in steps of 10 ms, too coarse for an idle node.
+    return time.clock_gettime(~pid << 3 | 2)
 
 
 class Load:

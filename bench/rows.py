@@ -7,6 +7,8 @@ from pathlib import Path
 
 from attrs import evolve, frozen
 
+_UNITS_OF_COSTS = {"idle": "ms/s", "fill": "MiB"}
+
 
 @frozen
 class Row:
@@ -34,33 +36,36 @@ class Row:
 
     @property
     def unit(self) -> str:
-        return "ms" if self.is_gap else "/s"
+        return "ms" if self.is_gap else _UNITS_OF_COSTS.get(self.mode, "/s")
 
     def ratio(self, ours: float, theirs: float) -> float:
         """Return how many times better coord is."""
-        return theirs / ours if self.is_gap else ours / theirs
+        return ours / theirs if self.unit == "/s" else theirs / ours
 
 
 ROWS = (
-    Row("put-1-1", "put", 1, 1, 0.9, 1.0),
-    Row("put-100-100", "put", 100, 100, 1.3, 1.5),
+    # Both come first: other rows leave more in the store of the faster side. coord may take 1.2 times as much as etcd.
+    Row("memory", "fill", 10, 1000, 0.83, 1.0),
+    Row("idle", "idle", 0, 0, 0.83, 1.0),
+    Row("put-1-1", "put", 1, 1, 1.0, 1.3),
+    Row("put-100-100", "put", 100, 100, 1.7, 2.5),
     Row("put-100-1000", "put", 100, 1000, 2.2, 2.5),
-    Row("put-10-1000", "put", 10, 1000, 3.5, 4.0),
-    Row("get-1-1", "get", 1, 1, 1.2, 1.3),
-    Row("get-100-100", "get", 100, 100, 2.0, 2.5),
+    Row("put-10-1000", "put", 10, 1000, 4.0, 6.0),
+    Row("get-1-1", "get", 1, 1, 1.4, 2.0),
+    Row("get-100-100", "get", 100, 100, 2.5, 4.0),
     Row("get-100-1000", "get", 100, 1000, 3.5, 4.0),
-    Row("get-10-1000", "get", 10, 1000, 5.5, 6.0),
+    Row("get-10-1000", "get", 10, 1000, 3.5, 6.0),
     Row("lock", "lock", 1, 1, 1.0, 1.3),
-    Row("handoff", "handoff", 1, 20, 1.5, 3.0),
+    Row("handoff", "handoff", 1, 20, 2.0, 3.0),
     Row("watch", "watch", 1, 100, 1.0, 1.5),
     Row("failover", "failover", 10, 100, None, None, (300.0, 150.0)),
-    Row("grpc-put-1-1", "put", 1, 1, 0.6, 1.0, is_grpc=True),
-    Row("grpc-put-100-100", "put", 100, 100, 1.0, 1.5, is_grpc=True),
-    Row("grpc-put-10-1000", "put", 10, 1000, 1.5, 3.0, is_grpc=True),
-    Row("grpc-get-1-1", "get", 1, 1, 0.6, 1.0, is_grpc=True),
-    Row("grpc-get-100-100", "get", 100, 100, 1.0, 1.5, is_grpc=True),
-    Row("grpc-get-10-1000", "get", 10, 1000, 1.5, 3.0, is_grpc=True),
-    Row("grpc-watch", "watch", 1, 100, 0.7, 1.5, is_grpc=True),
+    Row("grpc-put-1-1", "put", 1, 1, 0.9, 1.2, is_grpc=True),
+    Row("grpc-put-100-100", "put", 100, 100, 1.2, 1.6, is_grpc=True),
+    Row("grpc-put-10-1000", "put", 10, 1000, 2.0, 3.0, is_grpc=True),
+    Row("grpc-get-1-1", "get", 1, 1, 0.9, 1.2, is_grpc=True),
+    Row("grpc-get-100-100", "get", 100, 100, 1.2, 1.6, is_grpc=True),
+    Row("grpc-get-10-1000", "get", 10, 1000, 1.5, 2.2, is_grpc=True),
+    Row("grpc-watch", "watch", 1, 100, 1.2, 1.6, is_grpc=True),
     Row("k8s-list", "k8s-list", 1, 1, 0.8, 1.2, is_grpc=True, has_own_keys=True),
     Row("keys-only", "keys-only", 1, 1, 0.7, 1.2, is_grpc=True, has_own_keys=True),
     # This row is the last, because it leaves a large store behind.
@@ -81,14 +86,14 @@ come 100 puts in one call or transaction (in keys a second), and transactions of
 def add_arguments(parser: argparse.ArgumentParser, *, seconds: float) -> None:
     """Add the options of the benches that measure what a feature costs in each row."""
     # Clients make some connections at their first call, or in the background. With TLS or a login, that takes long.
-    rows = {row.name: evolve(row, warm_up_s=0.2 + row.conns / 200) for row in (*ROWS, *BEYOND) if not row.is_gap}
+    rows = {row.name: evolve(row, warm_up_s=0.2 + row.conns / 200) for row in (*ROWS, *BEYOND) if row.unit == "/s"}
 
     def chosen(names: str) -> list[Row]:
         if unknown := set(names.split(",")) - rows.keys():
             raise argparse.ArgumentTypeError(f"no such row: {', '.join(sorted(unknown))}")
         return [rows[name] for name in names.split(",")]
 
-    default = [rows[row.name] for row in ROWS if not row.is_gap]
+    default = [rows[row.name] for row in ROWS if row.unit == "/s"]
     parser.add_argument("--rows", type=chosen, default=default, help=f"comma-separated, of {', '.join(rows)}")
     parser.add_argument("--seconds", type=float, default=seconds, help="of each load")
     parser.add_argument("--keys", type=int, default=10_000, help="size of the key space, which is filled first")

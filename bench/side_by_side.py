@@ -1,7 +1,7 @@
 """Compares coord and etcd: three nodes each on this machine, loaded in turn by their own clients.
 
-    python bench/side_by_side.py                                   every row, five pairs each; a quarter of an hour
-    python bench/side_by_side.py --rows put-1-1,lock --pairs 9     some rows, longer
+    python bench/side_by_side.py                                   every row, nine pairs each; a quarter of an hour
+    python bench/side_by_side.py --rows put-1-1,lock --pairs 19    some rows, longer
     python bench/side_by_side.py --rows failover --pairs 30        the leader killed 30 times on either side
     python bench/side_by_side.py --seconds 1 --pairs 2 --keys 1000 a quick trial
 
@@ -32,7 +32,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from attrs import asdict, define, field
+from attrs import asdict, define, evolve, field
 
 import sides
 from context import CONTEXTS, Context
@@ -46,7 +46,6 @@ PUTS_PER_S = 1_000
 FILLING = Row("fill", "fill", 10, 1000, None, None)
 FAILOVER_S = 6.0
 SETTLE_S = 1.0
-IDLE_S = 3.0
 
 
 @define
@@ -54,7 +53,7 @@ class Sample:
     """The result of one load on one side."""
 
     value: float
-    """Operations a second, or milliseconds for a gap."""
+    """In the unit of the row."""
     operations: int
     p50_ms: float
     p99_ms: float
@@ -112,12 +111,19 @@ def measure_beside(side: Context, results: Sequence[Result], options: argparse.N
                     )
 
 
-def idle(side: ClusterSide) -> str:
-    """Report what one side uses while it waits for its turn."""
-    time.sleep(SETTLE_S)
+def idle(side: ClusterSide, _: Row, options: argparse.Namespace) -> Sample:
+    """Measure the CPU time that one side takes without clients, in milliseconds a second."""
     usage = Usage(side.pids)
-    time.sleep(IDLE_S)
-    return f"{100 * usage.cpu_s() / IDLE_S:.1f} % of a CPU while it waits for its turn"
+    time.sleep(options.seconds)
+    return Sample(1000 * usage.cpu_s() / options.seconds, 0, 0.0, 0.0, 0, None, 0.0, usage.peak_mib())
+
+
+def fill(side: ClusterSide, options: argparse.Namespace) -> Sample:
+    """Put every key once into the empty store. The value is the peak of memory, the flushes afterwards included."""
+    usage = Usage(side.pids)
+    sample = load(side, FILLING, options)
+    time.sleep(SETTLE_S)
+    return evolve(sample, value=usage.peak_mib())
 
 
 def command_of(side: ClusterSide, row: Row, options: argparse.Namespace, seconds: float) -> list[str]:
@@ -217,7 +223,7 @@ def percentile(values: Iterable[float], part: float) -> float:
 
 def measure(row: Row, coord: ClusterSide, etcd: ClusterSide, options: argparse.Namespace) -> Result:
     result = Result(row, [], [])
-    run = fail_over if row.is_gap else load
+    run = fail_over if row.is_gap else idle if row.mode == "idle" else load
     for side in (etcd, coord) if row.has_own_keys else ():
         load(side, row, options)
     for pair in range(options.pairs):
@@ -235,7 +241,7 @@ def measure(row: Row, coord: ClusterSide, etcd: ClusterSide, options: argparse.N
 
 # -- output
 
-SPEED_HEAD = f"{'row':17} {'etcd':>26} {'coord':>26}    {'ratio':>19} {'must':>7} {'goal':>7}"
+SPEED_HEAD = f"{'row':17} {'etcd':>26} {'coord':>26}      {'ratio':>19} {'must':>7} {'goal':>7}"
 COST_HEAD = (
     f"{'row':17} {'side':6} {'p50 ms':>8} {'p99 ms':>8} {'nodes, CPU s':>13} {'client, CPU s':>14} {'memory MiB':>11}"
 )
@@ -249,7 +255,7 @@ def speed_line(result: Result) -> str:
     else:
         must, goal = ("" if bar is None else f"{bar:g}" for bar in (row.must, row.goal))
     return (
-        f"{row.name:17} {shown(theirs):>26} {shown(ours):>26} {row.unit:2} {shown(spread(result.ratios), 2):>19} "
+        f"{row.name:17} {shown(theirs):>26} {shown(ours):>26} {row.unit:4} {shown(spread(result.ratios), 2):>19} "
         f"{must:>7} {goal:>7} {result.verdict}"
     )
 
@@ -325,8 +331,9 @@ def parse_arguments() -> argparse.Namespace:
     names = [row.name for row in (*ROWS, *BEYOND)]
     default = ",".join(row.name for row in ROWS)
     parser.add_argument("--rows", default=default, help=f"comma-separated, of {', '.join(names)}; default: {default}")
-    parser.add_argument("--pairs", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=5.0, help="of each load; those with a kill take 6 at least")
+    parser.add_argument("--pairs", type=int, default=9)
+    parser.add_argument("--python", default=sys.executable, help="runs coord's nodes and its client")
+    parser.add_argument("--seconds", type=float, default=1.5, help="of each load; those with a kill take 6 at least")
     parser.add_argument("--keys", type=int, default=100_000, help="size of the key space, which is filled first")
     parser.add_argument("--value-bytes", type=int, default=256)
     parser.add_argument("--dir", type=Path, default=None, help="where both sides have their data; default: temporary")
@@ -362,14 +369,15 @@ def main() -> int:
             print(problem, file=sys.stderr)
             return 2
         about = sides.machine(directory)
-        coord, etcd = sides.coord_side(directory), sides.etcd_side(directory)
+        coord, etcd = sides.coord_side(directory, options.python), sides.etcd_side(directory)
         with running(etcd, coord):
             about |= {side.name: side.version for side in (coord, etcd)}
-            for side in (etcd, coord):
-                load(side, FILLING, options)
-            about |= {f"{side.name}_idle": idle(side) for side in (etcd, coord)}
+            filled = [fill(coord, options)], [fill(etcd, options)]
             print("\n".join(f"{name}: {value}" for name, value in about.items()), flush=True)
-            results = [measure(row, coord, etcd, options) for row in options.rows]
+            results = [
+                Result(row, *filled) if row.mode == "fill" else measure(row, coord, etcd, options)
+                for row in options.rows
+            ]
         about["load_average_after"] = sides.machine(directory)["load_average"]
         print_all(results)
         keep(results, about, options)

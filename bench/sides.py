@@ -16,6 +16,7 @@ from attrs import define, field
 import coord
 import secured
 from cluster import HOST, READY_TIMEOUT_S, STOP_TIMEOUT_S, free_port, metrics
+from interpreter import describe
 from load import cpu_s
 
 BENCH = Path(__file__).parent
@@ -143,11 +144,11 @@ class ClusterSide:
         raise TimeoutError(f"{self.name}: {member.name} is not ready after {READY_TIMEOUT_S:g} s; see {member.log}")
 
 
-def coord_side(directory: Path) -> ClusterSide:
-    command = [sys.executable, "-m", "coord", "serve"]
-    load = [sys.executable, str(BENCH / "coordload.py")]
+def coord_side(directory: Path, python: str = sys.executable) -> ClusterSide:
+    command = [python, "-m", "coord", "serve"]
+    load = [python, str(BENCH / "coordload.py")]
     etcdload = [str(BUILT / "etcdload")]
-    version = f"{coord.__version__} ({described()}), Python {sys.version.split()[0]}"
+    version = f"{coord.__version__} ({described()}), {describe(python)}"
     return ClusterSide("coord", version, load, etcdload, members_in(directory / "coord", command), "/readyz")
 
 

@@ -70,11 +70,39 @@ def result(module: ModuleType, name: str, ours: list[float], theirs: list[float]
     return made
 
 
-@pytest.mark.parametrize(("ours", "verdict"), [(90.0, "BELOW"), (130.0, "must"), (151.0, "goal")])
+@pytest.mark.parametrize(("ours", "verdict"), [(160.0, "BELOW"), (170.0, "must"), (251.0, "goal")])
 def test_higher_throughput_is_better(side_by_side: ModuleType, ours: float, verdict: str) -> None:
     row = result(side_by_side, "put-100-100", [ours, 1.0, 1000.0], [100.0, 100.0, 100.0])
     assert row.summary()["ratio"]["median"] == ours / 100
     assert row.verdict == verdict
+
+
+@pytest.mark.parametrize("name", ["idle", "memory"])
+@pytest.mark.parametrize(("ours", "verdict"), [(125.0, "BELOW"), (120.0, "must"), (99.0, "goal")])
+def test_a_lower_cost_is_better(side_by_side: ModuleType, name: str, ours: float, verdict: str) -> None:
+    assert result(side_by_side, name, [ours], [100.0]).verdict == verdict
+
+
+def test_only_an_optimised_python_is_chosen(module: Callable[[str], ModuleType], tmp_path: Path) -> None:
+    for name, how in (("plain", "without"), ("optimised", "with")):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "python3.13").write_text(f"#!/bin/sh\necho Python 3.13.1 {how} PGO\n")
+        (tmp_path / name / "python3.13").chmod(0o755)
+    interpreter, places = module("interpreter"), [tmp_path / name for name in ("none", "plain", "optimised")]
+    assert interpreter.find_optimised(places) == places[2] / "python3.13"
+    assert interpreter.find_optimised(places[:2]) is None
+    assert interpreter.describe(sys.executable).startswith(f"Python {sys.version.split()[0]} with")
+
+
+@pytest.mark.slow
+def test_costs_are_counted_for_three_nodes_in_one_thread() -> None:
+    lines = run("costs.py", "put-1-1", "grpc-get-1-1", "--rounds", "1").stdout.splitlines()
+    put, get = ([float(figure) for figure in line.split()[1:]] for line in lines[1:])
+    messages, log_writes, _, turns, calls, _ = put
+    assert 4 <= messages < 4.5
+    assert 2 <= log_writes < 2.3
+    assert turns < 30 < calls
+    assert get[1] == 0
 
 
 def test_the_ratio_is_of_pairs_and_not_of_medians(side_by_side: ModuleType) -> None:
