@@ -151,6 +151,9 @@ VALUE_CACHE_BYTES: Final = 32 * MIB
 STORE_MAPPED_BYTES_MAX: Final = 96 * MIB
 """How much of the store's file, and of code, may stay mapped in memory."""
 LOG_BYTES_IN_MEMORY_MAX: Final = 64 * MIB
+"""Flushed entries that stay in memory while a member is away, so that a restart costs it no snapshot."""
+LOG_BYTES_ALL_PRESENT_MAX: Final = 8 * MIB
+"""The same while no member is away."""
 LOG_BYTES_OPEN_MAX: Final = 64 * MIB
 """Entries that are not on this member's disk, or not applied. Above this, a leader takes no more from other members."""
 LOG_BYTES_UNAPPLIED_MAX: Final = 2 * LOG_BYTES_OPEN_MAX

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import sys
 from typing import Any
 
 import pytest
@@ -93,7 +94,8 @@ def test_the_garbage_collector_tracks_no_object_per_key() -> None:
     index.keys.slice(b"\0", None, 10)
     gc.collect()
     for shard in (*index._states, *index._history, *index.keys._blocks):
-        assert not gc.is_tracked(shard)
+        # Python 3.14 tracks every dict. docs/sizing.md says what that costs.
+        assert gc.is_tracked(shard) is (sys.version_info >= (3, 14))
         for key, value in shard.items():
             assert not gc.is_tracked(key)
             assert not gc.is_tracked(value)

@@ -1,4 +1,4 @@
-"""Actors without work do not run, and an idle node sleeps. Neither delays anything that is due."""
+"""Actors without work do not run, an idle node sleeps, and unneeded entries leave memory. Nothing due is delayed."""
 
 from __future__ import annotations
 
@@ -81,5 +81,24 @@ def test_sleeping_followers_campaign_in_time_when_the_leader_stalls() -> None:
         await trio.sleep(0.85 * election_s)
         assert all(node.raft.role is Role.FOLLOWER for node in followers)
         await until(lambda: any(node.raft.role is Role.LEADER for node in followers), 1.3 * election_s)
+
+    play_on_cluster(scenario)
+
+
+def test_flushed_entries_stay_in_memory_only_for_a_member_that_is_away(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coord.node.storage.flusher.LOG_BYTES_ALL_PRESENT_MAX", 2_000)
+
+    async def kept_bytes(cluster: ClusterRig) -> list[int]:
+        client = cluster.client(await cluster.leader())
+        for _ in range(10):
+            await client.put(b"a", bytes(1_000))
+            await trio.sleep(0.1)
+        await trio.sleep(0.6)
+        return [node.raft.log.size_bytes for node in cluster.nodes.values()]
+
+    async def scenario(cluster: ClusterRig) -> None:
+        assert max(await kept_bytes(cluster)) < 4_000
+        await cluster.kill(cluster.followers()[0])
+        assert min(await kept_bytes(cluster)) > 10_000
 
     play_on_cluster(scenario)

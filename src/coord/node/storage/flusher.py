@@ -14,6 +14,7 @@ from coord.errors import DiskFullError
 from coord.limits import (
     FLUSH_BYTES,
     FLUSH_INTERVAL_S,
+    LOG_BYTES_ALL_PRESENT_MAX,
     LOG_BYTES_CATCHING_UP_MAX,
     LOG_BYTES_IN_MEMORY_MAX,
     WAL_BYTES_BEFORE_SYNC,
@@ -51,6 +52,7 @@ class Flusher:
     sync_every_entries: int
     catch_up_entries: int
     catch_up_entries_max: int
+    is_member_away: Callable[[], bool] = lambda: True
     flushes: int = 0
     is_disk_full: bool = False
     is_held: bool = False
@@ -207,7 +209,7 @@ class Flusher:
         keep = min(max(self.catch_up_entries, flushed - needed), self.catch_up_entries_max)
         # As many large entries stay as there is room for, so that a member that lacks the last few needs no snapshot.
         # There is more room for entries that a member needs after its snapshot.
-        least = log.least_within(LOG_BYTES_IN_MEMORY_MAX)
+        least = log.least_within(LOG_BYTES_IN_MEMORY_MAX if self.is_member_away() else LOG_BYTES_ALL_PRESENT_MAX)
         if needed < least:
             least = max(needed, log.least_within(LOG_BYTES_CATCHING_UP_MAX))
         released = max(flushed - keep, min(least, flushed))
