@@ -25,7 +25,7 @@ from coord.transport.websocket.frames import apply_mask
 ROOT = Path(__file__).parent.parent
 PRIVATE = {"trio._core", "trio._core._run"}
 """All private names that the source imports from libraries."""
-PROJECTS = {"attr": "attrs", "trio_websocket": "trio-websocket"}
+PROJECTS = {"attr": "attrs", "trio_websocket": "trio-websocket", "yaml": "pyyaml"}
 """Projects whose name differs from their module's."""
 OF_TESTS = {"pytest", "hypothesis"}
 OF_TYPES = {"_typeshed"}

@@ -53,6 +53,8 @@ OF_CLIENTS = {
 """The only packages that the client may load, because it runs in other people's programs."""
 RUNNING_NODES = {
     "cli.commands.serve",
+    "cli.commands.etcd",
+    "tools.mirror.grpc_client",
     "cli.output.dev_screen",
     "cli.commands.upgrade.command",
     "cli.commands.import_export.to_etcd_file",
@@ -90,6 +92,7 @@ HOMES = {
     "trio_websocket": {"transport"},
     "websockets": {"transport"},
     "wsproto": {"transport"},
+    "yaml": {"config"},
 }
 
 FILE_LINES_MAX = 800

@@ -81,6 +81,7 @@ async def visit(
         seen.refused.append((status, reason))
 
     router = Router("coord.v1", answer, hosts=hosts, origins=origins, on_refused=on_refused)
+    router.certified_hosts = lambda: ["*.certified.example"]
     async with tcp_pair() as (server, client), trio.open_nursery() as nursery:
 
         async def serve() -> None:
@@ -125,6 +126,9 @@ def test_handshake_is_accepted_without_extensions() -> None:
         head(Host=b"N1.Example.:7379"),
         head(Host=b"127.0.0.1"),
         head(Host=b"127.0.0.1:1"),
+        head(Host=b"10.96.0.7:2379"),
+        head(Host=b"[fd00::7]:2379"),
+        head(Host=b"n2.certified.example."),
         head(Content_Length=b"0"),
         head(Connection=b"keep-alive, UPGRADE"),
         head(Expect=b"100-continue"),

@@ -28,6 +28,7 @@ COMMANDS: Final = {
     "discover": ("coord.cli.commands.discover:discover", "List the instances of a service."),
     "elect": ("coord.cli.commands.elect:elect", "Take part in an election, or show who leads."),
     "endpoint": ("coord.cli.commands.endpoint:endpoint", "Show the status and health of nodes."),
+    "etcd": ("coord.cli.commands.etcd:etcd", "Run a node with etcd's flags, variables or YAML file."),
     "export": ("coord.cli.commands.import_export.export:export", "Print keys and values as JSON lines."),
     "get": ("coord.cli.commands.get:get", "Get a key or a range of keys."),
     "help": ("coord.cli.commands.help:help_", "Show the help of a command."),
@@ -75,7 +76,7 @@ variable (COORD_COMMAND_TIMEOUT, COORD_WRITE_OUT, …), and may stand before or 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command line, that of the process by default, and return the exit status."""
     if arguments is None:
-        arguments = sys.argv[1:]
+        arguments = ["etcd", *sys.argv[1:]] if sys.argv[0].rpartition("/")[2] == "etcd" else sys.argv[1:]
         prepare_stdio()
         _exit_on_signals_as_init()
     try:

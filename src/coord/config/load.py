@@ -5,14 +5,14 @@ from __future__ import annotations
 import difflib
 import re
 import tomllib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
 from attrs import frozen
 
-from coord.config.options import ENVIRONMENT_PREFIX, OPTIONS
+from coord.config.options import ENVIRONMENT_PREFIX, OPTIONS, Option
 from coord.config.quantities import duration_ms
 from coord.config.serve import ServeConfig, check
 from coord.config.text import decode_text, repetition_hint, typography_hint
@@ -52,7 +52,7 @@ _WATCH_COMMAND_PREFIX: Final = ENVIRONMENT_PREFIX + "WATCH_"
 
 
 @frozen
-class _Setting:
+class Setting:
     """An option's text and where it came from."""
 
     text: str
@@ -80,7 +80,19 @@ def load(flags: Mapping[str, object], environ: Mapping[str, str], read_file: Cal
     mistake, one a line: the option, its value, where that was set, and what is allowed.
     """
     settings, problems = _gather(flags, environ, read_file)
+    return config_of(
+        settings,
+        problems,
+        unrecognized=unrecognized_variables(environ, OPTIONS),
+        etcd_variables=tuple(sorted(name for name, text in environ.items() if name.startswith("ETCD_") and text)),
+        without_effect=("feature-gates",) if "feature-gates" in settings else (),
+    )
+
+
+def config_of(settings: Mapping[str, Setting], earlier_problems: Iterable[str] = (), **notes: Any) -> ServeConfig:
+    """Return the checked configuration. `notes` are its fields that are no option. Raises as `load`."""
     values: dict[str, Any] = {}
+    problems = list(earlier_problems)
     for name, setting in settings.items():
         option = _BY_NAME[name]
         try:
@@ -92,13 +104,7 @@ def load(flags: Mapping[str, object], environ: Mapping[str, str], read_file: Cal
             problems.append(f"--{name} is {setting}; allowed is {error}")
     if problems:
         raise ConfigError(join_lines(problems))
-    config = ServeConfig(
-        **values,
-        sources={name: setting.kind for name, setting in settings.items()},
-        unrecognized=_unrecognized(environ),
-        etcd_variables=tuple(sorted(name for name, text in environ.items() if name.startswith("ETCD_") and text)),
-        without_effect=("feature-gates",) if values.get("feature_gates") else (),
-    )
+    config = ServeConfig(**values, **notes, sources={name: setting.kind for name, setting in settings.items()})
     problems = [_explain(name, text, settings) for name, text in check(config)]
     if problems:
         raise ConfigError(join_lines(problems))
@@ -107,16 +113,16 @@ def load(flags: Mapping[str, object], environ: Mapping[str, str], read_file: Cal
 
 def _gather(
     flags: Mapping[str, object], environ: Mapping[str, str], read_file: Callable[[str], str]
-) -> tuple[dict[str, _Setting], list[str]]:
+) -> tuple[dict[str, Setting], list[str]]:
     """Return the setting of each option from its highest source, and the problems in reading them."""
-    settings: dict[str, _Setting] = {}
+    settings: dict[str, Setting] = {}
     problems = [f"--{name} is no option{_suggestion(name)}" for name in flags if name not in _BY_NAME]
     for option in OPTIONS:
         given = flags.get(option.name)
         if given is not None:
-            settings[option.name] = _Setting(_as_text(given, option.name), "flag", "given as a flag")
+            settings[option.name] = Setting(_as_text(given, option.name), "flag", "given as a flag")
         elif text := environ.get(option.variable, "").strip(_trimmed(option.name)):
-            settings[option.name] = _Setting(text, "environment", f"from {option.variable}")
+            settings[option.name] = Setting(text, "environment", f"from {option.variable}")
     file = settings.get("config-file")
     if file is not None:
         text = ""
@@ -136,7 +142,7 @@ def _gather(
             elif not all(map(_is_plain, value if isinstance(value, list) else [value])):
                 problems.append(f"{file.text}: {name} takes a text, a number, true or false, or a list of those")
             else:
-                settings.setdefault(name, _Setting(_as_text(value, name), "file", f"from {file.text}"))
+                settings.setdefault(name, Setting(_as_text(value, name), "file", f"from {file.text}"))
     return settings, problems
 
 
@@ -183,13 +189,14 @@ def _suggestion(name: str) -> str:
     return f"; is {close[0]} meant?" if close else "; `coord serve --help` lists them"
 
 
-def _unrecognized(environ: Mapping[str, str]) -> tuple[str, ...]:
-    known = {option.variable for option in OPTIONS} | _CLIENT_VARIABLES
+def unrecognized_variables(environ: Mapping[str, str], options: Iterable[Option]) -> tuple[str, ...]:
+    """Return the variables `COORD_…` that are for none of these options, and not for clients."""
+    known = {option.variable for option in options} | _CLIENT_VARIABLES
     ours = (name for name in environ if name.startswith(ENVIRONMENT_PREFIX))
     return tuple(sorted(name for name in ours if name not in known and not name.startswith(_WATCH_COMMAND_PREFIX)))
 
 
-def _retention(mode: _Setting | None, text: str) -> int:
+def _retention(mode: Setting | None, text: str) -> int:
     """Parse etcd's syntax: a plain number is hours or revisions, by mode."""
     if mode is not None and mode.text.lower() == "revision":
         if not (text.isascii() and text.isdigit()):
@@ -201,6 +208,6 @@ def _retention(mode: _Setting | None, text: str) -> int:
         raise ValueError(f"{error}; a plain number is hours") from None
 
 
-def _explain(name: str, allowed: str, settings: Mapping[str, _Setting]) -> str:
+def _explain(name: str, allowed: str, settings: Mapping[str, Setting]) -> str:
     setting = settings.get(name)
     return f"--{name} is {setting or f'{_BY_NAME[name].default} (by default)'}; {allowed}"

@@ -35,6 +35,15 @@ CLIENT_URL_DEFAULT: Final = Url("127.0.0.1", 7379)
 PEER_URL_DEFAULT: Final = Url("127.0.0.1", 7380)
 QUOTA_OFF: Final = -1
 """`quota_backend_bytes` of a node without a quota."""
+_CIPHER_SUITES: Final = {
+    f"TLS_ECDHE_{key}_WITH_{in_iana}": f"ECDHE-{key}-{in_openssl}"
+    for key in ("ECDSA", "RSA")
+    for in_iana, in_openssl in (
+        ("AES_128_GCM_SHA256", "AES128-GCM-SHA256"),
+        ("AES_256_GCM_SHA384", "AES256-GCM-SHA384"),
+        ("CHACHA20_POLY1305_SHA256", "CHACHA20-POLY1305"),
+    )
+}
 _FEATURE_GATES: Final = (
     "AllAlpha", "AllBeta", "CompactHashCheck", "FastLeaseKeepAlive", "InitialCorruptCheck", "LeaseCheckpoint",
     "LeaseCheckpointPersist", "PriorityRequest", "SetMemberLocalAddr", "StopGRPCServiceOnDefrag",
@@ -153,6 +162,15 @@ def _feature_gates(text: str) -> tuple[str, ...]:
         if name not in _FEATURE_GATES or value.lower() not in ("true", "false", "t", "f", "1", "0"):
             raise ValueError(f"a list such as InitialCorruptCheck=true, of the gates {', '.join(_FEATURE_GATES)}")
     return _names(text)
+
+
+def _cipher_suites(text: str) -> tuple[str, ...]:
+    """Return OpenSSL's names. Suites that coord never offers are left out, which only narrows the choice."""
+    names = (f"{name}_SHA256" if name.endswith("POLY1305") else name for name in _names(text))
+    suites = tuple(_CIPHER_SUITES[name] for name in names if name in _CIPHER_SUITES)
+    if text and not suites:
+        raise ValueError(f"a list with at least one of {', '.join(_CIPHER_SUITES)}")
+    return suites
 
 
 def _retention_text(text: str) -> str:
@@ -376,6 +394,11 @@ _SECURITY: Final = (
     Option(
         "tls-min-version", "Security", "VERSION", "TLS1.2", "Oldest TLS version that is accepted.",
         _choice("tls1.2", "tls1.3"),
+    ),
+    Option(
+        "cipher-suites", "Security", "NAMES", "none",
+        "Accept only these suites of TLS 1.2, such as TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384. Only those with ECDHE and "
+        "AES-GCM or ChaCha20 are ever accepted, whatever the list has.", _cipher_suites,
     ),
     Option(
         "peer-tls", "Security", "MODE", "require",

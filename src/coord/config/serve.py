@@ -81,6 +81,7 @@ class ServeConfig:
     self_signed_cert_validity_years: int = 1
     peer_tls: str = "require"
     tls_min_version: str = "tls1.2"
+    cipher_suites: tuple[str, ...] = ()
     archive_dir: str = ""
     insecure: bool = False
     auth_token_ttl_ms: int = int(TOKEN_TTL_S_DEFAULT * 1000)
@@ -99,6 +100,8 @@ class ServeConfig:
     """Variables `ETCD_…` that were not read. Whoever set them expects another cluster than this node's."""
     without_effect: tuple[str, ...] = field(default=(), eq=False)
     """Settings of etcd that were accepted, and mean nothing here."""
+    is_restart: bool = field(default=False, eq=False)
+    """True if `coord etcd` has found a member in the data directory. It then needs no others to ask."""
 
     @advertise_client_urls.default
     def _default_client_urls(self) -> tuple[Url, ...]:
@@ -199,7 +202,7 @@ def _check_cluster(config: ServeConfig) -> Iterator[tuple[str, str]]:
     urls = [url for _, member_urls in config.initial_cluster for url in member_urls]
     if len(urls) != len(set(urls)):
         yield "initial-cluster", "each peer URL belongs to one member"
-    if config.initial_cluster_state == "existing" and len(members) < 2:
+    if config.initial_cluster_state == "existing" and len(members) < 2 and not config.is_restart:
         yield "initial-cluster-state", "existing needs --initial-cluster with the other members"
 
 

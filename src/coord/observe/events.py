@@ -89,14 +89,15 @@ _warn("node.directory.full",
 _info("config.options.loaded",
       "Which settings were set by flags, by the environment and by the file. All others have their defaults.",
       flags=TEXTS, environment=TEXTS, file=TEXTS)
-_warn("config.variable.unrecognized", "An environment variable COORD_… is not a setting. Check its spelling.",
+_warn("config.variable.unrecognized",
+      "An environment variable, or a key in etcd's YAML file, is not a setting of this command. Check its spelling.",
       name=TEXT)
 _warn("config.variables.ignored",
       "Variables ETCD_… are set, and this node does not read them. `coord etcd` does, unless it has a --config-file.",
       names=TEXTS)
 _info("config.settings.ignored", "These settings of etcd were accepted, and have no effect here.", names=TEXTS)
 _info("http.listener.opened", "The node serves health checks and metrics at this URL.", url=TEXT)
-_warn("config.flag.ignored", "A flag was given several times, and only its last value counts.", reason=TEXT)
+_warn("config.flag.ignored", "A flag does not count, because something else overrides it.", reason=TEXT)
 _warn("config.url.unserved",
       "The node advertises a URL that it does not serve. Unless a proxy passes it on, whoever finds the node by the "
       "list of members cannot reach it.",

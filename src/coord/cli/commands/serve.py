@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, bool_text, text_value
 from coord.cli.global_flags import Settings
-from coord.config import OPTIONS, load, read_file
+from coord.config import OPTIONS, ServeConfig, load, read_file
+from coord.config.etcd.data_directory import how_to_move
 from coord.errors import ConfigError
+from coord.printable import join_lines
 from coord.tools.errors import CommandError, bad_arguments
 
 
@@ -22,9 +24,16 @@ def _serve(line: Parsed, settings: Settings) -> None:
         config = load(flags, os.environ, read_file)
     except ConfigError as error:
         raise CommandError(str(error), hint="Run 'coord serve --help' for all options.") from None
+    run_node(config, line.ignored)
+
+
+def run_node(config: ServeConfig, ignored: Sequence[str]) -> None:
+    """Run a node until it stops. `ignored` says what on the command line has no effect. Raises `CommandError`."""
+    if lines := how_to_move(config):
+        raise CommandError(join_lines(lines))
     from coord.server.main import run
 
-    status = run(config, make_certificate, line.ignored)
+    status = run(config, make_certificate, ignored)
     if status:
         # The log has the reason.
         raise CommandError("", status=status)

@@ -80,6 +80,7 @@ def _settings(config: ServeConfig, self_signed: SelfSignedCertificate) -> dict[s
             key_file=key_file,
             trusted_ca_file=config.trusted_ca_file,
             crl_file=config.client_crl_file,
+            cipher_suites=config.cipher_suites,
             requires_tls_1_3=requires_tls_1_3,
         )
     if config.peer_cert_file or config.has_own_peer_certificate:
@@ -92,6 +93,7 @@ def _settings(config: ServeConfig, self_signed: SelfSignedCertificate) -> dict[s
             trusted_ca_file="" if is_self_signed else config.peer_trusted_ca_file,
             requires_certificate=True,
             crl_file=config.peer_crl_file,
+            cipher_suites=config.cipher_suites,
             requires_tls_1_3=requires_tls_1_3,
         )
     if config.peer_client_cert_file:

@@ -71,6 +71,8 @@ class ServerTls:
     """Lists the revoked certificates of callers. An expired CRL refuses everybody."""
     requires_tls_1_3: bool = False
     """If True, TLS 1.2 is refused. Older versions always are."""
+    cipher_suites: tuple[str, ...] = ()
+    """For TLS 1.2, by OpenSSL's names. If empty, all that are strong."""
 
     @property
     def files(self) -> tuple[str, ...]:
@@ -82,7 +84,7 @@ class ServerTls:
         context = _new_context(ssl.PROTOCOL_TLS_SERVER)
         # A resumed session would not check the client's certificate again.
         context.num_tickets = 0
-        context.set_ciphers(_CIPHERS)
+        context.set_ciphers(":".join(self.cipher_suites) or _CIPHERS)
         context.set_alpn_protocols(_ALPN_OF_SERVERS)
         _load_certificate(context, self.cert_file, self.key_file)
         if self.trusted_ca_file:

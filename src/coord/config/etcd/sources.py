@@ -1,0 +1,106 @@
+"""Reads the settings of etcd as etcd does: from a YAML file alone, or else from flags and `ETCD_…` variables."""
+
+from __future__ import annotations
+
+import difflib
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+from attrs import define, field
+
+from coord.config.etcd.flags import EXPERIMENTAL, NAMES, SWITCHES
+from coord.config.etcd.yaml_file import read_yaml
+from coord.config.load import Setting
+from coord.config.options import OPTIONS
+from coord.errors import ConfigError
+
+_PREFIX: Final = "ETCD_"
+OWN_OPTIONS: Final = {option.name: option for option in OPTIONS if option.name not in NAMES}
+"""The settings of `coord serve` that etcd lacks. They are taken as flags, and as `COORD_…` variables."""
+_QUERIES: Final = ("h", "help", "version")
+_SWITCHES: Final = SWITCHES | {*_QUERIES, *(name for name, option in OWN_OPTIONS.items() if not option.metavar)}
+
+
+@define
+class Given:
+    """The settings that were given, by the names of their flags, and what is not used of them."""
+
+    settings: dict[str, Setting] = field(factory=dict)
+    written: dict[str, str] = field(factory=dict)
+    """The name of each setting as it was written, which may be with `experimental-`."""
+    ignored: list[str] = field(factory=list)
+    """Sentences about settings that others override."""
+    unrecognized: list[str] = field(factory=list)
+    unread_variables: list[str] = field(factory=list)
+
+    def add(self, written: str, setting: Setting) -> None:
+        """Take a setting. As in etcd, the last one counts."""
+        name = written.removeprefix(EXPERIMENTAL)
+        if name in self.settings and self.settings[name].text != setting.text:
+            self.ignored.append(f"--{name} is set several times, and only its last value counts")
+        self.settings[name], self.written[name] = setting, written
+
+
+def parse_flags(arguments: Sequence[str]) -> Given:
+    """Read a command line as Go's package `flag` does. Raises `ConfigError`."""
+    given, words = Given(), iter(arguments)
+    for word in words:
+        if word == "--" and (word := next(words, "--")) == "--":
+            break
+        if not word.startswith("-") or word == "-":
+            raise ConfigError(_why_no_flag(word))
+        written, has_value, text = word.removeprefix("-").removeprefix("-").partition("=")
+        name = written.removeprefix(EXPERIMENTAL)
+        if name not in NAMES and name not in OWN_OPTIONS and name not in _QUERIES:
+            close = difflib.get_close_matches(name, sorted(NAMES), 1)
+            raise ConfigError(f"--{written} is no flag of etcd" + (f"; is --{close[0]} meant?" if close else ""))
+        value = text if has_value else "true" if name in _SWITCHES else next(words, None)
+        if value is None:
+            raise ConfigError(f"--{written} needs a value")
+        given.add(written, Setting(value, "flag", "given as a flag"))
+    return given
+
+
+def _why_no_flag(word: str) -> str:
+    if word in ("gateway", "grpc-proxy"):
+        return f"coord has no {word}: give clients the URLs of the members, or put a TCP balancer in front"
+    return f'"{word}" is no flag; a flag that is on or off takes its value after an equals sign, as in --auto-tls=false'
+
+
+def gather(flags: Given, environ: Mapping[str, str], read_file: Callable[[str], str]) -> Given:
+    """Return the settings that count, by etcd's rules. Raises `ConfigError`."""
+    variables = {name: text for name, text in sorted(environ.items()) if name.startswith(_PREFIX) and text}
+    file = flags.settings.get("config-file")
+    path = (file.text if file else "") or variables.get("ETCD_CONFIG_FILE", "")
+    variables.pop("ETCD_CONFIG_FILE", None)
+    if path:
+        given = _from_file(path, read_file)
+        given.unread_variables = list(variables)
+        if names := [f"--{name}" for name in flags.settings if name in NAMES and name != "config-file"]:
+            given.ignored.append(f"as in etcd, these flags do not count beside --config-file: {' '.join(names)}")
+        given.settings |= {name: setting for name, setting in flags.settings.items() if name in OWN_OPTIONS}
+        return given
+    for variable, text in variables.items():
+        written = variable.removeprefix(_PREFIX).lower().replace("_", "-")
+        name = written.removeprefix(EXPERIMENTAL)
+        if name not in NAMES or not variable.isupper():
+            flags.unrecognized.append(variable)
+        elif (flag := flags.settings.get(name)) is not None and flag.kind == "flag" and flag.text != text:
+            raise ConfigError(f"{variable} and --{flags.written[name]} differ: as in etcd, set only one of them")
+        else:
+            flags.add(written, Setting(text, "environment", f"from {variable}"))
+    return flags
+
+
+def _from_file(path: str, read_file: Callable[[str], str]) -> Given:
+    try:
+        items = read_yaml(read_file(path))
+    except (OSError, ValueError) as error:
+        raise ConfigError(f'--config-file is "{path}"; it cannot be read: {error}') from None
+    given = Given()
+    for key, written, text in items:
+        if written.removeprefix(EXPERIMENTAL) in NAMES - {"config-file"}:
+            given.add(written, Setting(text, "file", f"from {key} in {path}"))
+        else:
+            given.unrecognized.append(key)
+    return given

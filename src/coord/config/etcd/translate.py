@@ -1,0 +1,179 @@
+"""Translates the settings of etcd into those of `coord serve`, with etcd's defaults."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from attrs import evolve
+
+from coord.config.addresses import Url, parse_cluster, parse_url, parse_urls
+from coord.config.etcd.flags import REFUSED, SAME, SWITCHES, WITHOUT_EFFECT, boolean
+from coord.config.etcd.sources import OWN_OPTIONS, Given, gather
+from coord.config.load import Setting, config_of, unrecognized_variables
+from coord.config.serve import ServeConfig
+from coord.errors import ConfigError
+from coord.printable import join_lines
+
+DEFAULTS: Final = {
+    "name": "default",
+    "listen-client-urls": "http://localhost:2379",
+    "listen-peer-urls": "http://localhost:2380",
+    "auth-token-ttl": "300",
+    "cors": "*",
+    "host-whitelist": "*",
+    "insecure": "true",
+    "etcd-metrics": "true",
+}
+"""Where etcd's defaults are not those of `coord serve`."""
+_PEER_TLS: Final = tuple(name for name in SAME if name.startswith("peer-"))
+_ADVERTISED: Final = "initial-advertise-peer-urls"
+
+Settings = dict[str, Setting]
+
+
+def load_etcd(
+    flags: Given, environ: Mapping[str, str], read_file: Callable[[str], str]
+) -> tuple[ServeConfig, list[str]]:
+    """Return the checked configuration, and sentences about what was overridden. Raises `ConfigError`."""
+    given = gather(flags, environ, read_file)
+    settings = {name: _default(text) for name, text in DEFAULTS.items()}
+    for name, option in OWN_OPTIONS.items():
+        if text := environ.get(option.variable, "").strip():
+            settings[name] = Setting(text, "environment", f"from {option.variable}")
+    settings |= _converted(given)
+    _translate_others(settings)
+    settings.setdefault("data-dir", _default(f"{settings['name'].text}.etcd"))
+    is_restart = Path(settings["data-dir"].text, "identity").exists()
+    unused = [name for name in given.settings if name in WITHOUT_EFFECT or name in ("feature-gates", "auth-token")]
+    # `config_of` reports a URL that is none, with its place.
+    with suppress(ValueError):
+        unused += _choose_peer_tls(settings)
+        _advertise(settings)
+        _agree_with_initial_cluster(settings, is_restart=is_restart)
+    config = config_of(
+        settings,
+        unrecognized=(*given.unrecognized, *unrecognized_variables(environ, OWN_OPTIONS.values())),
+        etcd_variables=tuple(given.unread_variables),
+        without_effect=tuple(sorted(given.written[name] for name in unused)),
+        is_restart=is_restart,
+    )
+    return config, given.ignored
+
+
+def _default(text: str) -> Setting:
+    return Setting(text, "default", "by default")
+
+
+def _converted(given: Given) -> Settings:
+    """Return the settings that have an effect, in the syntax of `coord serve`. Raises `ConfigError` with all faults."""
+    settings, problems = Settings(), []
+    for name, setting in given.settings.items():
+        text = setting.text if name == "data-dir" else setting.text.strip()
+        if not text or name in WITHOUT_EFFECT:
+            continue
+        try:
+            text = SAME.get(name, boolean if name in SWITCHES else str)(text)
+        except ValueError as error:
+            problems.append(f"--{name} is {setting}; allowed is {error}")
+            continue
+        if name in REFUSED and text.lower() not in REFUSED[name].harmless:
+            problems.append(f"--{name} ({setting.place}) is refused: {REFUSED[name].why}")
+        elif text and name not in REFUSED:
+            settings[name] = evolve(setting, text=text)
+    if problems:
+        raise ConfigError(join_lines(problems))
+    return settings
+
+
+def _translate_others(settings: Settings) -> None:
+    """Replace the flags that `coord serve` has in another form."""
+    if more := settings.pop("listen-client-http-urls", None):
+        urls = settings["listen-client-urls"]
+        settings.setdefault("advertise-client-urls", urls)
+        place = f"{urls.place}, with --listen-client-http-urls"
+        settings["listen-client-urls"] = Setting(f"{urls.text},{more.text}", more.kind, place)
+    if (debug := settings.pop("debug", None)) and debug.text == "true":
+        settings["log-level"] = evolve(debug, text="debug")
+    if token := settings.pop("auth-token", None):
+        kind, *items = token.text.split(",")
+        options = dict(item.partition("=")[::2] for item in items)
+        if kind != "simple" and (kind != "jwt" or "priv-key" not in options):
+            raise ConfigError(
+                f"--auth-token ({token.place}) is refused: coord takes only tokens that it gave out itself, so allowed "
+                "are simple, and jwt with priv-key"
+            )
+        if "ttl" in options:
+            settings["auth-token-ttl"] = evolve(token, text=options["ttl"])
+
+
+def _choose_peer_tls(settings: Settings) -> list[str]:
+    """In etcd the URLs say whether members speak TLS, not the certificates. Return the flags that are left unused."""
+    listening = [url.is_tls for url in parse_urls(settings["listen-peer-urls"].text)]
+    dialed = (settings[name].text.lower() for name in (_ADVERTISED, "initial-cluster") if name in settings)
+    if "peer-tls" in settings or all(listening):
+        return []
+    if any(listening) or any("https://" in text for text in dialed):
+        if "peer-cert-file" not in settings and settings.get("peer-auto-tls", _default("")).text != "true":
+            raise ConfigError("peer URLs with https:// need --peer-cert-file and --peer-key-file, or --peer-auto-tls")
+        settings["peer-tls"] = _default("prefer")
+        return []
+    return [name for name in _PEER_TLS if settings.pop(name, _default("false")).text != "false"]
+
+
+def _advertise(settings: Settings) -> None:
+    """Fill in the advertised URLs. etcd takes a wildcard there, which reaches the machine that dials it."""
+    if cluster := settings.get("initial-cluster"):
+        items = [item.partition("=")[::2] for item in cluster.text.split(",")]
+        settings["initial-cluster"] = evolve(cluster, text=",".join(f"{name}={_dialable(url)}" for name, url in items))
+        if own := [url for name, url in items if name == settings["name"].text]:
+            settings.setdefault(_ADVERTISED, evolve(cluster, text=",".join(own), kind="default"))
+    for advertised, listened in (("advertise-client-urls", "listen-client-urls"), (_ADVERTISED, "listen-peer-urls")):
+        if advertised not in settings:
+            # k3s names its peer URL at the first start only, and listens on a loopback address beside it.
+            urls = parse_urls(settings[listened].text)
+            settings[advertised] = _default(_joined([url for url in urls if not url.is_loopback] or urls))
+        texts = dict.fromkeys(map(_dialable, settings[advertised].text.split(",")))
+        settings[advertised] = evolve(settings[advertised], text=",".join(texts))
+
+
+def _dialable(text: str) -> str:
+    url = parse_url(text)
+    return str(evolve(url, host="localhost")) if url.is_unspecified else text
+
+
+def _agree_with_initial_cluster(settings: Settings, *, is_restart: bool) -> None:
+    """etcd compares this member's URLs in both flags by their addresses, and only at the first start."""
+    if (cluster := settings.get("initial-cluster")) is None:
+        return
+    name, advertised = settings["name"].text, settings[_ADVERTISED]
+    urls = {url.plain for url in parse_urls(advertised.text)}
+    own = {url.plain for url in dict(parse_cluster(cluster.text)).get(name, ())}
+    if own == urls:
+        return
+    items = [item.partition("=")[::2] for item in cluster.text.split(",")]
+    if own and _are_among(own, urls) and _are_among(urls, own):
+        settings[_ADVERTISED] = evolve(advertised, text=",".join(url for member, url in items if member == name))
+    elif is_restart:
+        others = [(member, url) for member, url in items if member != name and parse_url(url).plain not in urls]
+        items = [*others, *((name, url) for url in advertised.text.split(","))]
+        settings["initial-cluster"] = evolve(cluster, text=",".join(map("=".join, items)))
+
+
+def _are_among(urls: Iterable[Url], others: Iterable[Url]) -> bool:
+    addresses = {address for other in others for address in _addresses(other)}
+    return all(addresses & _addresses(url) for url in urls)
+
+
+def _addresses(url: Url) -> set[object]:
+    try:
+        return {found[4][:2] for found in socket.getaddrinfo(url.host, url.port, type=socket.SOCK_STREAM)}
+    except (OSError, UnicodeError):
+        return {(url.host, url.port)}
+
+
+def _joined(urls: Iterable[Url]) -> str:
+    return ",".join(map(str, urls))

@@ -1,0 +1,87 @@
+"""Reads etcd's YAML file into the names and texts of flags."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from decimal import Decimal
+from typing import Any, Final
+
+from coord.config.etcd.flags import DURATIONS, EXPERIMENTAL, NAMES
+from coord.config.text import typography_hint
+
+_SECTIONS: Final = {
+    "client-transport-security": "",
+    "peer-transport-security": "peer-",
+    "socket-options": "socket-",
+    "discovery-config": "discovery-",
+}
+"""Each mapping within the file, and how the flags of its keys begin."""
+_RENAMED: Final = {
+    "allowed-hostname": "client-cert-allowed-hostname",
+    "peer-allowed-hostname": "peer-cert-allowed-hostname",
+    "peer-allowed-cn": "peer-cert-allowed-cn",
+}
+_EXPONENTIAL: Final = re.compile(r"[0-9]\.?[0-9]{0,18}[eE]\+?[0-9]{1,2}")
+"""Helm writes large numbers like this."""
+_WANTED: Final = "YAML is wanted, with lines such as name: n1. `coord serve` reads TOML"
+
+
+def read_yaml(text: str) -> list[tuple[str, str, str]]:
+    """Return the key, the name of the flag and the text of each setting. Raises `ValueError`."""
+    import yaml  # only `coord etcd` with a file needs it
+
+    # YAML takes these for letters. A key that is indented with one would be unknown, though it may name the CA.
+    if hint := typography_hint(text):
+        raise ValueError(hint.removeprefix("; "))
+    try:
+        # Nodes keep each text as it was written. As an object, the name `no` would be False, and `1.10` would be 1.1.
+        documents = [node for node in yaml.compose_all(text, yaml.SafeLoader) if not _is_null(node)]
+    except yaml.MarkedYAMLError as error:
+        line = error.problem_mark.line + 1 if error.problem_mark else 1
+        raise ValueError(f"line {line}: {error.problem}; {_WANTED}") from None
+    except (yaml.YAMLError, RecursionError):
+        raise ValueError(f"it has control characters, or is nested too deeply; {_WANTED}") from None
+    if len(documents) > 1:
+        raise ValueError("it has several documents: take out the line --- between the settings")
+    return [item for document in documents for item in _settings(document)]
+
+
+def _settings(document: Any) -> Iterator[tuple[str, str, str]]:
+    for key, node in _items(document, "the file"):
+        if key not in _SECTIONS:
+            yield key, key, _text(key, node) if key.removeprefix(EXPERIMENTAL) in NAMES else ""
+        elif not _is_null(node):
+            for inner, value in _items(node, key):
+                name = _SECTIONS[key] + inner
+                # These hold the login for a discovery service, which is refused by its endpoints.
+                if name not in ("discovery-secure", "discovery-auth"):
+                    yield f"{key}.{inner}", _RENAMED.get(name, name), _text(inner, value)
+
+
+def _items(node: Any, what: str, *, may_merge: bool = True) -> Iterator[tuple[str, Any]]:
+    """Yield the keys and values of a mapping. Those that `<<` merges into it come first, so that its own count."""
+    if node.id != "mapping" or any(key.id != "scalar" for key, _ in node.value):
+        raise ValueError(f"line {node.start_mark.line + 1}: {what} has no keys with values; {_WANTED}")
+    merged = [value for key, value in node.value if key.value == "<<"]
+    if len(merged) > may_merge:
+        raise ValueError(f"line {node.start_mark.line + 1}: {what} merges more than one mapping: write its keys out")
+    own = [(key.value.lower(), value) for key, value in node.value if key.value != "<<"]
+    for other in merged:
+        names = {name for name, _ in own}
+        yield from (item for item in _items(other, what, may_merge=False) if item[0] not in names)
+    yield from own
+
+
+def _text(key: str, node: Any) -> str:
+    parts = node.value if node.id == "sequence" else [node]
+    if any(part.id != "scalar" for part in parts):
+        raise ValueError(f"line {node.start_mark.line + 1}: {key} takes a text, a number, true or false, or a list")
+    text = ",".join(part.value.strip() for part in parts if not _is_null(part))
+    if node.id == "scalar" and node.style is None and _EXPONENTIAL.fullmatch(text) and key.endswith("-bytes"):
+        text = str(int(Decimal(text)))
+    return f"{text}ns" if key.removeprefix(EXPERIMENTAL) in DURATIONS and text.isdigit() else text
+
+
+def _is_null(node: Any) -> bool:
+    return bool(node.tag.endswith(":null"))

@@ -1,0 +1,108 @@
+"""A node that is started by a link named `etcd`, as systemd would, on the data directory of an etcd."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import subprocess
+import sys
+from http.client import HTTPConnection
+from pathlib import Path
+
+import pytest
+
+import coord
+from coord.cli.main import main
+from tests.etcd.files.files import real
+
+from .cluster import START_TIMEOUT_S, free_port
+from .processes import until
+
+PROGRAMS = Path(sys.executable).parent
+_SHA256_BYTES = 32
+
+
+def status_of(port: int, path: str, method: str = "GET") -> int:
+    connection = HTTPConnection("127.0.0.1", port, timeout=START_TIMEOUT_S)
+    try:
+        connection.request(method, path, headers={"Host": "a-monitor.example"})
+        return connection.getresponse().status
+    except OSError:
+        return 0
+    finally:
+        connection.close()
+
+
+def etcd_directory(path: Path) -> Path:
+    (path / "member/snap").mkdir(parents=True)
+    (path / "member/snap/db").write_bytes(real("3.5")[:-_SHA256_BYTES])
+    return path
+
+
+@pytest.mark.parametrize("command", ["etcd", "serve"])
+def test_a_data_directory_of_etcd_is_not_touched(
+    command: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    before = sorted(etcd_directory(tmp_path).rglob("*"))
+    assert main([command, f"--data-dir={tmp_path}"]) == 1
+    assert "coord snapshot restore" in capsys.readouterr().err
+    assert sorted(tmp_path.rglob("*")) == before
+
+
+def test_the_version_is_in_the_first_line_as_with_etcd(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["etcd", "-version"]) == 0
+    assert capsys.readouterr().out.startswith("etcd Version: 3.")
+
+
+@pytest.mark.slow
+def test_the_commands_of_the_message_move_the_data(tmp_path: Path) -> None:
+    data, (clients, peers, probes) = etcd_directory(tmp_path / "the data"), (free_port() for _ in range(3))
+    # k3s keeps this file in the data directory.
+    (data / "config").write_text(
+        f"name: n1\ndata-dir: {data}\nlisten-client-urls: http://127.0.0.1:{clients}\nmax-wals: 5\nlogger: zap\n"
+        f"listen-peer-urls: http://127.0.0.1:{peers}\nlisten-metrics-urls: http://127.0.0.1:{probes}\n"
+        "initial-cluster-token: ours\n"
+    )
+    (tmp_path / "etcd").symlink_to(PROGRAMS / "coord")
+    command = [tmp_path / "etcd", "-config-file", data / "config"]
+    environ = {**os.environ, "PATH": f"{PROGRAMS}:{os.defpath}", "NOTIFY_SOCKET": f"@coord-test-{peers}"}
+
+    message = subprocess.run(command, env=environ, capture_output=True, text=True, check=False).stderr
+    script = "\n".join(line for line in message.splitlines() if line.startswith("  "))
+    subprocess.run(["sh", "-ec", script], env=environ, check=True, capture_output=True)
+
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd, (tmp_path / "log").open("wb") as log:
+        systemd.bind(f"\0coord-test-{peers}")
+        systemd.settimeout(START_TIMEOUT_S)
+        with subprocess.Popen(command, env=environ, stderr=log) as node:
+            try:
+                while not systemd.recv(4096).startswith(b"READY=1"):
+                    pass
+                login = {"user": "alice", "password": "alice-password"}
+                with coord.connect_sync(f"127.0.0.1:{clients}", timeout=START_TIMEOUT_S, **login) as client:
+                    assert [pair.value for pair in client.range("app/color")] == [b"green"]
+                until(lambda: status_of(probes, "/readyz") == 200, START_TIMEOUT_S, "ready")
+                assert (status_of(probes, "/metrics"), status_of(probes, "/v3/kv/range", "POST")) == (200, 404)
+            finally:
+                node.terminate()
+    lines = [json.loads(line) for line in (tmp_path / "log").read_text().splitlines()]
+    assert [line["names"] for line in lines if line["event"] == "config.settings.ignored"] == [["logger", "max-wals"]]
+
+
+@pytest.mark.slow
+def test_a_node_that_waits_for_its_cluster_is_alive_and_not_ready(tmp_path: Path) -> None:
+    clients, peers, other, probes = (free_port() for _ in range(4))
+    command = [
+        *(PROGRAMS / "coord", "serve", f"--data-dir={tmp_path / 'data'}", "--initial-cluster-state=existing"),
+        *(f"--listen-client-urls=127.0.0.1:{clients}", f"--listen-peer-urls=127.0.0.1:{peers}"),
+        f"--initial-cluster=default=127.0.0.1:{peers},n2=127.0.0.1:{other}",
+        f"--listen-metrics-urls=127.0.0.1:{probes}",
+    ]
+    with subprocess.Popen(command, env={**os.environ, "ETCD_NAME": "n1"}, stderr=subprocess.PIPE) as node:
+        try:
+            until(lambda: status_of(probes, "/livez") == 200, START_TIMEOUT_S, "alive")
+            assert status_of(probes, "/readyz") == 503
+        finally:
+            node.terminate()
+        assert b'"names":["ETCD_NAME"]' in node.communicate()[1]

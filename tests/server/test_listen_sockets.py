@@ -1,0 +1,39 @@
+"""Which sockets the URLs of a port become."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import closing
+
+import pytest
+
+from coord.config import parse_urls
+from coord.server.listen_sockets import ListenSockets
+from tests.integration.cluster import free_port
+
+
+def can_bind(family: socket.AddressFamily, host: str) -> bool:
+    try:
+        socket.create_server((host, 0), family=family).close()
+    except OSError:
+        return False
+    return True
+
+
+LOOPBACKS = ["127.0.0.1", *(["::1"] if can_bind(socket.AF_INET6, "::1") else [])]
+
+
+@pytest.mark.parametrize("hosts", ["0.0.0.0", "[::]", "0.0.0.0 [::]", "[::] 0.0.0.0"])
+def test_a_wildcard_takes_each_address_family_that_the_machine_has(hosts: str) -> None:
+    port = free_port()
+    with closing(ListenSockets()) as sockets:
+        sockets.bind(parse_urls(",".join(f"{host}:{port}" for host in hosts.split())))
+        for host in LOOPBACKS:
+            socket.create_connection((host, port)).close()
+
+
+def test_a_wildcard_leaves_the_other_family_to_a_url_that_names_it() -> None:
+    port = free_port()
+    urls = parse_urls(",".join([f"https://0.0.0.0:{port}", *(f"http://[{host}]:{port}" for host in LOOPBACKS[1:])]))
+    with closing(ListenSockets()) as sockets:
+        assert sockets.bind(urls) == list(urls)
