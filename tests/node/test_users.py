@@ -593,6 +593,86 @@ def test_the_audit_names_the_user_of_a_backup_or_a_membership_change() -> None:
     play(scenario, audited())
 
 
+def test_the_audit_says_how_each_order_has_ended() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        await until(lambda: all(node.machine.version > 1 for node in cluster.nodes.values()))
+        await secure(cluster.client(await cluster.leader()))
+        near = cluster.followers()[0]
+        node = cluster.nodes[near]
+        root = await user(node, "root")
+        await refused(root, Method.MEMBER_REMOVE, [77])
+        denial = await refused(await user(node, "ann"), Method.MOVE_LEADER, 0)
+        await root.request(Method.MEMBER_ADD, [["http://10.0.0.9:7380"], True])
+        backup, size, fragment = await root.request(Method.SNAPSHOT, [])
+        offset = 0
+        while not size or offset < size:
+            _, size, fragment = await root.request(Method.SNAPSHOT, [backup, offset])
+            offset += len(fragment)
+            await trio.sleep(0.1)
+        await root.request(Method.SNAPSHOT, [backup, size])
+        await root.request(Method.SNAPSHOT, [])
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(root.request, Method.MEMBER_REMOVE, [[78]])
+            await until(lambda: node.leader_proxy.open_count > 0, each_s=0.0001)
+            node.forget(root)
+            nursery.cancel_scope.cancel()
+        log = cluster.hosts[near].log
+        await until(lambda: len(log.of("client.order.ended")) == len(log.of("client.order.given")), within_s=200)
+        assert [(line["operation"], line["outcome"]) for line in log.of("client.order.ended")] == [
+            ("member_remove", "etcdserver: member not found"),
+            ("move_leader", denial),
+            ("member_add", "done"),
+            ("snapshot", "done"),
+            ("member_remove", "unknown: its client has left, and it may still happen"),
+            ("snapshot", "its client has not fetched it to the end"),
+        ]
+        assert node.outbox.on_reply is None
+
+    play_on_cluster(scenario, options={**NEW, "is_audited": True})
+
+
+def test_the_audit_says_what_was_granted() -> None:
+    async def scenario(machine: SimHost, node: Node) -> None:
+        root = SimClient(node)
+        await secure(root)
+        await root.write(Op.ROLE_REVOKE, ["app", b"app/", b"app0"])
+        await root.write(Op.LEASE_GRANT, [60, 0xAB])
+        await root.write(Op.USER_PASSWORD, ["ann", HASH, int(OldPassword.STAYS)])
+        lines = [(line["operation"], line["keys"], line["detail"]) for line in machine.log.of("client.change.made")]
+        assert ("role_grant", ["app", "read", "app/ … app0"], None) in lines
+        assert ("role_grant", ["app", "write", "app/ann"], None) in lines
+        assert lines[-3:] == [
+            ("role_revoke", ["app", "app/ … app0"], None),
+            ("lease_grant", [], "lease 00000000000000ab for 60 s"),
+            ("user_password", ["ann"], "a new password, and the old one stays"),
+        ]
+
+    play(scenario, audited())
+
+
+def test_the_audit_names_the_branch_that_has_run_and_only_its_keys() -> None:
+    async def scenario(machine: SimHost, node: Node) -> None:
+        client = SimClient(node)
+        await client.put(b"flag", b"on")
+        holds, fails = ([[3, 0, b"flag", value]] for value in (b"on", b"off"))
+        then, orelse = [[int(Op.PUT), [b"then", b""]]], [[int(Op.PUT), [b"else", b""]], [int(Op.RANGE), [b"read"]]]
+        for arguments in (
+            [holds, then, orelse],
+            [fails, then, orelse],
+            [fails, then, []],
+            [holds, [[int(Op.TXN), [fails, then, orelse]]], []],
+        ):
+            await client.write(Op.TXN, arguments)
+        assert [(line["branch"], line["keys"]) for line in machine.log.of("client.change.made")[-4:]] == [
+            ("success", ["then"]),
+            ("failure", ["else"]),
+            ("failure", []),
+            ("success", ["else"]),
+        ]
+
+    play(scenario, audited())
+
+
 def test_a_client_cannot_escape_the_audit_by_disconnecting() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         await until(lambda: all(node.machine.version > 1 for node in cluster.nodes.values()))

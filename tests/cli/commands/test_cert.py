@@ -2,23 +2,31 @@
 
 from __future__ import annotations
 
+import codecs
 import ssl
 import stat
 import sys
 import tomllib
+from base64 import b64encode
+from collections.abc import Callable
+from contextlib import nullcontext
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from textwrap import indent
 from types import SimpleNamespace
 
 import pytest
 import trustme
+from cryptography.hazmat.primitives import serialization
 
 from coord.tools.certs import files as certificate_files
 from coord.tools.certs.files import local_files, read_ca, write_all
 from coord.tools.certs.issue import make_ca, make_client
+from coord.transport.tls.context import ServerTls
 from tests.cli.runners import SOURCE, clean_environ, run_here
 
 SERVER, CLIENT = ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT
+FILES = ("n1.crt", "n1.key", "ca.crt")
 
 
 @pytest.fixture(autouse=True)
@@ -311,3 +319,45 @@ def test_certificates_for_localhost_are_made_once_and_reused(directory: Path) ->
     local_files(directory)
     assert shake_hands("localhost", "localhost", "localhost") == "localhost"
     assert contents(directory)["ca.crt"] == before["ca.crt"]
+
+
+def with_password(key: bytes) -> bytes:
+    return serialization.load_pem_private_key(key, None).private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.BestAvailableEncryption(b"x")
+    )
+
+
+@pytest.mark.parametrize(
+    ("name", "saved", "cause"),
+    [
+        *((name, lambda data: codecs.BOM_UTF8 + data.replace(b"\n", b"\r\n"), "") for name in FILES),
+        *((name, lambda data: data.decode().encode("utf-16"), "UTF-16") for name in FILES),
+        *((name, lambda data: indent(data.decode(), "  ").encode(), "indented") for name in FILES),
+        ("n1.crt", lambda data: ssl.PEM_cert_to_DER_cert(data.decode()), "DER"),
+        ("ca.crt", lambda data: ssl.PEM_cert_to_DER_cert(data.decode()), "DER"),
+        ("n1.crt", lambda data: data.rstrip() + data, "share a line"),
+        ("n1.crt", b64encode, "base64"),
+        ("n1.key", with_password, "encrypted"),
+        ("ca.key", with_password, ""),
+    ],
+)
+def test_show_and_a_node_agree_on_a_file(
+    directory: Path, name: str, saved: Callable[[bytes], bytes], cause: str
+) -> None:
+    make("cluster n1=10.0.0.1")
+    (directory / name).write_bytes(saved((directory / name).read_bytes()))
+    node = ServerTls(cert_file="certs/n1.crt", key_file="certs/n1.key", trusted_ca_file="certs/ca.crt")
+    with pytest.raises(ValueError, match=cause) if cause else nullcontext():
+        node.context()
+    status, stdout, _ = coord("show")
+    assert status == bool(cause)
+    assert cause in stdout
+
+
+def test_show_finds_a_signer_that_is_no_ca(directory: Path) -> None:
+    now = datetime.now(UTC)
+    signer = make_client(make_ca(now, 10), "alice", now, 10)
+    write_all(directory, {"alice": signer, "bob": make_client(signer, "bob", now, 10)}, replace=False)
+    status, stdout, _ = coord("show certs/bob.crt --ca certs/alice.crt")
+    assert status == 1
+    assert "the other side refuses it" in stdout

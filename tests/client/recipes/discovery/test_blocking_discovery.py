@@ -136,6 +136,25 @@ def test_the_view_of_a_forked_process_goes_on_by_itself() -> None:
             wait_until(lambda: len(api) == 2)
 
 
+@pytest.mark.slow
+def test_the_first_read_in_a_forked_process_is_current(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coord.client.recipes.cache.sync.CATCH_UP_S", 60.0)
+    with served() as (_, listener), a_client(listener) as client, a_client(listener, seed=2) as other:
+        old = register(client, "old:80")
+        with other.discover("api") as api:
+            read, write = os.pipe()
+            child = os.fork()
+            if not child:
+                os.read(read, 1)
+                os._exit(0 if [one.address for one in api] == ["new:80"] and not api.is_stale else 1)
+            register(client, "new:80")
+            client.lease_revoke(old)
+            os.write(write, b"!")
+            assert os.waitpid(child, 0)[1] == 0
+            os.close(read)
+            os.close(write)
+
+
 def test_entering_raises_for_no_connection_or_an_invalid_name() -> None:
     with coord.connect_sync("127.0.0.1:1", timeout=0.2) as client:
         with pytest.raises(ConnectionFailed), client.discover("api"):

@@ -186,8 +186,10 @@ class BlockingInformer:
             if self._is_running:
                 return
             self._is_running, self._thread = True, threading.get_ident()
+        # A green thread outlives a fork. The child starts one of its own.
+        fork_count = forks.count()
         try:
-            while self._should_run():
+            while self._should_run() and forks.count() == fork_count:
                 self.cache.next(POLL_S)
                 with self.condition:
                     has_caught_up = self._is_behind and self.cache.is_live
@@ -197,5 +199,6 @@ class BlockingInformer:
         except ClientClosed:
             self.stop()
         finally:
-            self._is_running = False
-            self.cache.__exit__()
+            if forks.count() == fork_count:
+                self._is_running = False
+                self.cache.__exit__()

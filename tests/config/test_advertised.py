@@ -1,0 +1,39 @@
+"""URLs that a node advertises and does not serve, and a setting that a runbook makes people repeat."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.config.advertised import unserved_urls
+from coord.config.load import load
+from coord.errors import ConfigError
+
+TLS = {"cert-file": "n1.crt", "key-file": "n1.key"}
+
+
+@pytest.mark.parametrize(
+    ("listened", "advertised", "more", "reason"),
+    [
+        ("https://10.0.0.1:7379", "http://10.0.0.1:7379", TLS, "only TLS"),
+        ("http://127.0.0.1:7379,https://10.0.0.1:7379", "http://10.0.0.1:7379", TLS, "only TLS"),
+        ("http://10.0.0.1:7379", "https://10.0.0.1:7379", {}, "no certificate"),
+        ("https://0.0.0.0:7379", "https://n2.example:7379", TLS, "does not name n2.example"),
+        ("http://10.0.0.1:7379", "http://10.0.0.1:2379", {}, "no such address"),
+        ("http://10.0.0.1:7379", "http://10.0.0.2:7379", {}, "no such address"),
+        ("http://127.0.0.1:7379", "http://n1.example:7379", {}, "no such address"),
+        ("http://[::]:7379", "http://n1:7379", {"initial-advertise-peer-urls": "http://10.0.0.1:7380"}, "listen-peer"),
+        ("http://10.0.0.1:7379", "https://10.0.0.1:7379", TLS, ""),
+        ("http://10.0.0.1:7379", "http://n1.example:7379", {}, ""),
+        ("http://0.0.0.0:7379", "http://10.0.0.1:7379", {}, ""),
+        ("http://127.0.0.1:7379", "http://localhost:7379", {}, ""),
+    ],
+)
+def test_a_url_is_served_or_has_a_reason(listened: str, advertised: str, more: dict[str, str], reason: str) -> None:
+    flags = {"listen-client-urls": listened, "advertise-client-urls": advertised, "insecure": True, **more}
+    reasons = [why for _, why in unserved_urls(load(flags, {}, str), ["10.0.0.1"])]
+    assert [reason in why for why in reasons] == [True] * bool(reason)
+
+
+def test_the_error_names_a_repeated_setting_and_both_lines() -> None:
+    with pytest.raises(ConfigError, match="name is set in line 1 and again in line 3"):
+        load({"config-file": "coord.toml"}, {}, lambda _: 'name = "a"\n# name = "b"\nname = "c"\n')

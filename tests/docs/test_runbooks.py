@@ -1,0 +1,139 @@
+"""An operator follows operations.md, tls.md, users.md and backups.md, one after the other, on three hosts."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from textwrap import dedent
+
+import pytest
+
+from tests.docs.hosts import ROOT, Host, three_hosts
+from tests.docs.test_walkthrough import SECTION
+
+BLOCK = re.compile(r"^ *```(?:sh|toml)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
+NOT_RUN = {
+    # They install from a package index.
+    "Install",
+    "Upgrade",
+    # They have a shell and nodes of their own: see test_operations.py and test_backups.py.
+    "Practise a restore",
+    "Go back to any moment",
+}
+RESTART = "Restart or stop a node"
+
+
+class Page:
+    """The blocks of a page, by section."""
+
+    def __init__(self, name: str) -> None:
+        _, *parts = SECTION.split((ROOT / "docs" / name).read_text(encoding="utf-8"))
+        found = {title: BLOCK.findall(body) for title, body in zip(parts[::2], parts[1::2], strict=True)}
+        self._blocks = {title: list(map(dedent, blocks)) for title, blocks in found.items() if blocks}
+        self.left = self._blocks.keys() - NOT_RUN
+
+    def __getitem__(self, title: str) -> list[str]:
+        self.left.discard(title)
+        return self._blocks[title]
+
+
+@pytest.fixture
+def hosts(tmp_path: Path) -> Iterator[list[Host]]:
+    made = three_hosts(tmp_path)
+    yield made
+    for host in made:
+        host.kill()
+
+
+def on_all(hosts: list[Host], block: str) -> list[str]:
+    with ThreadPoolExecutor() as pool:
+        return list(pool.map(lambda host: host.run(block), hosts))
+
+
+def operate(page: Page, hosts: list[Host]) -> None:
+    first, _, last = hosts
+    install, start = page["Run three hosts"]
+    on_all(hosts, install)
+    for host in hosts:
+        host.settings.write_text(host.local(host.settings.read_text()))
+    on_all(hosts, start)
+    first.run("export COORD_COMMAND_TIMEOUT=30s COORD_DIAL_TIMEOUT=30s")
+    (check,), (connect,), (restart,) = page["Check health"], page["Connect clients"], page[RESTART]
+    assert first.run(check).count("is healthy") == 3
+    # The tests of clients run etcdctl.
+    assert first.run(connect.replace("etcdctl", "coord")) == "OK\ngreeting\nhello\n"
+    last.run(restart)
+    assert "has_leader 1" in first.run(page["Watch metrics and logs"][0])
+    assert "0 keys were written" in first.run(*page["Copy keys as text"])
+    (make_space,) = page["Handle a full store or disk"]
+    assert "compacted revision 2" in first.run(make_space.replace("123456", "2"))
+    assert first.run(*page["Replace a dead member"]).count("is healthy") == 3
+    last.run(*page["Keep the data elsewhere"])
+    assert not any((last.root / "var/lib/coord").iterdir())
+
+
+def secure(page: Page, hosts: list[Host]) -> None:
+    first = hosts[0]
+    make, install, settings, restart, check = page["Secure a new cluster"]
+    first.run(make)
+    for host in hosts:
+        for name in ("ca.crt", f"{host.name}.crt", f"{host.name}.key"):
+            shutil.copy(first.home / "certs" / name, host.home)
+        host.run(install)
+        host.settings.write_text(host.settings.read_text() + host.local(settings).replace("n1.", f"{host.name}."))
+    on_all(hosts, restart)
+    first.run(check)
+    first.run('until [ "$(coord member list | grep -c https://10.0.0.)" = 3 ]; do sleep 0.2; done')
+    assert all("config.url.unserved" not in host.log for host in hosts)
+
+
+def add_users(page: Page, host: Host) -> None:
+    assert "Authentication Enabled" in host.run(*page["Enable authentication"])
+    assert "Old password ended" in host.run(*page["Passwords and tokens"])
+    assert host.run("COORD_USER= coord endpoint health").count("is healthy") == 3
+
+
+def back_up(page: Page, hosts: list[Host]) -> None:
+    first, *others = hosts
+    assert "Snapshot saved" in first.run(*page["Make a backup"])
+    for host in hosts:
+        host.run(*page["Let nodes make backups"])
+    first.run("coord del greeting")
+    stop, restore, join = page["Restore a backup"]
+
+    def empty(host: Host) -> None:
+        host.run(stop.replace("/var/lib/coord/", "/srv/coord/") if host is hosts[-1] else stop)
+
+    for host in hosts:
+        empty(host)
+    first.run(restore)
+    on_all(others, join)
+    assert first.run("coord get greeting") == "greeting\nhello\n"
+
+    for host in others:
+        host.kill()
+    # Three nodes, of which one lives, and no quorum.
+    told = first.run("coord endpoint status --cluster --dial-timeout=1s -w jsonl || true")
+    assert told.count('"raft_term"') == 1
+    show, recover = page["Recover from a lost majority"]
+    first.run(f"systemctl stop coord\n{show}")
+    first.run(recover.replace("coord recover", "coord recover --yes"))
+    for host in others:
+        empty(host)
+    on_all(others, join)
+    assert others[0].run("coord get greeting --endpoints=10.0.0.2:7379") == "greeting\nhello\n"
+
+
+@pytest.mark.slow
+def test_the_runbooks_work_one_after_the_other(hosts: list[Host]) -> None:
+    pages = [Page(f"{name}.md") for name in ("operations", "tls", "users", "backups")]
+    operations, tls, users, backups = pages
+    operate(operations, hosts)
+    secure(tls, hosts)
+    add_users(users, hosts[0])
+    hosts[1].run(*operations[RESTART])
+    back_up(backups, hosts)
+    assert [page.left for page in pages] == [set()] * 4, "a section with commands was not run"
