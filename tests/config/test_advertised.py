@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import pytest
+import trio
 
 from coord.config.advertised import unserved_urls
 from coord.config.load import load
 from coord.errors import ConfigError
+from coord.observe.log import RecordingLog
+from coord.server.tls.weak_settings import warn_of_weak_settings
 
 TLS = {"cert-file": "n1.crt", "key-file": "n1.key"}
 
@@ -32,6 +35,13 @@ def test_a_url_is_served_or_has_a_reason(listened: str, advertised: str, more: d
     flags = {"listen-client-urls": listened, "advertise-client-urls": advertised, "insecure": True, **more}
     reasons = [why for _, why in unserved_urls(load(flags, {}, str), ["10.0.0.1"])]
     assert [reason in why for why in reasons] == [True] * bool(reason)
+
+
+async def test_a_node_warns_at_its_start(autojump_clock: object) -> None:
+    log = RecordingLog()
+    with trio.move_on_after(1):
+        await warn_of_weak_settings(load({"advertise-client-urls": "http://127.0.0.1:1"}, {}, str), tuple, log)
+    assert [line["url"] for line in log.of("config.url.unserved")] == ["http://127.0.0.1:1"]
 
 
 def test_the_error_names_a_repeated_setting_and_both_lines() -> None:
