@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from coord.config.advertised import unserved_urls
 from coord.config.load import load
@@ -37,10 +38,14 @@ def test_a_url_is_served_or_has_a_reason(listened: str, advertised: str, more: d
     assert [reason in why for why in reasons] == [True] * bool(reason)
 
 
-async def test_a_node_warns_at_its_start(autojump_clock: object) -> None:
+def test_a_node_warns_at_its_start() -> None:
     log = RecordingLog()
-    with trio.move_on_after(1):
-        await warn_of_weak_settings(load({"advertise-client-urls": "http://127.0.0.1:1"}, {}, str), tuple, log)
+
+    async def start() -> None:
+        with trio.move_on_after(1):
+            await warn_of_weak_settings(load({"advertise-client-urls": "http://127.0.0.1:1"}, {}, str), tuple, log)
+
+    trio.run(start, clock=MockClock(autojump_threshold=0))
     assert [line["url"] for line in log.of("config.url.unserved")] == ["http://127.0.0.1:1"]
 
 

@@ -12,7 +12,7 @@ import click
 
 from coord.cli.command import COMPLETE_VARIABLE, Group
 from coord.cli.stdio import discard, prepare_stdio, show_message
-from coord.printable import Lines
+from coord.printable import Lines, printable
 from coord.tools.errors import SHOWN_MAX, CommandError
 
 _OUT_OF_MEMORY: Final = -1
@@ -132,5 +132,6 @@ def _report(failure: CommandError) -> int:
     if failure.text:
         first, *rest = failure.text.split("\n") if isinstance(failure.text, Lines) else [failure.text]
         for line in (f"Error: {first}", *rest, *filter(None, [failure.hint])):
-            show_message(line[:SHOWN_MAX] + "…" * (len(line) > SHOWN_MAX))
+            shown = printable(line[: SHOWN_MAX + 1])
+            show_message(shown[:SHOWN_MAX] + "…" * (len(shown) > SHOWN_MAX))
     return failure.status
