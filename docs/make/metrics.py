@@ -7,6 +7,7 @@ from typing import Final
 
 from attrs import fields
 
+from coord.observe.etcd_metrics import GRPC_FAMILIES, RENAMED, SAME_NAMES
 from coord.observe.metrics import Metrics
 from coord.observe.process import PROCESS_FIGURES
 
@@ -17,7 +18,8 @@ OPENING: Final = """# Metrics
 *This page is made from `src/coord/observe/metrics.py` by `make docs`.*
 
 Every node serves its metrics as Prometheus text at `/metrics` of its client URLs: `curl http://127.0.0.1:7379/metrics`.
-A metric that etcd has too is called as there, with `coord_` in place of `etcd_`.
+A metric that etcd has too is called as there, with `coord_` in place of `etcd_`. With `--etcd-metrics`, a node also
+exports it under [etcd's name](#names-of-etcd).
 
 - Counters start at 0 with the process.
 - Some names end in `_total` though they are gauges, as in etcd.
@@ -25,10 +27,16 @@ A metric that etcd has too is called as there, with `coord_` in place of `etcd_`
   `histogram_quantile(0.99, rate(coord_disk_wal_fsync_duration_seconds_bucket[5m]))`.
 """
 
+NAMES_OF_ETCD: Final = """## Names of etcd
+
+Besides these, there is `etcd_network_active_peers` with the labels `Local` and `Remote`. `etcd_server_version` and
+`etcd_cluster_version` name the release of etcd whose API is served.
+"""
+
 AREAS: Final = {
     "server": "Member and cluster",
-    "network": "Links to other members",
-    "raft": "Links to other members",
+    "network": "Network",
+    "raft": "Network",
     "disk": "Disk and Raft log",
     "archive": "Archive of the log",
     "mvcc": "Store and watches",
@@ -37,6 +45,7 @@ AREAS: Final = {
     "client": "Clients",
     "loop": "Main loop",
     "log": "Log",
+    "grpc": "Calls of etcd's API",
     "process": "Process",
 }
 """What the first word of a name stands for."""
@@ -53,6 +62,8 @@ def page() -> str:
         for one in fields(Metrics)
         if one.metadata
     ]
+    labels = "grpc_method`, `grpc_service`, `grpc_type"
+    rows += [(name, kind, labels, meaning) for name, (kind, meaning) in GRPC_FAMILIES.items()]
     rows += [(name, kind, "", meaning) for name, (kind, meaning) in PROCESS_FIGURES.items()]
     parts = [OPENING.rstrip()]
     for area, some in groupby(rows, lambda row: AREAS[row[0].removeprefix("coord_").partition("_")[0]]):
@@ -62,4 +73,7 @@ def page() -> str:
             for name, kind, label, meaning in some
         ]
         parts += [f"## {area}", table(head, cells)]
+    names = [(f"`etcd_{name}`", f"`coord_{name}`") for name in SAME_NAMES]
+    names += [(f"`etcd_{name}`", f"`coord_{ours}`, `coord_{name}`") for name, ours in RENAMED.items()]
+    parts += [NAMES_OF_ETCD.rstrip(), table(("with `--etcd-metrics`", "always"), names)]
     return "\n\n".join(parts) + "\n"

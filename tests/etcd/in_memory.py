@@ -11,13 +11,17 @@ import trio
 from h2.events import DataReceived
 from h2.events import Event as H2Event
 
-from coord.etcd.connection import EtcdConnection, JsonConnection
+from coord.etcd.connection import JsonConnection
 from coord.etcd.encoding.json import JsonEncoding
 from coord.etcd.encoding.protobuf import ProtobufEncoding, read, write
+from coord.etcd.http2_connection import Http2Connection
+from coord.etcd.json_paths import is_api
 from coord.etcd.json_server import JsonServer
+from coord.etcd.open_calls import add_grpc_methods
 from coord.limits import MIB
 from coord.node.node import Node
 from coord.observe.metrics import Metrics
+from coord.transport.http import HttpRequest, HttpResponse
 from coord.transport.link import CLOSE_NORMAL, LinkClosed, LinkEnd
 from tests.transport.http2.helpers import Client, prefixed
 
@@ -33,7 +37,9 @@ class Socket:
     def __init__(self) -> None:
         self.closed: LinkClosed | None = None
         self.each_tick: Callable[[], None] = lambda: None
-        self.take: Callable[[list[bytes]], None] = lambda _: None
+        self._handle: Callable[[list[bytes]], None] | None = None
+        self._unread: list[bytes] = []
+        self._raised: Exception | None = None
         self.most_bytes = 0
         self._out = bytearray()
         self._changed = trio.lowlevel.ParkingLot()
@@ -46,6 +52,11 @@ class Socket:
         self._out += b"".join(messages)
         self.most_bytes = max(self.most_bytes, len(self._out))
 
+    def plain(self, request: HttpRequest) -> HttpResponse | None:
+        """Each page names its request."""
+        text = f"{request.headers['host']} {request.path} {request.query}"
+        return None if is_api(request.path) else HttpResponse(200, text.encode())
+
     def count_waiting(self, size_bytes: int) -> None: ...
 
     def read(self) -> bytes:
@@ -53,9 +64,23 @@ class Socket:
         self._changed.unpark_all()
         return data
 
-    async def deliver(self, take: Callable[[list[bytes]], None], pause_bytes: int) -> LinkClosed:
-        self.take = take
+    def take(self, chunks: list[bytes]) -> None:
+        """Pass bytes of the client on. As with a real link, they wait while the connection finishes earlier ones."""
+        self._unread += chunks
+        if self._handle is not None and self._unread:
+            chunks, self._unread = self._unread, []
+            try:
+                self._handle(chunks)
+            except Exception as error:
+                self._handle, self._raised = None, error
+                self._changed.unpark_all()
+
+    async def deliver(self, handle: Callable[[list[bytes]], None], pause_bytes: int) -> LinkClosed:
+        self._handle, self._raised = handle, None
+        self.take([])
         while self.closed is None:
+            if self._raised is not None:
+                raise self._raised
             await self._changed.park()
         return self.closed
 
@@ -78,7 +103,9 @@ class GrpcClient(Client):
         self.socket: Any = Socket()
         self.unread: set[int] = set()
         super().__init__(reads=False)
-        self.connection = EtcdConnection(self.socket, node, self.server, ProtobufEncoding(node), Metrics())
+        self.metrics = Metrics()
+        add_grpc_methods(self.metrics)
+        self.connection = Http2Connection(self.socket, node, self.server, ProtobufEncoding(node), self.metrics)
         self.machine.increment_flow_control_window(2**30)
         trio.lowlevel.spawn_system_task(self.connection.serve)
 
@@ -101,6 +128,12 @@ class GrpcClient(Client):
 
     def open(self, path: str, name: str, *fields: Any, end: bool = False) -> int:
         return self.call(write(name, fields), end=end, **{":path": path})
+
+    def request(self, method: str, target: str, body: bytes = b"", *, end: bool = True, **headers: str) -> int:
+        """Begin a request that is no gRPC call."""
+        stream = self.call(end=False, **{":method": method, ":path": target}, content_type="text/plain", **headers)
+        self.send(stream, body, end)
+        return stream
 
     def watch(self, key: bytes, range_end: bytes = b"", start: int = 0, *, on: int = 0, fragment: bool = False) -> int:
         """Create a watch with `prev_kv`, on a new stream or `on` an open one. Return the stream."""

@@ -207,7 +207,7 @@ def test_expect_100_continue_is_answered(web: Http) -> None:
 
 def test_a_health_check_may_follow_on_the_same_connection(web: Http) -> None:
     answered = exchange(web, request("/v3/lease/leases", b"") + b"GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n")
-    assert answered.endswith(b'{"health": "true", "reason": ""}\n')
+    assert answered.endswith(b'{"health":"true","reason":""}\n')
     assert answered.lower().count(b"connection: close") == 1
 
 

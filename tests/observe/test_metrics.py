@@ -7,6 +7,7 @@ from attrs import fields
 from prometheus_client import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
+from coord.etcd.open_calls import add_grpc_methods
 from coord.observe.metrics import Histogram, Metrics, render
 from coord.observe.process import render_process
 
@@ -66,7 +67,7 @@ def test_counters_are_named_as_such() -> None:
     named_beside_a_gauge = {"client_connections_total"}
     for attribute in fields(Metrics):
         kind = attribute.metadata.get("type")
-        if kind == "counter" and attribute.name != "server_health_failures":
+        if kind == "counter" and not attribute.name.startswith("server_health_"):
             assert attribute.name.endswith("_total"), attribute.name
         if kind == "gauge" and attribute.name.endswith("_total"):
             assert attribute.name in gauges_that_etcd_calls_total | named_beside_a_gauge
@@ -80,10 +81,12 @@ def parsed(text: str) -> list[Metric]:
 
 
 def test_metric_names_and_series_are_unique() -> None:
-    metrics = Metrics()
+    metrics = Metrics(has_etcd_names=True)
+    add_grpc_methods(metrics)
     for attribute in fields(Metrics):
         if attribute.metadata.get("label"):
-            getattr(metrics, attribute.name).update({"a": 1, 'odd "b"\\\n': 2})
+            value = Histogram() if attribute.metadata["type"] == "histogram" else 1
+            getattr(metrics, attribute.name).update({"a": value, 'odd "b"\\\n': value})
     families = parsed(render(metrics) + render_process())
 
     assert len({family.name for family in families}) == len(families)

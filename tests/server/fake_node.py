@@ -31,6 +31,7 @@ class FakeNode:
         self.revision = 1
         self.data: dict[bytes, list[Any]] = {}
         self.failing: dict[str, ApiError] = {}
+        self.alarm_names: set[str] = set()
         self.forgotten: list[Sink] = []
         self.sinks: list[Sink] = []
         self.cancelled: list[Any] = []

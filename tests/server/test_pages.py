@@ -7,7 +7,7 @@ import json
 import pytest
 
 from coord import __version__
-from coord.errors import no_leader, not_for_learner
+from coord.errors import corrupt, no_leader, not_for_learner
 from coord.etcd.status import ETCD_RELEASE
 from coord.observe.log import RecordingLog
 from coord.observe.metrics import Metrics
@@ -129,3 +129,36 @@ def test_metrics(pages: Pages) -> None:
     response = get(pages, "/metrics")
     assert response.content_type == "text/plain; version=0.0.4; charset=utf-8"
     assert b"\ncoord_client_connections_total 5\n" in response.body
+
+
+def test_the_old_health_check_can_ask_about_this_node_alone(pages: Pages) -> None:
+    pages.node.failing["linearizable_read"] = no_leader()  # type: ignore[attr-defined]
+    assert get(pages, "/health?exclude=NOSPACE&serializable=true").body == b'{"health":"true","reason":""}\n'
+    assert get(pages, "/health?serializable=false").status == 503
+    assert (pages.metrics.server_health_success, pages.metrics.server_health_failures) == (1, 1)
+
+
+@pytest.mark.parametrize(
+    ("query", "reason"),
+    [
+        ("", "ALARM CORRUPT"),
+        ("exclude=NOSPACE&serializable=true", "ALARM CORRUPT"),
+        ("exclude=CORRUPT&exclude=", "ALARM NOSPACE"),
+        ("exclude=CORRUPT&exclude=NOSPACE", ""),
+    ],
+)
+def test_the_old_health_check_fails_for_each_alarm_that_is_not_excluded(pages: Pages, query: str, reason: str) -> None:
+    pages.node.alarm_names.update(("NOSPACE", "CORRUPT"))
+    pages.node.failing["data_corruption"] = corrupt("restore it")  # type: ignore[attr-defined]
+    response = get(pages, f"/health?{query}")
+    assert (response.status, json.loads(response.body)["reason"]) == (503 if reason else 200, reason)
+
+
+def test_a_full_store_fails_neither_of_the_new_checks(pages: Pages) -> None:
+    pages.node.alarm_names.add("NOSPACE")
+    assert get(pages, "/livez").status == get(pages, "/readyz?exclude=unknown").status == 200
+
+
+def test_the_check_that_the_path_names_cannot_be_excluded(pages: Pages) -> None:
+    pages.node.failing["linearizable_read"] = no_leader()  # type: ignore[attr-defined]
+    assert get(pages, "/readyz/linearizable_read?exclude=linearizable_read").status == 503

@@ -6,6 +6,7 @@ import errno
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from typing import Any
 
 import pytest
 import trio
@@ -18,6 +19,7 @@ from coord.limits import HANDSHAKE_TIMEOUT_S, HTTP_HEAD_BYTES_MAX
 from coord.transport.http import HttpRequest, HttpResponse, Router
 
 from .helpers import BINARY, cancelled_at, frame, receive_all, run, socket_pair
+from .http2.helpers import Client
 
 KEY = b"dGhlIHNhbXBsZSBub25jZQ=="
 UPGRADE = {
@@ -73,14 +75,14 @@ async def tcp_pair() -> AsyncIterator[tuple[socket.socket, socket.socket]]:
 
 
 async def visit(
-    data: bytes, *, hosts: tuple[str, ...] = ("n1.example",), origins: frozenset[str] = frozenset()
+    data: bytes, *, hosts: tuple[str, ...] = ("n1.example",), origins: frozenset[str] = frozenset(), **options: Any
 ) -> ClientGroup:
     seen = ClientGroup()
 
     def on_refused(peer: str, status: int, reason: str) -> None:
         seen.refused.append((status, reason))
 
-    router = Router("coord.v1", answer, hosts=hosts, origins=origins, on_refused=on_refused)
+    router = Router("coord.v1", answer, hosts=hosts, origins=origins, on_refused=on_refused, **options)
     router.certified_hosts = lambda: ["*.certified.example"]
     async with tcp_pair() as (server, client), trio.open_nursery() as nursery:
 
@@ -212,13 +214,46 @@ def test_allowed_origins_and_any_host() -> None:
     assert one(head(Host=b"whatever.example"), hosts=("*",)).admitted
 
 
-def test_http2_preface_gets_goaway() -> None:
-    seen = one(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00")
+def over_http2(*requests: dict[str, str], **options: object) -> tuple[Client, list[tuple[int, str]]]:
+    """Send requests together to a router that makes no link for them. Return their client, and the refusals."""
+    client = Client(connects=False)
+    for headers in requests:
+        client.call(**{":authority": "localhost"} | headers)
+    seen = one(client.machine.data_to_send(), **options)
+    for event in client.machine.receive_data(seen.reply):
+        client.on_event(event)
+    assert not seen.admitted
+    assert client.goaway == (0, "")
+    return client, seen.refused
 
-    assert seen.reply[3] == 4  # SETTINGS
-    assert seen.reply[9 + 3] == 7  # GOAWAY
-    assert seen.reply[-4:] == b"\x00\x00\x00\x0d"  # HTTP_1_1_REQUIRED
-    assert seen.refused[0][0] == 505
+
+def page(target: str) -> dict[str, str]:
+    return {":method": "GET", ":path": target, "content-type": ""}
+
+
+def test_grpc_at_a_port_without_it_is_sent_elsewhere() -> None:
+    client, refused = over_http2({})
+    assert client.answers[1].status == ("14", "gRPC is not served at this port")
+    assert refused[0][0] == 505
+
+
+def test_http2_without_a_link_gets_one_page() -> None:
+    client, _ = over_http2(page("/metrics?a=b"), page("/metrics"))
+    assert (client.answers[1].data, client.answers[1].is_ended) == (b"GET /metrics a=b ", True)
+    assert client.answers[3].reset_code == 7, "so that the client repeats it"
+
+
+def test_the_host_is_checked_over_http2_too() -> None:
+    client, _ = over_http2(page("/metrics") | {":authority": "evil.example"})
+    assert client.answers[1].headers[":status"] == "403"
+
+
+def test_without_a_certificate_http2_gets_only_health_checks() -> None:
+    options = {"requires_certificate": True, "http2": lambda *_: pytest.fail("a stranger has got a link")}
+    for target, status in (("/readyz", "200"), ("/metrics", "403"), ("/v3/kv/range", "403")):
+        assert over_http2(page(target), **options)[0].answers[1].headers[":status"] == status
+    code, text = over_http2({}, **options)[0].answers[1].status
+    assert (code, "wants a certificate" in text) == ("14", True)
 
 
 def test_plain_request_is_answered_and_closed() -> None:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from coord.limits import HTTP_IDLE_S, SEND_BUFFER_HARD_BYTES
-from coord.transport.http import HttpRequest, HttpResponse
+from coord.transport.http import AnswerPlain, HttpResponse
 from coord.transport.http2.frames import PING, frame
 from coord.transport.link import CLIENT_PING_TIMEOUTS, PingTimeouts
 from coord.transport.socket_stream import SocketStream
@@ -23,17 +23,20 @@ class ByteLink(SocketStream):
     """Carries HTTP/2 over `sock`, which must be non-blocking. A message is the data of one read or one call of `send`.
 
     `each_tick` is called twice a second. `incomplete_bytes` returns the size of the requests that have begun to arrive.
+    `plain` answers the requests that are no calls.
     """
 
-    __slots__ = ("each_tick", "incomplete_bytes")
+    __slots__ = ("each_tick", "incomplete_bytes", "plain")
 
     def __init__(
         self,
         sock: socket.socket,
         received: bytes = b"",
+        plain: AnswerPlain = lambda _: HttpResponse(404, b""),
         protocol: str = "h2",
         ping_timeouts: PingTimeouts = CLIENT_PING_TIMEOUTS,
     ) -> None:
+        self.plain = plain
         self.each_tick: Callable[[], None] = lambda: None
         self.incomplete_bytes: Callable[[], int] = lambda: 0
         super().__init__(sock, protocol, SEND_BUFFER_HARD_BYTES, ping_timeouts)
@@ -64,18 +67,14 @@ class ByteLink(SocketStream):
 class JsonLink(ByteLink):
     """Carries HTTP/1.1. It has no pings, so the kernel checks whether the other side is alive.
 
-    `is_busy` returns True if the client waits for an answer, as a watch does. Then silence is normal. `plain` is for
-    `JsonServer`.
+    `is_busy` returns True if the client waits for an answer, as a watch does. Then silence is normal.
     """
 
-    __slots__ = ("is_busy", "plain")
+    __slots__ = ("is_busy",)
 
-    def __init__(
-        self, sock: socket.socket, received: bytes, plain: Callable[[HttpRequest], HttpResponse | None]
-    ) -> None:
+    def __init__(self, sock: socket.socket, received: bytes, plain: AnswerPlain) -> None:
         self.is_busy: Callable[[], bool] = lambda: False
-        self.plain = plain
-        super().__init__(sock, received, "http/1.1", _NO_PING)
+        super().__init__(sock, received, plain, "http/1.1", _NO_PING)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for name, value in _KEEP_ALIVE.items():
             if hasattr(socket, name):

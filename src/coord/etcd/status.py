@@ -11,8 +11,10 @@ from coord.errors import ApiError, Code, OutcomeUnknown
 ETCD_RELEASE: Final = "3.7.0"
 """The release of etcd whose API is served. Clients use it to choose their requests."""
 OK: Final = 0
+CANCELED: Final = 1
 UNKNOWN: Final = 2
 INVALID_ARGUMENT: Final = 3
+DEADLINE_EXCEEDED: Final = 4
 NOT_FOUND: Final = 5
 RESOURCE_EXHAUSTED: Final = 8
 UNIMPLEMENTED: Final = 12

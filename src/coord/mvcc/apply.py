@@ -335,7 +335,9 @@ class WriteApplier:
     def _txn(self, context: EntryContext, arguments: list[Any]) -> Steps[bytes | TooLarge]:
         if self.cluster.no_space and has_put(arguments):
             raise errors.no_space()
-        transaction = Transaction(self.writer, self.ranges, self.cluster.compacted, self.writer.revision)
+        transaction = Transaction(
+            self.writer, self.ranges, self.cluster.compacted, self.writer.revision, self.applied_by_op
+        )
         return transaction.apply(arguments, context.result_bytes_max)
 
     def _compact(self, context: EntryContext, arguments: list[Any]) -> bytes:

@@ -152,6 +152,10 @@ class NodePort(Protocol):
     def status(self) -> dict[str, Any]:
         """Return the fields of etcd's StatusResponse, for metrics and health checks."""
 
+    @property
+    def alarm_names(self) -> set[str]:
+        """The alarms that are on, of any member."""
+
     def health(self) -> dict[str, ApiError | None]:
         """Return the checks behind /livez and /readyz: name -> None if it passed, else why not."""
 

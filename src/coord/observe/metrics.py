@@ -1,8 +1,7 @@
 """The metrics of a node, and their Prometheus text format (0.0.4).
 
-Names are etcd's with `coord_` for `etcd_`, and mean the same, so that dashboards and alerts carry over. On the hot
-path, counting is `metrics.put_total += 1` and nothing more. Gauges are set at each scrape, by the functions in
-`collectors`.
+`etcd_metrics.py` lists those that etcd has too, so that dashboards and alerts carry over. On the hot path, counting is
+`metrics.put_total += 1` and nothing more. Gauges are set at each scrape, by the functions in `collectors`.
 
 The text is made here, since the usual library would cost an idle node a sixth of its memory.
 """
@@ -14,12 +13,17 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from attrs import Attribute, define, field, fields
+from attrs import define, field, fields
+
+from coord.observe.etcd_metrics import GRPC_CODES, GRPC_FAMILIES, RENAMED, SAME_NAMES
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 DISK_BUCKETS_S: Final = tuple(0.000125 * 2**power for power in range(17))
 """From 125 µs to 8 s: etcd begins at 1 ms, but a sync on today's disks takes a tenth of that."""
+ROUND_TRIP_BUCKETS_S: Final = tuple(0.0001 * 2**power for power in range(16))
+GRPC_BUCKETS_S: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+"""Both are etcd's."""
 
 
 class Histogram:
@@ -36,6 +40,19 @@ class Histogram:
         """Count one observation, in the unit of the metric's name."""
         self.counts[bisect_left(self.bounds, value)] += 1
         self.sum += value
+
+
+@define(eq=False)
+class GrpcMethod:
+    """The counts of one method. `kind` is the label `grpc_type`. Messages are counted only for streams."""
+
+    kind: str = "unary"
+    started: int = 0
+    handled: list[int] = field(factory=lambda: [0] * len(GRPC_CODES))
+    """By status."""
+    received: int = 0
+    sent: int = 0
+    durations: Histogram = field(factory=lambda: Histogram(GRPC_BUCKETS_S))
 
 
 def _describe(kind: str, meaning: str, label: str = "") -> dict[str, str]:
@@ -70,9 +87,11 @@ class Metrics:
         "Batches of writes that wait to be committed and applied. It grows if a disk or the quorum is too slow."
     )
     server_proposals_failed_total: int = _counter(
-        "Writes that this member refused because too many were waiting, or because it was stopping."
+        "Writes that this member refused because too many were waiting or it was stopping, and those that timed out "
+        "or lost their leader."
     )
     server_health_failures: int = _counter("Health checks that failed.")
+    server_health_success: int = _counter("Health checks that passed.")
     server_alarms: dict[str, int] = field(
         factory=dict, metadata=_describe("gauge", "1 for each alarm that is on: NOSPACE or CORRUPT.", "alarm")
     )
@@ -111,6 +130,18 @@ class Metrics:
     network_peer_received_bytes_total: dict[str, int] = field(
         factory=dict, metadata=_describe("counter", "Bytes received from the member with the id in the label.", "From")
     )
+    network_peer_sent_failures_total: dict[str, int] = field(
+        factory=dict,
+        metadata=_describe(
+            "counter", "Messages to the member with the id in the label that found no link, or a full one.", "To"
+        ),
+    )
+    network_peer_round_trip_time_seconds: dict[str, Histogram] = field(
+        factory=dict,
+        metadata=_describe("histogram", "Time until the member with the id in the label answered a ping.", "To"),
+    )
+    network_client_grpc_received_bytes_total: int = _counter("Bytes received from clients of etcd's API.")
+    network_client_grpc_sent_bytes_total: int = _counter("Bytes sent to clients of etcd's API.")
     raft_follower_lag_entries: dict[str, int] = field(
         factory=dict,
         metadata=_describe(
@@ -146,8 +177,8 @@ class Metrics:
     mvcc_current_revision: int = _gauge("Revision of the store on this member.")
     mvcc_compact_revision: int = _gauge("Revision of the last compaction.")
     mvcc_keys_total: int = _gauge("Keys in the store, with deleted ones that are not compacted yet.")
-    mvcc_put_total: int = _counter("Puts applied, without those in transactions.")
-    mvcc_delete_total: int = _counter("Deletes applied, without those in transactions.")
+    mvcc_put_total: int = _counter("Puts applied, with those in transactions.")
+    mvcc_delete_total: int = _counter("Deletes applied, with those in transactions.")
     mvcc_txn_total: int = _counter("Transactions applied. Those that only read are not counted.")
     mvcc_range_total: int = _counter("Reads of keys and ranges served.")
     mvcc_db_compaction_keys_total: int = _counter("Old versions of keys that compaction removed.")
@@ -198,42 +229,93 @@ class Metrics:
         "Lines of the log, those of the audit among them, that nobody read or that did not fit on the disk."
     )
 
+    grpc_methods: dict[str, GrpcMethod] = field(factory=dict)
+    """By path."""
+    etcd_release: str = ""
     has_etcd_names: bool = False
     """True if the metrics that etcd has are exported under its names too."""
     collectors: list[Callable[[], None]] = field(factory=list)
     """Called at each scrape. Each sets the gauges of its owner."""
 
 
+Series = list[tuple[str, Any]]
+"""The labels, as text, and the value of each series of a family."""
+
+
 def render(metrics: Metrics, prefix: str = "coord_") -> str:
     """Run the collectors, and return the text of all metrics."""
     for collect in metrics.collectors:
         collect()
-    lines: list[str] = []
-    for attribute in fields(Metrics):
-        if attribute.metadata:
-            lines += _family(prefix + attribute.name, attribute, getattr(metrics, attribute.name))
-    return "\n".join(lines) + "\n"
+    families = {
+        one.name: (
+            one.metadata["type"],
+            one.metadata["help"],
+            _series(one.metadata["label"], getattr(metrics, one.name)),
+        )
+        for one in fields(Metrics)
+        if one.metadata
+    }
+    renamed = {name: families[ours] for name, ours in RENAMED.items()}
+    exported = {prefix + name: family for name, family in (families | renamed).items()}
+    if metrics.has_etcd_names:
+        of_etcd = {name: families[name] for name in SAME_NAMES} | renamed
+        of_etcd |= {name: ("gauge", *family) for name, family in _with_labels_of_etcd(metrics).items()}
+        exported |= {f"etcd_{name}": family for name, family in of_etcd.items()}
+    exported |= {name: (*GRPC_FAMILIES[name], series) for name, series in _grpc_series(metrics).items()}
+    return "".join([line for name, family in exported.items() for line in _lines(name, *family)])
 
 
-def _family(name: str, attribute: Attribute[Any], value: Any) -> Iterator[str]:
-    kind: str = attribute.metadata["type"]
-    yield f"# HELP {name} {attribute.metadata['help']}"
-    yield f"# TYPE {name} {kind}"
-    if isinstance(value, Histogram):
-        below = 0
-        for bound, count in zip(value.bounds, value.counts, strict=False):
-            below += count
-            yield f'{name}_bucket{{le="{bound:g}"}} {below}'
-        total = sum(value.counts)
-        yield f'{name}_bucket{{le="+Inf"}} {total}'
-        yield f"{name}_sum {value.sum:.9g}"
-        yield f"{name}_count {total}"
-    elif isinstance(value, dict):
-        label = attribute.metadata["label"]
-        for text, count in sorted(value.items()):
-            yield f'{name}{{{label}="{_escape(text)}"}} {count}'
-    else:
-        yield f"{name} {value}"
+def _series(label: str, value: Any) -> Series:
+    if not label:
+        return [("", value)]
+    return [(f'{label}="{_escape(text)}"', one) for text, one in sorted(value.items())]
+
+
+def _with_labels_of_etcd(metrics: Metrics) -> dict[str, tuple[str, Series]]:
+    """Return the gauges whose labels differ from those of coord's own."""
+    release, local = metrics.etcd_release, _escape("".join(metrics.server_id))
+    peers = [(f'Local="{local}",{remote}', one) for remote, one in _series("Remote", metrics.network_active_peers)]
+    meaning = "Always 1; the label is the release of etcd whose API is served."
+    return {
+        "network_active_peers": ("1 if this member is connected to the other one, else 0.", peers),
+        "server_version": (meaning, _series("server_version", {release: 1})),
+        "cluster_version": (meaning, _series("cluster_version", {release.rpartition(".")[0]: 1})),
+    }
+
+
+def _grpc_series(metrics: Metrics) -> dict[str, Series]:
+    """Return the series of `GRPC_FAMILIES`. All zeros are about 2 000 series, so they come only with etcd's names."""
+    families: dict[str, Series] = {name: [] for name in GRPC_FAMILIES}
+    started, handled, received, sent, durations = families.values()
+    for path, method in metrics.grpc_methods.items():
+        _, service, name = path.split("/")
+        labels = f'grpc_method="{name}",grpc_service="{service}",grpc_type="{method.kind}"'
+        started.append((labels, method.started))
+        handled += [
+            (f'grpc_code="{code}",{labels}', count)
+            for code, count in zip(GRPC_CODES, method.handled, strict=True)
+            if count or code == "OK" or metrics.has_etcd_names
+        ]
+        if method.started or metrics.has_etcd_names:
+            is_unary = method.kind == "unary"
+            received.append((labels, method.started if is_unary else method.received))
+            sent.append((labels, sum(method.handled) if is_unary else method.sent))
+            durations.append((labels, method.durations))
+    return families
+
+
+def _lines(name: str, kind: str, meaning: str, series: Series) -> Iterator[str]:
+    yield f"# HELP {name} {meaning}\n# TYPE {name} {kind}\n"
+    for labels, value in series:
+        braces = f"{{{labels}}}" if labels else ""
+        if isinstance(value, Histogram):
+            below, before = 0, f"{labels}," if labels else ""
+            for bound, count in zip((*map("{:g}".format, value.bounds), "+Inf"), value.counts, strict=True):
+                below += count
+                yield f'{name}_bucket{{{before}le="{bound}"}} {below}\n'
+            yield f"{name}_sum{braces} {value.sum:.9g}\n{name}_count{braces} {below}\n"
+        else:
+            yield f"{name}{braces} {value}\n"
 
 
 def _escape(text: str) -> str:

@@ -16,9 +16,11 @@ from coord.config import Url
 from coord.etcd.connection import EtcdConnection, JsonConnection
 from coord.etcd.encoding.json import JsonEncoding
 from coord.etcd.encoding.protobuf import ProtobufEncoding
+from coord.etcd.http2_connection import Http2Connection
 from coord.etcd.json_paths import is_api
 from coord.etcd.json_server import JsonServer
 from coord.etcd.link import ByteLink, JsonLink
+from coord.etcd.open_calls import add_grpc_methods
 from coord.limits import (
     CLOSE_TIMEOUT_S,
     CONNECTIONS_MAX,
@@ -94,6 +96,7 @@ class ClientListener:
         self.budget = BufferBudget(self._on_evicted)
         self._heads = FrameHeads(self.node.member_id)
         self._protobuf = ProtobufEncoding(self.node)
+        add_grpc_methods(self.metrics)
 
     @property
     def connections(self) -> int:
@@ -282,7 +285,7 @@ class ClientListener:
             server = JsonServer(message_bytes_max, link.plain)
             return JsonConnection(link, node, server, JsonEncoding(node), metrics, login)
         if isinstance(link, ByteLink):
-            return EtcdConnection(link, node, Http2Server(message_bytes_max), self._protobuf, metrics, login)
+            return Http2Connection(link, node, Http2Server(message_bytes_max), self._protobuf, metrics, login)
         link.send(
             hello(
                 node.cluster_id,

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from coord import __version__
+from coord.etcd.status import ETCD_RELEASE
 from coord.node.node import Node
 from coord.node.snapshots.backup_schedule import BackupSchedule
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics
 from coord.protocol.ops import Op
-from coord.types import AlarmType, Role
+from coord.types import Role
 
 
 def collect(metrics: Metrics, node: Node, log: Log) -> None:
@@ -17,11 +18,7 @@ def collect(metrics: Metrics, node: Node, log: Log) -> None:
     metrics.server_has_leader = int(raft.leader_id != 0)
     metrics.server_is_leader = int(raft.role is Role.LEADER)
     metrics.server_is_learner = int(raft.role is Role.LEARNER)
-    others = [member for member in node.members() if member != node.member_id]
-    metrics.network_active_peers = {f"{member:x}": int(node.peers.is_linked(member)) for member in others}
-    traffic = node.peers.traffic()
-    metrics.network_peer_sent_bytes_total = {f"{member:x}": sent for member, (sent, _) in traffic.items()}
-    metrics.network_peer_received_bytes_total = {f"{member:x}": received for member, (_, received) in traffic.items()}
+    _collect_peers(metrics, node)
     last_index = raft.log.last_index
     metrics.raft_follower_lag_entries = {
         f"{member:x}": last_index - match for member, (match, _, _) in raft.progress().items()
@@ -30,14 +27,15 @@ def collect(metrics: Metrics, node: Node, log: Log) -> None:
     metrics.server_proposals_committed_total = raft.log.committed
     metrics.server_proposals_applied_total = machine.applied_index
     metrics.server_proposals_pending = node.consensus.pending_count
-    metrics.server_proposals_failed_total = node.consensus.refused
+    metrics.server_proposals_failed_total = node.consensus.refused + node.consensus.waiters.failed
     metrics.server_raft_term = raft.term
     metrics.server_quota_backend_bytes = node.options.quota_bytes or -1
     metrics.server_id = {f"{node.member_id:x}": 1}
     metrics.server_version = {__version__: 1}
+    metrics.etcd_release = ETCD_RELEASE
     metrics.server_auth_enabled = int(machine.auth.is_enabled)
     metrics.log_lines_lost_total = log.lost_lines
-    metrics.server_alarms = {AlarmType(kind).name: 1 for _, kind in machine.alarms}
+    metrics.server_alarms = dict.fromkeys(node.alarm_names, 1)
     wal = node.log_writer.wal.statistics()
     metrics.disk_wal_size_bytes = wal.bytes
     metrics.disk_wal_batches_total = wal.batches
@@ -76,3 +74,14 @@ def _collect_backups(metrics: Metrics, schedule: BackupSchedule) -> None:
     metrics.backup_duration_seconds = round(schedule.last_took_s, 3)
     metrics.backup_missed = int(schedule.is_missed)
     metrics.backup_failures_total = schedule.failures
+
+
+def _collect_peers(metrics: Metrics, node: Node) -> None:
+    others = [member for member in node.members() if member != node.member_id]
+    metrics.network_active_peers = {f"{member:x}": int(node.peers.is_linked(member)) for member in others}
+    traffic = node.peers.traffic()
+    metrics.network_peer_sent_bytes_total = {f"{member:x}": sent for member, (sent, _) in traffic.items()}
+    metrics.network_peer_received_bytes_total = {f"{member:x}": received for member, (_, received) in traffic.items()}
+    dialers = {f"{member:x}": dialer for member, dialer in node.peers.dialers.items()}
+    metrics.network_peer_sent_failures_total = {member: one.dropped_messages for member, one in dialers.items()}
+    metrics.network_peer_round_trip_time_seconds = {member: one.round_trips for member, one in dialers.items()}

@@ -21,6 +21,8 @@ from coord.transport.http import HttpRequest, HttpResponse
 ONLY_GET: Final = HttpResponse(405, b"only GET is served here\n", headers=(("Allow", "GET, HEAD"),))
 _LIVE_CHECKS: Final = frozenset(("serializable_read",))
 """If these fail, the process should be restarted. A missing leader is no reason for that."""
+_NOT_IN_LEGACY: Final = frozenset(("non_learner", "data_corruption"))
+"""For etcd's older check a learner is healthy, though no client should be sent to it. Corruption is an alarm there."""
 _SERVED: Final = b"coord serves /livez /readyz /health /metrics /version, and WebSocket links at /\n"
 
 
@@ -60,26 +62,36 @@ class Pages:
             return HttpResponse(200, (render(self.metrics) + render_process()).encode(), CONTENT_TYPE)
         if request.path == "/version":
             return version_page(self.node.cluster_version)
-        return self._legacy_health() if request.path == "/health" else HttpResponse(404, _SERVED)
+        return self._legacy_health(request.query) if request.path == "/health" else HttpResponse(404, _SERVED)
 
-    def _legacy_health(self) -> HttpResponse:
-        """Answer as etcd's /health does: one word, and the reason."""
-        checks = self.node.health()
-        # etcd's older check leaves this one out: a learner is healthy, though no client should be sent to it.
-        del checks["non_learner"]
-        failed = {check: error for check, error in checks.items() if error is not None}
-        if failed:
-            self.metrics.server_health_failures += 1
-            for check, error in failed.items():
-                self.log("http.check.failed", check=check, reason=error.text)
-        reason = "; ".join(error.text for error in failed.values())
-        page = {"health": "false" if failed else "true", "reason": reason}
-        return HttpResponse(503 if failed else 200, json.dumps(page).encode() + b"\n", "application/json")
+    def _legacy_health(self, query: str) -> HttpResponse:
+        """Answer as etcd's /health does: one word, and the reason.
+
+        `?exclude=` leaves an alarm out. With `?serializable=true`, the node needs no other member.
+        """
+        options = parse_qs(query)
+        alarms = sorted(self.node.alarm_names.difference(options.get("exclude", ())))
+        failed = {"alarms": f"ALARM {alarms[0]}"} if alarms else {}
+        is_local = options.get("serializable", [""])[0] == "true"
+        for check, error in self.node.health().items():
+            if error is not None and check not in _NOT_IN_LEGACY and (check in _LIVE_CHECKS or not is_local):
+                failed[check] = error.text
+        for check, reason in failed.items():
+            self.log("http.check.failed", check=check, reason=reason)
+        self._count(has_passed=not failed)
+        page = {"health": "false" if failed else "true", "reason": "; ".join(failed.values())}
+        # Scripts for etcd search the text for `"health":"true"`.
+        text = json.dumps(page, separators=(",", ":"))
+        return HttpResponse(503 if failed else 200, text.encode() + b"\n", "application/json")
+
+    def _count(self, *, has_passed: bool) -> None:
+        self.metrics.server_health_success += has_passed
+        self.metrics.server_health_failures += not has_passed
 
     def _health(self, root: str, name: str, query: str) -> HttpResponse:
         """Answer all checks, or the one that the path names.
 
-        `?verbose` lists them, `?exclude=` leaves one out.
+        `?verbose` lists them, `?exclude=` leaves one out. As in etcd, it cannot leave out the one that the path names.
         """
         checks = self.node.health()
         if root == "livez":
@@ -89,12 +101,13 @@ class Pages:
                 return HttpResponse(404, f"no such check: {name}; there are {', '.join(checks)}\n".encode())
             checks = {name: checks[name]}
         options = parse_qs(query, keep_blank_values=True)
-        excluded = frozenset(options.get("exclude", ()))
+        excluded = frozenset(() if name else options.get("exclude", ()))
         lines = [self._line(check, error, excluded) for check, error in checks.items()]
         if root == "readyz" and not name:
             lines.append(f"[+]auth is {'on' if self.node.is_auth_on else 'off'}\n")
-        if any(error is not None and check not in excluded for check, error in checks.items()):
-            self.metrics.server_health_failures += 1
+        has_passed = all(error is None or check in excluded for check, error in checks.items())
+        self._count(has_passed=has_passed)
+        if not has_passed:
             return HttpResponse(503, "".join(lines).encode())
         return HttpResponse(200, ("".join(lines) if "verbose" in options else "").encode() + b"ok\n")
 

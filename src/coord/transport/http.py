@@ -24,16 +24,16 @@ from websockets.utils import accept_key
 
 from coord.config.addresses import is_certified
 from coord.limits import CLOSE_TIMEOUT_S, FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT_S, HTTP_HEAD_BYTES_MAX
+from coord.transport.http2.events import Called, Ended, Requested
+from coord.transport.http2.server import Http2Server
 from coord.transport.link import CLIENT_PING_TIMEOUTS, Link, PingTimeouts
 from coord.transport.tcp import HeadTooLargeError, peer_name, read_head, write_all
 from coord.transport.tls.socket import TlsSocket, secure
 from coord.transport.websocket.link import WebSocketLink
 
 _HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\n"
-_HTTP2_REFUSAL: Final = (
-    b"\x00\x00\x00\x04\x00\x00\x00\x00\x00"  # SETTINGS, empty: a server must send this first
-    b"\x00\x00\x08\x07\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x0d"  # GOAWAY, HTTP_1_1_REQUIRED
-)
+_UNAVAILABLE: Final = 14
+_READ_BYTES: Final = 4096
 _NO_METHOD: Final = tuple(bytes((byte,)) for byte in range(256) if not chr(byte).isalpha() or byte > 127)
 """No method begins with these bytes. So TLS (0x16) and other wrong protocols are refused at once, not after a
 timeout."""
@@ -62,12 +62,16 @@ class HttpRequest:
 
 @frozen
 class HttpResponse:
-    """The answer to a request. The connection is closed after it."""
+    """The answer to a request. Over HTTP/1.1, the connection is closed after it."""
 
     status: int
     body: bytes
     content_type: str = "text/plain; charset=utf-8"
     headers: tuple[tuple[str, str], ...] = ()
+
+
+AnswerPlain = Callable[[HttpRequest], HttpResponse | None]
+"""Answers a request on a link, or returns None if it is a call of the API."""
 
 
 class RefusedError(Exception):
@@ -149,13 +153,10 @@ class Router:
     ping_timeouts: PingTimeouts = CLIENT_PING_TIMEOUTS
     on_refused: Callable[[str, int, str], None] = _ignore
     on_answered: Callable[[str, str, int], None] = _ignore
-    http2: Callable[[socket.socket, bytes], Link] | None = None
-    """Makes a link from a socket with HTTP/2 and the bytes received so far. Without it, HTTP/2 is refused."""
-    api: Callable[[socket.socket, bytes, Callable[[HttpRequest], HttpResponse | None]], Link] | None = None
-    """Makes a link from a socket with calls over HTTP/1.1, like `http2`.
-
-    Its last argument answers later requests on the connection, and returns None for those that are calls too.
-    """
+    http2: Callable[[socket.socket, bytes, AnswerPlain], Link] | None = None
+    """Makes a link from a socket with HTTP/2 and the bytes received so far. Without it, HTTP/2 gets only pages."""
+    api: Callable[[socket.socket, bytes, AnswerPlain], Link] | None = None
+    """Makes a link from a socket with calls over HTTP/1.1, like `http2`."""
     is_api: Callable[[str], bool] = lambda _: False
     """Returns True for the path of such a call."""
     tls: Callable[[], ssl.SSLContext] | None = None
@@ -207,23 +208,15 @@ class Router:
                 return None
             if not self.allows_plain and not isinstance(sock, TlsSocket):
                 raise RefusedError(400, "this port takes only TLS: use https://")
-            if head == _HTTP2_PREFACE:
-                self._check_certificate(sock)
-            if head == _HTTP2_PREFACE and self.http2 is not None:
-                return self.http2(sock, head + received)
-            if head == _HTTP2_PREFACE:
-                self.on_refused(peer_name(sock), 505, "HTTP/2 is not spoken here")
-                await _send_and_close(sock, _HTTP2_REFUSAL)
-                return None
+            if head == _HTTP2_PREFACE or (isinstance(sock, TlsSocket) and sock.has_chosen_http2):
+                return await self._route_http2(sock, head + received)
             request = _parse(head)
-            self._check_host_and_origin(request, sock)
-            if not request.path.startswith(_HEALTH):
-                self._check_certificate(sock)
+            self._check_request(request, sock)
             if self.api is not None and self.is_api(request.path):
                 if why := self.why_full():
                     raise RefusedError(503, why)
                 return self.api(sock, head + received, partial(self._answer_later, sock))
-            if _is_upgrade(request):
+            if is_upgrade(request):
                 self._check_upgrade(request)
                 if why := self.why_full():
                     raise RefusedError(503, why)
@@ -237,26 +230,52 @@ class Router:
             await self._refuse(sock, head, error)
         return None
 
+    async def _route_http2(self, sock: socket.socket, received: bytes) -> Link | None:
+        """Make a link. A client that gets none may still ask for one page, as over HTTP/1.1."""
+        try:
+            self._check_certificate(sock)
+            if self.http2 is None:
+                raise RefusedError(505, "; ".join(filter(None, ("gRPC is not served at this port", self.hint))))
+        except RefusedError as error:
+            await self._answer_one_stream(sock, received, error)
+            return None
+        return self.http2(sock, received, partial(self._answer_later, sock))
+
+    async def _answer_one_stream(self, sock: socket.socket, received: bytes, refusal: RefusedError) -> None:
+        server, is_answered = Http2Server(message_bytes_max=0, streams_max=1), False
+        while received:
+            for event in server.receive(received):
+                if type(event) is Requested and server.is_open(event.stream):
+                    respond_on(server, event, self._answer_later(sock, request_of_stream(event)) or refusal.response)
+                elif type(event) is Called:
+                    self.on_refused(peer_name(sock), refusal.response.status, str(refusal))
+                    server.finish(event.stream, _UNAVAILABLE, str(refusal))
+                is_answered |= type(event) in (Requested, Called, Ended)
+            if is_answered:
+                server.go_away("")
+            data = b"".join(iter(lambda: b"".join(server.data_to_send()), b""))
+            if is_answered and not server.open_count:
+                await _send_and_close(sock, data)
+                return
+            await write_all(sock, data)
+            received = await _read_some(sock)
+
     def _upgrade(self, sock: socket.socket, key: str, received: bytes) -> Link:
         """Accept a WebSocket. A library would parse the request again, which is a third of the cost of a new client."""
-        answer = (
-            "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-            f"Sec-WebSocket-Accept: {accept_key(key)}\r\nSec-WebSocket-Protocol: {self.subprotocol}\r\n\r\n"
-        )
         return WebSocketLink(
             sock,
             is_client=False,
             subprotocol=self.subprotocol,
-            answer=answer.encode(),
+            answer=handshake_answer(key, self.subprotocol),
             received=received,
             max_message_bytes=self.max_message_bytes,
             ping_timeouts=self.ping_timeouts,
         )
 
     def _answer_later(self, sock: socket.socket, request: HttpRequest) -> HttpResponse | None:
-        """Answer a later request on a connection that is a link. Return None if the request is a call."""
+        """Answer a request that is not the first head of HTTP/1.1. Return None if it is a call."""
         try:
-            self._check_host_and_origin(request, sock)
+            self._check_request(request, sock)
         except RefusedError as error:
             self.on_refused(peer_name(sock), error.response.status, str(error))
             return error.response
@@ -269,6 +288,11 @@ class Router:
     async def _refuse(self, sock: socket.socket, head: bytes, error: RefusedError) -> None:
         self.on_refused(peer_name(sock), error.response.status, str(error))
         await _send_and_close(sock, _encode(error.response, head))
+
+    def _check_request(self, request: HttpRequest, sock: socket.socket) -> None:
+        self._check_host_and_origin(request, sock)
+        if not request.path.startswith(_HEALTH):
+            self._check_certificate(sock)
 
     def _check_certificate(self, sock: socket.socket) -> None:
         if isinstance(sock, TlsSocket) and (names := sock.names()) is not None:
@@ -297,17 +321,32 @@ class Router:
         headers = request.headers
         if request.path != "/":
             raise RefusedError(404, "links are opened at path /")
-        if request.method != "GET" or "transfer-encoding" in headers or headers.get("content-length", "0") != "0":
-            raise RefusedError(400, "a WebSocket handshake is a GET without a body")
-        if headers.get("sec-websocket-version") != "13":
-            text = "WebSocket version 13 is spoken here"
-            raise RefusedError(426, text, ("Upgrade", "websocket"), ("Sec-WebSocket-Version", "13"))
+        check_handshake(request)
         if self.subprotocol not in _tokens(headers.get("sec-websocket-protocol", "")):
             text = f"ask for WebSocket subprotocol {self.subprotocol} (header Sec-WebSocket-Protocol)"
             raise RefusedError(400, f"{text}; {self.hint}" if self.hint else text)
-        values = [headers.get(f"sec-websocket-{name}", "") for name in ("key", "protocol", "extensions")]
-        if "sec-websocket-key" not in headers or not "".join(values).isascii():
-            raise RefusedError(400, "not a WebSocket handshake: it needs a Sec-WebSocket-Key, and headers in ASCII")
+
+
+def check_handshake(request: HttpRequest) -> None:
+    """Raise `RefusedError` unless a request for a WebSocket is a valid handshake."""
+    headers = request.headers
+    if request.method != "GET" or "transfer-encoding" in headers or headers.get("content-length", "0") != "0":
+        raise RefusedError(400, "a WebSocket handshake is a GET without a body")
+    if headers.get("sec-websocket-version") != "13":
+        text = "WebSocket version 13 is spoken here"
+        raise RefusedError(426, text, ("Upgrade", "websocket"), ("Sec-WebSocket-Version", "13"))
+    values = [headers.get(f"sec-websocket-{name}", "") for name in ("key", "protocol", "extensions")]
+    if "sec-websocket-key" not in headers or not "".join(values).isascii():
+        raise RefusedError(400, "not a WebSocket handshake: it needs a Sec-WebSocket-Key, and headers in ASCII")
+
+
+def handshake_answer(key: str, subprotocol: str) -> bytes:
+    """Return the answer that opens a WebSocket. `subprotocol` may be empty."""
+    chosen = f"Sec-WebSocket-Protocol: {subprotocol}\r\n" if subprotocol else ""
+    return (
+        "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+        f"Sec-WebSocket-Accept: {accept_key(key)}\r\n{chosen}\r\n"
+    ).encode()
 
 
 def _parse(head: bytes) -> HttpRequest:
@@ -350,10 +389,19 @@ def request_of(event: h11.Request) -> HttpRequest:
         headers["host"], target = absolute[1], absolute[2]
         if not absolute[1] or "@" in absolute[1]:
             raise RefusedError(400, "the target of the request names no host, or a user")
-    path, _, query = target.partition("?")
     if event.http_version == b"1.0":
         headers.pop("upgrade", None)  # RFC 9110 §7.8
-    return HttpRequest(event.method.decode("ascii"), _ENCODED.sub(_decode_unreserved, path) or "/", query, headers)
+    return _request(event.method.decode("ascii"), target, headers)
+
+
+def request_of_stream(event: Requested) -> HttpRequest:
+    """Convert a request of HTTP/2."""
+    return _request(event.method, event.target, dict(event.headers))
+
+
+def _request(method: str, target: str, headers: dict[str, str]) -> HttpRequest:
+    path, _, query = target.partition("?")
+    return HttpRequest(method, _ENCODED.sub(_decode_unreserved, path) or "/", query, headers)
 
 
 def _decode_unreserved(encoded: re.Match[str]) -> str:
@@ -366,13 +414,34 @@ def _tokens(value: str) -> list[str]:
     return [token.strip() for token in value.split(",")]
 
 
-def _is_upgrade(request: HttpRequest) -> bool:
+def is_upgrade(request: HttpRequest) -> bool:
     """Return True if the request asks for a WebSocket.
 
     `Connection` must name `Upgrade`, or it was meant for a proxy.
     """
     upgrade, connection = (_tokens(request.headers.get(name, "").lower()) for name in ("upgrade", "connection"))
     return "websocket" in upgrade and "upgrade" in connection
+
+
+def _headers_of(response: HttpResponse, *more: tuple[str, str]) -> list[tuple[str, str]]:
+    return [
+        ("Date", formatdate(usegmt=True)),
+        ("Content-Type", response.content_type),
+        ("Content-Length", str(len(response.body))),
+        *more,
+        ("X-Content-Type-Options", "nosniff"),
+        *response.headers,
+    ]
+
+
+def respond_on(server: Http2Server, request: Requested, response: HttpResponse) -> None:
+    """Answer a request of HTTP/2, which has no header `Upgrade`."""
+    server.begin_response(
+        request.stream, response.status, (one for one in _headers_of(response) if one[0] != "Upgrade")
+    )
+    if request.method != "HEAD":
+        server.send_part(request.stream, response.body)
+    server.end_response(request.stream)
 
 
 def _encode(response: HttpResponse, head: bytes) -> bytes:
@@ -382,14 +451,10 @@ def _encode(response: HttpResponse, head: bytes) -> bytes:
     closed, it would take the node for dead.
     """
     is_upgrade_named = any(name == "Upgrade" for name, _ in response.headers)
+    connection = "Connection", "close, upgrade" if is_upgrade_named else "close"
     lines = [
         f"HTTP/1.1 {response.status} {HTTPStatus(response.status).phrase}",
-        f"Date: {formatdate(usegmt=True)}",
-        f"Content-Type: {response.content_type}",
-        f"Content-Length: {len(response.body)}",
-        "Connection: close" + (", upgrade" if is_upgrade_named else ""),
-        "X-Content-Type-Options: nosniff",
-        *(f"{name}: {value}" for name, value in response.headers),
+        *(f"{name}: {value}" for name, value in _headers_of(response, connection)),
     ]
     has_body = not head.startswith(b"HEAD ")
     return "\r\n".join((*lines, "", "")).encode("latin-1") + (response.body if has_body else b"")
@@ -401,10 +466,13 @@ async def _send_and_close(sock: socket.socket, data: bytes) -> None:
     # The other side may have hung up already. That is no second reason for a refusal.
     with suppress(OSError), trio.move_on_after(CLOSE_TIMEOUT_S):
         sock.shutdown(socket.SHUT_WR)
-        while True:
-            await trio.lowlevel.wait_readable(sock)
-            try:
-                if not sock.recv(4096):
-                    return
-            except BlockingIOError:
-                continue
+        while await _read_some(sock):
+            pass
+
+
+async def _read_some(sock: socket.socket) -> bytes:
+    """Return the next bytes, or none at the end of the stream."""
+    while True:
+        await trio.lowlevel.wait_readable(sock)
+        with suppress(BlockingIOError):
+            return sock.recv(_READ_BYTES)

@@ -142,6 +142,9 @@ class Link(ABC):
     def count_waiting(self, size_bytes: int) -> None:  # noqa: B027  # only links over sockets are counted
         """Report to the budget that the protocol above the link holds back `size_bytes` of output."""
 
+    def measure_round_trips(self, observe: Callable[[float], None]) -> None:  # noqa: B027  # only WebSockets do
+        """Ping the other side every few seconds, and pass the seconds until each answer to `observe`."""
+
     @abstractmethod
     def send(self, message: bytes) -> None:
         """Send a message without waiting.

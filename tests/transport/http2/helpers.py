@@ -52,7 +52,7 @@ class Answer:
 class Client:
     """A client and its server. `exchange` carries bytes between them until both are silent."""
 
-    def __init__(self, server: Http2Server | None = None, reads: bool = True) -> None:
+    def __init__(self, server: Http2Server | None = None, reads: bool = True, connects: bool = True) -> None:
         self.server = server or Http2Server()
         self.machine = H2Connection(H2Configuration(header_encoding="utf-8"))
         self.machine.initiate_connection()
@@ -62,7 +62,8 @@ class Client:
         """Whether the client acknowledges what it receives, so that the server may send more."""
         self.goaway: tuple[int, str] | None = None
         self.pongs = 0
-        self.exchange()
+        if connects:
+            self.exchange()
 
     def call(self, *messages: bytes, end: bool = True, **headers: str) -> int:
         """Begin a call. Underscores in header names stand for hyphens."""

@@ -16,6 +16,7 @@ from coord.limits import (
     SEND_BUFFER_HARD_BYTES,
 )
 from coord.transport.http2 import Called, Cancelled, Ended, HalfClosed, Http2Server, Message
+from coord.transport.http2.events import Body
 from coord.transport.http2.frames import (
     CONTINUATION,
     DATA,
@@ -44,12 +45,12 @@ def test_message_that_is_too_large_ends_its_stream_alone_and_at_once() -> None:
     assert client.exchange() == [Message(other, bytes(2_097_152)), HalfClosed(other)]
 
 
-def test_compressed_messages_are_refused_as_etcd_refuses_them() -> None:
+def test_other_compressions_than_gzip_are_refused_as_etcd_refuses_them() -> None:
     client = Client()
-    announced, unannounced = client.call(b"", grpc_encoding="gzip"), client.call(end=False, grpc_encoding="identity")
+    announced, unannounced = client.call(b"", grpc_encoding="snappy"), client.call(end=False, grpc_encoding="identity")
     client.send(unannounced, b"\1" + prefixed(b"")[1:])
     assert [type(event) for event in client.exchange()] == [Called, Cancelled]
-    text = 'grpc: Decompressor is not installed for grpc-encoding "gzip"'
+    text = 'grpc: Decompressor is not installed for grpc-encoding "snappy"'
     assert client.answers[announced].status == ("12", text)
     text = "grpc: compressed flag set with identity or empty encoding"
     assert client.answers[unannounced].status == ("13", text)
@@ -58,8 +59,7 @@ def test_compressed_messages_are_refused_as_etcd_refuses_them() -> None:
 @pytest.mark.parametrize(
     ("headers", "http_status", "status"),
     [
-        ({"content-type": "application/json"}, "415", "3"),
-        ({"content-type": "application/grpcweb"}, "415", "3"),
+        ({"content-type": "application/json", "cookie": "x" * 9_000}, "431", "8"),
         ({":method": "GET"}, "405", "13"),
         ({"grpc-timeout": "123456789S"}, "400", "13"),
         ({"grpc-timeout": "5s"}, "400", "13"),
@@ -91,6 +91,8 @@ def test_answer_has_the_content_type_of_the_call(content_type: str) -> None:
 
 MALFORMED = {
     "connection": [("connection", "close")],
+    "te": [("te", "trailers, deflate")],
+    "line break": [("token", "a\r\nb")],
     "upper case": [("Token", "x")],
     "pseudo-header behind others": [(":authority", "again")],
 }
@@ -244,6 +246,8 @@ BROKEN = {
     "data of a stream that was never opened": frame(DATA, 0, 5, b""),
     "data of no stream": frame(DATA, 0, 0, b""),
     "cancelling what was never opened": reset(7, 8),
+    "stream below the last": call_frame(3) + call_frame(1),
+    "stream that depends on itself": frame(PRIORITY, 0, 1, b"\0\0\0\1\0"),
     "even stream": call_frame(2),
     "call on no stream": call_frame(0),
     "continuation of nothing": frame(CONTINUATION, 4, 1, b""),
@@ -284,6 +288,7 @@ def test_broken_frames_end_the_connection_with_a_reason(data: bytes) -> None:
 WRONG_ON_ONE_STREAM = {
     "data behind the end": (frame(DATA, 0, 1, b""), 5),
     "trailers behind the end": (call_frame(1, 5), 5),
+    "trailers with pseudo-headers": (call_frame(3, 5), 1),
     "second headers that are no trailers": (call_frame(3, 4), 1),
     "window of nothing": (frame(8, 0, 1, bytes(4)), 1),
     "window larger than can be": (frame(8, 0, 1, b"\x7f\xff\xff\xff"), 3),
@@ -306,3 +311,28 @@ def test_message_that_is_cut_by_the_end_of_its_stream_is_refused() -> None:
     client.send(stream, prefixed(b"whole") + prefixed(b"cut")[:-1], end=True)
     assert client.exchange()[1:] == [Message(stream, b"whole"), Cancelled(stream)]
     assert client.answers[stream].status == ("13", "the last message is cut")
+
+
+@pytest.mark.parametrize("late", [frame(DATA, 0, 1, b"x"), call_frame(1, 5, b"")], ids=["data", "trailers"])
+def test_a_client_learns_that_its_stream_is_closed(late: bytes) -> None:
+    server = greeted(Http2Server())
+    server.receive(call_frame(1, 5))
+    server.finish(1)
+    server.data_to_send()
+    assert server.receive(late) == []
+    assert server.data_to_send() == [reset(1, 5)]
+
+
+def test_headers_that_depend_on_their_own_stream_reset_it() -> None:
+    server = greeted(Http2Server())
+    assert server.receive(call_frame(1, 0x25, b"\0\0\0\1\0" + CALL)) == []
+    assert server.data_to_send() == [reset(1, 1)]
+
+
+@pytest.mark.parametrize("length", ["1", "3", "two"])
+def test_a_body_must_have_the_announced_length(length: str) -> None:
+    server = greeted(Http2Server())
+    block = literal({":method": "POST", ":scheme": "http", ":path": "/", "content-length": length}.items())
+    events = server.receive(call_frame(1, 4, block) + frame(DATA, 1, 1, b"ab"))
+    assert not [event for event in events if isinstance(event, Body) and event.is_last]
+    assert server.data_to_send()[0].startswith(reset(1, 1))

@@ -16,6 +16,8 @@ from coord.transport.http2.frames import (
     RST_STREAM,
     frame,
 )
+from coord.transport.http2.output import LATE_FRAME_BYTES
+from coord.transport.http2.server import BANDWIDTH_PING
 from tests.transport.http2.helpers import CALL, HEADERS_OF_CALL, Client, call_frame, greeted, prefixed
 
 
@@ -107,7 +109,9 @@ def test_an_answer_before_the_end_of_the_request_stops_the_client() -> None:
     answer = client.answers[stream]
     assert (answer.status, answer.is_ended, answer.reset_code) == (("14", "etcdserver: no leader"), True, 0)
     # Frames that the client sent before it knew are no error.
-    late = frame(DATA, 0, stream, prefixed(b"late")) + call_frame(stream, 5) + frame(RST_STREAM, 0, stream, bytes(4))
+    late = (
+        frame(DATA, 0, stream, prefixed(b"late")) + call_frame(stream, 5, b"") + frame(RST_STREAM, 0, stream, bytes(4))
+    )
     assert client.server.receive(late) == []
 
 
@@ -228,12 +232,53 @@ def test_frames_with_padding_priority_and_continuation_are_read() -> None:
     called, message = server.receive(data)
     assert isinstance(called, Called)
     assert (called.path, message) == ("/etcdserverpb.KV/Put", Message(1, b"one"))
-    assert server.receive(call_frame(1, 5)) == [HalfClosed(1)]  # its trailers
+    assert server.receive(call_frame(1, 5, b"")) == [HalfClosed(1)]  # its trailers
 
 
 def test_ping_is_answered() -> None:
     client = Client()
     client.machine.ping(b"12345678")
+    client.exchange()
+    assert client.pongs == 1
+
+
+def after_a_bandwidth_ping() -> tuple[Client, int]:
+    client = Client()
+    stream = client.call(b"", end=False)
+    client.machine.ping(BANDWIDTH_PING)
+    client.exchange()
+    client.server.send(stream, b"small")
+    client.exchange()
+    assert client.pongs == 0
+    return client, stream
+
+
+def test_a_bandwidth_ping_is_answered_with_a_large_transfer() -> None:
+    client, stream = after_a_bandwidth_ping()
+    client.server.send(stream, bytes(LATE_FRAME_BYTES))
+    client.exchange()
+    assert client.pongs == 1
+
+
+def test_a_bandwidth_ping_is_answered_with_the_first_output_after_a_tick() -> None:
+    client, stream = after_a_bandwidth_ping()
+    assert not client.server.tick()
+    client.server.send(stream, b"small")
+    [chunk] = client.server.data_to_send()
+    assert chunk.endswith(BANDWIDTH_PING)
+    assert not client.server.tick()
+
+
+def test_a_bandwidth_ping_is_answered_alone_at_the_second_tick() -> None:
+    client, _ = after_a_bandwidth_ping()
+    assert [client.server.tick(), client.server.tick()] == [False, True]
+    client.exchange()
+    assert (client.pongs, client.server.tick()) == (1, False)
+
+
+def test_no_bandwidth_ping_is_lost_behind_another() -> None:
+    client, _ = after_a_bandwidth_ping()
+    client.machine.ping(BANDWIDTH_PING)
     client.exchange()
     assert client.pongs == 1
 

@@ -54,7 +54,8 @@ WHOLE = serve([CONVERSATION])
 
 def test_the_sample_conversation_has_the_expected_events() -> None:
     events, _ = WHOLE
-    assert {type(event).__name__ for event in events} == {"Called", "Message", "HalfClosed", "Cancelled"}
+    kinds = {type(event).__name__ for event in events}
+    assert kinds == {"Called", "Message", "HalfClosed", "Cancelled", "Requested", "Body"}
     assert len([event for event in events if isinstance(event, Called)]) == 4
 
 

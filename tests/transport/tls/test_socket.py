@@ -246,3 +246,14 @@ def test_invalid_files_are_retried_though_they_stay_the_same(
     made, now = contexts[1], 20.0
     assert renewed.context() is contexts[1]
     assert (errors, renewed.error) == (["Permission denied"], "")
+
+
+@pytest.mark.parametrize(("offered", "is_http2"), [(["http/1.1", "h2"], True), (["http/1.1"], False)])
+def test_http2_is_chosen_whenever_it_is_offered(
+    contexts: tuple[ssl.SSLContext, ssl.SSLContext], offered: list[str], is_http2: bool
+) -> None:
+    async def scenario(server: TlsSocket, client: TlsSocket) -> None:
+        assert server.has_chosen_http2 == client.has_chosen_http2 == is_http2
+
+    contexts[1].set_alpn_protocols(offered)
+    between(contexts, scenario)

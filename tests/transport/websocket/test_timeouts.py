@@ -197,3 +197,27 @@ def test_a_closed_link_is_freed_even_if_its_owner_does_not_free_it() -> None:
         raw.close()
 
     run(main, clock)
+
+
+def test_round_trips_are_measured_one_at_a_time() -> None:
+    clock = MockClock()
+
+    async def main() -> None:
+        link, raw = server_and_raw()
+        times: list[float] = []
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(link.deliver, list)
+            link.measure_round_trips(times.append)
+            for count in range(3):
+                ping = raw.recv(100)
+                assert (ping[0], len(ping)) == (0x80 | PING, 2 + ping[1])
+                raw.send(frame(PONG, b"to another ping"))
+                await pass_time(clock, 0.5)
+                assert len(times) == count
+                raw.send(frame(PONG, ping[2:]))
+                await pass_time(clock, 4.5)
+            assert len(times) == 3
+            link.abort()
+        raw.close()
+
+    run(main, clock)

@@ -23,6 +23,7 @@ from coord.limits import (
 )
 from coord.node.identity.hello_check import ROLLBACK_CODES
 from coord.node.ports import DialerOwner
+from coord.observe.metrics import ROUND_TRIP_BUCKETS_S, Histogram
 from coord.protocol.peer.frames import encode_frame
 from coord.protocol.peer.hello import Purpose, Refusal, RefusalCode
 from coord.protocol.peer.messages import Append, Call, PeerMessage, Propose
@@ -95,6 +96,8 @@ class Dialer:
     """Why the last dial was refused, if it was."""
     sent_bytes: int = 0
     """Frames of messages, over all links to this member."""
+    dropped_messages: int = 0
+    round_trips: Histogram = field(factory=lambda: Histogram(ROUND_TRIP_BUCKETS_S))
     scope: trio.CancelScope = field(factory=trio.CancelScope)
     _outbox: list[PeerMessage] = field(factory=list)
     _wake: trio.Event = field(factory=trio.Event)
@@ -109,6 +112,8 @@ class Dialer:
         """Send `message` with the next `flush`, or drop it if there is no link."""
         if self.link is not None:
             self._outbox.append(message)
+        else:
+            self.dropped_messages += 1
 
     def flush(self) -> None:
         """Send what was posted. Nothing waits for capacity in the link."""
@@ -121,6 +126,7 @@ class Dialer:
             kept: list[PeerMessage] = [message for message in messages if not isinstance(message, Append)]
             dropped = len(messages) - len(kept)
             if dropped:
+                self.dropped_messages += dropped
                 self._owner.log(
                     "peer.link.congested",
                     member=self.member,
@@ -190,6 +196,7 @@ class Dialer:
         opened_at = self._owner.clock()
         try:
             self.link, self.incarnation, self.boot = link, welcome.incarnation, welcome.boot
+            link.measure_round_trips(self.round_trips.observe)
             self._failures = Failures()
             self._is_gone, self.refused_with = False, None
             self._owner.log("peer.link.opened", member=self.member, name=self.name, url=url, boot=welcome.boot)

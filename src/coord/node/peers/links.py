@@ -192,6 +192,11 @@ class Peers:
         """Return the members to which there is no link."""
         return [member for member, dialer in self._dialers.items() if dialer.link is None]
 
+    @property
+    def dialers(self) -> Mapping[int, Dialer]:
+        """By member. They count what happens on their links."""
+        return self._dialers
+
     def traffic(self) -> dict[int, tuple[int, int]]:
         """Return how many bytes of messages were sent to each other member, and received."""
         return {member: (dialer.sent_bytes, self._received_bytes[member]) for member, dialer in self._dialers.items()}

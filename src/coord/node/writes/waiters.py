@@ -123,6 +123,8 @@ class Waiters:
     sent_load: Load = field(factory=Load)
     applying: Proposal | None = None
     """The one that is half applied. Its outcome is certain, so its clients get that even after their deadline."""
+    failed: int = 0
+    """How many writes were answered without an outcome."""
 
     def __iter__(self) -> Iterator[Proposal]:
         yield from self.placed.values()
@@ -226,6 +228,7 @@ class Waiters:
             return
         due = [one for one, deadline in waiter.ids if one != ANSWERED and (now is None or deadline <= now)]
         if due:
+            self.failed += len(due)
             for request_id in due:
                 self.outbox.reply(waiter.sink, reply_error(request_id, 0, error))
             answered = set(due)

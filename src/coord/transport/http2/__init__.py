@@ -1,4 +1,4 @@
-"""A small HTTP/2 server for gRPC clients, without I/O.
+"""A small HTTP/2 server for gRPC clients and plain requests, without I/O.
 
 `Http2Server` takes the bytes of a connection, and returns calls and messages. It is given the answers, and returns the
 bytes to write.

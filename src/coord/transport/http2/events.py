@@ -27,6 +27,30 @@ class Message(NamedTuple):
     data: bytes
 
 
+class Compressed(NamedTuple):
+    """One whole gRPC message in gzip. One read can hold dozens of bombs, so whoever handles it inflates it."""
+
+    stream: int
+    data: bytes
+
+
+class Requested(NamedTuple):
+    """A request that is no gRPC call. `Body` follows, at least once. `headers` have `host` for `:authority`."""
+
+    stream: int
+    method: str
+    target: str
+    headers: Mapping[str, str]
+
+
+class Body(NamedTuple):
+    """The next bytes of such a request."""
+
+    stream: int
+    data: bytes
+    is_last: bool
+
+
 class HalfClosed(NamedTuple):
     """The client has sent everything on this stream, and waits for the rest of the answer."""
 
@@ -45,4 +69,4 @@ class Ended(NamedTuple):
     reason: str
 
 
-Event = Called | Message | HalfClosed | Cancelled | Ended
+Event = Called | Message | Compressed | Requested | Body | HalfClosed | Cancelled | Ended

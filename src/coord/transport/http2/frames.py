@@ -28,6 +28,7 @@ WITH_PRIORITY: Final = 0x20
 
 NO_ERROR: Final = 0x0
 PROTOCOL_ERROR: Final = 0x1
+INTERNAL_ERROR: Final = 0x2
 FLOW_CONTROL_ERROR: Final = 0x3
 STREAM_CLOSED: Final = 0x5
 FRAME_SIZE_ERROR: Final = 0x6
@@ -106,6 +107,11 @@ def word(payload: bytes) -> int:
     if len(payload) != _WORD.size:
         raise ConnectionFault(FRAME_SIZE_ERROR, f"a frame that holds one number has {len(payload)} bytes, not 4")
     return int.from_bytes(payload, "big")
+
+
+def depends_on_itself(stream: int, priority: bytes) -> bool:
+    """Return True if the priority at the start of these bytes names its own stream (RFC 7540 §5.3.1)."""
+    return int.from_bytes(priority[:4], "big") & STREAM_BITS == stream
 
 
 def without_padding(flags: int, payload: bytes) -> bytes:

@@ -1,4 +1,4 @@
-"""Reads the headers of a call: path, metadata and timeout, or an error."""
+"""Reads the headers of a request: a gRPC call with path, metadata and timeout, another request, or an error."""
 
 from __future__ import annotations
 
@@ -7,11 +7,10 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from coord.limits import HTTP2_HEADER_BYTES_MAX
+from coord.limits import HTTP2_HEADER_BYTES_MAX, HTTP_HEAD_BYTES_MAX
 from coord.transport.http2.frames import PROTOCOL_ERROR
 from coord.transport.http2.hpack import Field, HeaderTable
 
-INVALID_ARGUMENT: Final = 3
 RESOURCE_EXHAUSTED: Final = 8
 UNIMPLEMENTED: Final = 12
 INTERNAL: Final = 13
@@ -20,10 +19,14 @@ INTERNAL: Final = 13
 _CACHE_ENTRIES_MAX: Final = 1_024
 """A client has one or two for each method. Beyond this number, all are dropped and collected again."""
 _CACHED_BLOCK_BYTES_MAX: Final = 1_024
-_TIMEOUT: Final = re.compile(r"([0-9]{1,8})([HMSmun])")
+_TIMEOUT: Final = re.compile(r"([0-9]{1,19})([HMSmun])")
+_GRPC_TIMEOUT_CHARACTERS_MAX: Final = 9
+"""gRPC allows 8 digits. etcd's JSON gateway takes more."""
 _NANOSECONDS: Final = {"H": 3600 * 10**9, "M": 60 * 10**9, "S": 10**9, "m": 10**6, "u": 10**3, "n": 1}
 _CONNECTION_HEADERS: Final = frozenset({"connection", "proxy-connection", "keep-alive", "transfer-encoding", "upgrade"})
 _PSEUDO: Final = frozenset({":method", ":scheme", ":path", ":authority"})
+_FORBIDDEN_IN_VALUE: Final = re.compile(r"[\0\r\n]")
+_LENGTH: Final = re.compile(r"[0-9]{1,18}")
 _FIELD_BYTES: Final = 32
 """The extra size of each field, besides its name and value (RFC 9113 §6.5.2)."""
 
@@ -41,6 +44,19 @@ class Refusal(NamedTuple):
     reset_code: int = 0
 
 
+class PlainRequest(NamedTuple):
+    """The headers of a request that is no gRPC call, as in `Requested`."""
+
+    method: str
+    target: str
+    headers: Mapping[str, str]
+
+
+Head = Request | PlainRequest | Refusal
+TRAILERS: Final = Refusal(INTERNAL, "a request needs pseudo-headers", reset_code=PROTOCOL_ERROR)
+"""Stands for each valid block without pseudo-headers. It can end a request, but not begin one."""
+
+
 class RequestReader:
     """Reads all header blocks of one connection, in order.
 
@@ -50,10 +66,10 @@ class RequestReader:
 
     def __init__(self) -> None:
         self._table = HeaderTable()
-        self._by_block: dict[bytes, Request | Refusal] = {}
-        self._by_fields: dict[tuple[Field, ...], Request | Refusal] = {}
+        self._by_block: dict[bytes, Head] = {}
+        self._by_fields: dict[tuple[Field, ...], Head] = {}
 
-    def read(self, block: bytes) -> Request | Refusal:
+    def read(self, block: bytes) -> Head:
         """Return the request in a whole header block."""
         known = self._by_block.get(block)
         if known is not None:
@@ -78,32 +94,35 @@ class RequestReader:
         return request
 
 
-def _cache(known: dict[Any, Request | Refusal], key: object, request: Request | Refusal) -> None:
+def _cache(known: dict[Any, Head], key: object, request: Head) -> None:
     if len(known) >= _CACHE_ENTRIES_MAX:
         known.clear()
     known[key] = request
 
 
-def _with_timeout(request: Request | Refusal, timeout: str | None) -> Request | Refusal:
+def _with_timeout(request: Head, timeout: str | None) -> Head:
     if timeout is None or isinstance(request, Refusal):
         return request
-    timeout_ms = _milliseconds(timeout)
-    if timeout_ms is None:
+    if isinstance(request, PlainRequest):
+        return request._replace(headers={**request.headers, "grpc-timeout": timeout})
+    timeout_ms = timeout_ms_of(timeout)
+    if timeout_ms is None or len(timeout) > _GRPC_TIMEOUT_CHARACTERS_MAX:
         return Refusal(INTERNAL, f'malformed grpc-timeout: "{timeout}" is not 1 to 8 digits and a unit', "400")
     path, metadata, _, content_type = request
     return path, metadata, timeout_ms, content_type
 
 
 @functools.lru_cache(maxsize=1_024)
-def _milliseconds(timeout: str) -> int | None:
-    """Return the timeout, rounded up. Few different values occur, so they are cached."""
+def timeout_ms_of(timeout: str) -> int | None:
+    """Return a `grpc-timeout`, rounded up, or None if it is malformed. Few different values occur."""
     match = _TIMEOUT.fullmatch(timeout)
     return -(-int(match[1]) * _NANOSECONDS[match[2]] // 10**6) if match else None
 
 
-def _interpret(fields: list[Field]) -> Request | Refusal:
+def _interpret(fields: list[Field]) -> Head:
     """Check the headers without the timeout."""
-    if sum(len(name) + len(value) + _FIELD_BYTES for name, value in fields) > HTTP2_HEADER_BYTES_MAX:
+    size_bytes = sum(len(name) + len(value) + _FIELD_BYTES for name, value in fields)
+    if size_bytes > HTTP2_HEADER_BYTES_MAX:
         return Refusal(RESOURCE_EXHAUSTED, f"the headers of a call may take {HTTP2_HEADER_BYTES_MAX} bytes")
     metadata: dict[str, str] = {}
     has_regular = False
@@ -115,21 +134,35 @@ def _interpret(fields: list[Field]) -> Request | Refusal:
             return _malformed(f"HTTP/2 has no header {name!r}")
         else:
             has_regular = True
+        if _FORBIDDEN_IN_VALUE.search(value) or (name == "te" and value != "trailers"):
+            return _malformed(f"HTTP/2 forbids this value of {name}")
         metadata.setdefault(name, value)
+    if _PSEUDO.isdisjoint(metadata):
+        return TRAILERS
     method, scheme, path = (metadata.pop(name, "") for name in (":method", ":scheme", ":path"))
     if not (method and scheme and path):
         return _malformed("a request needs :method, :scheme and :path")
     content_type = metadata.get("content-type", "")
     if content_type.partition(";")[0].partition("+")[0] != "application/grpc":
-        return Refusal(INVALID_ARGUMENT, f'invalid gRPC request content-type "{content_type}"', "415")
+        return _plain_request(method, path, metadata, size_bytes)
     if method != "POST":
         text = f'Received a HEADERS frame with :method "{method}" which should be POST'
         return Refusal(INTERNAL, text, "405")
     encoding = metadata.get("grpc-encoding", "identity")
-    if encoding not in ("", "identity"):
+    if encoding not in ("", "identity", "gzip"):
         text = f'grpc: Decompressor is not installed for grpc-encoding "{encoding}"'
         return Refusal(UNIMPLEMENTED, text)
     return path, metadata, None, content_type
+
+
+def _plain_request(method: str, target: str, headers: dict[str, str], size_bytes: int) -> PlainRequest | Refusal:
+    if size_bytes > HTTP_HEAD_BYTES_MAX:
+        return Refusal(RESOURCE_EXHAUSTED, f"a head may have {HTTP_HEAD_BYTES_MAX} bytes", "431")
+    if not _LENGTH.fullmatch(headers.get("content-length", "0")):
+        return _malformed("content-length is no number")
+    if ":authority" in headers:
+        headers["host"] = headers.pop(":authority")
+    return PlainRequest(method, target, headers)
 
 
 def _malformed(text: str) -> Refusal:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import functools
 import re
 from base64 import b64encode
+from collections.abc import Iterable
 from typing import Final
 
 CONTENT_TYPE: Final = "application/grpc"
@@ -44,6 +45,12 @@ def header_block(content_type: str, http_status: str = "200") -> bytes:
     """Return the header block at the start of an answer with this content type."""
     status = _STATUS_200 if http_status == "200" else _field(b":status", http_status.encode())
     return status + _field(b"content-type", content_type.encode("latin-1"))
+
+
+def plain_header_block(status: int, headers: Iterable[tuple[str, str]]) -> bytes:
+    """Return the header block of the answer to a request that is no gRPC call."""
+    fields = ((":status", str(status)), *headers)
+    return b"".join(_field(name.lower().encode(), value.encode("latin-1")) for name, value in fields)
 
 
 def _protobuf_field(number: int, data: bytes) -> bytes:

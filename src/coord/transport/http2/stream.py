@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import struct
+import zlib
 from collections import deque
+from collections.abc import Generator
 from typing import Final
 
+from coord.transport.http2.events import Compressed, Message
 from coord.transport.http2.request_headers import INTERNAL, RESOURCE_EXHAUSTED
 from coord.transport.http2.response_headers import HEADERS_OK
 
@@ -13,13 +16,21 @@ PREFIX_BYTES: Final = 5
 """The size of a message's prefix: whether it is compressed, and its length."""
 pack_prefix: Final = struct.Struct("!BL").pack
 unpack_prefix: Final = struct.Struct("!BL").unpack_from
+_GZIP: Final = 16 + zlib.MAX_WBITS
+_INFLATE_STEP_BYTES: Final = 8 * 1024
+"""Deflate makes at most 1 032 bytes of one. So this bounds the time of a step, whatever the data."""
 
 
 class Stream:
     """Defaults are on the class, so that most calls need only a small object."""
 
+    is_grpc = True
+
     # From the client.
     is_half_closed = False
+    takes_gzip = False
+    announced_bytes: int | None = None
+    """What is left of the `content-length` of a request that is no gRPC call."""
     incomplete: bytearray | None = None
     """The start of an incomplete message."""
     needed_bytes = 0
@@ -52,28 +63,49 @@ class CallFault(Exception):
         self.text = text
 
 
-def read_messages(stream: Stream, payload: bytes, bytes_max: int) -> list[bytes]:
+def read_messages(number: int, stream: Stream, payload: bytes, bytes_max: int) -> list[Message | Compressed]:
     """Return the messages that end in `payload`, and keep the start of the next one in `stream`."""
     if stream.incomplete is not None:
         stream.incomplete += payload
         if len(stream.incomplete) < stream.needed_bytes:
             return []
         payload, stream.incomplete = bytes(stream.incomplete), None
-    messages = []
+    messages: list[Message | Compressed] = []
     at, end = 0, len(payload)
     needed = PREFIX_BYTES
     while end - at >= PREFIX_BYTES:
         is_compressed, length = unpack_prefix(payload, at)
-        if is_compressed:
+        if is_compressed > 1:
+            raise CallFault(INTERNAL, f"grpc: received unexpected payload format {is_compressed}")
+        if is_compressed and not stream.takes_gzip:
             raise CallFault(INTERNAL, "grpc: compressed flag set with identity or empty encoding")
         if length > bytes_max:
             raise CallFault(RESOURCE_EXHAUSTED, f"grpc: received message larger than max ({length} vs. {bytes_max})")
         needed = PREFIX_BYTES + length
         if end - at < needed:
             break
-        messages.append(payload[at + PREFIX_BYTES : at + needed])
+        messages.append((Compressed if is_compressed else Message)(number, payload[at + PREFIX_BYTES : at + needed]))
         at += needed
         needed = PREFIX_BYTES
     if at < end:
         stream.incomplete, stream.needed_bytes = bytearray(payload[at:]), needed
     return messages
+
+
+def inflate(data: bytes, bytes_max: int) -> Generator[None, None, bytes | None]:
+    """Return the message in gzip `data`, in steps, or None if it is above `bytes_max`. Raises `CallFault`."""
+    inflater, message = zlib.decompressobj(_GZIP), bytearray()
+    try:
+        for start in range(0, len(data), _INFLATE_STEP_BYTES):
+            if start:
+                yield
+            message += inflater.decompress(data[start : start + _INFLATE_STEP_BYTES], bytes_max + 1 - len(message))
+            if len(message) > bytes_max:
+                return None
+            if inflater.unused_data:
+                raise zlib.error("data follows the end of the gzip")
+        if not inflater.eof:
+            raise zlib.error("unexpected EOF")
+    except zlib.error as error:
+        raise CallFault(INTERNAL, f"grpc: failed to read decompressed data: {error}") from None
+    return bytes(message)

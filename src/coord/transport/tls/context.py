@@ -16,8 +16,8 @@ from coord.limits import MIB
 from coord.transport.tls.pem import pem_flaw
 
 _FILE_BYTES_MAX: Final = 16 * MIB
-_ALPN_OF_SERVERS: Final = ["http/1.1", "h2"]
-"""In this order, so that browsers and curl get pages over HTTP/1.1. Clients of gRPC offer only h2."""
+_ALPN_OF_SERVERS: Final = ["h2", "http/1.1"]
+"""In this order: a proxy that offers both may carry gRPC, which needs h2."""
 _CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
 """For TLS 1.2. Python would also take those with CBC, which scanners report as weak."""
 _RETRY_S: Final = 2.0

@@ -142,6 +142,11 @@ class TlsSocket(socket.socket):
         if certificate and ssl.cert_time_to_seconds(certificate["notAfter"]) < time.time():
             raise CertificateRefused(f"the certificate of the other side {_VERIFY_ERRORS[10]}")
 
+    @property
+    def has_chosen_http2(self) -> bool:
+        """True if both sides have agreed on HTTP/2 in the handshake."""
+        return self._tls.selected_alpn_protocol() == "h2"
+
     def names(self) -> frozenset[str] | None:
         """Return the hosts and addresses in the other side's certificate; None if it has shown none."""
         certificate: Any = self._tls.getpeercert()

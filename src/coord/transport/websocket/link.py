@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import logging
 import socket
-from collections.abc import Sequence
+import time
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from websockets.exceptions import PayloadTooBig
@@ -49,6 +50,8 @@ from coord.transport.websocket.frames import (
 
 _MESSAGE_COMPLETE_TICKS: Final = ticks(MESSAGE_COMPLETE_TIMEOUT_S)
 _CONTROL_FRAMES_PER_TICK: Final = int(CONTROL_FRAMES_PER_SECOND * TICK_S)
+_ROUND_TRIP_TICKS: Final = ticks(5.0)
+_TIMED_PING: Final = b"timed"
 
 # `websockets` logs each connection. coord has its own events for that.
 SILENT_LOGGER: Final = logging.getLogger("coord.transport.machine")
@@ -74,8 +77,10 @@ class WebSocketLink(SocketStream):
         "_mask_bit",
         "_max_message_bytes",
         "_needed",
+        "_observe_round_trip",
         "_partial_since",
         "_rest",
+        "_timed_ping_at",
     )
 
     def __init__(
@@ -102,6 +107,8 @@ class WebSocketLink(SocketStream):
         self._control_frames = 0
         self._partial_since: int | None = None
         """The tick when the current incomplete message began to arrive."""
+        self._observe_round_trip: Callable[[float], None] | None = None
+        self._timed_ping_at: float | None = None
         if answer:
             self._push(answer)
         if received:
@@ -215,6 +222,8 @@ class WebSocketLink(SocketStream):
                 self._fail(CLOSE_UNSUPPORTED, "text messages are not part of the protocol, send binary ones")
             elif opcode is not _CLOSE_FRAME:
                 self._control_frames += 1
+                if opcode is Opcode.PONG and frame.data == _TIMED_PING:  # type: ignore[union-attr]
+                    self._on_timed_pong()
             if self.closed is not None:
                 return
         if self._control_frames > _CONTROL_FRAMES_PER_TICK:
@@ -234,6 +243,24 @@ class WebSocketLink(SocketStream):
         elif is_last:
             self._inbox.append(b"".join(self._fragments))
             self._fragments = None
+
+    # ---- round trips
+
+    def measure_round_trips(self, observe: Callable[[float], None]) -> None:
+        """See `Link`. Each WebSocket answers pings, so older releases do too."""
+        self._observe_round_trip = observe
+        self._send_timed_ping()
+
+    def _send_timed_ping(self) -> None:
+        if self.closed is None and self._timed_ping_at is None:
+            self._timed_ping_at = time.perf_counter()
+            self._protocol.send_ping(_TIMED_PING)
+            self._push_protocol()
+
+    def _on_timed_pong(self) -> None:
+        if self._observe_round_trip is not None and self._timed_ping_at is not None:
+            self._observe_round_trip(time.perf_counter() - self._timed_ping_at)
+            self._timed_ping_at = None
 
     # ---- the end
 
@@ -268,6 +295,8 @@ class WebSocketLink(SocketStream):
     def on_tick(self, tick: int) -> None:
         """End the link if a message is not complete in time, and check the other timeouts."""
         self._control_frames = 0
+        if self._observe_round_trip is not None and not tick % _ROUND_TRIP_TICKS:
+            self._send_timed_ping()
         if (
             self.closed is None
             and self._partial_since is not None

@@ -1,0 +1,95 @@
+"""The open calls of a connection: their deadlines, and their counts for the metrics `grpc_server_*`."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable
+from math import inf
+from time import perf_counter
+from typing import Final
+
+import trio
+
+from coord.etcd.services.handler_table import HANDLERS
+from coord.etcd.services.unary import UNARY_CALLS
+from coord.etcd.status import CANCELED, OK
+from coord.observe.metrics import GRPC_BUCKETS_S, GrpcMethod, Metrics
+
+_PAUSE_S_MIN: Final = 0.02
+"""Between two searches for expired calls. Thousands of different deadlines would otherwise cost a search each."""
+_UNKNOWN: Final = GrpcMethod()
+"""Counts calls of methods that do not exist, and is not exported. Else a client could make up any number of labels."""
+
+
+def add_grpc_methods(metrics: Metrics) -> None:
+    """Give each method its counters. A rate needs the zero before the first call."""
+    methods = metrics.grpc_methods
+    for path in UNARY_CALLS:
+        methods.setdefault(path, GrpcMethod())
+    for path, handler in HANDLERS.items():
+        kind = "bidi_stream" if handler.is_client_streaming else "server_stream"
+        methods.setdefault(path, GrpcMethod(kind if handler.is_server_streaming else "unary"))
+
+
+class OpenCalls:
+    """Knows each call from `begin` to `end`. `on_expired` gets the streams of those whose timeouts have passed.
+
+    A call gets no timer of its own. One task sleeps until the earliest deadline, and mostly finds that call answered.
+    """
+
+    def __init__(self, metrics: Metrics, on_expired: Callable[[list[int]], None]) -> None:
+        self._methods = metrics.grpc_methods
+        self._on_expired = on_expired
+        self._open: dict[int, tuple[GrpcMethod, float, float]] = {}
+        """By stream: the method, the start, and the deadline on Trio's clock."""
+        self._wake_at = inf
+        self._sleep: trio.CancelScope | None = None
+
+    def begin(self, stream: int, path: str, timeout_ms: int | None) -> None:
+        """Note a new call."""
+        method = self._methods.get(path, _UNKNOWN)
+        method.started += 1
+        deadline = inf if timeout_ms is None else trio.current_time() + timeout_ms / 1000
+        self._open[stream] = method, perf_counter(), deadline
+        if deadline < self._wake_at:
+            self._wake(deadline)
+
+    def count_messages(self, stream: int, received: int, sent: int) -> None:
+        """Count messages of a streaming call."""
+        if (call := self._open.get(stream)) is not None:
+            call[0].received += received
+            call[0].sent += sent
+
+    def end(self, stream: int, status: int = OK) -> None:
+        """Note the end of a call, unless it has ended before."""
+        if (call := self._open.pop(stream, None)) is not None:
+            method, began_at, _ = call
+            method.handled[status] += 1
+            # This is `observe`, without the cost of calling it.
+            took_s, durations = perf_counter() - began_at, method.durations
+            durations.counts[bisect_left(GRPC_BUCKETS_S, took_s)] += 1
+            durations.sum += took_s
+
+    def close(self) -> None:
+        """End all calls, because the connection has ended."""
+        for stream in list(self._open):
+            self.end(stream, CANCELED)
+        if self._sleep is not None:
+            self._sleep.cancel()
+
+    def _wake(self, at: float) -> None:
+        self._wake_at = at
+        if self._sleep is None:
+            self._sleep = trio.CancelScope()
+            trio.lowlevel.spawn_system_task(self._expire, self._sleep, name="coord.etcd.deadlines")
+        self._sleep.deadline = at
+
+    async def _expire(self, sleep: trio.CancelScope) -> None:
+        with sleep:
+            await trio.sleep_forever()
+        self._sleep, self._wake_at, now = None, inf, trio.current_time()
+        if expired := [stream for stream, (_, _, deadline) in self._open.items() if deadline <= now]:
+            self._on_expired(expired)
+        earliest = min((deadline for _, _, deadline in self._open.values()), default=inf)
+        if earliest < self._wake_at:
+            self._wake(max(earliest, now + _PAUSE_S_MIN))

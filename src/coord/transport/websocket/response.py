@@ -1,0 +1,73 @@
+"""A WebSocket that carries the body of a request and that of its answer, without I/O.
+
+Each line of the answer is a text message.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from websockets.frames import DATA_OPCODES, Frame
+from websockets.protocol import Protocol, Side, State
+
+from coord.transport.link import CLOSE_INTERNAL, CLOSE_NORMAL
+from coord.transport.websocket.link import SILENT_LOGGER
+
+
+class WebSocketResponse:
+    """A WebSocket after its handshake. It passes its bytes to `send`, and at last calls `on_end`."""
+
+    def __init__(self, message_bytes_max: int, send: Callable[[bytes], None], on_end: Callable[[], None]) -> None:
+        self._protocol = Protocol(Side.SERVER, max_size=message_bytes_max, logger=SILENT_LOGGER)
+        self._send = send
+        self._on_end = on_end
+        self._is_in_message = False
+        self._is_whole = False
+        self.incomplete_bytes = 0
+        """About the size of the frame that has begun to arrive."""
+
+    def receive(self, data: bytes) -> list[tuple[bytes, bool]]:
+        """Return the parts of messages in `data`, each with True if it ends its message."""
+        if not data or self._protocol.state is not State.OPEN:
+            return []
+        self._protocol.receive_data(data)
+        frames = [event for event in self._protocol.events_received() if isinstance(event, Frame)]
+        self.incomplete_bytes = 0 if frames else self.incomplete_bytes + len(data)
+        self._flush()
+        return [(bytes(frame.data), frame.fin) for frame in frames if frame.opcode in DATA_OPCODES]
+
+    def begin(self, status: int, headers: Sequence[tuple[str, str]], size_bytes: int | None) -> None:
+        """A WebSocket has no place for a head. An error has its code in the body too."""
+        self._is_whole = size_bytes is not None
+
+    def write(self, data: bytes) -> None:
+        """Send a part of the answer. A newline at its end ends the message."""
+        self._write(data.removesuffix(b"\n"), is_last=self._is_whole or data.endswith(b"\n"))
+
+    def end(self) -> None:
+        """Close the WebSocket after a whole answer."""
+        if self._is_in_message:
+            self._write(b"", is_last=True)
+        self._close(CLOSE_NORMAL)
+
+    def abort(self) -> None:
+        """Close the WebSocket with an error. A message that has begun never ends."""
+        self._close(CLOSE_INTERNAL)
+
+    def _write(self, data: bytes, *, is_last: bool) -> None:
+        protocol = self._protocol
+        (protocol.send_continuation if self._is_in_message else protocol.send_text)(data, is_last)
+        self._is_in_message = not is_last
+        self._flush()
+
+    def _close(self, code: int) -> None:
+        if self._protocol.state is State.OPEN:
+            # `send_close` refuses in the middle of a message.
+            self._protocol.fail(code)
+            self._flush()
+
+    def _flush(self) -> None:
+        if data := b"".join(self._protocol.data_to_send()):
+            self._send(data)
+        if self._protocol.state is not State.OPEN:
+            self._on_end()
