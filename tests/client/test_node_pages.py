@@ -96,6 +96,7 @@ def test_a_node_without_pages_is_read_by_ranges(monkeypatch: pytest.MonkeyPatch)
     with_keys(scenario)
 
 
+@pytest.mark.slow
 def test_a_page_needs_the_permission_and_the_order_of_keys() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         await test_users.secure(SimClient(node))

@@ -145,9 +145,8 @@ class RangeReader:
     def _living(self, request: RangeRequest, keys: list[bytes], revision: int) -> list[bytes]:
         """Return only the keys of what `_found` finds."""
         self._check_compacted(revision)
-        if request.range_end and self._index.has_same_keys(revision):
-            return keys
-        return [key for key, _, _, _ in self._index.found_at(keys, revision)]
+        is_known = request.range_end and self._index.has_same_keys(revision)
+        return keys if is_known else self._index.keys_at(keys, revision)
 
     def _known_count(self, request: RangeRequest, revision: int) -> int | None:
         """Return the count if the index has it for this interval at the current revision, or None.

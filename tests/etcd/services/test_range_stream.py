@@ -153,6 +153,7 @@ def test_a_cancelled_stream_leaves_nothing_behind() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_stream_needs_the_permission_for_its_whole_range() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         await test_users.secure(SimClient(node))
